@@ -33,12 +33,12 @@ from dynakv.node.coordinator.consistency import Consistency
 from dynakv.node.coordinator.count import QuorumCount
 from dynakv.node.coordinator.expire import ExpireBatch
 from dynakv.node.coordinator.scan import QuorumScan
-from dynakv.node.hints.service import Hints
-from dynakv.node.membership.gossip import Gossiping
+from dynakv.node.hints.service import HintService
+from dynakv.node.membership.gossip import Gossiper
 from dynakv.node.membership.handler import MembershipHandler
 from dynakv.node.membership.heartbeat import Heartbeat
-from dynakv.node.membership.max_downtime import Horizon
-from dynakv.node.membership.rollback_detection import Lives
+from dynakv.node.membership.max_downtime import DowntimeCheck
+from dynakv.node.membership.rollback_detection import RollbackDetector
 from dynakv.node.messages.client import (
     ClientRequest,
     CountRequest,
@@ -72,15 +72,15 @@ from dynakv.node.messages.topology import (
 )
 from dynakv.node.multiraft.service import MultiRaft
 from dynakv.node.repair.anti_entropy import AntiEntropy
-from dynakv.node.repair.corruption import Healer
+from dynakv.node.repair.corruption import CorruptionRepair
 from dynakv.node.repair.handler import RepairHandler
-from dynakv.node.repair.merkle_checkpoint import CleanMarks
-from dynakv.node.repair.recovery import Recovery, RecoveryTask
-from dynakv.node.repair.responder import Comparer
-from dynakv.node.repair.scheduler import Rounds
-from dynakv.node.repair.scrub import Rebuilds
-from dynakv.node.repair.tombstone_gc import Collection
-from dynakv.node.repair.under_replication import Minorities
+from dynakv.node.repair.merkle_checkpoint import MerkleCheckpoints
+from dynakv.node.repair.recovery import RecoveryProgress, ReplicaRecovery
+from dynakv.node.repair.responder import RepairResponder
+from dynakv.node.repair.scheduler import RepairScheduler
+from dynakv.node.repair.scrub import Scrubber
+from dynakv.node.repair.tombstone_gc import TombstoneGC
+from dynakv.node.repair.under_replication import UnderReplicationAlarm
 from dynakv.node.replica.gc_fence import GCFenceService
 from dynakv.node.replica.purge import Purger
 from dynakv.node.replica.replica import Replica
@@ -133,41 +133,44 @@ class Node:
         self._replica = Replica(ctx)
 
         # Repair of leaderless keyspaces.
-        repair_responder = Comparer(ctx)
-        self._merkle_checkpoints = CleanMarks(ctx)
-        self._scrubber = Rebuilds(ctx)
-        self._corruption_repair = Healer(ctx, self._replica)
+        repair_responder = RepairResponder(ctx)
+        self._merkle_checkpoints = MerkleCheckpoints(ctx)
+        self._scrubber = Scrubber(ctx)
+        self._corruption_repair = CorruptionRepair(ctx, self._replica)
         self._corruption_repair.start()
         self._timestamps = TimestampAllocator(ctx)
         self._purger = Purger(ctx)
         self._gc_fence = GCFenceService(ctx, self._purger.on_watermark_raised)
-        self._under_replication = Minorities(ctx)
+        self._under_replication = UnderReplicationAlarm(ctx)
         self.anti_entropy = AntiEntropy(
-            ctx, self._replica, self._under_replication.look, self._gc_fence.adopt_for_recovery
+            ctx, self._replica, self._under_replication.check, self._gc_fence.adopt_for_recovery
         )
-        self.repair_scheduler = Rounds(ctx, self.anti_entropy)
-        self.recovery = Recovery(ctx, self.anti_entropy)
-        self._recovery_task = RecoveryTask(ctx)
+        self.repair_scheduler = RepairScheduler(ctx, self.anti_entropy)
+        self.recovery = ReplicaRecovery(ctx, self.anti_entropy)
+        self._recovery_task = RecoveryProgress(ctx)
         self._recovery_task.start()
         self._repair_handler = RepairHandler(
             ctx, repair_responder, self.repair_scheduler, self._gc_fence
         )
 
         # Membership.
-        downtime_check = Horizon(ctx, self.recovery, self._timestamps)
-        self.rollback_detector = Lives(ctx, self._on_data_loss)
+        downtime_check = DowntimeCheck(ctx, self.recovery, self._timestamps)
+        self.rollback_detector = RollbackDetector(ctx, self._on_data_loss)
         self._heartbeat = Heartbeat(ctx, downtime_check, self.rollback_detector)
-        self._gossip = Gossiping(ctx) if config.gossip else None
+        self._gossip = Gossiper(ctx) if config.gossip else None
         self._membership_handler = MembershipHandler(self._heartbeat, self._gossip)
 
         # Hinted handoff, tombstone GC and Raft keyspaces.
-        self._hints = Hints(ctx)
-        self.tombstone_gc = Collection(ctx, self._gc_fence, self.anti_entropy.sync)
+        self._hints = HintService(ctx)
+        self.tombstone_gc = TombstoneGC(ctx, self._gc_fence, self.anti_entropy.sync)
         self.raft = MultiRaft(ctx, self.gossip_states)
 
         # Layout changes.
         self._layout_sync = Layouts(
-            ctx, self._hints.forget_keyspace, self.recovery.mark, self.raft.host.is_loaded
+            ctx,
+            self._hints.remove_keyspace,
+            self.recovery.mark_recovering,
+            self.raft.host.is_loaded,
         )
         meta_group = Deciding(ctx, self.raft, self._layout_sync)
         self._layout_changes = Changes(ctx, self._layout_sync, meta_group)
@@ -180,7 +183,9 @@ class Node:
 
         # Client requests.
         self._unknown_keyspaces = UnknownKeyspaceResolver(ctx, self._serve, self._reject)
-        self._batcher = RequestBatcher(ctx, self._replica, self._hints.missed, self._timestamps)
+        self._batcher = RequestBatcher(
+            ctx, self._replica, self._hints.record_missed_write, self._timestamps
+        )
 
     @property
     def context(self) -> Context:
@@ -188,7 +193,7 @@ class Node:
         return self._ctx
 
     @property
-    def hints(self) -> Hints:
+    def hints(self) -> HintService:
         """The hinted handoff service, which stores the writes that unreachable replicas missed."""
         return self._hints
 
@@ -214,12 +219,12 @@ class Node:
         if not is_member or header.version != PROTOCOL_VERSION:
             ctx.metrics.rejected_frames += 1
             self._layout_sync.heard_stranger(header)
-            self._heartbeat.heard_stranger(header)
+            self._heartbeat.handle_rejected_header(header)
             return False
         if not ctx.clock.hlc.observe(header.hlc, ctx.clock.wall_now_ms()):
             ctx.metrics.rejected_timestamps += 1
         ctx.peers.reachability.record_message(header.node_id, now.mono_ms)
-        self.rollback_detector.heard(header)
+        self.rollback_detector.handle_header(header)
         self._layout_sync.heard(header)
         return True
 
@@ -328,7 +333,7 @@ class Node:
         The driver must not pass in further requests after this call.
         """
         self._set_time(now)
-        self._merkle_checkpoints.drain(on_done)
+        self._merkle_checkpoints.checkpoint_all(on_done)
 
     # --- administration ----------------------------------------------------------------------
 
@@ -387,7 +392,7 @@ class Node:
         ctx.runtime.set_time(now)
         if ctx.clock.monitor.check_for_jump(now.wall_ms, now.mono_ms):
             ctx.runtime.log_event("clock_jumped", wall_ms=now.wall_ms)
-            self._heartbeat.hurry()
+            self._heartbeat.send_all_soon()
 
     def _on_data_loss(self, reason: str) -> None:
         """Handle the discovery that this node has lost data that it had acknowledged.
@@ -399,7 +404,7 @@ class Node:
         ctx.runtime.log_event("data_loss_detected", why=reason)
         ctx.clock.use_new_writer_id()
         self._layout_sync.distrust()
-        self.recovery.mark(ctx.topology.leaderless_groups(), reason)
+        self.recovery.mark_recovering(ctx.topology.leaderless_groups(), reason)
         self.raft.host.handle_data_loss(reason)
 
     def _serve(self, call_id: int, request: DataRequest) -> None:
@@ -430,7 +435,7 @@ class Node:
                 ExpireBatch(
                     ctx,
                     self._replica,
-                    self._hints.missed,
+                    self._hints.record_missed_write,
                     self._timestamps,
                     call_id,
                     request,

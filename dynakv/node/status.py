@@ -12,10 +12,10 @@ from msgspec import Struct
 
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.gossip.suspicion import Liveness
-from dynakv.node.hints.store import HintFigures
+from dynakv.node.hints.store import HintStats
 from dynakv.node.multiraft.group import RaftGroup
 from dynakv.node.multiraft.host import RaftHost
-from dynakv.node.repair.tombstone_gc import Collection
+from dynakv.node.repair.tombstone_gc import TombstoneGC
 from dynakv.node.state.clock import Clock
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
@@ -66,7 +66,7 @@ class NodeStatus(Struct, frozen=True):
     cache_hits: int
     cache_misses: int
     counters: dict[str, int]
-    hints: list[HintFigures] = []  # One entry for each peer that has hints, sorted by node ID.
+    hints: list[HintStats] = []  # One entry for each peer that has hints, sorted by node ID.
     # The next two fields cover the shard groups whose tombstone GC this node coordinates
     # (`node/repair/tombstone_gc.py`).
     tombstones_waiting: dict[str, int] = {}  # Records not yet purged, by keyspace name.
@@ -136,8 +136,8 @@ class ServerStatus(Struct, frozen=True):
 def build_node_status(
     ctx: Context,
     commit_sequence: int,
-    hints: Sequence[HintFigures] = (),
-    tombstone_gc: Collection | None = None,
+    hints: Sequence[HintStats] = (),
+    tombstone_gc: TombstoneGC | None = None,
 ) -> NodeStatus:
     """Return the status of the node that has this context.
 
@@ -148,8 +148,8 @@ def build_node_status(
         tombstone_gc: The source of the GC statistics. If None, they are left empty.
     """
     cache, clock_monitor = ctx.store.cache, ctx.clock.monitor
-    waiting = {} if tombstone_gc is None else tombstone_gc.waiting()
-    waits_for = {} if tombstone_gc is None else tombstone_gc.waits_for()
+    waiting = {} if tombstone_gc is None else tombstone_gc.pending_records()
+    waits_for = {} if tombstone_gc is None else tombstone_gc.blocking_nodes()
     return NodeStatus(
         starts=ctx.store.persisted.starts,
         commit_sequence=commit_sequence,

@@ -51,7 +51,7 @@ class AdminService:
     def accept_data_loss(self, keyspace_id: int | None) -> tuple[int, int]:
         """Stop waiting for lost data. Return the numbers of affected groups and corrupt rows."""
         recovery = self._node.recovery
-        accepted = recovery.accept_loss(keyspace_id), recovery.accept_damage(keyspace_id)
+        accepted = recovery.accept_loss(keyspace_id), recovery.accept_corruption_loss(keyspace_id)
         self._driver.schedule()
         return accepted
 

@@ -151,7 +151,7 @@ class Membership:
         while self._address() not in (None, new):
             try:
                 await refuse_twin(
-                    self._config, self._node.layout, self._node.rollback_detector.life
+                    self._config, self._node.layout, self._node.rollback_detector.run_id
                 )
             except RefusedError as error:
                 if seen:

@@ -49,7 +49,7 @@ from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.core.topology.unsafe_recovery import UnsafeRecovery
 from dynakv.errors import StorageError, UsageError
-from dynakv.node.hints.store import hidden_keyspace
+from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.node.multiraft.startup import bootstrap_state, initial_membership, member_id
 from dynakv.storage import commit_log, flush, rows, schema
 from dynakv.storage import directory as directories
@@ -307,7 +307,7 @@ def metadata_changes(stored: DirectoryState, recovery: UnsafeRecovery) -> dict[s
         changed[metadata.peer_key(metadata.PEER, node)] = None
         for keyspace in stored.layout.keyspaces:
             keyspace_id = int(keyspace.keyspace_id)
-            hints, groups = hidden_keyspace(node, keyspace_id), len(keyspace.placement)
+            hints, groups = hint_keyspace_id(node, keyspace_id), len(keyspace.placement)
             changed[metadata.group_key(metadata.DROPPED_HINTS, hints, groups)] = b""
     old_groups = metadata.replicated_groups(stored.layout.keyspaces, stored.node_id).keys()
     new_groups = metadata.replicated_groups(recovery.layout.keyspaces, stored.node_id).keys()

@@ -199,7 +199,7 @@ async def test_two_of_five_go_on_with_all_that_they_hold_and_a_lost_one_is_forei
             cluster[2].start(env=KNOBS)
             await cluster[2].ready()
             await until(
-                lambda: "peer_foreign" in cluster[2].events(), "n3 is told that it is foreign"
+                lambda: "peer_incompatible" in cluster[2].events(), "n3 is told that it is foreign"
             )
             await refused(clients[2].Put(pb.PutRequest(key=KEYS[0], value=b"old"), timeout=3))
             assert (await get(clients, 0, KEYS[0])).value == b"again"

@@ -187,7 +187,7 @@ async def test_nodes_with_differing_member_lists_do_not_serve_each_other(tmp_pat
         for node, stranger in ((first, odd), (second, odd), (odd, first), (odd, second)):
             await until(
                 lambda node=node, stranger=stranger: any(  # type: ignore[misc]
-                    e["event"] == "peer_foreign" and e["peer"] == stranger.node_id
+                    e["event"] == "peer_incompatible" and e["peer"] == stranger.node_id
                     for e in node.logged()
                 ),
                 f"{node.node_id} says that {stranger.node_id} is foreign",

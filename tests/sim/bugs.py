@@ -311,30 +311,30 @@ def dropped_without_fence_fact() -> Any:
 
 def dropped_after_one_pass() -> Any:
     """What the last replica brought is not taken to the first."""
-    return patched((tombstone_gc, "_PASSES", 1))
+    return patched((tombstone_gc, "_REPAIR_PASSES", 1))
 
 
 def dropped_without_comparison() -> Any:
     """Age alone decides: who is fenced is taken for equal."""
-    return patched((tombstone_gc, "_PASSES", 0))
+    return patched((tombstone_gc, "_REPAIR_PASSES", 0))
 
 
 def dropped_without_all() -> Any:
     """A replica that does not answer is left out of the collection."""
-    make_equal = tombstone_gc._Attempt._make_equal
+    make_equal = tombstone_gc._GCAttempt._repair
     left_out: dict[int, Any] = {}  # keeps the attempts, so that their ids stay theirs
 
-    def end(self: tombstone_gc._Attempt, missing: Any) -> None:
+    def end(self: tombstone_gc._GCAttempt, missing: Any) -> None:
         placement = self._placement()
         if missing is None or placement is None or id(self) in left_out:
-            self._collection.missed(self._keyspace, self._group, missing)
-            self._ended()
+            self._gc.record_blocker(self._keyspace, self._group, missing)
+            self._on_end()
             return
         left_out[id(self)] = self
-        self._missing = None
+        self._blocker = None
         make_equal(self, 2 * (len(placement.replicas[self._group]) - 1))
 
-    return patched((tombstone_gc._Attempt, "_end", end))
+    return patched((tombstone_gc._GCAttempt, "_end", end))
 
 
 def young_tombstone_dropped() -> Any:
@@ -411,8 +411,8 @@ def sync_error_swallowed() -> Any:
 
 def hint_dropped_on_restart() -> Any:
     """A new life knows nothing of the hints that former ones kept."""
-    original = store.Shelf.found
-    return patched((store.Shelf, "found", lambda self, *_: original(self, 0, 0)))
+    original = store.HintStore.record_existing
+    return patched((store.HintStore, "record_existing", lambda self, *_: original(self, 0, 0)))
 
 
 def hint_counted_as_w() -> Any:
@@ -437,7 +437,7 @@ def hint_of_a_refused_write() -> Any:
 def hint_done_when_sent() -> Any:
     """A hint is removed whatever its target said."""
     done = tuple(KeyStatus)
-    return patched((delivery, "_DONE", done))
+    return patched((delivery, "_FINAL_STATUSES", done))
 
 
 def newer_hint_dropped() -> Any:
@@ -459,27 +459,27 @@ def newer_hint_dropped() -> Any:
 
 def old_hint_not_handed_over() -> Any:
     """A hint that became too old is removed, and nobody is told."""
-    return patched((delivery.HintDelivery, "_hand_over", lambda *_: None))
+    return patched((delivery.HintDelivery, "_queue_anti_entropy", lambda *_: None))
 
 
 def anti_entropy_skips_last_leaf() -> Any:
     """The last leaf is taken for equal."""
 
     def unlike(ours: list[int], theirs: list[int]) -> dict[int, None]:
-        return responder.unlike(ours[:-1], theirs[:-1])
+        return responder.differing_leaves(ours[:-1], theirs[:-1])
 
-    return patched((session, "unlike", unlike), (scheduler, "unlike", unlike))
+    return patched((session, "differing_leaves", unlike), (scheduler, "differing_leaves", unlike))
 
 
 def anti_entropy_writes_older() -> Any:
     """A session fetches what it has newer itself, and sends what the peer has newer."""
-    original = session.Session._sort
+    original = session.RepairSession._plan_transfers
 
-    def sort(self: session.Session, ours: Any, theirs: Any) -> None:
+    def sort(self: session.RepairSession, ours: Any, theirs: Any) -> None:
         original(self, ours, theirs)
         self._pulls, self._pushes = self._pushes, self._pulls
 
-    return patched((session.Session, "_sort", sort))
+    return patched((session.RepairSession, "_plan_transfers", sort))
 
 
 def clean_mark_not_cleared() -> Any:
@@ -489,7 +489,7 @@ def clean_mark_not_cleared() -> Any:
 
 def damage_waits_for_readers() -> Any:
     """A damaged row that no client reads is never healed."""
-    return patched((corruption.Healer, "_look", lambda _: None))
+    return patched((corruption.CorruptionRepair, "_poll", lambda _: None))
 
 
 def dropped_rows_stay_in_trees() -> Any:
@@ -519,38 +519,40 @@ def recovering_counted() -> Any:
 
 def amnesia_unnoticed() -> Any:
     """A node whose directory was lost or set back takes it for what it was."""
-    return patched((rollback_detection.Lives, "whole", lambda *_: True))
+    return patched((rollback_detection.RollbackDetector, "check_claim", lambda *_: True))
 
 
 def recovers_with_one_too_few() -> Any:
     """A group that was forgotten answers again after one replica less than it has to merge."""
-    original = recovery.Recovery._synced
+    original = recovery.ReplicaRecovery._on_session_end
 
-    def synced(self: recovery.Recovery, where: Any, merged: Any, peer: Any, outcome: Any) -> None:
+    def synced(
+        self: recovery.ReplicaRecovery, where: Any, merged: Any, peer: Any, outcome: Any
+    ) -> None:
         original(self, where, merged, peer, outcome)
         placement = self._ctx.topology.by_id.get(where[0])
         if self._ctx.store.recovering.get(where) is not merged or placement is None:
             return
         keyspace = placement.keyspace
         if len(merged) >= max(keyspace.read_quorum, keyspace.n - keyspace.write_quorum + 1) - 1:
-            self._end(where)
+            self._finish(where)
 
-    return patched((recovery.Recovery, "_synced", synced))
+    return patched((recovery.ReplicaRecovery, "_on_session_end", synced))
 
 
 def recovering_mark_not_durable() -> Any:
     """A restart forgets that a group was forgotten."""
-    original = recovery.Recovery.__init__
+    original = recovery.ReplicaRecovery.__init__
 
-    def init(self: recovery.Recovery, ctx: Any, anti_entropy: Any) -> None:
+    def init(self: recovery.ReplicaRecovery, ctx: Any, anti_entropy: Any) -> None:
         original(self, ctx, anti_entropy)
         names: dict[str, bytes | None] = {
-            recovery._name(where): None for where in ctx.store.recovering
+            recovery._metadata_key(where): None for where in ctx.store.recovering
         }
         if names:
             ctx.runtime.send_request(STORE, operations.PutMetadata(names), 0, lambda _: None)
 
-    return patched((recovery.Recovery, "__init__", init))
+    return patched((recovery.ReplicaRecovery, "__init__", init))
 
 
 def _mixed(value_from: Record, expiry_from: Record) -> Record:

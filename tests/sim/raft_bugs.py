@@ -119,8 +119,8 @@ def _bugs() -> dict[str, list[Patch]]:
         # Who lost its directory takes part as the member that it was.
         "wiped_member_votes": [
             (
-                rollback_detection.Lives,
-                "whole",
+                rollback_detection.RollbackDetector,
+                "check_claim",
                 lambda *_: True,
             ),  # nor does it learn that by heartbeats
             (transport.PeerIncarnations, "is_stale", lambda self, *known: False),

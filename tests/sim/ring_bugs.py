@@ -11,7 +11,7 @@ from dynakv.node.coordinator import read_repair
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.repair import responder, session
-from dynakv.node.repair.session import Ending
+from dynakv.node.repair.session import RepairOutcome
 from dynakv.node.replica import replica
 from dynakv.node.state import placement
 from dynakv.node.topology import handoff, streaming, sync
@@ -127,15 +127,15 @@ def step_without_barrier() -> AbstractContextManager[None]:
 
 def transfer_misses_the_last_page() -> AbstractContextManager[None]:
     """A session about a group on the move ends when one page is left."""
-    original = session.Session._pause
+    original = session.RepairSession._pause
 
-    def pause(self: session.Session) -> None:
+    def pause(self: session.RepairSession) -> None:
         if self._group in self._placement.transitions:
-            self._end(Ending.DONE)
+            self._end(RepairOutcome.DONE)
         else:
             original(self)
 
-    return patched((session.Session, "_pause", pause))
+    return patched((session.RepairSession, "_pause", pause))
 
 
 def revert_forgets_a_group() -> AbstractContextManager[None]:

@@ -1,6 +1,7 @@
 """Claims about whole runs: no violation on many seeds, enough load, the same trace every time.
 
-Source of the figures: many short universes find more than one long one. The longer runs are `nightly`.
+Source of the figures: many short universes find more than one long one. The longer runs are
+`nightly`.
 """
 
 import os
@@ -51,7 +52,7 @@ RARE = (
     "records dropped",
     "hints judged",
     "retries",
-    "old_version_on_minority",
+    "under_replicated_version",
 )
 
 

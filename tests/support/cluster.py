@@ -28,7 +28,7 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import Failure
-from dynakv.node.hints.store import hidden_keyspace
+from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.node.messages.client import (
     ErrorResponse,
     GetRequest,
@@ -323,7 +323,7 @@ class Cluster:
 
     def hints(self, node_id: str, peer: str) -> dict[bytes, Row]:
         """Return the hints that a node has on disk for a peer, by key."""
-        hidden = hidden_keyspace(NodeId(peer), self.keyspace_id)
+        hidden = hint_keyspace_id(NodeId(peer), self.keyspace_id)
         disk = self.disks[node_id]
         return {row_key[2]: disk.row(row_key) for row_key in disk.rows if row_key[0] == hidden}
 

@@ -33,7 +33,7 @@ class ExpireBatch:
         consistency: Consistency,
         deadline_ms: int,
     ) -> None:
-        """Prepare the request. `consistency` applies to the write; the read always uses a quorum."""
+        """Prepare the request. `consistency` applies to the write; the read uses a quorum."""
         self._ctx = ctx
         self._replica = replica
         self._on_missed = on_missed

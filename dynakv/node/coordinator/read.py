@@ -423,7 +423,7 @@ class QuorumRead:
             winners[i] = record if known is None else merge(known, record)
 
     def _observe_watermark(self, i: int, watermark: int) -> None:
-        """Report a replica's GC watermark, so that the local replica can adopt it if it is higher."""
+        """Report a replica's GC watermark, so that the local replica can adopt a higher one."""
         group = self._placement.groups_of([self._resolver.keys[i]])[0]
         self._ctx.store.gc_watermarks.observe_peer_watermark(
             self._placement.keyspace_id, group, watermark

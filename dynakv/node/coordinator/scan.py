@@ -78,7 +78,7 @@ class QuorumScan:
         self._needed = [0] * groups  # Responses still needed; negative if there were extra ones.
         self._spare: list[list[NodeId]] = [[] for _ in range(groups)]  # Replicas not contacted yet.
         self._failures_allowed = [0] * groups  # The number of replicas that may still fail.
-        # (replica, groups, response)
+        # Each response with its sender and the groups that it covers.
         self._responses: list[tuple[str, list[int], ReplicaScanResponse]] = []
         self._corrupt_replicas: list[str] = []  # Replicas that found corrupt rows.
         self._call_ids: list[int] = []

@@ -294,7 +294,7 @@ class QuorumWrite:
                 self._previous[i] = record if seen is None else merge(seen, record)
 
     def _on_deadline(self) -> None:
-        """Report an unknown outcome for all undecided entries, because they may have been stored."""
+        """Report an unknown outcome for the undecided entries, which may have been stored."""
         for call_id in self._call_ids:
             self._ctx.runtime.cancel_request(call_id)
         if self._undecided:

@@ -1,14 +1,16 @@
-"""Brings hints to their targets, and looks for those that have become too old to bring.
+"""Delivers hints to their targets, and discards hints that are too old.
 
-One run per target at a time. It takes the groups that may have hints, a few to a page; reads a page
-from disk, sends it as an ordinary `ReplicaWriteRequest`, and removes what the target has now: each
-row only if it still is what was sent, for a newer hint of its key may have been merged into it
-meanwhile. Then it pauses, for as long as the page took and a little more (a page that hung counts
-as a second), so that the target's own clients have at least half of it. What the target would not
-take now is tried again later, and later each time, after all the others.
+Each target has at most one delivery pass in progress. A pass goes through the shard groups that may
+have hints, a few groups per page. It reads a page from disk, sends it as an ordinary
+`ReplicaWriteRequest`, and removes the hints that the target no longer needs. A row is removed only
+if it is unchanged, because a newer hint for the same key may have been merged into it.
 
-While a target stays away its hints are looked through a few times per age; those too old are handed
-to anti-entropy.
+After each page, the pass pauses slightly longer than the page took, so that at least half of the
+target's time is left for its own clients. A page that stalled counts as one second. Hints that the
+target did not accept are retried after all others, with exponential backoff.
+
+While a target is down, its hints are scanned a few times per maximum hint age. Those that are too
+old are discarded, and their shard groups are queued for anti-entropy.
 """
 
 from functools import partial
@@ -21,284 +23,339 @@ from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
 )
-from dynakv.node.hints.store import Shelf, Target, stamped_ms, weight
+from dynakv.node.hints.store import HintStore, HintTarget, hint_bytes, newest_stamp_ms
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
-from dynakv.node.replica.purge import purge_corrupt_hints
+from dynakv.node.replica.purge import purge_corrupt_rows
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 from dynakv.node.state.tasks import TaskKind
 
-# The target has it, or will never need it: it holds the group no more, or all replicas agreed that
-# nothing so old enters any more (it was settled without this record, or holds it already).
-_DONE = (KeyStatus.OK, KeyStatus.GC_FENCED, KeyStatus.NOT_REPLICA)
+# The statuses after which a hint can be removed. The target has stored it, no longer replicates its
+# group, or rejects it because of the GC fence. In the last case, tombstone GC has established which
+# records that old the replicas keep, with or without this one.
+_FINAL_STATUSES = (KeyStatus.OK, KeyStatus.GC_FENCED, KeyStatus.NOT_REPLICA)
 
 
-class _Run:
-    """One walk over the groups of a shelf."""
+class _DeliveryPass:
+    """One pass over the shard groups of a `HintStore`."""
 
     __slots__ = (
         "after",
-        "began_ms",
-        "chunk",
-        "damaged",
+        "age_cutoff_ms",
         "delivered",
+        "expire_only",
         "failed",
-        "groups_left",
+        "found_corruption",
+        "page_groups",
+        "page_started_ms",
+        "pending_groups",
         "placement",
-        "shelf",
-        "sweeps",
-        "todo",
-        "too_old_ms",
+        "retry_groups",
+        "store",
     )
 
     def __init__(
-        self, shelf: Shelf, placement: Placement, too_old_ms: int, *, sweeps: bool
+        self, store: HintStore, placement: Placement, age_cutoff_ms: int, *, expire_only: bool
     ) -> None:
-        self.shelf = shelf
+        self.store = store
         self.placement = placement
-        self.too_old_ms = too_old_ms  # wall clock; what is stamped before is handed over
-        self.sweeps = sweeps  # looks for old hints only: the target is away
-        self.todo = list(shelf.groups)
-        self.chunk: list[int] = []  # groups of the page
-        self.after: bytes | None = None  # where in the chunk the next page begins
-        self.began_ms = 0  # of this page
+        self.age_cutoff_ms = age_cutoff_ms  # Hints stamped before this Unix time are too old.
+        self.expire_only = expire_only  # The target is down, so this pass only discards old hints.
+        self.pending_groups = list(store.groups)
+        self.page_groups: list[int] = []  # The groups that the current page is read from.
+        self.after: bytes | None = None  # The key after which the next page of these groups starts.
+        self.page_started_ms = 0  # The time at which the current page was started.
         self.delivered = 0
-        self.damaged = False  # some were removed because nobody could read them
-        self.failed = False  # the target took nothing of the last page
-        self.groups_left: dict[int, None] = {}  # with hints that it did not take
+        self.found_corruption = False  # Some hints were removed because they were corrupt.
+        self.failed = False  # The request for the last page failed.
+        self.retry_groups: dict[int, None] = {}  # Groups whose hints must be retried.
 
 
 class HintDelivery:
-    """Delivers the hints of all targets of one node, independently of each other."""
+    """Delivers this node's hints. Each target is served independently of the others."""
 
     def __init__(self, ctx: Context) -> None:
-        """Begin idle."""
+        """Start with no delivery in progress."""
         self._ctx = ctx
 
-    def wake(self, target: Target) -> None:
-        """There are hints for this target: see to them, unless that is under way."""
+    def wake(self, target: HintTarget) -> None:
+        """Start delivering the hints for a target, unless that is already in progress."""
         if not target.busy:
             target.busy = True
-            self._later(target, 0)
+            self._schedule_pass(target, 0)
 
-    def _later(self, target: Target, delay_ms: int) -> None:
+    def _schedule_pass(self, target: HintTarget, delay_ms: int) -> None:
         self._ctx.runtime.call_at(
-            self._ctx.runtime.now.mono_ms + delay_ms, partial(self._step, target)
+            self._ctx.runtime.now.mono_ms + delay_ms, partial(self._start_pass, target)
         )
 
-    def _step(self, target: Target) -> None:
-        """Begin a run, if there is anything to do now."""
+    def _start_pass(self, target: HintTarget) -> None:
+        """Start a pass for the target if there is work to do now, or else check again later."""
         ctx = self._ctx
-        shelf = target.next_shelf()
-        placement = None if shelf is None else ctx.topology.by_id.get(shelf.keyspace_id)
-        if shelf is None:
-            self._rest(target)
-        elif placement is None:  # about to be forgotten
-            self._later(target, ctx.config.heartbeat_interval_ms)
+        store = target.next_store()
+        placement = None if store is None else ctx.topology.by_id.get(store.keyspace_id)
+        if store is None:
+            self._finish_delivery(target)
+        elif placement is None:  # The keyspace was dropped, and its hints are about to be removed.
+            self._schedule_pass(target, ctx.config.heartbeat_interval_ms)
         elif ctx.peers.is_up(target.peer):
-            self._show(target)
-            run = _Run(shelf, placement, self._too_old_ms(), sweeps=False)
-            shelf.groups = {}
-            self._read(run)
+            self._update_task(target)
+            delivery_pass = _DeliveryPass(
+                store, placement, self._age_cutoff_ms(), expire_only=False
+            )
+            store.groups = {}
+            self._read_page(delivery_pass)
         else:
-            self._end_task(target, f"{target.peer} went away")
-            target.failures = 0  # when it is back it gets its hints at once
-            if self._sweep_due(shelf):
-                self._read(_Run(shelf, placement, self._too_old_ms(), sweeps=True))
+            self._end_task(target, f"{target.peer} is down")
+            target.failures = 0  # No backoff, so that delivery starts as soon as it is up.
+            if self._is_age_check_due(store):
+                self._read_page(
+                    _DeliveryPass(store, placement, self._age_cutoff_ms(), expire_only=True)
+                )
             else:
-                self._later(target, ctx.config.heartbeat_interval_ms)
+                self._schedule_pass(target, ctx.config.heartbeat_interval_ms)
 
-    def _rest(self, target: Target) -> None:
-        """There are no hints for the target any more."""
+    def _finish_delivery(self, target: HintTarget) -> None:
+        """Mark a target as idle, because no hints are left for it."""
         if target.delivered:
             self._ctx.runtime.log_event("hints_delivered", peer=target.peer, rows=target.delivered)
         self._end_task(target)
         target.busy = target.shedding = False
         target.delivered = target.failures = 0
 
-    def _show(self, target: Target) -> None:
-        """Show operators a delivery that goes on."""
+    def _update_task(self, target: HintTarget) -> None:
+        """Create or update the task that shows the delivery's progress to operators."""
         ctx = self._ctx
         if target.task is None:
-            about, now_ms = f"for {target.peer}", ctx.runtime.now.mono_ms
-            target.task = ctx.tasks.begin(TaskKind.HINTS, about, target.rows, now_ms)
+            subject, now_ms = f"for {target.peer}", ctx.runtime.now.mono_ms
+            target.task = ctx.tasks.begin(TaskKind.HINTS, subject, target.rows, now_ms)
         target.task.total = target.task.done + target.rows
 
-    def _end_task(self, target: Target, why: str = "") -> None:
+    def _end_task(self, target: HintTarget, reason: str = "") -> None:
         if target.task is not None:
-            self._ctx.tasks.end(target.task, self._ctx.runtime.now.mono_ms, why)
+            self._ctx.tasks.end(target.task, self._ctx.runtime.now.mono_ms, reason)
             target.task = None
 
-    def _sweep_due(self, shelf: Shelf) -> bool:
-        oldest_ms = shelf.oldest_ms
-        if oldest_ms is None or self._ctx.runtime.now.mono_ms < shelf.sweep_at_ms:
+    def _is_age_check_due(self, store: HintStore) -> bool:
+        oldest_ms = store.oldest_ms
+        if oldest_ms is None or self._ctx.runtime.now.mono_ms < store.age_check_at_ms:
             return False
-        return oldest_ms < self._too_old_ms()
+        return oldest_ms < self._age_cutoff_ms()
 
-    def _too_old_ms(self) -> int:
-        """Return the wall clock before which a hint is too old; nothing is while in doubt."""
+    def _age_cutoff_ms(self) -> int:
+        """Return the Unix time before which a hint is too old; 0 if the clock is out of sync."""
         ctx = self._ctx
         return ctx.clock.wall_now_ms() - ctx.config.hint_age_ms if ctx.clock.monitor.in_sync else 0
 
-    # --- a page ------------------------------------------------------------------------------
+    # --- delivering one page -----------------------------------------------------------------
 
-    def _read(self, run: _Run) -> None:
-        """Read the next page from disk; end the run if there is none or its time is over."""
-        ctx, shelf = self._ctx, run.shelf
-        if not run.chunk:
-            count = shelf.target.groups_at_once
-            run.chunk, run.todo = run.todo[:count], run.todo[count:]
-            run.after = None
-        if not run.chunk or run.failed or ctx.peers.is_up(shelf.target.peer) == run.sweeps:
-            self._end(run)
+    def _read_page(self, delivery_pass: _DeliveryPass) -> None:
+        """Read the next page from disk.
+
+        The pass ends instead if no groups are left, the last page failed, or the target went up or
+        down.
+        """
+        ctx, store = self._ctx, delivery_pass.store
+        if not delivery_pass.page_groups:
+            count = store.target.groups_per_page
+            delivery_pass.page_groups, delivery_pass.pending_groups = (
+                delivery_pass.pending_groups[:count],
+                delivery_pass.pending_groups[count:],
+            )
+            delivery_pass.after = None
+        if (
+            not delivery_pass.page_groups
+            or delivery_pass.failed
+            or ctx.peers.is_up(store.target.peer) == delivery_pass.expire_only
+        ):
+            self._end_pass(delivery_pass)
             return
-        run.began_ms = ctx.runtime.now.mono_ms
+        delivery_pass.page_started_ms = ctx.runtime.now.mono_ms
         scan = ScanRecords(
-            shelf.hidden,
-            run.chunk,
+            store.system_keyspace,
+            delivery_pass.page_groups,
             b"",
-            run.after,
+            delivery_pass.after,
             None,
             limits.storage.PAGE_ROWS_MAX,
             limits.storage.PAGE_BYTES_MAX,
-            keys_only=run.sweeps,
+            keys_only=delivery_pass.expire_only,
             for_purge=True,
         )
-        ctx.runtime.send_request(STORE, scan, 0, partial(self._paged, run))
+        ctx.runtime.send_request(STORE, scan, 0, partial(self._on_page, delivery_pass))
 
-    def _paged(self, run: _Run, page: object) -> None:
-        """Sort out a page: damaged, too old, to be sent."""
+    def _on_page(self, delivery_pass: _DeliveryPass, page: object) -> None:
+        """Discard the corrupt and the outdated hints of a page, and send the others."""
         assert isinstance(page, ScanRecordsResult)
-        run.after = page.next
+        delivery_pass.after = page.next
         if page.next is None:
-            run.chunk = []
-        damaged = [
+            delivery_pass.page_groups = []
+        corrupt = [
             k for k, r in zip(page.keys, page.rows, strict=True) if not isinstance(r, Record)
         ]
-        if damaged:
-            self._drop_damaged(run, damaged)
+        if corrupt:
+            self._discard_corrupt(delivery_pass, corrupt)
         records = [row for row in page.rows if isinstance(row, Record)]
-        old = [record for record in records if stamped_ms(record) < run.too_old_ms]
+        old = [
+            record for record in records if newest_stamp_ms(record) < delivery_pass.age_cutoff_ms
+        ]
         if old:
-            records = [record for record in records if stamped_ms(record) >= run.too_old_ms]
+            records = [
+                record
+                for record in records
+                if newest_stamp_ms(record) >= delivery_pass.age_cutoff_ms
+            ]
             self._ctx.metrics.hints_dropped_for_age += len(old)
-            self._hand_over(run, [record.key for record in old])
+            self._queue_anti_entropy(delivery_pass, [record.key for record in old])
         if not page.keys:
-            self._read(run)  # that took no time worth a pause
+            self._read_page(delivery_pass)  # An empty page is too cheap to need a pause.
             return
-        if run.sweeps or not records:
-            self._drop(run, old)
+        if delivery_pass.expire_only or not records:
+            self._remove_hints(delivery_pass, old)
             return
-        save = ReplicaWriteRequest(run.placement.keyspace_id, run.placement.epoch, records)
-        then = partial(self._saved, run, records, old)
+        request = ReplicaWriteRequest(
+            delivery_pass.placement.keyspace_id, delivery_pass.placement.epoch, records
+        )
+        callback = partial(self._on_response, delivery_pass, records, old)
         deadline_ms = self._ctx.runtime.deadline(
             self._ctx.config.repair_timeout_ms
-        )  # as large, as patient
-        self._ctx.runtime.send_request(run.shelf.target.peer, save, deadline_ms, then)
+        )  # A page of hints is as large as a page of repair, so it gets the same timeout.
+        self._ctx.runtime.send_request(
+            delivery_pass.store.target.peer, request, deadline_ms, callback
+        )
 
-    def _saved(self, run: _Run, records: list[Record], old: list[Record], reply: object) -> None:
-        """Remove what the target took; what it did not take stays for a later run.
+    def _on_response(
+        self,
+        delivery_pass: _DeliveryPass,
+        records: list[Record],
+        old: list[Record],
+        response: object,
+    ) -> None:
+        """Remove the hints that the target no longer needs, and keep the others for a later pass.
 
-        What failed may have been too large for the way. In smaller and smaller pages it ends up
-        alone, and holds up its own group only.
+        A page may have failed because it was too large for the link. The following pages therefore
+        cover fewer and fewer groups, until the problem delays only the group that causes it.
         """
-        target = run.shelf.target
-        if isinstance(reply, PeerFailure):
-            run.failed = True
-            target.groups_at_once = max(1, target.groups_at_once // 2)
+        target = delivery_pass.store.target
+        if isinstance(response, PeerFailure):
+            delivery_pass.failed = True
+            target.groups_per_page = max(1, target.groups_per_page // 2)
             done = []
         else:
-            assert isinstance(reply, ReplicaWriteResponse)
-            outcomes = reply.statuses or [KeyStatus.OK] * len(records)
-            done = [r for r, outcome in zip(records, outcomes, strict=True) if outcome in _DONE]
-            self._ctx.metrics.hints_delivered += sum(o is KeyStatus.OK for o in outcomes)
-            run.delivered += len(done)
-            target.groups_at_once = min(limits.hints.GROUPS_PER_PAGE_MAX, target.groups_at_once + 1)
+            assert isinstance(response, ReplicaWriteResponse)
+            statuses = response.statuses or [KeyStatus.OK] * len(records)
+            done = [
+                r for r, status in zip(records, statuses, strict=True) if status in _FINAL_STATUSES
+            ]
+            self._ctx.metrics.hints_delivered += sum(o is KeyStatus.OK for o in statuses)
+            delivery_pass.delivered += len(done)
+            target.groups_per_page = min(
+                limits.hints.GROUPS_PER_PAGE_MAX, target.groups_per_page + 1
+            )
         if len(done) < len(records):
-            taken = {record.key for record in done}
-            left = [record.key for record in records if record.key not in taken]
-            run.groups_left.update(dict.fromkeys(run.placement.groups_of(left)))
-        self._drop(run, old + done)
+            done_keys = {record.key for record in done}
+            remaining = [record.key for record in records if record.key not in done_keys]
+            delivery_pass.retry_groups.update(
+                dict.fromkeys(delivery_pass.placement.groups_of(remaining))
+            )
+        self._remove_hints(delivery_pass, old + done)
 
-    def _drop(self, run: _Run, records: list[Record]) -> None:
-        """Remove hints from the disk, each only if it still is this one; then go on."""
+    def _remove_hints(self, delivery_pass: _DeliveryPass, records: list[Record]) -> None:
+        """Remove hints from the disk unless they have changed, then continue the pass."""
         if not records:
-            self._go_on(run)
+            self._schedule_next_page(delivery_pass)
             return
         keys = [record.key for record in records]
-        groups = run.placement.groups_of(keys)
+        groups = delivery_pass.placement.groups_of(keys)
         checksums = [record.checksum for record in records]
-        message = PurgeRecords(run.shelf.hidden, groups, keys, checksums)
-        self._ctx.runtime.send_request(STORE, message, 0, partial(self._dropped, run, groups))
+        message = PurgeRecords(delivery_pass.store.system_keyspace, groups, keys, checksums)
+        self._ctx.runtime.send_request(
+            STORE, message, 0, partial(self._on_removed, delivery_pass, groups)
+        )
 
-    def _dropped(self, run: _Run, groups: list[int], reply: object) -> None:
-        assert isinstance(reply, PurgeRecordsResult)
-        for group, row, value_bytes in zip(groups, reply.rows, reply.value_bytes, strict=True):
-            if row is None:  # a newer hint was merged into it, or it was damaged
-                run.groups_left[group] = None
+    def _on_removed(
+        self, delivery_pass: _DeliveryPass, groups: list[int], response: object
+    ) -> None:
+        assert isinstance(response, PurgeRecordsResult)
+        for group, row, value_bytes in zip(
+            groups, response.rows, response.value_bytes, strict=True
+        ):
+            if row is None:  # A newer hint was merged into the row, or the row is corrupt.
+                delivery_pass.retry_groups[group] = None
             else:
-                size = weight(row) + value_bytes
-                run.shelf.account(-1, -size)
-                self._tell(run.shelf.target, size)
-        self._go_on(run)
+                size = hint_bytes(row) + value_bytes
+                delivery_pass.store.add_usage(-1, -size)
+                self._report_progress(delivery_pass.store.target, size)
+        self._schedule_next_page(delivery_pass)
 
-    def _tell(self, target: Target, size: int) -> None:
-        """Show operators one hint less."""
+    def _report_progress(self, target: HintTarget, size: int) -> None:
+        """Count one removed hint in the target's task."""
         task = target.task
         if task is not None:
             task.done += 1
             task.bytes += size - limits.hints.ROW_OVERHEAD_BYTES
             task.total = task.done + target.rows
 
-    def _go_on(self, run: _Run) -> None:
-        """Read the next page, after a pause as long as this one took and a little more."""
+    def _schedule_next_page(self, delivery_pass: _DeliveryPass) -> None:
+        """Schedule the next page after a pause slightly longer than the current page took."""
         now_ms = self._ctx.runtime.now.mono_ms
-        took_ms = min(now_ms - run.began_ms, limits.hints.PAUSE_MS_MAX)
+        duration_ms = min(now_ms - delivery_pass.page_started_ms, limits.hints.PAUSE_MS_MAX)
         self._ctx.runtime.call_at(
-            now_ms + self._ctx.config.hint_pause_ms + took_ms, partial(self._read, run)
+            now_ms + self._ctx.config.hint_pause_ms + duration_ms,
+            partial(self._read_page, delivery_pass),
         )
 
-    def _end(self, run: _Run) -> None:
-        """Leave the shelf as the run found it, but for what is gone; plan the next run."""
-        ctx, shelf = self._ctx, run.shelf
-        target = shelf.target
-        over = not run.chunk and not run.todo
-        if run.sweeps:
-            if over:
-                shelf.oldest_ms = run.too_old_ms  # what is left was stamped later
-                shelf.sweep_at_ms = (
+    def _end_pass(self, delivery_pass: _DeliveryPass) -> None:
+        """Return the unfinished groups to the hint store, and schedule the next pass."""
+        ctx, store = self._ctx, delivery_pass.store
+        target = store.target
+        complete = not delivery_pass.page_groups and not delivery_pass.pending_groups
+        if delivery_pass.expire_only:
+            if complete:
+                store.oldest_ms = delivery_pass.age_cutoff_ms  # All remaining hints are newer.
+                store.age_check_at_ms = (
                     ctx.runtime.now.mono_ms
                     + ctx.config.hint_age_ms // limits.hints.EXPIRY_CHECKS_PER_AGE
                 )
-            self._later(target, 0 if not over else ctx.config.heartbeat_interval_ms)
+            self._schedule_pass(target, 0 if not complete else ctx.config.heartbeat_interval_ms)
             return
-        # What was not taken comes last.
-        left = [group for group in (*run.chunk, *run.todo) if group not in run.groups_left]
-        shelf.groups.update(dict.fromkeys(left) | run.groups_left)
-        target.delivered += run.delivered
-        if run.failed or (run.groups_left and not run.delivered and not run.damaged):
+        # Groups with rejected hints go to the end of the queue.
+        remaining = [
+            group
+            for group in (*delivery_pass.page_groups, *delivery_pass.pending_groups)
+            if group not in delivery_pass.retry_groups
+        ]
+        store.groups.update(dict.fromkeys(remaining) | delivery_pass.retry_groups)
+        target.delivered += delivery_pass.delivered
+        if delivery_pass.failed or (
+            delivery_pass.retry_groups
+            and not delivery_pass.delivered
+            and not delivery_pass.found_corruption
+        ):
             backoff = min(target.failures, limits.hints.BACKOFF_DOUBLINGS_MAX)
             target.failures += 1
-            self._later(target, ctx.config.heartbeat_interval_ms << backoff)
+            self._schedule_pass(target, ctx.config.heartbeat_interval_ms << backoff)
             return
         target.failures = 0
-        if not shelf.groups:
-            shelf.emptied()
-        self._later(target, ctx.config.hint_pause_ms)
+        if not store.groups:
+            store.reset()
+        self._schedule_pass(target, ctx.config.hint_pause_ms)
 
-    # --- what is not delivered ---------------------------------------------------------------
+    # --- hints that cannot be delivered ------------------------------------------------------
 
-    def _hand_over(self, run: _Run, keys: list[bytes]) -> None:
-        for group in run.placement.groups_of(keys):
-            self._ctx.tasks.repair_queue.add(run.shelf.keyspace_id, group, run.shelf.target.peer)
+    def _queue_anti_entropy(self, delivery_pass: _DeliveryPass, keys: list[bytes]) -> None:
+        for group in delivery_pass.placement.groups_of(keys):
+            self._ctx.tasks.repair_queue.add(
+                delivery_pass.store.keyspace_id, group, delivery_pass.store.target.peer
+            )
 
-    def _drop_damaged(self, run: _Run, keys: list[bytes]) -> None:
-        """A damaged hint cannot be delivered any more, which is no failure of the target."""
-        run.damaged = True
+    def _discard_corrupt(self, delivery_pass: _DeliveryPass, keys: list[bytes]) -> None:
+        """Discard corrupt hints. This does not count as a failure of the target."""
+        delivery_pass.found_corruption = True
         self._ctx.metrics.corrupt_rows += len(keys)
-        self._hand_over(run, keys)
-        groups = run.placement.groups_of(keys)
-        purge_corrupt_hints(self._ctx.runtime, run.shelf.hidden, groups, keys)
-        run.groups_left.update(dict.fromkeys(groups))
+        self._queue_anti_entropy(delivery_pass, keys)
+        groups = delivery_pass.placement.groups_of(keys)
+        purge_corrupt_rows(self._ctx.runtime, delivery_pass.store.system_keyspace, groups, keys)
+        delivery_pass.retry_groups.update(dict.fromkeys(groups))

@@ -1,16 +1,12 @@
-"""Removes the hints of keyspaces that were dropped, page by page, also after a restart.
+"""The storage format of hints, and the bookkeeping of their number, size and age.
 
-What is to be removed is a fact until it is done. The fact is asked for after the last hint was, so
-when it is durable all hints are there to be seen. The hints for a member that was removed go the
-same way. A new member of its name has the same hidden keyspace, which takes no hint before it is
-empty.
+A hint is an unchanged record, with its original key and shard group, in the node's ordinary record
+table. Each pair of target and user keyspace has its own *system keyspace* for its hints. The
+storage operations that merge, scan, remove and count records therefore work for hints too, and two
+hints for one key are merged into one.
 
-What hints a node keeps: for whom, of which keyspace, how many, how old.
-
-Hints are records in the node's own table, in a hidden keyspace for each target and keyspace: same
-key, same group, unchanged record. So what merges, pages, removes and counts records does it for
-hints, and two hints of one key become one. No layout names a hidden keyspace, and so nobody can
-ask for one, no hash tree covers it and no cache holds it.
+System keyspaces do not appear in the layout. No request can address them, and neither the Merkle
+trees nor the row cache include them.
 """
 
 from collections import deque
@@ -33,216 +29,235 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
-from dynakv.node.replica.purge import _ignore, purge_corrupt_hints
+from dynakv.node.replica.purge import _ignore, purge_corrupt_rows
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.runtime import Runtime
 from dynakv.node.state.tasks import Task
 
 
-class HintFigures(Struct, frozen=True):
-    """The hints on disk for one peer; bytes with `limits.hints.ROW_OVERHEAD_BYTES` a row."""
+class HintStats(Struct, frozen=True):
+    """Statistics of the hints on disk for one peer.
+
+    `bytes` includes `limits.hints.ROW_OVERHEAD_BYTES` for each row.
+    """
 
     node_id: str
     rows: int
     bytes: int
-    age_ms: int | None = None  # none is stamped earlier; None: a former life kept them
+    # An upper bound on the hints' age. None if they are from an earlier run.
+    age_ms: int | None = None
 
 
-class HintClearing:
-    """Empties hidden keyspaces, one page at a time each."""
+class HintCleanup:
+    """Empties the system keyspaces of obsolete hint stores, each one page at a time."""
 
     def __init__(self, runtime: Runtime, config: NodeConfig) -> None:
-        """Begin with none."""
+        """Start with nothing to remove."""
         self._runtime = runtime
         self._config = config
-        self._busy: dict[int, None] = {}  # hidden keyspaces that are not empty yet
+        self._clearing: dict[int, None] = {}  # The system keyspaces that are being emptied.
 
-    def clears(self, hidden: int) -> bool:
-        """Say whether what is written to a hidden keyspace now may be removed."""
-        return hidden in self._busy
+    def is_clearing(self, system_keyspace: int) -> bool:
+        """Return True if a system keyspace is being emptied, so that new hints could be removed."""
+        return system_keyspace in self._clearing
 
-    def clear(self, hidden: int, groups_count: int) -> None:
-        """Remove every row of a hidden keyspace, and remember that until it is done."""
-        if self.clears(hidden):  # nothing came since
+    def clear(self, system_keyspace: int, groups_count: int) -> None:
+        """Remove every row of a system keyspace. A metadata entry records this until it is done."""
+        if self.is_clearing(system_keyspace):  # No hints were added since the cleanup started.
             return
-        self._busy[hidden] = None
-        message = PutMetadata({group_key(DROPPED_HINTS, hidden, groups_count): b""})
+        self._clearing[system_keyspace] = None
+        message = PutMetadata({group_key(DROPPED_HINTS, system_keyspace, groups_count): b""})
 
-        def kept(reply: object) -> None:
-            assert isinstance(reply, PutMetadataResult)
-            self.go_on(hidden, groups_count)
+        def on_persisted(result: object) -> None:
+            assert isinstance(result, PutMetadataResult)
+            self.resume(system_keyspace, groups_count)
 
-        self._runtime.send_request(STORE, message, 0, kept)
+        self._runtime.send_request(STORE, message, 0, on_persisted)
 
-    def go_on(self, hidden: int, groups_count: int) -> None:
-        """Remove what is left of a hidden keyspace that is to be emptied."""
-        self._busy[hidden] = None
-        self._group(hidden, groups_count, 0, None)
+    def resume(self, system_keyspace: int, groups_count: int) -> None:
+        """Remove the remaining rows of a system keyspace whose cleanup is already recorded."""
+        self._clearing[system_keyspace] = None
+        self._clear_page(system_keyspace, groups_count, 0, None)
 
-    def _group(self, hidden: int, groups_count: int, group: int, after: bytes | None) -> None:
-        """Remove the next page of a group, then go on with the next group."""
+    def _clear_page(
+        self, system_keyspace: int, groups_count: int, group: int, after: bytes | None
+    ) -> None:
+        """Remove the page of `group` that follows the key `after`, then continue with the rest."""
         if group == groups_count:
-            done: dict[str, bytes | None] = {group_key(DROPPED_HINTS, hidden, groups_count): None}
+            done: dict[str, bytes | None] = {
+                group_key(DROPPED_HINTS, system_keyspace, groups_count): None
+            }
             self._runtime.send_request(STORE, PutMetadata(done), 0, _ignore)
-            del self._busy[hidden]  # what is written from now on comes after that
+            del self._clearing[system_keyspace]  # The store runs later writes after this removal.
             return
-        scan = scan_for_purge(hidden, group, after)
+        scan = scan_for_purge(system_keyspace, group, after)
 
-        def read(reply: object) -> None:
-            assert isinstance(reply, ScanRecordsResult)
-            if not reply.keys:  # of what was removed lately a page may be empty and yet go on
-                following = group if reply.next is not None else group + 1
-                self._group(hidden, groups_count, following, reply.next)
+        def on_page(result: object) -> None:
+            assert isinstance(result, ScanRecordsResult)
+            if not result.keys:  # After recent removals, even an empty page can have a successor.
+                next_group = group if result.next is not None else group + 1
+                self._clear_page(system_keyspace, groups_count, next_group, result.next)
                 return
-            checksums = [row.checksum if isinstance(row, Record) else 0 for row in reply.rows]
-            drop = PurgeRecords(hidden, [group] * len(reply.keys), reply.keys, checksums)
-            self._runtime.send_request(STORE, drop, 0, partial(dropped, reply))
+            checksums = [row.checksum if isinstance(row, Record) else 0 for row in result.rows]
+            purge = PurgeRecords(
+                system_keyspace, [group] * len(result.keys), result.keys, checksums
+            )
+            self._runtime.send_request(STORE, purge, 0, partial(on_purged, result))
 
-        def dropped(page: ScanRecordsResult, reply: object) -> None:
-            assert isinstance(reply, PurgeRecordsResult)
-            stayed = [
-                key for key, row in zip(page.keys, reply.rows, strict=True) if row is None
-            ]  # damaged
-            purge_corrupt_hints(self._runtime, hidden, [group] * len(stayed), stayed)
-            go_on = partial(self._group, hidden, groups_count, group, page.keys[-1])
-            self._runtime.call_at(self._runtime.now.mono_ms + self._config.hint_pause_ms, go_on)
+        def on_purged(page: ScanRecordsResult, result: object) -> None:
+            assert isinstance(result, PurgeRecordsResult)
+            remaining = [
+                key for key, row in zip(page.keys, result.rows, strict=True) if row is None
+            ]  # These rows are corrupt.
+            purge_corrupt_rows(self._runtime, system_keyspace, [group] * len(remaining), remaining)
+            next_page = partial(
+                self._clear_page, system_keyspace, groups_count, group, page.keys[-1]
+            )
+            self._runtime.call_at(self._runtime.now.mono_ms + self._config.hint_pause_ms, next_page)
 
-        self._runtime.send_request(STORE, scan, 0, read)
+        self._runtime.send_request(STORE, scan, 0, on_page)
 
 
-def hidden_keyspace(peer: NodeId, keyspace_id: int) -> int:
-    """Return the id of the keyspace that holds the hints of a keyspace for a peer.
+def hint_keyspace_id(peer: NodeId, keyspace_id: int) -> int:
+    """Return the ID of the system keyspace that stores a keyspace's hints for a peer.
 
-    Ids of keyspaces are random and these are hashes: that two are equal is as unlikely as that two
-    random ids are.
+    The ID is a hash. User keyspaces have random IDs, so a collision is as unlikely as one between
+    two user keyspaces.
     """
     return xxh3_64_intdigest(b"hints\0%b\0%016x" % (peer.encode(), keyspace_id))
 
 
-def weight(row: Row) -> int:
-    """Return the bytes that a row counts for; none where there is no row, or nobody can say."""
+def hint_bytes(row: Row) -> int:
+    """Return the size that a row counts towards the hint limits; 0 if it is absent or corrupt."""
     if not isinstance(row, Record):
         return 0
     return len(row.key) + len(row.value or b"") + limits.hints.ROW_OVERHEAD_BYTES
 
 
-def stamped_ms(record: Record) -> int:
-    """Return the wall clock of the newest stamp: a hint is as young as its youngest register."""
+def newest_stamp_ms(record: Record) -> int:
+    """Return the Unix time in milliseconds of a record's newest stamp, which is a hint's age."""
     return wall_ms_of(max(record.value_time, record.expiry_time))
 
 
-class Shelf:
-    """The hints of one keyspace for one target."""
+class HintStore:
+    """The bookkeeping for the hints of one keyspace for one target."""
 
     __slots__ = (
+        "age_check_at_ms",
+        "buffered",
+        "buffered_bytes",
         "bytes",
         "counted",
-        "gone",
         "groups",
         "groups_count",
-        "hidden",
         "keyspace_id",
         "oldest_ms",
+        "removed",
         "rows",
-        "sweep_at_ms",
+        "system_keyspace",
         "target",
-        "waiting",
-        "waiting_bytes",
     )
 
-    def __init__(self, target: "Target", keyspace_id: int, groups_count: int) -> None:
-        """Begin with hints that are not counted yet."""
+    def __init__(self, target: "HintTarget", keyspace_id: int, groups_count: int) -> None:
+        """Create the bookkeeping. The hints on disk still have to be counted."""
         self.target = target
         self.keyspace_id = keyspace_id
-        self.hidden = hidden_keyspace(target.peer, keyspace_id)
+        self.system_keyspace = hint_keyspace_id(target.peer, keyspace_id)
         self.groups_count = groups_count
-        self.counted = False  # what former lives kept is part of `rows`; nothing is written before
-        self.gone = False  # the keyspace was dropped
-        self.rows = 0  # on disk
+        # True once `rows` includes the hints of earlier runs. No hint is written before that.
+        self.counted = False
+        self.removed = False  # The keyspace was dropped or the target was removed.
+        self.rows = 0  # The number of hints on disk.
         self.bytes = 0
-        # Groups that may have hints on disk. Invariant: a group with hints is here, or in the run
-        # of the delivery, or the reply to the write of its hints is not here yet.
+        # Groups that may have hints on disk. Invariant: a group with hints is either listed here,
+        # or held by the current delivery pass, or the write of its hints has not been confirmed
+        # yet.
         self.groups: dict[int, None] = {}
-        self.waiting: deque[tuple[int, Record]] = deque()  # with their groups; not on disk yet
-        self.waiting_bytes = 0
-        self.oldest_ms: int | None = None  # no hint on disk is stamped earlier; None: no hint
-        self.sweep_at_ms = 0  # monotonic: not looked through for old ones before
+        # Hints that are not on disk yet, with their groups.
+        self.buffered: deque[tuple[int, Record]] = deque()
+        self.buffered_bytes = 0
+        # A lower bound on the stamps of the hints on disk, as a Unix time. None if there are none.
+        self.oldest_ms: int | None = None
+        self.age_check_at_ms = 0  # The earliest monotonic time of the next scan for old hints.
 
-    def found(self, rows: int, size: int) -> None:
-        """Take note of what former lives left here; it may be in any group, and of any age."""
+    def record_existing(self, rows: int, size: int) -> None:
+        """Record the hints that earlier runs left on disk. Their groups and ages are unknown."""
         self.counted = True
-        self.account(rows, size + rows * limits.hints.ROW_OVERHEAD_BYTES)
+        self.add_usage(rows, size + rows * limits.hints.ROW_OVERHEAD_BYTES)
         if rows:
             self.groups = dict.fromkeys(range(self.groups_count))
             self.oldest_ms = 0
 
-    def wrote(self, group: int, before: Row, after: Record) -> None:
-        """Take note of a hint that is durable now."""
-        self.account(int(before is None), weight(after) - weight(before))
+    def record_write(self, group: int, before: Row, after: Record) -> None:
+        """Record a hint that has become durable."""
+        self.add_usage(int(before is None), hint_bytes(after) - hint_bytes(before))
         self.groups[group] = None
-        known, ms = self.oldest_ms, stamped_ms(after)
+        known, ms = self.oldest_ms, newest_stamp_ms(after)
         self.oldest_ms = ms if known is None else min(known, ms)
 
-    def account(self, rows: int, size: int) -> None:
-        """Count rows and bytes more (or less) on disk, for the target as well."""
-        if not self.gone:
+    def add_usage(self, rows: int, size: int) -> None:
+        """Add rows and bytes, which may be negative, to this store's and the target's totals."""
+        if not self.removed:
             self.rows += rows
             self.bytes += size
             self.target.rows += rows
             self.target.bytes += size
 
-    def emptied(self) -> None:
-        """All hints that were known of are gone: count from nothing, whatever damage had hidden."""
-        self.account(-self.rows, -self.bytes)
+    def reset(self) -> None:
+        """Reset the totals because all hints are gone. This corrects errors from corrupt rows."""
+        self.add_usage(-self.rows, -self.bytes)
         self.oldest_ms = None
 
 
-class Target:
-    """A peer for which hints are kept, and how their delivery stands."""
+class HintTarget:
+    """A peer for which this node stores hints, and the state of their delivery."""
 
     __slots__ = (
         "busy",
         "bytes",
         "delivered",
         "failures",
-        "groups_at_once",
+        "groups_per_page",
         "peer",
         "rows",
         "shedding",
-        "shelves",
+        "stores",
         "task",
     )
 
     def __init__(self, peer: NodeId) -> None:
-        """Begin with no hints."""
+        """Start with no hints."""
         self.peer = peer
-        self.rows = 0  # on disk, over all keyspaces
+        self.rows = 0  # The number of hints on disk in all keyspaces.
         self.bytes = 0
-        self.shelves: dict[int, Shelf] = {}  # by keyspace; the one to look at next first
-        self.busy = False  # a timer or a reply will go on with the delivery
-        self.failures = 0  # attempts in a row that brought nothing there
-        self.groups_at_once = limits.hints.GROUPS_PER_PAGE_MAX  # that the next page may be of
-        self.delivered = 0  # since there were none
-        self.shedding = False  # hints found no room since there were none
-        self.task: Task | None = None  # for operators; None: the target is away, or needs nothing
+        self.stores: dict[int, HintStore] = {}  # By keyspace ID, in round-robin order.
+        self.busy = False  # A pending timer or request will continue the delivery.
+        self.failures = 0  # Consecutive passes that failed or delivered nothing.
+        # The maximum number of groups in the next page.
+        self.groups_per_page = limits.hints.GROUPS_PER_PAGE_MAX
+        self.delivered = 0  # Hints delivered since the backlog was last empty.
+        # Hints were rejected for lack of space since the backlog was last empty.
+        self.shedding = False
+        # The progress that operators see. None if the target is down or has no hints.
+        self.task: Task | None = None
 
-    def waiting_bytes(self) -> int:
-        """Return the bytes on their way to the disk. O(keyspaces)."""
-        return sum(shelf.waiting_bytes for shelf in self.shelves.values())
+    def buffered_bytes(self) -> int:
+        """Return the size of the hints that are not on disk yet, summed over all keyspaces."""
+        return sum(store.buffered_bytes for store in self.stores.values())
 
     def oldest_ms(self) -> int | None:
-        """Return a wall clock before which no hint on disk was stamped; None if nobody knows.
+        """Return a lower bound on the stamps of the hints on disk as a Unix time, or None.
 
-        What a former life kept is of unknown age until it was delivered or looked through.
+        The age of hints from an earlier run is unknown until they have been delivered or scanned.
         """
-        known = [shelf.oldest_ms for shelf in self.shelves.values() if shelf.oldest_ms is not None]
+        known = [store.oldest_ms for store in self.stores.values() if store.oldest_ms is not None]
         return min(known, default=0) or None
 
-    def next_shelf(self) -> Shelf | None:
-        """Return a shelf that may hold hints, each in turn; None if there is none."""
-        for keyspace_id in list(self.shelves):
-            shelf = self.shelves.pop(keyspace_id)
-            self.shelves[keyspace_id] = shelf
-            if shelf.groups:
-                return shelf
+    def next_store(self) -> HintStore | None:
+        """Return the next hint store that may have hints, in round-robin order, or None."""
+        for keyspace_id in list(self.stores):
+            store = self.stores.pop(keyspace_id)
+            self.stores[keyspace_id] = store
+            if store.groups:
+                return store
         return None

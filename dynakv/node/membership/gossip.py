@@ -1,10 +1,10 @@
-"""Gossip as a part of the node: what `core/gossip/swim.py` asks goes to peers, what they ask comes
-back.
+"""Connects the SWIM state machine (`core/gossip/swim.py`) to the node's timers and peer requests.
 
-It stands beside the heartbeats (`node/membership/heartbeat.py`). Those sample clocks, compare
-layouts and say within a second who can be reached from here, which decides whom to ask first.
-Gossip says what the cluster as a whole believes of a member, at a cost that does not grow with the
-members; operators see it. Neither is ever counted towards a quorum.
+Gossip runs alongside the heartbeats (`node/membership/heartbeat.py`). Heartbeats sample clocks,
+compare layouts, and detect within a second which peers this node can reach. That determines which
+replicas a coordinator contacts first. Gossip provides the cluster-wide view of each member that
+operators see, at a cost per node that does not grow with the cluster. Neither of them ever counts
+towards a quorum.
 """
 
 from collections.abc import Callable
@@ -26,123 +26,123 @@ from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.state.context import Context
 from dynakv.version import __version__
 
-# The times of gossip at the product's heartbeat; other heartbeats scale them.
-_TIMES: Final = GossipIntervals()
+# The gossip intervals for the default heartbeat interval. They are scaled for other values.
+_DEFAULT_INTERVALS: Final = GossipIntervals()
 
 
-class Gossiping:
-    """One node's voice and ears."""
+class Gossiper:
+    """Runs the gossip protocol on this node."""
 
     def __init__(self, ctx: Context) -> None:
-        """Begin with every peer alive until shown otherwise."""
+        """Start the protocol, with every peer initially considered alive."""
         self._ctx = ctx
-        self._machine = Swim(
+        self._swim = Swim(
             ctx.node_id,
             [str(member.node_id) for member in ctx.topology.layout.members],
             ctx.topology.layout.cluster_id,
-            scaled(ctx.config.heartbeat_interval_ms),
+            scale_intervals(ctx.config.heartbeat_interval_ms),
             ctx.runtime.random,
-            self._ask,
+            self._send,
             ctx.runtime.now.mono_ms,
         )
         self._members = dict.fromkeys(ctx.peers.ids)
-        ctx.topology.subscribe(self._follow)
-        self._wakes_ms = -1  # the next timer set
-        self._described_ms = ctx.runtime.now.mono_ms
-        self._describe()
-        self._sleep()
+        ctx.topology.subscribe(self._on_layout_change)
+        self._timer_ms = -1  # The time of the next timer, or -1 if none is set.
+        self._meta_updated_ms = ctx.runtime.now.mono_ms
+        self._update_meta()
+        self._set_timer()
 
-    def _follow(self) -> None:
-        """Count members in and out, as the layout says."""
+    def _on_layout_change(self) -> None:
+        """Add and remove gossip members to match the layout."""
         peers = dict.fromkeys(self._ctx.peers.ids)
         for gone in [peer for peer in self._members if peer not in peers]:
-            self._machine.remove_member(gone)
+            self._swim.remove_member(gone)
         for peer in peers:
-            self._machine.add_member(peer)
+            self._swim.add_member(peer)
         self._members = peers
 
-    def asked(
-        self, sender: str, question: GossipRequest, reply: Callable[[PeerResponse], None]
+    def handle_request(
+        self, sender: str, request: GossipRequest, respond: Callable[[PeerResponse], None]
     ) -> None:
-        """Take a peer's message; it is answered once, perhaps later."""
+        """Handle a peer's gossip request. `respond` is called once, possibly later."""
 
-        def answer(found: GossipResponse) -> None:
-            reply(
+        def on_response(response: GossipResponse) -> None:
+            respond(
                 PeerFailure(FailureReason.CLUSTER_MISMATCH)
-                if isinstance(found, NotAMember)
-                else found
+                if isinstance(response, NotAMember)
+                else response
             )
 
-        self._machine.handle_request(sender, question, self._ctx.runtime.now.mono_ms, answer)
-        self._done()
+        self._swim.handle_request(sender, request, self._ctx.runtime.now.mono_ms, on_response)
+        self._after_step()
 
     def states(self) -> dict[str, Liveness]:
         """Return the gossip state of each peer."""
-        return self._machine.states()
+        return self._swim.states()
 
     def leave(self) -> None:
-        """Tell some peers now, and by them all, that this node stops."""
-        self._wake()
-        self._machine.leave()
-        self._done()
+        """Announce that this node is shutting down to a few peers, which spread the news."""
+        self._on_timer()
+        self._swim.leave()
+        self._after_step()
 
-    def _ask(
-        self, to: str, question: GossipRequest, timeout_ms: int, then: ResponseCallback
+    def _send(
+        self, to: str, request: GossipRequest, timeout_ms: int, callback: ResponseCallback
     ) -> None:
         ctx = self._ctx
 
-        def answered(reply: object) -> None:
-            known = isinstance(reply, Ack | PingReqAck | PushPull)
-            then(reply if known else None, ctx.runtime.now.mono_ms)  # type: ignore[arg-type]
-            self._done()
+        def on_response(response: object) -> None:
+            known = isinstance(response, Ack | PingReqAck | PushPull)
+            callback(response if known else None, ctx.runtime.now.mono_ms)  # type: ignore[arg-type]
+            self._after_step()
 
         ctx.runtime.send_request(
-            NodeId(to), question, ctx.runtime.now.mono_ms + timeout_ms, answered, timed=False
+            NodeId(to), request, ctx.runtime.now.mono_ms + timeout_ms, on_response, timed=False
         )
 
-    def _done(self) -> None:
-        """End a turn of the machine: report what it changed its mind about, and sleep."""
-        for node_id, state in self._machine.take_changes():
+    def _after_step(self) -> None:
+        """Log the state changes that the state machine has made, and set its next timer."""
+        for node_id, state in self._swim.take_changes():
             self._ctx.runtime.log_event("peer_" + state.value, peer=node_id, why="gossip")
-        self._sleep()
+        self._set_timer()
 
-    def _sleep(self) -> None:
-        due_ms = self._machine.wake_at()
-        if self._wakes_ms < 0 or due_ms < self._wakes_ms:
-            self._wakes_ms = due_ms
-            self._ctx.runtime.call_at(due_ms, self._wake)
+    def _set_timer(self) -> None:
+        due_ms = self._swim.wake_at()
+        if self._timer_ms < 0 or due_ms < self._timer_ms:
+            self._timer_ms = due_ms
+            self._ctx.runtime.call_at(due_ms, self._on_timer)
 
-    def _wake(self) -> None:
+    def _on_timer(self) -> None:
         now_ms = self._ctx.runtime.now.mono_ms
-        self._wakes_ms = -1
-        if now_ms - self._described_ms >= self._ctx.config.heartbeat_interval_ms:
-            self._described_ms = now_ms
-            self._describe()
-        self._machine.tick(now_ms)
-        self._done()
+        self._timer_ms = -1
+        if now_ms - self._meta_updated_ms >= self._ctx.config.heartbeat_interval_ms:
+            self._meta_updated_ms = now_ms
+            self._update_meta()
+        self._swim.tick(now_ms)
+        self._after_step()
 
-    def _describe(self) -> None:
-        """Say how this node is: its clock against the median of its peers' clocks."""
+    def _update_meta(self) -> None:
+        """Publish this node's version and the offset of its clock from the median of its peers."""
         ctx = self._ctx
         offsets = [ctx.clock.monitor.peer_offset_ms(peer) for peer in ctx.peers.ids]
         known = [offset for offset in offsets if offset is not None]
         median_ms = sorted(known)[len(known) // 2] if known else 0
-        self._machine.set_meta(NodeMeta(version=__version__, clock_offset_ms=-median_ms))
+        self._swim.set_meta(NodeMeta(version=__version__, clock_offset_ms=-median_ms))
 
 
-def scaled(heartbeat_interval_ms: int) -> GossipIntervals:
-    """Return the intervals of gossip for such a heartbeat: all of them in proportion."""
-    t = _TIMES
+def scale_intervals(heartbeat_interval_ms: int) -> GossipIntervals:
+    """Return the gossip intervals, scaled in proportion to the given heartbeat interval."""
+    defaults = _DEFAULT_INTERVALS
 
     def scale(ms: int) -> int:
-        return max(1, ms * heartbeat_interval_ms // t.probe_ms)
+        return max(1, ms * heartbeat_interval_ms // defaults.probe_ms)
 
     return GossipIntervals(
-        probe_ms=scale(t.probe_ms),
-        probe_timeout_ms=scale(t.probe_timeout_ms),
-        suspicion_min_ms=scale(t.suspicion_min_ms),
-        suspicion_max_ms=scale(t.suspicion_max_ms),
-        gossip_ms=scale(t.gossip_ms),
-        push_pull_ms=scale(t.push_pull_ms),
-        pause_ms=t.pause_ms,
+        probe_ms=scale(defaults.probe_ms),
+        probe_timeout_ms=scale(defaults.probe_timeout_ms),
+        suspicion_min_ms=scale(defaults.suspicion_min_ms),
+        suspicion_max_ms=scale(defaults.suspicion_max_ms),
+        gossip_ms=scale(defaults.gossip_ms),
+        push_pull_ms=scale(defaults.push_pull_ms),
+        pause_ms=defaults.pause_ms,
     )

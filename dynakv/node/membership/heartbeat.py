@@ -1,9 +1,15 @@
-"""Heartbeats: signs of life, clock samples, and the check that both nodes mean the same cluster."""
+"""Heartbeats between nodes: failure detection, clock samples and compatibility checks.
+
+Each node sends a heartbeat to every peer. The exchange shows that the peer is reachable, samples
+its clock, and verifies that both nodes belong to the same cluster and have the same shared
+settings. It also carries the data for `node/membership/rollback_detection.py` and
+`node/membership/max_downtime.py`.
+"""
 
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId, encode
-from dynakv.node.membership.max_downtime import Horizon
-from dynakv.node.membership.rollback_detection import Lives
+from dynakv.node.membership.max_downtime import DowntimeCheck
+from dynakv.node.membership.rollback_detection import RollbackDetector
 from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
 from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
@@ -17,79 +23,92 @@ from dynakv.node.state.context import Context
 
 
 class Heartbeat:
-    """Asks every peer once per interval; more often while it is down or this clock is doubted."""
+    """Sends heartbeats to all peers and responds to theirs.
 
-    def __init__(self, ctx: Context, horizon: Horizon, lives: Lives) -> None:
-        """Begin at the first tick; `horizon` hears how long the peers have been running."""
+    Each peer gets one heartbeat per interval. It gets them more often while it is down or while
+    this node's clock is out of sync.
+    """
+
+    def __init__(
+        self, ctx: Context, downtime_check: DowntimeCheck, rollback_detector: RollbackDetector
+    ) -> None:
+        """Schedule the first heartbeats. The peers' uptimes are passed to `downtime_check`."""
         self._ctx = ctx
-        self._horizon = horizon
-        self._lives = lives
-        lives.on_unsure = self._ask_soon
+        self._downtime_check = downtime_check
+        self._rollback_detector = rollback_detector
+        rollback_detector.on_suspected_rollback = self._send_soon
         self._due_ms = dict.fromkeys(ctx.peers.ids, 0)
-        self._settings: dict[tuple[str, str], int] = {}  # by peer and name, where once not alike
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._round)
+        # By peer and setting, the last value seen if it has ever differed.
+        self._settings: dict[tuple[str, str], int] = {}
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._tick)
 
-    def hurry(self) -> None:
-        """Ask every peer at the next look: this node's clock leapt."""
+    def send_all_soon(self) -> None:
+        """Send a heartbeat to every peer at the next check, because this node's clock jumped."""
         self._due_ms = dict.fromkeys(self._due_ms, 0)
 
-    def _ask_soon(self, peer: str) -> None:
+    def _send_soon(self, peer: str) -> None:
         self._due_ms[NodeId(peer)] = 0
 
-    def answer(self, sender: str, beat: PeerHeartbeatRequest) -> PeerResponse:
-        """Reply to a peer's heartbeat."""
+    def handle_request(self, sender: str, request: PeerHeartbeatRequest) -> PeerResponse:
+        """Return the response to a peer's heartbeat."""
         ctx = self._ctx
-        if not self._same(sender, beat):
+        if not self._check_cluster(sender, request):
             return PeerFailure(FailureReason.CLUSTER_MISMATCH)
-        if not self._lives.whole(sender, (beat.known_run_id, beat.known_sequence), beat.epoch):
+        if not self._rollback_detector.check_claim(
+            sender, (request.known_run_id, request.known_sequence), request.epoch
+        ):
             return PeerFailure(FailureReason.RECOVERING)
-        ctx.peers.set_client_address(sender, beat.client_address)
-        if beat.shared_settings:
-            self._compare(sender, beat.shared_settings)
+        ctx.peers.set_client_address(sender, request.client_address)
+        if request.shared_settings:
+            self._check_shared_settings(sender, request.shared_settings)
         return PeerHeartbeatResponse(
             ctx.topology.layout.cluster_id,
             ctx.topology.layout_digest,
             ctx.runtime.now.wall_ms,
             ctx.config.client_address,
             ctx.store.persisted.hlc_upper_bound_ms,
-            self._horizon.up_ms(),
+            self._downtime_check.uptime_ms(),
             ctx.topology.layout.epoch,
-            self._lives.life,
-            *self._lives.claim(sender),
+            self._rollback_detector.run_id,
+            *self._rollback_detector.claim_for(sender),
             disk_usage=ctx.store.disk_usage,
         )
 
-    def _compare(self, peer: str, settings: dict[str, int]) -> None:
-        """Say once where a peer has another value of what has to be the same on all nodes."""
-        for setting, here in self._ctx.config.shared_settings.items():
-            there = settings.get(setting, here)
-            if there != self._settings.get((peer, setting), here):
-                self._settings[peer, setting] = there
-                if there != here:
+    def _check_shared_settings(self, peer: str, settings: dict[str, int]) -> None:
+        """Log once if a peer has a different value for a setting that must match on all nodes."""
+        for setting, local_value in self._ctx.config.shared_settings.items():
+            peer_value = settings.get(setting, local_value)
+            if peer_value != self._settings.get((peer, setting), local_value):
+                self._settings[peer, setting] = peer_value
+                if peer_value != local_value:
                     self._ctx.runtime.log_event(
-                        "setting_differs", setting=setting, here=here, peer=peer, there=there
+                        "config_mismatch",
+                        setting=setting,
+                        here=local_value,
+                        peer=peer,
+                        there=peer_value,
                     )
 
-    def _round(self) -> None:
+    def _tick(self) -> None:
         ctx = self._ctx
         now_ms = ctx.runtime.now.mono_ms
         interval_ms = ctx.config.heartbeat_interval_ms
         ctx.runtime.call_at(
-            now_ms + interval_ms // limits.membership.CHECKS_PER_HEARTBEAT, self._round
+            now_ms + interval_ms // limits.membership.CHECKS_PER_HEARTBEAT, self._tick
         )
         for silent in ctx.peers.reachability.tick(now_ms):
             ctx.runtime.log_event("peer_down", peer=silent, why="silent")
         for peer in ctx.peers.ids:
             if now_ms >= self._due_ms.get(peer, 0):
-                self._beat(peer)
+                self._send(peer)
 
-    def _beat(self, peer: NodeId) -> None:
+    def _send(self, peer: NodeId) -> None:
         ctx = self._ctx
         interval_ms = ctx.config.heartbeat_interval_ms
-        asked_ms = ctx.runtime.now.mono_ms
-        self._due_ms[peer] = asked_ms + interval_ms
-        claim = self._lives.claim(peer)
-        beat = PeerHeartbeatRequest(
+        sent_ms = ctx.runtime.now.mono_ms
+        self._due_ms[peer] = sent_ms + interval_ms
+        claim = self._rollback_detector.claim_for(peer)
+        request = PeerHeartbeatRequest(
             ctx.topology.layout.cluster_id,
             ctx.topology.layout_digest,
             ctx.runtime.now.wall_ms,
@@ -101,29 +120,35 @@ class Heartbeat:
             else ctx.config.shared_settings,
         )
 
-        def beaten(reply: object) -> None:
+        def on_response(response: object) -> None:
             if not (ctx.peers.is_up(peer) and ctx.clock.monitor.in_sync):
                 self._due_ms[peer] = (
                     ctx.runtime.now.mono_ms + interval_ms // limits.membership.CHECKS_PER_HEARTBEAT
                 )
-            if isinstance(reply, PeerFailure):
-                if reply.reason is FailureReason.CLUSTER_MISMATCH:
-                    self._bring_layout(peer)
-                    self._distrust(peer)
-            elif isinstance(reply, PeerHeartbeatResponse) and self._same(peer, reply):
-                self._lives.answered(peer, claim, reply.run_id)
-                # Before this node believes its clock, and so before it serves anybody, a majority
-                # has said what it knows of it.
-                if self._lives.whole(peer, (reply.known_run_id, reply.known_sequence), reply.epoch):
-                    self._beaten(peer, reply, asked_ms)
+            if isinstance(response, PeerFailure):
+                if response.reason is FailureReason.CLUSTER_MISMATCH:
+                    self._push_layout(peer)
+                    self._mark_incompatible(peer)
+            elif isinstance(response, PeerHeartbeatResponse) and self._check_cluster(
+                peer, response
+            ):
+                self._rollback_detector.record_accepted_claim(peer, claim, response.run_id)
+                # The clock counts as in sync only after samples from a majority, and the node
+                # serves no clients before that. So by then, a majority has also checked it for a
+                # rollback.
+                if self._rollback_detector.check_claim(
+                    peer, (response.known_run_id, response.known_sequence), response.epoch
+                ):
+                    self._record_response(peer, response, sent_ms)
 
-        ctx.runtime.send_request(peer, beat, asked_ms + interval_ms, beaten)
+        ctx.runtime.send_request(peer, request, sent_ms + interval_ms, on_response)
 
-    def _bring_layout(self, peer: NodeId) -> None:
-        """Tell a member its layout that has none with this node: it asks nobody whom it has not.
+    def _push_layout(self, peer: NodeId) -> None:
+        """Send the current layout to a peer whose older layout does not include this node.
 
-        So it is after a restore from a time before the others came. Not at the first refusal: where
-        the layout has only just changed everybody hears of it anyway.
+        Such a peer would never request it, because it contacts only the members of its own layout.
+        This happens after a restore from a time before the other members joined. The first
+        rejection is ignored, because a layout that has only just changed reaches all nodes anyway.
         """
         ctx = self._ctx
         if (
@@ -135,46 +160,57 @@ class Heartbeat:
                 peer, PushLayoutRequest(encode(ctx.topology.layout)), until_ms, lambda _: None
             )
 
-    def _beaten(self, peer: NodeId, reply: PeerHeartbeatResponse, asked_ms: int) -> None:
+    def _record_response(self, peer: NodeId, response: PeerHeartbeatResponse, sent_ms: int) -> None:
         ctx = self._ctx
-        ctx.peers.record_heartbeat(peer, reply.client_address, reply.disk_usage)
-        self._horizon.heard(peer, reply)
+        ctx.peers.record_heartbeat(peer, response.client_address, response.disk_usage)
+        self._downtime_check.handle_heartbeat(peer, response)
         ctx.peers.record_response(peer)
-        if ctx.clock.monitor.add_sample(peer, reply.wall_ms, asked_ms, ctx.runtime.now.mono_ms):
-            event = "clock_in_sync" if ctx.clock.monitor.in_sync else "clock_doubted"
+        if ctx.clock.monitor.add_sample(peer, response.wall_ms, sent_ms, ctx.runtime.now.mono_ms):
+            event = "clock_in_sync" if ctx.clock.monitor.in_sync else "clock_out_of_sync"
             ctx.runtime.log_event(
                 event, peer=peer, offset_ms=ctx.clock.monitor.peer_offset_ms(peer) or 0
             )
 
-    def _same(self, peer: str, theirs: PeerHeartbeatRequest | PeerHeartbeatResponse) -> bool:
-        """Say whether a peer means the same cluster, be its layout older or newer than this one."""
+    def _check_cluster(
+        self, peer: str, message: PeerHeartbeatRequest | PeerHeartbeatResponse
+    ) -> bool:
+        """Return True if a peer belongs to this cluster, even with an older or newer layout.
+
+        The peer is marked as compatible or incompatible accordingly.
+        """
         layout = self._ctx.topology.layout
-        same = theirs.cluster_id == layout.cluster_id
-        if same and theirs.epoch == layout.epoch:
-            same = theirs.layout_digest == self._ctx.topology.layout_digest
+        same = message.cluster_id == layout.cluster_id
+        if same and message.epoch == layout.epoch:
+            same = message.layout_digest == self._ctx.topology.layout_digest
         if same:
             self._ctx.peers.mark_compatible(peer)
         else:
-            self._distrust(peer)
+            self._mark_incompatible(peer)
         return same
 
-    def heard_stranger(self, header: Header) -> None:
-        """Say of a member that speaks another version why nothing is taken from it.
+    def handle_rejected_header(self, header: Header) -> None:
+        """Mark a member as incompatible if its frame was rejected for its protocol version.
 
-        Not while the member answers as it should: then somebody else goes by its name.
+        This does nothing while the member responds normally, because the frame must then come from
+        another process that uses its node ID.
         """
         ctx, peer = self._ctx, header.node_id
-        theirs, ours = header.version, PROTOCOL_VERSION
+        peer_version, local_version = header.version, PROTOCOL_VERSION
         is_member = header.cluster_id == ctx.topology.layout.cluster_id and peer in ctx.peers.ids
         if (
             is_member
-            and theirs != ours
+            and peer_version != local_version
             and not (ctx.peers[peer].answered_heartbeat and ctx.peers.is_up(peer))
         ):
-            why = f"it speaks version {theirs} of the nodes' protocol and this node version {ours}"
-            self._distrust(peer, f"{why}: run the same DynaKV on all nodes")
+            reason = (
+                f"it uses version {peer_version} of the peer protocol, but this node uses version "
+                f"{local_version}"
+            )
+            self._mark_incompatible(peer, f"{reason}. Run the same DynaKV version on all nodes.")
 
-    def _distrust(self, peer: str, why: str = "its members or keyspaces differ") -> None:
-        """Say once why a peer cannot be worked with; it serves nobody here."""
-        if self._ctx.peers.mark_incompatible(peer, why):
-            self._ctx.runtime.log_event("peer_foreign", peer=peer, why=why)
+    def _mark_incompatible(
+        self, peer: str, reason: str = "its members or keyspaces differ"
+    ) -> None:
+        """Stop using a peer for requests, and log the reason once."""
+        if self._ctx.peers.mark_incompatible(peer, reason):
+            self._ctx.runtime.log_event("peer_incompatible", peer=peer, why=reason)

@@ -1,35 +1,39 @@
-"""Whether a node that comes back holds what it had acknowledged: peers remember its lives.
+"""Detects that a restarted node has lost data that it had acknowledged.
 
-A data directory that was lost, or set back to an older state without `dynakv restore`, looks
-healthy from inside. So every life of a node has a name of its own, which heads its frames beside
-the number of transactions that its disk has committed. Each node remembers of each peer the life
-and the highest number that it heard, durably once a second, and tells it in every heartbeat. Who
-hears a claim about itself knows from the list of its own lives, on its disk, whether it still has
-all that: a life that the list lacks, or a number beyond where that life ended, was forgotten. Then
-all groups here recover (`node/repair/recovery.py`), Raft members come back under other ids, and
-only when that is durable is the heartbeat answered.
+A data directory that was wiped, or rolled back without `dynakv restore`, looks healthy to the node
+itself, so its peers have to notice the loss. Every *run* (one start of the process) has a unique
+ID. Each frame header carries that ID and the number of transactions that the node has committed.
+Every node records the run and the highest number that it has seen from each peer, persists them
+once per second, and sends them back in every heartbeat. This pair is called a *claim*.
 
-Until a new life has answered a claim, its answers count for nothing: it is *unsure*. That is one
-heartbeat, after which it counts as up anyway.
+A node checks each claim about itself against the list of its own runs on its disk. It has lost data
+if the run is not in the list, or if the number is beyond the end of that run. It then marks all its
+shard groups as recovering (`node/repair/recovery.py`), and its Raft members rejoin under new IDs.
+It accepts the heartbeat only once that is durable.
 
-A node that was removed and one that joins later under its name are two members
-(`Member.joined_epoch`). What was heard of the first is nothing that the second could have
-forgotten: a claim goes when a layout comes in force that has another member of that name, and
-frames of who knows only an older layout neither make claims nor count as a life.
+Until a new run has accepted a peer's claim, the peer suspects a rollback and does not count the
+node's responses towards quorums. This takes one heartbeat, which the node needs anyway before it
+counts as up.
 
-A life that ended commits nothing more. So where a peer hears one go on that is not this one, a
-second process runs under this node's name, on a copy of its directory or on an empty one: it has
-the node's address now, say, while this one still reaches the others. Both would count as the same
-replica, so this one halts, whom that peer does not ask. Frames of a life that did end may come late
-and out of order, but not for seconds: what the peer knows of it has to rise `TWIN_STEPS` times,
-`TWIN_STEP_MS` apart. By then a process that began on an older or an empty directory still recovers,
-and has answered no read that lacks what was written here.
+Reused node IDs: a node that was removed and a later node with the same ID are different members
+(`Member.joined_epoch`), and claims about the first do not apply to the second. A claim is discarded
+when a layout with a different member of that ID becomes active. Frames from a node with an older
+layout neither make claims nor count as a run.
 
-What this does not see: what was lost that no peer remembers, because all of them were killed within
-the second before, or that only those remember who cannot be reached. If these stay away while the
-node begins `LIVES_KEPT` more lives that others hear, it is not seen afterwards either: a life that
-the list lacks may then be one of its own that made room, and no healthy node may take itself for
-one that forgot, since all of them could at once.
+Duplicate processes: a run that has ended commits nothing more. If a peer sees another run of this
+node make progress, a second process is using this node's ID with a copied or empty directory. For
+example, that process may have taken over the node's address while this one can still reach the
+other nodes. Both would count as the same replica, so this process halts, because it is the one that
+the peer does not send its requests to. Frames of an ended run can arrive late and out of order, but
+not for seconds. The claim must therefore rise `DUPLICATE_EVIDENCE_STEPS` times, at least
+`DUPLICATE_EVIDENCE_GAP_MS` apart. At that point, a process that started from an older or empty
+directory is still recovering, so it has not served a read that lacks this process's writes.
+
+Limitations: a loss goes undetected if no peer has a record of the lost commits, because all peers
+were killed within a second of them, or if the peers that have one are unreachable. If those peers
+stay unreachable during `RUNS_KEPT` further runs that other peers see, the loss is not detected
+later either. A run that is missing from the list may then just have been evicted from it. A healthy
+node must never conclude that it has lost data, because all nodes could do so at once.
 """
 
 from collections.abc import Callable
@@ -43,192 +47,218 @@ from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import Header
 from dynakv.node.state.context import Context
 
-Claim = tuple[int, int]  # a life, and how many transactions it was heard to have committed
+Claim = tuple[int, int]  # A run ID, and the highest commit number that was seen from that run.
 NO_CLAIM: Claim = (0, 0)
-_Rise = tuple[Claim, int, int]  # the highest claim that counted, since when, how often it had risen
+# The last claim that counted as progress, its time, and the number of rises so far.
+_RunProgress = tuple[Claim, int, int]
 
 
-class Lives:
-    """The lives of this node, and of its peers as far as they were heard."""
+class RollbackDetector:
+    """Tracks the runs of this node and of its peers, and checks claims about this node."""
 
-    def __init__(self, ctx: Context, forgot: Callable[[str], None]) -> None:
-        """Begin a life; `forgot(why)` is called when a peer knows of more than is here."""
+    def __init__(self, ctx: Context, on_data_loss: Callable[[str], None]) -> None:
+        """Record a new run. `on_data_loss(reason)` is called if a claim reveals lost commits."""
         self._ctx = ctx
-        self._forgot = forgot
-        remembered, self.life = ctx.store.persisted, ctx.runtime.run_id
-        self._own = _with_one_more(remembered, self.life)  # with where they began
-        self._reached = False  # by a peer, in this life
-        self._made_up: list[int] = [
-            life for life, _ in _claims(remembered.metadata.get(metadata.LOST_RUNS))
+        self._on_data_loss = on_data_loss
+        persisted, self.run_id = ctx.store.persisted, ctx.runtime.run_id
+        # This node's runs, each with the commit number at which it started.
+        self._runs = _append_run(persisted, self.run_id)
+        self._contacted = False  # A peer has contacted this run.
+        self._lost_runs: list[int] = [
+            run_id for run_id, _ in _decode_claims(persisted.metadata.get(metadata.LOST_RUNS))
         ]
-        self._admitting = False
-        self._rises: dict[str, _Rise] = {}  # by peer, of lives that are not this one
-        self.on_unsure: Callable[[str], None] = lambda _: None  # to be asked soon
-        self._since = self._members()
-        self._known: dict[str, Claim] = {
+        self._recording_loss = False
+        # By peer, the progress that it reports for another run of this node.
+        self._other_run_progress: dict[str, _RunProgress] = {}
+        # Called with a peer that needs a heartbeat soon, because it is suspected of a rollback.
+        self.on_suspected_rollback: Callable[[str], None] = lambda _: None
+        self._joined_epochs = self._read_joined_epochs()
+        self._claims: dict[str, Claim] = {
             peer: claim
-            for peer, fact in metadata.peer_entries(remembered.metadata, metadata.PEER)
-            for claim, since in [_heard(fact)]
-            if peer in ctx.peers.ids and since == self._since[peer]
+            for peer, encoded in metadata.peer_entries(persisted.metadata, metadata.PEER)
+            for claim, joined_epoch in [_decode_peer_entry(encoded)]
+            if peer in ctx.peers.ids and joined_epoch == self._joined_epochs[peer]
         }
-        self._kept = dict(self._known)  # what of that is on disk
-        self._keep({metadata.RUNS: msgpack.encode(self._own)})
-        ctx.topology.subscribe(self._forget_members)
+        self._persisted_claims = dict(self._claims)  # The claims that are on disk.
+        self._persist({metadata.RUNS: msgpack.encode(self._runs)})
+        ctx.topology.subscribe(self._remove_former_members)
         ctx.runtime.call_at(
-            ctx.runtime.now.mono_ms + limits.membership.PEER_STATE_PERSIST_MS, self._remember
+            ctx.runtime.now.mono_ms + limits.membership.PEER_STATE_PERSIST_MS, self._persist_claims
         )
 
-    def _members(self) -> dict[str, int]:
-        """Return since which epoch each name stands for the member that it stands for now."""
+    def _read_joined_epochs(self) -> dict[str, int]:
+        """Return the epoch at which each current member joined, by node ID."""
         members = self._ctx.topology.layout.members
         return {m.node_id: 0 if m.joined_epoch is UNSET else m.joined_epoch for m in members}
 
-    # --- what is known of peers --------------------------------------------------------------
+    # --- claims about peers ------------------------------------------------------------------
 
-    def heard(self, header: Header) -> None:
-        """Take note of a frame; called for every one."""
-        peer, life, sequence = header.node_id, header.run_id, header.commit_sequence
-        if header.epoch < self._since.get(peer, 0):
+    def handle_header(self, header: Header) -> None:
+        """Record the sender's run and commit number. This is called for every frame."""
+        peer, run_id, sequence = header.node_id, header.run_id, header.commit_sequence
+        if header.epoch < self._joined_epochs.get(peer, 0):
             return
-        known = self._known.get(peer)
+        known = self._claims.get(peer)
         if known is None:
-            self._known[peer] = (life, sequence)
-        elif known[0] != life:
+            self._claims[peer] = (run_id, sequence)
+        elif known[0] != run_id:
             if self._ctx.peers.suspect_rollback(peer):
-                self.on_unsure(peer)
+                self.on_suspected_rollback(peer)
         else:
             if sequence > known[1]:
-                self._known[peer] = (life, sequence)
+                self._claims[peer] = (run_id, sequence)
             self._ctx.peers.clear_rollback_suspicion(peer)
 
-    def claim(self, peer: str) -> Claim:
-        """Return what a heartbeat tells a peer about itself."""
-        return self._known.get(peer, NO_CLAIM)
+    def claim_for(self, peer: str) -> Claim:
+        """Return the claim about a peer that this node sends to it in heartbeats."""
+        return self._claims.get(peer, NO_CLAIM)
 
-    def answered(self, peer: str, claim: Claim, life: int) -> None:
-        """Take note that a life of a peer has made good on a claim: it counts from now on."""
-        known = self._known.get(peer, NO_CLAIM)
-        if known[0] == claim[0] != life:
-            self._known[peer] = (life, 0)  # the next frame says how far it is
+    def record_accepted_claim(self, peer: str, claim: Claim, run_id: int) -> None:
+        """Record that a peer's new run has accepted `claim`, so that its responses count again."""
+        known = self._claims.get(peer, NO_CLAIM)
+        if known[0] == claim[0] != run_id:
+            self._claims[peer] = (run_id, 0)  # The next frame provides the commit number.
             self._ctx.peers.clear_rollback_suspicion(peer)
 
-    def _remember(self) -> None:
-        """Make durable what changed; one small operation for all peers."""
+    def _persist_claims(self) -> None:
+        """Persist the claims that have changed, in one small operation for all peers."""
         ctx = self._ctx
         ctx.runtime.call_at(
-            ctx.runtime.now.mono_ms + limits.membership.PEER_STATE_PERSIST_MS, self._remember
+            ctx.runtime.now.mono_ms + limits.membership.PEER_STATE_PERSIST_MS, self._persist_claims
         )
-        changed = {p: claim for p, claim in self._known.items() if self._kept.get(p) != claim}
+        changed = {
+            p: claim for p, claim in self._claims.items() if self._persisted_claims.get(p) != claim
+        }
         if changed and not ctx.store.disk_usage:
-            self._kept.update(changed)
-            names = {
-                metadata.peer_key(metadata.PEER, peer): msgpack.encode((*claim, self._since[peer]))
+            self._persisted_claims.update(changed)
+            entries = {
+                metadata.peer_key(metadata.PEER, peer): msgpack.encode(
+                    (*claim, self._joined_epochs[peer])
+                )
                 for peer, claim in changed.items()
             }
-            self._keep(names)
+            self._persist(entries)
 
-    def _forget_members(self) -> None:
-        """Forget who is no member any more: who comes again under that name begins anew."""
-        before, self._since = self._since, self._members()
-        gone = [peer for peer in self._known if self._since.get(peer) != before.get(peer)]
+    def _remove_former_members(self) -> None:
+        """Discard the claims about former members. A new member with the same ID starts afresh."""
+        before, self._joined_epochs = self._joined_epochs, self._read_joined_epochs()
+        gone = [peer for peer in self._claims if self._joined_epochs.get(peer) != before.get(peer)]
         for peer in gone:
-            del self._known[peer]
-            self._kept.pop(peer, None)
+            del self._claims[peer]
+            self._persisted_claims.pop(peer, None)
             self._ctx.peers.clear_rollback_suspicion(peer)
         if gone:
-            self._keep(dict.fromkeys(metadata.peer_key(metadata.PEER, peer) for peer in gone))
+            self._persist(dict.fromkeys(metadata.peer_key(metadata.PEER, peer) for peer in gone))
 
-    def _keep(self, named: dict[str, bytes] | dict[str, None]) -> None:
-        self._ctx.runtime.send_request(STORE, PutMetadata({**named}), 0, lambda _: None)
+    def _persist(self, entries: dict[str, bytes] | dict[str, None]) -> None:
+        self._ctx.runtime.send_request(STORE, PutMetadata({**entries}), 0, lambda _: None)
 
-    # --- what peers know of this node --------------------------------------------------------
+    # --- claims about this node --------------------------------------------------------------
 
-    def whole(self, sender: str, claim: Claim, epoch: int) -> bool:
-        """Say whether this node has what a peer heard of it, or has begun to make up for it.
+    def check_claim(self, sender: str, claim: Claim, epoch: int) -> bool:
+        """Check a peer's claim about this node, and start recovery if it reveals data loss.
 
-        `epoch` is that of the peer's layout.
+        Returns True if this node has the claimed commits, or has durably recorded their loss.
+        `epoch` is the epoch of the peer's layout. The node halts if the claim reveals a duplicate
+        process.
         """
-        if not self._reached:
-            self._reached = True
-            self._keep({metadata.LAST_CONTACTED_RUN: msgpack.encode(self.life)})
-        if epoch < self._since.get(self._ctx.node_id, 0):  # it was another one of this name
+        if not self._contacted:
+            self._contacted = True
+            self._persist({metadata.LAST_CONTACTED_RUN: msgpack.encode(self.run_id)})
+        # The claim is about an earlier member with this ID.
+        if epoch < self._joined_epochs.get(self._ctx.node_id, 0):
             return True
-        if self._goes_on(sender, claim):
-            why = f"another process runs as node {self._ctx.node_id}: {sender} hears it. Stop one"
-            self._ctx.runtime.halt(f"{why}, or give it an id and a directory of its own")
+        if self._is_duplicate_running(sender, claim):
+            reason = f"another process runs as node {self._ctx.node_id}, according to {sender}"
+            self._ctx.runtime.halt(
+                f"{reason}. Stop one of the two, or give it its own node ID and data directory."
+            )
             return False
-        if self._has(claim) or claim[0] in self._made_up:
+        if self._has_commits(claim) or claim[0] in self._lost_runs:
             return True
-        if not self._admitting:
-            self._admitting = True
-            life, sequence = claim
-            self._forgot(f"{sender} knows of commit {sequence} in life {life:016x} of this node")
-            made_up = [*self._made_up, life][-limits.membership.RUNS_KEPT :]
-            # Behind the marks of the groups, on the way to the disk as well.
+        if not self._recording_loss:
+            self._recording_loss = True
+            run_id, sequence = claim
+            self._on_data_loss(
+                f"{sender} saw commit {sequence} in run {run_id:016x} of this node,"
+                " but the data directory does not have it"
+            )
+            lost_runs = [*self._lost_runs, run_id][-limits.membership.RUNS_KEPT :]
+            # The store writes this after the groups' recovery marks.
             message = PutMetadata(
-                {metadata.LOST_RUNS: msgpack.encode([(one, 0) for one in made_up])}
+                {
+                    metadata.LOST_RUNS: msgpack.encode(
+                        [(lost_run_id, 0) for lost_run_id in lost_runs]
+                    )
+                }
             )
 
-            def durable(_: object) -> None:
-                self._admitting = False
-                self._made_up = made_up
+            def on_durable(_: object) -> None:
+                self._recording_loss = False
+                self._lost_runs = lost_runs
 
-            self._ctx.runtime.send_request(STORE, message, 0, durable)
+            self._ctx.runtime.send_request(STORE, message, 0, on_durable)
         return False
 
-    def _goes_on(self, sender: str, claim: Claim) -> bool:
-        """Say whether a life that is not this one is still committing, as this peer hears it.
+    def _is_duplicate_running(self, sender: str, claim: Claim) -> bool:
+        """Return True if a peer's claims show that another run of this node is still committing.
 
-        Peers are not compared with each other: each remembers how far it heard a dead life itself.
+        The claims of different peers are not compared, because each peer may have last seen an
+        ended run at a different commit number.
         """
-        if claim[0] in (0, self.life):
+        if claim[0] in (0, self.run_id):
             return False
         now_ms = self._ctx.runtime.now.mono_ms
-        (life, sequence), since_ms, steps = self._rises.get(sender, (NO_CLAIM, 0, 0))
-        if claim[0] != life:
-            self._rises[sender] = (claim, now_ms, 0)
+        (run_id, sequence), since_ms, steps = self._other_run_progress.get(sender, (NO_CLAIM, 0, 0))
+        if claim[0] != run_id:
+            self._other_run_progress[sender] = (claim, now_ms, 0)
         elif (
             claim[1] > sequence and now_ms - since_ms >= limits.membership.DUPLICATE_EVIDENCE_GAP_MS
         ):
-            self._rises[sender] = (claim, now_ms, steps + 1)
+            self._other_run_progress[sender] = (claim, now_ms, steps + 1)
             return steps + 1 >= limits.membership.DUPLICATE_EVIDENCE_STEPS
         return False
 
-    def _has(self, claim: Claim) -> bool:
-        life, sequence = claim
-        if life in (0, self.life):
+    def _has_commits(self, claim: Claim) -> bool:
+        run_id, sequence = claim
+        if run_id in (0, self.run_id):
             return True
-        for place, (own, _) in enumerate(self._own):
-            if own == life:
-                return sequence <= self._own[place + 1][1]  # the next one began where it ended
-        # Older ones made room on a full list, and ended before the first that is left began.
-        if sequence <= (self._own[0][1] if len(self._own) == limits.membership.RUNS_KEPT else 0):
+        for position, (listed_run_id, _) in enumerate(self._runs):
+            if listed_run_id == run_id:
+                # The run ended where the next one started.
+                return sequence <= self._runs[position + 1][1]
+        # Runs that were evicted from a full list ended before the oldest remaining one started.
+        if sequence <= (self._runs[0][1] if len(self._runs) == limits.membership.RUNS_KEPT else 0):
             return True
-        # A life that ended before it was on the list has committed nothing: it was heard only of
-        # the number at which it began, and the next one began there as well.
-        return any(sequence == began for _, began in self._own)
+        # A run that ended before it was added to the list committed nothing. Peers saw only the
+        # number at which it started, and the next run started at the same number.
+        return any(sequence == start_sequence for _, start_sequence in self._runs)
 
 
-def _with_one_more(remembered: PersistedState, life: int) -> list[Claim]:
-    """Return the lives of a node that begins one; the last ones, if they are too many.
+def _append_run(persisted: PersistedState, run_id: int) -> list[Claim]:
+    """Return the list of this node's runs with a new one added, limited to `RUNS_KEPT` items.
 
-    Then the life before makes room where no peer is known to have reached the last two: else a node
-    that is started again and again without being heard would lose the life that peers remember.
+    If the list is full and no peer is known to have contacted the last two runs, the previous run
+    is evicted instead of the oldest. Otherwise a node that restarts repeatedly without reaching its
+    peers would evict the run that they know.
     """
-    own = _claims(remembered.metadata.get(metadata.RUNS))
-    heard, began = remembered.metadata.get(metadata.LAST_CONTACTED_RUN), remembered.commit_sequence
-    if len(own) == limits.membership.RUNS_KEPT and heard is not None:
-        last = msgpack.decode(heard)
-        if last not in (own[-1][0], own[-2][0]):
-            began = own.pop()[1]
-    return [*own, (life, began)][-limits.membership.RUNS_KEPT :]
+    runs = _decode_claims(persisted.metadata.get(metadata.RUNS))
+    last_contacted, start_sequence = (
+        persisted.metadata.get(metadata.LAST_CONTACTED_RUN),
+        persisted.commit_sequence,
+    )
+    if len(runs) == limits.membership.RUNS_KEPT and last_contacted is not None:
+        last = msgpack.decode(last_contacted)
+        if last not in (runs[-1][0], runs[-2][0]):
+            start_sequence = runs.pop()[1]
+    return [*runs, (run_id, start_sequence)][-limits.membership.RUNS_KEPT :]
 
 
-def _heard(fact: bytes) -> tuple[Claim, int]:
-    """Return what is remembered of a peer, and since when that one was a member."""
-    life, sequence, since = msgpack.decode(fact, type=tuple[int, int, int])
-    return (life, sequence), since
+def _decode_peer_entry(encoded: bytes) -> tuple[Claim, int]:
+    """Decode the persisted claim about a peer, and the epoch at which that peer joined."""
+    run_id, sequence, joined_epoch = msgpack.decode(encoded, type=tuple[int, int, int])
+    return (run_id, sequence), joined_epoch
 
 
-def _claims(fact: bytes | None) -> list[Claim]:
-    return [] if fact is None else msgpack.decode(fact, type=list[Claim])
+def _decode_claims(encoded: bytes | None) -> list[Claim]:
+    return [] if encoded is None else msgpack.decode(encoded, type=list[Claim])

@@ -9,21 +9,21 @@ from typing import Final
 # A peer going down is not a warning, because every ordinary restart looks the same.
 WARNINGS: Final = frozenset(
     {
-        "clock_doubted",
+        "clock_out_of_sync",
         "clock_jumped",
         "data_loss_detected",
         "disk_almost_full",
         "disk_full",
-        "hints_have_no_room",
+        "hint_store_full",
         "layout_refused",
         "meta_group_made_anew",
-        "old_version_on_minority",
-        "peer_foreign",
+        "under_replicated_version",
+        "peer_incompatible",
         "raft_group_stopped",
         "raft_member_lost_state",
         "raft_invalid_message",
         "raft_snapshot_corrupt",
         "recovering",
-        "setting_differs",
+        "config_mismatch",
     }
 )

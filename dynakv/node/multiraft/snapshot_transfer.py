@@ -43,7 +43,7 @@ from dynakv.node.multiraft.flow_control import is_disk_full_for
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.snapshot import Offer
-from dynakv.node.replica.purge import purge_corrupt_hints
+from dynakv.node.replica.purge import purge_corrupt_rows
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.runtime import Runtime
@@ -90,7 +90,7 @@ class RaftClearing:
                 # What stayed is damaged: a scan of keys does not tell.
                 pairs = zip(reply.keys, found.rows, strict=True)
                 stayed = [key for key, row in pairs if row is None]
-                purge_corrupt_hints(ctx.runtime, keyspace, [group] * len(stayed), stayed)
+                purge_corrupt_rows(ctx.runtime, keyspace, [group] * len(stayed), stayed)
                 self._go_on(place, reply.next)
 
             ctx.runtime.send_request(

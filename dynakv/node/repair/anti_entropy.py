@@ -1,8 +1,8 @@
-"""Anti-entropy: replicas compare their hash trees and ship what differs.
+"""Anti-entropy: replicas compare their Merkle trees and transfer the records that differ.
 
-`sync` compares one group with one peer; everything that makes replicas equal without a client's
-request goes through it. Sessions (`node/repair/session.py`) run a few at a time, in the order in
-which they were asked for.
+`AntiEntropy.sync` repairs one shard group between this node and one peer. Periodic repair,
+tombstone GC, streaming and replica recovery all use it. It runs a limited number of repair sessions
+(`node/repair/session.py`) at a time, in the order in which they were requested.
 """
 
 from collections.abc import Callable
@@ -10,107 +10,140 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.repair.session import Ending, Follow, RepairDiff, Session, Synced
+from dynakv.node.repair.session import (
+    AdoptWatermark,
+    RepairDiff,
+    RepairOutcome,
+    RepairResult,
+    RepairSession,
+)
 from dynakv.node.replica.replica import Replica
 from dynakv.node.state.context import Context
 
-Then = Callable[[Synced], None]
-_What = tuple[int, int, NodeId]  # keyspace id, group, peer
+RepairCallback = Callable[[RepairResult], None]
+_SessionKey = tuple[int, int, NodeId]  # The keyspace ID, the shard group and the peer.
 
 
 class AntiEntropy:
-    """Runs the sessions of one node."""
+    """Queues and runs this node's repair sessions."""
 
     def __init__(
-        self, ctx: Context, replica: Replica, on_diff: Callable[[RepairDiff], None], follow: Follow
+        self,
+        ctx: Context,
+        replica: Replica,
+        on_diff: Callable[[RepairDiff], None],
+        adopt_watermark: AdoptWatermark,
     ) -> None:
-        """Begin with nothing to do; `follow` is for groups that recover (`node/repair/session.py`)."""
+        """Start with an empty queue. See `RepairSession` for `on_diff` and `adopt_watermark`."""
         self._ctx = ctx
         self._replica = replica
         self._on_diff = on_diff
-        self._follow = follow
-        # What waits, with the leaves that differ where they are known, and who wants to hear.
-        self._waiting: dict[_What, tuple[dict[int, None] | None, list[Then]]] = {}
+        self._adopt_watermark = adopt_watermark
+        # The queued sessions, each with its differing leaves (if known) and its callbacks.
+        self._queued: dict[_SessionKey, tuple[dict[int, None] | None, list[RepairCallback]]] = {}
         self._running = 0
-        self._beginning = False
+        self._starting = False
 
     def pending(self) -> int:
-        """Return how many sessions run or wait."""
-        return self._running + len(self._waiting)
+        """Return the number of running and queued sessions."""
+        return self._running + len(self._queued)
 
     def sync(
         self,
         keyspace_id: int,
         group: int,
         peer: NodeId,
-        then: Then,
+        callback: RepairCallback,
         leaves: dict[int, None] | None = None,
     ) -> None:
-        """Make a group equal here and on the peer; `then` is called exactly once, perhaps at once.
+        """Repair a shard group between this node and a peer. Both must be replicas of it.
 
-        The comparison begins after this call, unless `leaves`, those that a Compare found to
-        differ, are given. Both must be replicas of the group.
+        Args:
+            keyspace_id: The ID of the group's keyspace.
+            group: The shard group.
+            peer: The other replica.
+            callback: Called exactly once with the result, possibly before this method returns.
+            leaves: The Merkle leaves that an earlier comparison found to differ. Without them, the
+                trees are compared after this call, so the repair covers all writes made before it.
         """
         ctx = self._ctx
         placement = ctx.topology.by_id.get(keyspace_id)
         if placement is None or group >= len(placement.replicas):
-            then(Synced(Ending.FAILED, f"there is no group {group} of keyspace {keyspace_id:x}"))
+            callback(
+                RepairResult(
+                    RepairOutcome.FAILED, f"there is no group {group} of keyspace {keyspace_id:x}"
+                )
+            )
         elif not {ctx.node_id, peer} <= set(placement.replicas[group]) or peer == ctx.node_id:
-            why = f"group {group} has no replicas on both {ctx.node_id} and {peer}"
-            then(Synced(Ending.FAILED, why))
+            reason = f"group {group} is not replicated on both {ctx.node_id} and {peer}"
+            callback(RepairResult(RepairOutcome.FAILED, reason))
         elif not ctx.peers.is_up(peer):
-            then(Synced(Ending.FAILED, f"{peer} is down"))
-        elif len(self._waiting) >= limits.repair.QUEUED_SESSIONS_MAX:
-            why = f"{len(self._waiting)} sessions wait already"
-            then(Synced(Ending.FAILED, why))
+            callback(RepairResult(RepairOutcome.FAILED, f"{peer} is down"))
+        elif len(self._queued) >= limits.repair.QUEUED_SESSIONS_MAX:
+            reason = f"the repair queue is full ({len(self._queued)} sessions)"
+            callback(RepairResult(RepairOutcome.FAILED, reason))
         else:
-            # Whoever asks for what waits already shares it: it has not begun. Leaves of an earlier
-            # moment are no answer to who asks now.
-            what = (keyspace_id, group, peer)
-            _, thens = self._waiting.get(what, (None, []))
-            known = leaves if not thens else None
-            self._waiting[what] = (known, [*thens, then])
-            self._begin()
+            # A caller can share a queued session, because it has not started yet. The shared
+            # session compares the trees again, since leaves found earlier may be outdated for the
+            # new caller.
+            key = (keyspace_id, group, peer)
+            _, callbacks = self._queued.get(key, (None, []))
+            known_leaves = leaves if not callbacks else None
+            self._queued[key] = (known_leaves, [*callbacks, callback])
+            self._start_queued()
 
-    def _begin(self) -> None:
-        if self._beginning:  # a session that ends at once is no reason to recurse
+    def _start_queued(self) -> None:
+        if self._starting:  # Avoid recursion when a session ends immediately.
             return
-        self._beginning = True
-        while self._waiting and self._running < self._ctx.config.repair_sessions:
-            what = next(iter(self._waiting))
-            leaves, thens = self._waiting.pop(what)
-            keyspace_id, group, peer = what
+        self._starting = True
+        while self._queued and self._running < self._ctx.config.repair_sessions:
+            key = next(iter(self._queued))
+            leaves, callbacks = self._queued.pop(key)
+            keyspace_id, group, peer = key
             placement = self._ctx.topology.by_id.get(keyspace_id)
             self._running += 1
             if placement is None:
-                self._ended(thens, Synced(Ending.FAILED, "the keyspace was dropped"))
+                self._on_session_end(
+                    callbacks, RepairResult(RepairOutcome.FAILED, "the keyspace was dropped")
+                )
                 continue
-            ended = partial(self._ended, thens)
+            on_end = partial(self._on_session_end, callbacks)
             merged = self._ctx.store.recovering.get((keyspace_id, group))
-            follow = None if merged is None else self._follow
-            if follow is not None and placement.is_joining(group, peer):
+            adopt_watermark = None if merged is None else self._adopt_watermark
+            if adopt_watermark is not None and placement.is_joining(group, peer):
                 if not merged:
-                    why = "a replica that recovers merges first who was there before"
-                    self._ended(thens, Synced(Ending.NOT_READY, why))
+                    reason = (
+                        "a recovering replica must merge an established replica before a joining "
+                        "one"
+                    )
+                    self._on_session_end(callbacks, RepairResult(RepairOutcome.NOT_READY, reason))
                     continue
-                follow = None  # what the other lacks is not void for that
-            session = Session(
-                self._ctx, self._replica, self._on_diff, placement, group, peer, ended, follow
+                adopt_watermark = None  # A row that a joining replica lacks is not obsolete.
+            session = RepairSession(
+                self._ctx,
+                self._replica,
+                self._on_diff,
+                placement,
+                group,
+                peer,
+                on_end,
+                adopt_watermark,
             )
-            session.start(leaves if follow is None else None)  # it must learn the peer's floor
-        self._beginning = False
+            # A recovering replica always compares the roots, to learn the peer's GC watermark.
+            session.start(leaves if adopt_watermark is None else None)
+        self._starting = False
 
-    def _ended(self, thens: list[Then], synced: Synced) -> None:
+    def _on_session_end(self, callbacks: list[RepairCallback], result: RepairResult) -> None:
         self._running -= 1
-        counters = self._ctx.metrics
-        counters.groups_compared += synced.ending is Ending.DONE
-        counters.groups_differing += synced.differed
-        counters.repair_keys_listed += synced.keys_listed
-        counters.repair_records_in += synced.records_in
-        counters.repair_records_out += synced.records_out
-        counters.repair_bytes_in += synced.bytes_in
-        counters.repair_bytes_out += synced.bytes_out
-        counters.repairs_failed += synced.ending is Ending.FAILED
-        for then in thens:
-            then(synced)
-        self._begin()
+        metrics = self._ctx.metrics
+        metrics.groups_compared += result.outcome is RepairOutcome.DONE
+        metrics.groups_differing += result.differed
+        metrics.repair_keys_listed += result.keys_listed
+        metrics.repair_records_in += result.records_in
+        metrics.repair_records_out += result.records_out
+        metrics.repair_bytes_in += result.bytes_in
+        metrics.repair_bytes_out += result.bytes_out
+        metrics.repairs_failed += result.outcome is RepairOutcome.FAILED
+        for callback in callbacks:
+            callback(result)
+        self._start_queued()

@@ -1,16 +1,18 @@
-"""Heals rows whose damage was seen, without waiting for a client to read them.
+"""Repairs rows that are known to be corrupt, without waiting for a client to read them.
 
-A damaged row may be overwritten only after a while, and only with what was merged from enough other
-replicas (`node/state/corrupt_rows.py`, `node/coordinator/read_repair.py`). A read of its key does
-all of that; so this reads the keys whose time has come. It does not find damage: reads, lists,
-comparisons and scrubs do.
+A corrupt row may be overwritten only after a delay, and only with the merged records of enough
+other replicas (`node/state/corrupt_rows.py`). A quorum read already does that
+(`node/coordinator/read_repair.py`), so this module reads the keys whose delay has passed. It does
+not detect corruption; reads, scans, repair sessions and scrubs do.
 
-A group that has just gone down to two replicas has too few others: what was acknowledged before may
-lie here and on the one that left. That one gives nothing away that this row should hold
-(`node/topology/handoff.py`), so it is asked first, and then the other replica.
+There are two cases in which a quorum read cannot work:
 
-Where too few others will ever answer a row stays damaged, and its key locked, until an operator
-accepts the loss. Then it is healed from those that are up; without any the key was never written.
+* The shard group has just shrunk to two replicas. An acknowledged write may then exist only in the
+  corrupt row and on the node that left. That node does not hand off a record that this row should
+  hold (`node/topology/handoff.py`), so it is read first, followed by the other replica.
+* Too few other replicas will ever respond. The row then stays corrupt and its key stays unavailable
+  until an operator accepts the data loss. After that, the row is repaired from the replicas that
+  are up. If there are none, the key is treated as never written.
 """
 
 from typing import Final
@@ -31,12 +33,12 @@ from dynakv.node.replica.replica import Replica
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
-# What a replica says that has nothing to heal others with.
-_NOTHING_LEFT: Final = (KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE, KeyStatus.RECOVERING)
+# The statuses of a replica that has no usable copy of the row.
+_NO_USABLE_COPY: Final = (KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE, KeyStatus.RECOVERING)
 
 
-class Healer:
-    """Reads damaged keys of this node when they may be healed."""
+class CorruptionRepair:
+    """Periodically repairs those corrupt rows of this node whose delay has passed."""
 
     def __init__(self, ctx: Context, replica: Replica) -> None:
         """Create the repair. It does nothing until `start` is called."""
@@ -46,16 +48,16 @@ class Healer:
     def start(self) -> None:
         """Start checking periodically for corrupt rows that can be repaired."""
         ctx = self._ctx
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms + self._pause_ms(), self._look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + self._poll_interval_ms(), self._poll)
 
-    def _pause_ms(self) -> int:
+    def _poll_interval_ms(self) -> int:
         return (
             self._ctx.config.corruption_repair_delay_ms // limits.repair.CORRUPTION_POLLS_PER_DELAY
         )
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         ctx = self._ctx
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms + self._pause_ms(), self._look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + self._poll_interval_ms(), self._poll)
         if ctx.tasks.repair_paused or not len(ctx.store.corrupt_rows):
             return
         due: dict[int, list[bytes]] = {}
@@ -66,33 +68,45 @@ class Healer:
         for keyspace, keys in due.items():
             placement = ctx.topology.by_id.get(keyspace)
             if placement is not None:
-                self._heal(placement, keys)
+                self._repair(placement, keys)
 
-    def _heal(self, placement: Placement, keys: list[bytes]) -> None:
+    def _repair(self, placement: Placement, keys: list[bytes]) -> None:
         ctx = self._ctx
         groups = placement.groups_of(keys)
-        held = [
+        local_keys = [
             key
             for key, group in zip(keys, groups, strict=True)
             if placement.is_leaderless_replica[group]
         ]
-        ctx.metrics.corruption_repairs += len(held)
-        others = {key: self._others(placement, key) for key in held}
+        ctx.metrics.corruption_repairs += len(local_keys)
+        others = {key: self._source_rounds(placement, key) for key in local_keys}
         for key, rounds in others.items():
             if rounds:
-                _Remains(ctx, self._replica, placement, key, rounds).start()
-        held = [key for key, rounds in others.items() if not rounds]
+                _RowSalvage(ctx, self._replica, placement, key, rounds).start()
+        local_keys = [key for key, rounds in others.items() if not rounds]
         deadline_ms = ctx.runtime.deadline(ctx.config.repair_timeout_ms)
-        for part, places in placement.split_by_quorums(held):
-            some, enough = [held[place] for place in places], part.quorums.repair_sources
+        for part, positions in placement.split_by_quorums(local_keys):
+            part_keys, sources_required = (
+                [local_keys[position] for position in positions],
+                part.quorums.repair_sources,
+            )
             QuorumRead(
-                ctx, self._replica, part, some, enough, 0, deadline_ms, _found, _failed
+                ctx,
+                self._replica,
+                part,
+                part_keys,
+                sources_required,
+                0,
+                deadline_ms,
+                _ignore_result,
+                _ignore_failure,
             ).start()
 
-    def _others(self, placement: Placement, key: bytes) -> list[list[NodeId]]:
-        """Return whom to ask for what is left of a row, round by round; none: a quorum read does.
+    def _source_rounds(self, placement: Placement, key: bytes) -> list[list[NodeId]]:
+        """Return the nodes from which to read a row, in rounds, or [] if a quorum read works.
 
-        With an accepted loss: the others that are up, and who was up when it was accepted.
+        If an operator has accepted the data loss, these are the other replicas that are up now or
+        were up at that time.
         """
         ctx = self._ctx
         (group,) = placement.groups_of([key])
@@ -103,12 +117,12 @@ class Healer:
         if not placement.has_shrunk_to_two(group):
             return []
         before = placement.transitions[group].previous_replicas
-        left = [node for node in before if node not in placement.replicas[group]]
-        return [left, others] if left else []
+        former_replicas = [node for node in before if node not in placement.replicas[group]]
+        return [former_replicas, others] if former_replicas else []
 
 
-class _Remains:
-    """Heals one row with what is left of it on some nodes, if all of them answer."""
+class _RowSalvage:
+    """Repairs one corrupt row from a given list of nodes, all of which must respond."""
 
     def __init__(
         self,
@@ -118,7 +132,7 @@ class _Remains:
         key: bytes,
         rounds: list[list[NodeId]],
     ) -> None:
-        self._accepted = (
+        self._loss_accepted = (
             ctx.store.corrupt_rows.accepted_sources(placement.keyspace_id, key) is not None
         )
         self._ctx = ctx
@@ -126,53 +140,58 @@ class _Remains:
         self._placement = placement
         self._key = key
         self._rounds = rounds
-        self._out = 0
-        self._best: Record | None = None
-        self._floor = 0  # that it stands under
+        self._in_flight = 0
+        self._winner: Record | None = None
+        self._watermark = 0  # The GC watermark that applies to the winner.
 
     def start(self) -> None:
-        """Ask those of the next round, then heal; if anybody says nothing the next look tries."""
+        """Read from the nodes of the next round, or overwrite the row after the last round.
+
+        If any node fails to respond, the attempt stops and a later poll tries again.
+        """
         ctx, placement = self._ctx, self._placement
         nodes = self._rounds.pop(0) if self._rounds else []
-        self._out = len(nodes)
-        load = ReplicaReadRequest(
+        self._in_flight = len(nodes)
+        request = ReplicaReadRequest(
             placement.keyspace_id, placement.epoch, [self._key], for_repair=True
         )
         for node in nodes:
             ctx.runtime.send_request(
-                node, load, ctx.runtime.deadline(ctx.config.repair_timeout_ms), self._loaded
+                node, request, ctx.runtime.deadline(ctx.config.repair_timeout_ms), self._on_response
             )
         if not nodes:
-            self._heal()
+            self._overwrite_row()
 
-    def _loaded(self, reply: object) -> None:
-        if not isinstance(reply, ReplicaReadResponse):
+    def _on_response(self, response: object) -> None:
+        if not isinstance(response, ReplicaReadResponse):
             return
-        (record,), (floor,) = reply.records, reply.watermarks or [0]
-        if reply.statuses is None or reply.statuses == [KeyStatus.OK]:
+        (record,), (watermark,) = response.records, response.watermarks or [0]
+        if response.statuses is None or response.statuses == [KeyStatus.OK]:
             if record is not None and not (record.key == self._key and is_intact(record)):
                 return
-            self._best, self._floor = merge_with_watermarks(self._best, self._floor, record, floor)
-        elif not (self._accepted and reply.statuses[0] in _NOTHING_LEFT):
+            self._winner, self._watermark = merge_with_watermarks(
+                self._winner, self._watermark, record, watermark
+            )
+        elif not (self._loss_accepted and response.statuses[0] in _NO_USABLE_COPY):
             return
-        self._out -= 1
-        if not self._out:
+        self._in_flight -= 1
+        if not self._in_flight:
             self.start()
 
-    def _heal(self) -> None:
-        record = self._best or make_value_record(self._key, None, 0, 0)
+    def _overwrite_row(self) -> None:
+        record = self._winner or make_value_record(self._key, None, 0, 0)
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-        save = ReplicaWriteRequest(
-            keyspace, epoch, [record], repairs_corruption=True, watermarks=[self._floor]
+        request = ReplicaWriteRequest(
+            keyspace, epoch, [record], repairs_corruption=True, watermarks=[self._watermark]
         )
-        self._replica.write(save, lambda _: None, local=True)
+        self._replica.write(request, lambda _: None, local=True)
 
 
-def _found(entries: list[int], records: list[Record | None]) -> None:
-    """The heal itself is a write of the read that found this."""
+def _ignore_result(entries: list[int], records: list[Record | None]) -> None:
+    """Do nothing, because the quorum read itself repairs the corrupt row."""
     del entries, records
 
 
-def _failed(entries: list[int], failure: Failure) -> None:
-    """Too few replicas answered; the next look tries again."""
+def _ignore_failure(entries: list[int], failure: Failure) -> None:
+    """Do nothing. Too few replicas responded, and a later poll tries again."""
     del entries, failure

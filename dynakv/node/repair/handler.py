@@ -12,8 +12,8 @@ from dynakv.node.messages.repair import (
     RepairRequest,
     ReplicaCountRequest,
 )
-from dynakv.node.repair.responder import Comparer
-from dynakv.node.repair.scheduler import Rounds
+from dynakv.node.repair.responder import RepairResponder
+from dynakv.node.repair.scheduler import RepairScheduler
 from dynakv.node.replica.gc_fence import GCFenceService
 from dynakv.node.state.context import Context
 
@@ -22,7 +22,11 @@ class RepairHandler:
     """The entry point for every `RepairRequest`."""
 
     def __init__(
-        self, ctx: Context, responder: Comparer, scheduler: Rounds, gc_fence: GCFenceService
+        self,
+        ctx: Context,
+        responder: RepairResponder,
+        scheduler: RepairScheduler,
+        gc_fence: GCFenceService,
     ) -> None:
         """Route to the given components."""
         self._ctx = ctx
@@ -34,10 +38,10 @@ class RepairHandler:
         """Serve a request from the peer `sender`, and pass the response to `respond`."""
         match request:
             case MerkleCompareRequest():
-                self._scheduler.asked_by(sender, request)
+                self._scheduler.record_peer_exchange(sender, request)
                 self._responder.compare(request, respond)
             case KeyDigestsRequest():
-                self._responder.scan_leaves(request, respond)
+                self._responder.list_key_digests(request, respond)
             case GCFenceRequest():
                 self._gc_fence.raise_fences(request, respond)
             case GCWatermarkRequest():

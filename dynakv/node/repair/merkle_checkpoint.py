@@ -1,18 +1,19 @@
-"""Clean marks: the leaves of groups at rest, on disk, so that a restart need not read every row.
+"""Merkle checkpoints: saves the trees of idle shard groups, so that a restart need not rebuild
+them.
 
-The leaves of a hash tree live in memory. When a group was not written for a while its leaves are
-flushed as a fact (`core.facts.CLEAN`), which `node/state/pending_writes.py` removes before the
-group's next write; a node that is told to stop flushes all groups. So a mark that is found at start
-stands for exactly the rows on disk, whatever happened. Groups without one are unknown and are
-rebuilt.
+Merkle trees are kept in memory. When a group has not been written for a while, its leaves are saved
+as a metadata entry (`MERKLE_CHECKPOINT` in `core/store/metadata.py`). A clean shutdown saves all
+groups. `node/state/pending_writes.py` removes the checkpoint before the group's next write. A
+checkpoint that exists at startup therefore describes exactly the rows on disk, even after a crash.
+A group without one has an unknown tree, which is rebuilt (`node/repair/scrub.py`).
 
-A flush is right only if nothing is on its way to the group: the leaves would lack what is durable
-before the mark is. It takes groups whose last change was reported. What is asked later comes behind
-the flush and removes the mark again.
+A checkpoint is correct only if the group has no write in flight. Such a write would become durable
+before the checkpoint, but would be missing from its leaves. Only groups whose last write has been
+confirmed are therefore saved. A later write is ordered after the checkpoint and removes it again.
 
-A group with a damaged row gets no mark: its tree is without that row, and after a restart nobody
-would know it. A group without a mark is rebuilt from outlines, where the row counts again, so that
-whoever compares the group comes upon the damage.
+A group with a corrupt row gets no checkpoint, because its tree excludes that row and the node would
+not know this after a restart. A rebuilt tree includes the row again, since the rebuild reads only
+keys and checksums. The next repair of the group then finds the corruption.
 """
 
 from collections.abc import Callable
@@ -26,109 +27,116 @@ from dynakv.core.store.operations import PutMetadata
 from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
 
-_Where = tuple[int, int]  # keyspace id, group
+_GroupId = tuple[int, int]  # The keyspace ID and the shard group.
 
 
-class CleanMarks:
-    """Makes groups known at start, and flushes those that are at rest."""
+class MerkleCheckpoints:
+    """Loads the Merkle checkpoints at startup, and saves new ones for idle groups."""
 
     def __init__(self, ctx: Context) -> None:
-        """Read the marks of the data directory, then look for groups at rest now and then."""
+        """Load the checkpoints from the data directory, and schedule the check for idle groups."""
         self._ctx = ctx
-        self._looked_at = 0  # the number of the last change at the last look
-        for keyspace, group, fact in metadata.group_entries(
+        # The number of writes that had been submitted at the last check.
+        self._submitted_at_last_poll = 0
+        for keyspace, group, encoded in metadata.group_entries(
             ctx.store.persisted.metadata, metadata.MERKLE_CHECKPOINT
         ):
-            leaves = leaves_of(fact)
+            leaves = decode_checkpoint(encoded)
             ctx.store.pending_writes.record_checkpoint(keyspace, group)
             if leaves is not None:
                 ctx.store.trees.load_checkpoint(keyspace, group, leaves)
         ctx.runtime.call_at(
-            ctx.runtime.now.mono_ms + ctx.config.merkle_checkpoint_delay_ms, self._look
+            ctx.runtime.now.mono_ms + ctx.config.merkle_checkpoint_delay_ms, self._poll
         )
 
-    def drain(self, then: Callable[[], None]) -> None:
-        """Flush until every known group carries its mark, then call `then`.
+    def checkpoint_all(self, callback: Callable[[], None]) -> None:
+        """Checkpoint every group that can have a checkpoint, then call `callback`.
 
-        Nobody is listened to any more, but what had come in, or what this node does by itself, may
-        still write to a group while others are flushed: pass after pass, until none is left.
+        This is used at shutdown. The node no longer accepts requests, but earlier requests and
+        background work can still write to one group while others are being saved. The method
+        therefore repeats until no group is left.
         """
-        self._ctx.store.pending_writes.after_pending(partial(self._drained, then))
+        self._ctx.store.pending_writes.after_pending(partial(self._checkpoint_remaining, callback))
 
-    def _drained(self, then: Callable[[], None]) -> None:
-        unmarked = self._unmarked()
-        if unmarked:
-            self._flush(unmarked, partial(self.drain, then))
+    def _checkpoint_remaining(self, callback: Callable[[], None]) -> None:
+        remaining = self._groups_without_checkpoint()
+        if remaining:
+            self._save(remaining, partial(self.checkpoint_all, callback))
         else:
-            then()
+            callback()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         ctx = self._ctx
         ctx.runtime.call_at(
-            ctx.runtime.now.mono_ms + ctx.config.merkle_checkpoint_delay_ms, self._look
+            ctx.runtime.now.mono_ms + ctx.config.merkle_checkpoint_delay_ms, self._poll
         )
-        quiet = self._at_rest()
-        self._looked_at = ctx.store.pending_writes.submitted
-        if quiet and not ctx.store.disk_usage:
-            self._flush(quiet, _nothing)
+        idle = self._idle_groups()
+        self._submitted_at_last_poll = ctx.store.pending_writes.submitted
+        if idle and not ctx.store.disk_usage:
+            self._save(idle, _do_nothing)
 
-    def _at_rest(self) -> list[_Where]:
-        """Return the known groups without a mark that were not written since the last look."""
-        writes, looked_at = self._ctx.store.pending_writes, self._looked_at
-        return [where for where in self._unmarked() if not writes.written_since(*where, looked_at)]
+    def _idle_groups(self) -> list[_GroupId]:
+        """Return the groups that need a checkpoint and were not written since the last check."""
+        writes, submitted = self._ctx.store.pending_writes, self._submitted_at_last_poll
+        return [
+            group_id
+            for group_id in self._groups_without_checkpoint()
+            if not writes.written_since(*group_id, submitted)
+        ]
 
-    def _unmarked(self) -> list[_Where]:
-        ctx, marked, known = (
+    def _groups_without_checkpoint(self) -> list[_GroupId]:
+        ctx, has_checkpoint, is_known = (
             self._ctx,
             self._ctx.store.pending_writes.has_checkpoint,
             self._ctx.store.trees.is_known,
         )
-        damaged = ctx.store.corrupt_rows.groups(ctx.topology.by_id)
+        corrupt = ctx.store.corrupt_rows.groups(ctx.topology.by_id)
         return [
             (keyspace, group)
             for keyspace, placement in ctx.topology.by_id.items()
-            for group, held in enumerate(placement.is_leaderless_replica)
-            if held and not marked(keyspace, group) and known(keyspace, group)
-            if (keyspace, group) not in damaged
+            for group, is_replica in enumerate(placement.is_leaderless_replica)
+            if is_replica and not has_checkpoint(keyspace, group) and is_known(keyspace, group)
+            if (keyspace, group) not in corrupt
         ]
 
-    def _flush(self, groups: list[_Where], then: Callable[[], None]) -> None:
-        """Flush a bounded number of groups, and the rest when those are durable."""
+    def _save(self, groups: list[_GroupId], callback: Callable[[], None]) -> None:
+        """Save checkpoints for a batch of groups, and continue once they are durable."""
         ctx = self._ctx
-        names: dict[str, bytes | None] = {}
-        damaged = ctx.store.corrupt_rows.groups(ctx.topology.by_id)  # maybe since they were chosen
+        entries: dict[str, bytes | None] = {}
+        # Corruption may have been found since the groups were selected.
+        corrupt = ctx.store.corrupt_rows.groups(ctx.topology.by_id)
         for keyspace, group in groups[: limits.repair.CHECKPOINT_GROUPS_MAX]:
             leaves = (
-                None if (keyspace, group) in damaged else ctx.store.trees.leaves(keyspace, group)
+                None if (keyspace, group) in corrupt else ctx.store.trees.leaves(keyspace, group)
             )
             if leaves is not None and ctx.store.pending_writes.is_idle(keyspace, group):
-                names[metadata.group_key(metadata.MERKLE_CHECKPOINT, keyspace, group)] = fact_of(
-                    leaves
+                entries[metadata.group_key(metadata.MERKLE_CHECKPOINT, keyspace, group)] = (
+                    encode_checkpoint(leaves)
                 )
                 ctx.store.pending_writes.record_checkpoint(keyspace, group)
         rest = groups[limits.repair.CHECKPOINT_GROUPS_MAX :]
-        if names:
-            ctx.metrics.merkle_checkpoints += len(names)
-            after = (lambda _: self._flush(rest, then)) if rest else (lambda _: then())
-            ctx.runtime.send_request(STORE, PutMetadata(names), 0, after)
+        if entries:
+            ctx.metrics.merkle_checkpoints += len(entries)
+            on_saved = (lambda _: self._save(rest, callback)) if rest else (lambda _: callback())
+            ctx.runtime.send_request(STORE, PutMetadata(entries), 0, on_saved)
         elif rest:
-            self._flush(rest, then)
+            self._save(rest, callback)
         else:
-            then()
+            callback()
 
 
-def fact_of(leaves: list[int]) -> bytes:
-    """Return the fact of a clean group: empty where nothing lies in it, else leaves and root."""
+def encode_checkpoint(leaves: list[int]) -> bytes:
+    """Encode a group's leaves together with their root hash. An empty group has no leaves."""
     if not any(leaves):
         return msgpack.encode((b"", 0))
     packed = merkle.pack(leaves)
     return msgpack.encode((packed, merkle.root_of(packed)))
 
 
-def leaves_of(fact: bytes) -> list[int] | None:
-    """Return the leaves of a fact; None where it is not what was flushed."""
+def decode_checkpoint(encoded: bytes) -> list[int] | None:
+    """Return the leaves of a checkpoint, or None if it is malformed or its root hash is wrong."""
     try:
-        packed, root = msgpack.decode(fact, type=tuple[bytes, int])
+        packed, root = msgpack.decode(encoded, type=tuple[bytes, int])
     except MsgspecError:
         return None
     if not packed:
@@ -136,5 +144,5 @@ def leaves_of(fact: bytes) -> list[int] | None:
     return merkle.unpack(packed) if merkle.root_of(packed) == root else None
 
 
-def _nothing() -> None:
+def _do_nothing() -> None:
     pass

@@ -1,28 +1,25 @@
-"""Groups of which this node has forgotten what it acknowledged, and how it makes up for that.
+"""Replica recovery: rebuilds the shard groups in which this node may have lost acknowledged data.
 
-A directory that was set back to a snapshot, or that was away for longer than the horizon, may lack
-records that this node had confirmed, and may hold some that were deleted since and forgotten
-everywhere. Such a group is marked as recovering, durably (`core.facts.RECOVERING`). It takes what
-is saved to it, but answers no read, list, comparison or fence: its coordinators count it as lost.
+A data directory that was restored from a snapshot, or that was offline for longer than the maximum
+downtime, may lack records that this node acknowledged. It may also contain records that have since
+been deleted and purged everywhere else. Each affected group is durably marked as *recovering*
+(`RECOVERING` in `core/store/metadata.py`). It still accepts writes, but it serves no reads, scans,
+Merkle comparisons or GC fence requests, so coordinators treat the replica as failed.
 
-It recovers by merging max(rq, n - wq + 1) other replicas completely. Of the wq that confirmed a
-write at least wq - 1 are others, so at most n - wq others lack it: one of those merged has it. What
-it holds and a peer has forgotten under its floor is void and dropped (`core/gc_watermark.py`); that
-is what `node/repair/session.py` does for such a group. Those who are on their way to the group come
-last: what they lack is no sign of anything, and what is void here they might take for good.
+A group recovers by completely merging max(R, N - W + 1) other replicas. At least W - 1 of the W
+replicas that acknowledged a write are other nodes, so at most N - W others lack it, and one of the
+merged replicas has it. A local row that a peer has already purged under its GC watermark is
+obsolete (`core/gc_watermark.py`), and `node/repair/session.py` removes it. Replicas that are still
+joining the group are merged last. A row that they lack is not necessarily obsolete, and they could
+accept obsolete rows from this node as valid.
 
-What this node acknowledged in its former life, others may still be counting: a write that one
-replica more will confirm, when that one has been merged already. So only comparisons count that
-begin `recover_after_ms` after the start of this life, when every request of that time is over.
-(What anti-entropy ships before that is merged all the same.)
+A coordinator may still be counting an acknowledgement from this node's previous run. The write
+could then reach its quorum on a replica that has already been merged. Only sessions that start at
+least `recover_after_ms` after this node's startup therefore count, because all such requests have
+ended by then. Records that anti-entropy transfers earlier are still stored.
 
-Where too few others can answer the group stays as it is, until they return or an operator accepts
-what may be lost.
-
-Shows operators how far the recovery of forgotten groups is (`node/repair/recovery.py`), as a task.
-
-It only looks, now and then, at which groups are still marked: whoever marks and whoever ends a
-recovery need not know that somebody counts.
+If too few other replicas are available, the group stays in recovery until they return or an
+operator accepts the possible data loss.
 """
 
 from collections.abc import Container
@@ -34,182 +31,204 @@ from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
 from dynakv.node.repair.anti_entropy import AntiEntropy
-from dynakv.node.repair.session import Ending, Synced
+from dynakv.node.repair.session import RepairOutcome, RepairResult
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 from dynakv.node.state.tasks import Task, TaskKind
 
-_Where = tuple[int, int]  # keyspace id, group
+_GroupId = tuple[int, int]  # The keyspace ID and the shard group.
 
 
-class Recovery:
-    """Recovers the marked groups of one node, a few at a time."""
+class ReplicaRecovery:
+    """Recovers this node's marked shard groups, a few at a time."""
 
     def __init__(self, ctx: Context, anti_entropy: AntiEntropy) -> None:
-        """Go on with the groups that the data directory marks."""
+        """Create the recovery, and resume it for the groups that are marked on disk."""
         self._ctx = ctx
         self._anti_entropy = anti_entropy
-        self._busy: dict[_Where, None] = {}  # are being compared
-        self._ending: dict[_Where, None] = {}  # their marks are being removed
-        self._from_ms = ctx.runtime.now.mono_ms + ctx.config.recover_after_ms
-        self._looking = False
-        self._what_to_do = (
-            "let the others run: it merges them and answers then (dynakv-admin status); if too few"
-            f" will ever return: dynakv-admin recover --accept-loss --node {ctx.node_id}"
+        self._in_session: dict[_GroupId, None] = {}  # Groups with a repair session in progress.
+        self._finishing: dict[_GroupId, None] = {}  # Groups whose mark is being removed from disk.
+        self._earliest_start_ms = ctx.runtime.now.mono_ms + ctx.config.recover_after_ms
+        self._polling = False
+        self._advice = (
+            "keep the other nodes running; this node copies their data and then serves reads again"
+            " (see `dynakv-admin status`). If too few of them will ever return, run"
+            f" `dynakv-admin recover --accept-loss --node {ctx.node_id}`"
         )
         if ctx.store.recovering:
             ctx.runtime.log_event(
-                "recovering", groups=len(ctx.store.recovering), what_to_do=self._what_to_do
+                "recovering", groups=len(ctx.store.recovering), what_to_do=self._advice
             )
-            self._begin_to_look()
+            self._start_polling()
 
-    def mark(self, groups: list[tuple[int, int]], why: str) -> None:
-        """Mark groups (keyspace id, group) whose rows here are not to be trusted; durably."""
+    def mark_recovering(self, groups: list[tuple[int, int]], reason: str) -> None:
+        """Durably mark groups, given as (keyspace ID, group), as recovering from data loss."""
         ctx = self._ctx
-        known = ctx.store.recovering.keys() - self._ending.keys()
-        marked = [where for where in groups if where not in known]
+        known = ctx.store.recovering.keys() - self._finishing.keys()
+        marked = [group_id for group_id in groups if group_id not in known]
         if not marked:
             return
-        for where in marked:
-            ctx.store.start_recovery(where)
-            self._ending.pop(where, None)
-        self._begin_to_look()
+        for group_id in marked:
+            ctx.store.start_recovery(group_id)
+            self._finishing.pop(group_id, None)
+        self._start_polling()
         ctx.runtime.log_event(
-            "recovering", groups=len(ctx.store.recovering), why=why, what_to_do=self._what_to_do
+            "recovering", groups=len(ctx.store.recovering), why=reason, what_to_do=self._advice
         )
-        names: dict[str, bytes | None] = {_name(where): why.encode() for where in marked}
-        ctx.runtime.send_request(STORE, PutMetadata(names), 0, _kept)
+        entries: dict[str, bytes | None] = {
+            _metadata_key(group_id): reason.encode() for group_id in marked
+        }
+        ctx.runtime.send_request(STORE, PutMetadata(entries), 0, _ignore)
 
     def accept_loss(self, keyspace_id: int | None = None) -> int:
-        """Let groups answer with what they hold (None: of all keyspaces); return how many."""
-        wanted = [w for w in self._ctx.store.recovering if keyspace_id in (None, w[0])]
-        for where in wanted:
-            self._end(where)
-        if wanted:
-            self._ctx.runtime.log_event("loss_accepted", groups=len(wanted))
-        return len(wanted)
+        """End the recovery of a keyspace's groups, so that they serve the data that they have.
 
-    def accept_damage(self, keyspace_id: int | None = None) -> int:
-        """Let damaged rows be healed from whoever is up (None: of all keyspaces); how many."""
+        With None, this applies to all keyspaces. The result is the number of groups.
+        """
+        selected = [w for w in self._ctx.store.recovering if keyspace_id in (None, w[0])]
+        for group_id in selected:
+            self._finish(group_id)
+        if selected:
+            self._ctx.runtime.log_event("loss_accepted", groups=len(selected))
+        return len(selected)
+
+    def accept_corruption_loss(self, keyspace_id: int | None = None) -> int:
+        """Allow a keyspace's corrupt rows to be repaired from only the replicas that are up.
+
+        With None, this applies to all keyspaces. The result is the number of rows.
+        """
         up = frozenset(peer for peer in self._ctx.peers.ids if self._ctx.peers.is_up(peer))
         rows = self._ctx.store.corrupt_rows.accept_loss(keyspace_id, up)
         if rows:
             self._ctx.runtime.log_event("loss_accepted", rows=rows)
         return rows
 
-    def _begin_to_look(self) -> None:
-        if not self._looking:
-            self._looking = True
-            self._ctx.runtime.call_at(max(self._from_ms, self._ctx.runtime.now.mono_ms), self._look)
+    def _start_polling(self) -> None:
+        if not self._polling:
+            self._polling = True
+            self._ctx.runtime.call_at(
+                max(self._earliest_start_ms, self._ctx.runtime.now.mono_ms), self._poll
+            )
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         ctx = self._ctx
         if not ctx.store.recovering:
-            self._looking = False
+            self._polling = False
             return
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.recover_pause_ms, self._look)
-        room = limits.repair.RECOVERY_SESSIONS_MAX - len(self._busy)
-        for where in list(ctx.store.recovering):
-            if room <= 0:
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.recover_pause_ms, self._poll)
+        free_slots = limits.repair.RECOVERY_SESSIONS_MAX - len(self._in_session)
+        for group_id in list(ctx.store.recovering):
+            if free_slots <= 0:
                 return
-            if where not in self._busy and where not in self._ending and self._begin(where):
-                room -= 1
+            if (
+                group_id not in self._in_session
+                and group_id not in self._finishing
+                and self._merge_next_replica(group_id)
+            ):
+                free_slots -= 1
 
-    def _begin(self, where: _Where) -> bool:
-        """Merge the next replica of a group; False where none can be asked now."""
+    def _merge_next_replica(self, group_id: _GroupId) -> bool:
+        """Start a session with the next replica of a group. Return False if none was started."""
         ctx = self._ctx
-        keyspace, group = where
+        keyspace, group = group_id
         placement = ctx.topology.by_id.get(keyspace)
         if placement is None or not placement.replicates(group):
-            self._end(where)
+            self._finish(group_id)
             return False
-        merged = ctx.store.recovering[where]
+        merged = ctx.store.recovering[group_id]
         if not ctx.store.trees.is_known(keyspace, group):
             return False
-        if _enough(merged, placement, group):  # the group has fewer replicas now
-            self._end(where)
+        # The group has shrunk since the last session.
+        if _has_merged_enough(merged, placement, group):
+            self._finish(group_id)
             return False
         for peer in sorted(placement.replicas[group], key=partial(placement.is_joining, group)):
             if peer != ctx.node_id and peer not in merged and ctx.peers.is_up(peer):
-                self._busy[where] = None
-                then = partial(self._synced, where, merged, peer)
-                self._anti_entropy.sync(keyspace, group, peer, then)
+                self._in_session[group_id] = None
+                callback = partial(self._on_session_end, group_id, merged, peer)
+                self._anti_entropy.sync(keyspace, group, peer, callback)
                 return True
         return False
 
-    def _synced(
-        self, where: _Where, merged: dict[NodeId, None], peer: NodeId, synced: Synced
+    def _on_session_end(
+        self, group_id: _GroupId, merged: dict[NodeId, None], peer: NodeId, result: RepairResult
     ) -> None:
         ctx = self._ctx
-        del self._busy[where]
-        placement = ctx.topology.by_id.get(where[0])
-        marked_anew = ctx.store.recovering.get(where) is not merged
-        if marked_anew or placement is None or where in self._ending:
+        del self._in_session[group_id]
+        placement = ctx.topology.by_id.get(group_id[0])
+        marked_again = ctx.store.recovering.get(group_id) is not merged
+        if marked_again or placement is None or group_id in self._finishing:
             return
-        if synced.ending is not Ending.DONE:
-            # Behind the others, so that one that cannot be merged does not hold them up.
-            ctx.store.postpone_recovery(where)
+        if result.outcome is not RepairOutcome.DONE:
+            # Move it to the end of the queue, so that a failing group does not block the others.
+            ctx.store.postpone_recovery(group_id)
             return
         merged[peer] = None
-        if _enough(merged, placement, where[1]):
-            self._end(where)
+        if _has_merged_enough(merged, placement, group_id[1]):
+            self._finish(group_id)
 
-    def _end(self, where: _Where) -> None:
-        """Make durable that the group answers again; only then does it."""
+    def _finish(self, group_id: _GroupId) -> None:
+        """Remove a group's mark from disk. The group serves reads only once that is durable."""
         ctx = self._ctx
-        self._ending[where] = None
+        self._finishing[group_id] = None
 
-        def durable(_: object) -> None:
-            if where in self._ending:  # else it was marked again meanwhile
-                del self._ending[where]
-                ctx.store.finish_recovery(where)
+        def on_durable(_: object) -> None:
+            if group_id in self._finishing:  # Otherwise it was marked again in the meantime.
+                del self._finishing[group_id]
+                ctx.store.finish_recovery(group_id)
                 if not ctx.store.recovering:
                     ctx.runtime.log_event("recovered")
 
-        ctx.runtime.send_request(STORE, PutMetadata({_name(where): None}), 0, durable)
+        ctx.runtime.send_request(STORE, PutMetadata({_metadata_key(group_id): None}), 0, on_durable)
 
 
-def _enough(merged: Container[NodeId], placement: Placement, group: int) -> bool:
-    """Say whether those of the group's replicas that were merged hold all that counts."""
+def _has_merged_enough(merged: Container[NodeId], placement: Placement, group: int) -> bool:
+    """Return True if the merged replicas together must have every acknowledged write."""
     present = sum(peer in merged for peer in placement.replicas[group])
     return present >= placement.quorums_of(group).repair_sources
 
 
-def _name(where: _Where) -> str:
-    return metadata.group_key(metadata.RECOVERING, *where)
+def _metadata_key(group_id: _GroupId) -> str:
+    return metadata.group_key(metadata.RECOVERING, *group_id)
 
 
-def _kept(_: object) -> None:
-    """Nobody waits for the mark: it holds in memory from the moment it was asked for."""
+def _ignore(_: object) -> None:
+    """Ignore the result. A mark takes effect in memory at once, so nothing waits for the disk."""
 
 
-class RecoveryTask:
-    """The task of one node: begun with the first group that recovers, ended after the last."""
+class RecoveryProgress:
+    """Shows the progress of replica recovery to operators, as one task for the whole node.
+
+    The task starts when the first group is marked and ends when the last one has recovered. This
+    class polls the set of recovering groups, so the code that changes the set need not notify it.
+    """
 
     def __init__(self, ctx: Context) -> None:
         """Create the progress report. It does nothing until `start` is called."""
         self._ctx = ctx
         self._task: Task | None = None
-        self._left: dict[tuple[int, int], None] = {}
+        self._remaining: dict[tuple[int, int], None] = {}
 
     def start(self) -> None:
         """Start checking periodically which groups are still recovering."""
         ctx = self._ctx
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         ctx = self._ctx
         now_ms = ctx.runtime.now.mono_ms
-        ctx.runtime.call_at(now_ms + ctx.config.repair_poll_ms, self._look)
-        left = dict.fromkeys(ctx.store.recovering)
-        if left and self._task is None:
-            self._task = ctx.tasks.begin(TaskKind.RECOVERY, "groups it forgot", 0, now_ms)
+        ctx.runtime.call_at(now_ms + ctx.config.repair_poll_ms, self._poll)
+        remaining = dict.fromkeys(ctx.store.recovering)
+        if remaining and self._task is None:
+            self._task = ctx.tasks.begin(
+                TaskKind.RECOVERY, "groups that may have lost data", 0, now_ms
+            )
         task = self._task
         if task is None:
             return
-        task.done += sum(where not in left for where in self._left)
-        task.total = task.done + len(left)
-        self._left = left
-        if not left:
+        task.done += sum(group_id not in remaining for group_id in self._remaining)
+        task.total = task.done + len(remaining)
+        self._remaining = remaining
+        if not remaining:
             ctx.tasks.end(task, now_ms)
             self._task = None

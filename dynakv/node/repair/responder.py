@@ -1,6 +1,7 @@
-"""Answers Compare and ScanLeaves: what this replica's hash trees say, and what their leaves hold.
+"""The peer's side of a repair session: compares Merkle trees and lists the keys in their leaves.
 
-Nothing here changes a row or remembers who asked, so an ask may be lost or repeated at will.
+The responder keeps no state between requests, so a request can safely be lost or repeated. Its only
+side effect is that it purges any leftover rows that are purgeable at the GC watermark.
 """
 
 from dynakv import limits
@@ -22,62 +23,64 @@ from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
 
-class Comparer:
-    """Serves Compare and ScanLeaves of peers."""
+class RepairResponder:
+    """Serves the `MerkleCompareRequest` and `KeyDigestsRequest` messages of peers."""
 
     def __init__(self, ctx: Context) -> None:
-        """Serve on the node of this context."""
+        """Create the responder for the node that owns `ctx`."""
         self._ctx = ctx
 
-    def compare(self, message: MerkleCompareRequest, reply: Reply) -> None:
-        """Reply which groups differ, with the leaves of the first COMPARED_LEAVES_MAX of them."""
-        placement = placement_for(self._ctx.topology, message.keyspace, message.epoch, reply)
+    def compare(self, message: MerkleCompareRequest, respond: Reply) -> None:
+        """Report which groups differ, with the leaves of the first `LEAF_GROUPS_MAX` of those."""
+        placement = placement_for(self._ctx.topology, message.keyspace, message.epoch, respond)
         if placement is None:
             return
-        likenesses: list[TreeComparison] = []
+        comparisons: list[TreeComparison] = []
         leaves: list[int] = []
         for group, root in zip(message.groups, message.roots, strict=True):
-            likeness = self._likeness(placement, group, root)
-            if likeness is TreeComparison.DIFFERS:
+            comparison = self._compare_root(placement, group, root)
+            if comparison is TreeComparison.DIFFERS:
                 if len(leaves) < limits.repair.LEAF_GROUPS_MAX * LEAVES:
                     leaves += self._ctx.store.trees.leaves(placement.keyspace_id, group) or []
                 else:
-                    likeness = TreeComparison.RETRY
-            likenesses.append(likeness)
-        floors = [
+                    comparison = TreeComparison.RETRY
+            comparisons.append(comparison)
+        watermarks = [
             self._ctx.store.gc_watermarks.watermark(placement.keyspace_id, g)
             for g in message.groups
         ]
-        reply(MerkleCompareResponse(likenesses, floors, leaves))
+        respond(MerkleCompareResponse(comparisons, watermarks, leaves))
 
-    def scan_leaves(self, message: KeyDigestsRequest, reply: Reply) -> None:
-        """Reply with what a page of the group holds in the leaves, as outlines."""
-        placement = placement_for(self._ctx.topology, message.keyspace, message.epoch, reply)
+    def list_key_digests(self, message: KeyDigestsRequest, respond: Reply) -> None:
+        """Respond with one page of the records in the requested leaves, without their values."""
+        placement = placement_for(self._ctx.topology, message.keyspace, message.epoch, respond)
         if placement is None:
             return
         if not placement.replicates(message.group):
-            reply(PeerFailure(FailureReason.WRONG_EPOCH))
+            respond(PeerFailure(FailureReason.WRONG_EPOCH))
             return
         if (placement.keyspace_id, message.group) in self._ctx.store.recovering:
-            reply(PeerFailure(FailureReason.RECOVERING))
+            respond(PeerFailure(FailureReason.RECOVERING))
             return
-        scan = leaf_scan(placement.keyspace_id, message.group, message.after, message.rows_max)
+        scan = key_digest_scan(
+            placement.keyspace_id, message.group, message.after, message.rows_max
+        )
         leaves = dict.fromkeys(message.leaves)
-        where = (placement.keyspace_id, message.group)
+        group_id = (placement.keyspace_id, message.group)
 
-        def read(answer: object) -> None:
-            assert isinstance(answer, ScanRecordsResult)
-            records = in_leaves(answer, leaves)
-            records = purge_and_filter(self._ctx.store, self._ctx.metrics, *where, records)
-            reply(
+        def on_page(page: object) -> None:
+            assert isinstance(page, ScanRecordsResult)
+            records = records_in_leaves(page, leaves)
+            records = purge_and_filter(self._ctx.store, self._ctx.metrics, *group_id, records)
+            respond(
                 KeyDigestsResponse(
-                    records, answer.next, self._ctx.store.gc_watermarks.watermark(*where)
+                    records, page.next, self._ctx.store.gc_watermarks.watermark(*group_id)
                 )
             )
 
-        self._ctx.runtime.send_request(STORE, scan, 0, read)
+        self._ctx.runtime.send_request(STORE, scan, 0, on_page)
 
-    def _likeness(self, placement: Placement, group: int, root: int) -> TreeComparison:
+    def _compare_root(self, placement: Placement, group: int, root: int) -> TreeComparison:
         own = None
         recovering = (placement.keyspace_id, group) in self._ctx.store.recovering
         if placement.replicates(group) and not recovering:
@@ -87,20 +90,20 @@ class Comparer:
         return TreeComparison.EQUAL if own == root else TreeComparison.DIFFERS
 
 
-def unlike(ours: list[int], theirs: list[int]) -> dict[int, None]:
-    """Return the leaves of a group that differ, rising."""
-    pairs = enumerate(zip(ours, theirs, strict=True))
+def differing_leaves(local: list[int], remote: list[int]) -> dict[int, None]:
+    """Return the indices of the leaves that differ between two trees, in ascending order."""
+    pairs = enumerate(zip(local, remote, strict=True))
     return dict.fromkeys(leaf for leaf, (own, other) in pairs if own != other)
 
 
-def leaf_scan(keyspace: int, group: int, after: bytes | None, rows_max: int) -> ScanRecords:
-    """Return what STORE is asked for the next page of a group, without values."""
+def key_digest_scan(keyspace: int, group: int, after: bytes | None, rows_max: int) -> ScanRecords:
+    """Return the storage operation that reads the next page of a group without values."""
     rows = max(1, min(rows_max, limits.repair.PAGE_ROWS_MAX))
     return ScanRecords(
         keyspace, [group], b"", after, None, rows, limits.storage.PAGE_BYTES_MAX, True
     )
 
 
-def in_leaves(page: ScanRecordsResult, leaves: dict[int, None]) -> list[Record]:
-    """Return the rows of a page without values that belong to these leaves."""
+def records_in_leaves(page: ScanRecordsResult, leaves: dict[int, None]) -> list[Record]:
+    """Return the records of a page whose keys hash to one of the given leaves."""
     return [row for row in page.rows if isinstance(row, Record) and leaf_of(row.key) in leaves]

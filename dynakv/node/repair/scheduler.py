@@ -1,18 +1,15 @@
-"""One round: everything that two nodes share, compared; only groups that differ get a session.
+"""Decides when this node compares its shard groups with which peer.
 
-One Compare asks about many groups at once, and its reply brings the leaves of a bounded number of
-those that differ. Under load most groups differ at any moment, by writes that have reached one of
-the two and not yet the other; a session would read all their keys for nothing. So everything is
-looked at first, and after `repair_recheck_ms` once more what differed: a group gets a session for
-the leaves that differed both times. A leaf that was equal once was equal.
+An exchange (`node/repair/exchange.py`) with a peer starts:
 
-When this node compares itself with which peer.
+* every `repair_interval_ms`, on the node with the smaller ID;
+* immediately when this node has started and first reaches the peer;
+* soon after the peer comes back, unless the peer has started an exchange in the meantime;
+* when an operator requests a repair.
 
-Every `repair_interval_ms` with each peer, begun by the node with the smaller id; at once when this
-node was started and first hears the peer; soon after a peer's return, unless the peer has begun a
-round meanwhile; when an operator asks; and single groups when somebody marked them
-(`node/state/tasks.py`). One round runs at a time (`node/repair/scheduler.py`); one that comes due
-while another with the same peer runs or waits begins after it.
+Only one exchange runs at a time. One that becomes due while another with the same peer is running
+or queued starts after that one. Individual groups in the repair queue (`node/state/tasks.py`) get a
+repair session directly.
 """
 
 from collections import Counter
@@ -27,67 +24,73 @@ from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.repair import MerkleCompareRequest, MerkleCompareResponse, TreeComparison
 from dynakv.node.repair.anti_entropy import AntiEntropy
-from dynakv.node.repair.responder import unlike
-from dynakv.node.repair.session import Ending, Synced
+from dynakv.node.repair.responder import differing_leaves
+from dynakv.node.repair.session import RepairOutcome, RepairResult
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import LastExchange, Task, TaskKind
 
-Groups = list[tuple[int, int]]  # (keyspace id, group)
+GroupIds = list[tuple[int, int]]  # Pairs of keyspace ID and shard group.
 
 
-class Round:
-    """Compares groups with one peer; ends its task, then calls `then`."""
+class Exchange:
+    """Compares shard groups with one peer, then ends its task and calls `callback`."""
 
     def __init__(
         self,
         ctx: Context,
         anti_entropy: AntiEntropy,
         peer: NodeId,
-        groups: Groups,
+        groups: GroupIds,
         task: Task,
-        then: Callable[[], None],
+        callback: Callable[[], None],
     ) -> None:
-        """Prepare; `groups` are shared with the peer, those of a keyspace in a row."""
+        """Prepare the exchange. Both nodes must replicate `groups`, which are grouped by keyspace."""
         self._ctx = ctx
         self._anti_entropy = anti_entropy
         self.peer = peer
         self._groups = groups
         self._task = task
-        self._then = then
-        self._differed: dict[tuple[int, int], dict[int, None]] = {}  # leaves, at the first look
-        # this is the look after which sessions begin
-        self._again = not ctx.config.repair_recheck_ms
-        self._sessions = 0
+        self._callback = callback
+        # The leaves of each group that differed in the first pass.
+        self._first_pass_leaves: dict[tuple[int, int], dict[int, None]] = {}
+        # True in the pass that starts repair sessions.
+        self._is_final_pass = not ctx.config.repair_recheck_ms
+        self._unfinished_groups = 0
         self._not_ready = 0
-        self._why = ""  # of the first group that stays different
-        self.whole = True  # `groups` are all that the peer shares of each keyspace in them
-        self._left = Counter(keyspace for keyspace, _ in groups)  # not equal yet
-        self._began_ms: dict[int, int] = {}  # by keyspace
+        self._failure_reason = ""  # The reason why the first group could not be repaired.
+        # `groups` includes all shared groups of each of its keyspaces.
+        self.covers_keyspaces = True
+        # By keyspace, the number of groups not yet known to be equal.
+        self._remaining = Counter(keyspace for keyspace, _ in groups)
+        self._started_ms: dict[int, int] = {}  # By keyspace.
 
     def start(self) -> None:
-        """Ask about the next groups, as many as one Compare takes."""
+        """Compare the next groups, as many as fit into one request."""
         ctx = self._ctx
-        asked, roots = self._take()
-        if not asked:
-            self._settle()
+        batch, roots = self._take_batch()
+        if not batch:
+            self._end_pass()
             return
-        keyspace = asked[0][0]
-        self._began_ms.setdefault(keyspace, ctx.runtime.now.mono_ms)
+        keyspace = batch[0][0]
+        self._started_ms.setdefault(keyspace, ctx.runtime.now.mono_ms)
         placement = ctx.topology.by_id[keyspace]
         compare = MerkleCompareRequest(
-            keyspace, placement.epoch, [group for _, group in asked], roots
+            keyspace, placement.epoch, [group for _, group in batch], roots
         )
         deadline_ms = ctx.runtime.deadline(ctx.config.repair_timeout_ms)
-        ctx.runtime.send_request(self.peer, compare, deadline_ms, partial(self._compared, asked))
+        ctx.runtime.send_request(self.peer, compare, deadline_ms, partial(self._on_compared, batch))
 
-    def _take(self) -> tuple[Groups, list[int]]:
-        """Take groups of one keyspace off the list, with their roots; unknown ones are left out."""
-        asked: Groups = []
+    def _take_batch(self) -> tuple[GroupIds, list[int]]:
+        """Remove the next groups of one keyspace from the list, and return them with their roots.
+
+        Groups whose local tree is unknown are skipped.
+        """
+        batch: GroupIds = []
         roots: list[int] = []
         taken = 0
         for keyspace, group in self._groups:
-            if asked and (
-                keyspace != asked[0][0] or len(asked) == limits.repair.COMPARE_GROUPS_MAX
+            if batch and (
+                keyspace != batch[0][0] or len(batch) == limits.repair.COMPARE_GROUPS_MAX
             ):
                 break
             taken += 1
@@ -99,274 +102,299 @@ class Round:
             if root is None:
                 self._not_ready += 1
             else:
-                asked.append((keyspace, group))
+                batch.append((keyspace, group))
                 roots.append(root)
         self._groups = self._groups[taken:]
-        return asked, roots
+        return batch, roots
 
-    def _compared(self, asked: Groups, reply: object) -> None:
-        if isinstance(reply, PeerFailure):
-            self._why = self._why or f"an ask failed: {reply.reason.name.lower()}"
+    def _on_compared(self, batch: GroupIds, response: object) -> None:
+        if isinstance(response, PeerFailure):
+            self._failure_reason = (
+                self._failure_reason
+                or f"a request to the peer failed: {response.reason.name.lower()}"
+            )
             self._end()
             return
-        assert isinstance(reply, MerkleCompareResponse)
-        later: Groups = []
-        differing: dict[tuple[int, int], list[int]] = {}  # with the peer's leaves
-        for where, likeness in zip(asked, reply.comparisons, strict=True):
-            if likeness is TreeComparison.EQUAL:
-                self._equal(where[0])
-            elif likeness is TreeComparison.DIFFERS:
+        assert isinstance(response, MerkleCompareResponse)
+        to_retry: GroupIds = []
+        # The peer's leaves of each group that differs.
+        differing: dict[tuple[int, int], list[int]] = {}
+        for group_id, comparison in zip(batch, response.comparisons, strict=True):
+            if comparison is TreeComparison.EQUAL:
+                self._record_equal(group_id[0])
+            elif comparison is TreeComparison.DIFFERS:
                 start = len(differing) * LEAVES
-                differing[where] = reply.leaves[start : start + LEAVES]
-            elif likeness is TreeComparison.RETRY:
-                later.append(where)
+                differing[group_id] = response.leaves[start : start + LEAVES]
+            elif comparison is TreeComparison.RETRY:
+                to_retry.append(group_id)
             else:
                 self._not_ready += 1
-        self._groups = later + self._groups
-        self._sessions = len(differing)
-        for where, theirs in differing.items():
-            self._look_at(where, theirs)
+        self._groups = to_retry + self._groups
+        self._unfinished_groups = len(differing)
+        for group_id, remote in differing.items():
+            self._compare_leaves(group_id, remote)
         if not differing:
-            self._later()
+            self._schedule_next_batch()
 
-    def _look_at(self, where: tuple[int, int], theirs: list[int]) -> None:
-        """Note which leaves of a group differ; at the second look make equal what still does."""
-        keyspace, group = where
-        ours = self._ctx.store.trees.leaves(keyspace, group)
-        if ours is None:
+    def _compare_leaves(self, group_id: tuple[int, int], remote: list[int]) -> None:
+        """Record a group's differing leaves. In the second pass, repair those that still differ."""
+        keyspace, group = group_id
+        local = self._ctx.store.trees.leaves(keyspace, group)
+        if local is None:
             self._not_ready += 1
-            self._one_less()
+            self._finish_group()
             return
-        leaves = unlike(ours, theirs)
-        if not self._again:
-            self._differed[where] = leaves
-            self._one_less()
+        leaves = differing_leaves(local, remote)
+        if not self._is_final_pass:
+            self._first_pass_leaves[group_id] = leaves
+            self._finish_group()
             return
-        before = self._differed.get(where, leaves)
+        before = self._first_pass_leaves.get(group_id, leaves)
         leaves = {leaf: None for leaf in leaves if leaf in before}
         if leaves:
-            then = partial(self._synced, keyspace)
-            self._anti_entropy.sync(keyspace, group, self.peer, then, leaves)
+            callback = partial(self._on_session_end, keyspace)
+            self._anti_entropy.sync(keyspace, group, self.peer, callback, leaves)
         else:
-            self._equal(keyspace)
-            self._one_less()
+            self._record_equal(keyspace)
+            self._finish_group()
 
-    def _settle(self) -> None:
-        """Everything was looked at: end, or look again, in a while, at what differed."""
-        if self._again or not self._differed:
+    def _end_pass(self) -> None:
+        """End the exchange, or schedule the second pass over the groups that differed."""
+        if self._is_final_pass or not self._first_pass_leaves:
             self._end()
             return
-        self._again = True
-        self._groups = list(self._differed)
+        self._is_final_pass = True
+        self._groups = list(self._first_pass_leaves)
         self._ctx.runtime.call_at(
             self._ctx.runtime.now.mono_ms + self._ctx.config.repair_recheck_ms, self.start
         )
 
-    def _equal(self, keyspace: int, counted: int = 1) -> None:
-        """Take note of one more group that is equal; with the last the keyspace is compared."""
+    def _record_equal(self, keyspace: int, counted: int = 1) -> None:
+        """Count a group as equal. After a keyspace's last group, record the completed exchange."""
         now_ms = self._ctx.runtime.now.mono_ms
         self._ctx.metrics.groups_compared += counted
         self._task.done += 1
-        self._left[keyspace] -= 1
-        if self.whole and not self._left[keyspace] and keyspace in self._ctx.topology.by_id:
-            last = LastExchange(now_ms, now_ms - self._began_ms[keyspace])
+        self._remaining[keyspace] -= 1
+        if (
+            self.covers_keyspaces
+            and not self._remaining[keyspace]
+            and keyspace in self._ctx.topology.by_id
+        ):
+            last = LastExchange(now_ms, now_ms - self._started_ms[keyspace])
             self._ctx.tasks.record_exchange(keyspace, self.peer, last)
 
-    def _synced(self, keyspace: int, synced: Synced) -> None:
-        self._task.bytes += synced.bytes_in + synced.bytes_out
-        if synced.ending is Ending.DONE:
-            self._equal(keyspace, counted=0)  # the session was counted
-        elif synced.ending is Ending.NOT_READY:
+    def _on_session_end(self, keyspace: int, result: RepairResult) -> None:
+        self._task.bytes += result.bytes_in + result.bytes_out
+        if result.outcome is RepairOutcome.DONE:
+            # `AntiEntropy` has already counted the session.
+            self._record_equal(keyspace, counted=0)
+        elif result.outcome is RepairOutcome.NOT_READY:
             self._not_ready += 1
         else:
-            self._why = self._why or synced.why
-        self._one_less()
+            self._failure_reason = self._failure_reason or result.reason
+        self._finish_group()
 
-    def _one_less(self) -> None:
-        self._sessions -= 1
-        if not self._sessions:
-            self._later()
+    def _finish_group(self) -> None:
+        self._unfinished_groups -= 1
+        if not self._unfinished_groups:
+            self._schedule_next_batch()
 
-    def _later(self) -> None:
+    def _schedule_next_batch(self) -> None:
         self._ctx.runtime.call_at(
             self._ctx.runtime.now.mono_ms + self._ctx.config.repair_pause_ms, self.start
         )
 
     def _end(self) -> None:
-        why = self._why
-        if not why and self._not_ready:
-            why = f"the trees of {self._not_ready} groups are unknown here or there as yet"
-        self._ctx.tasks.end(self._task, self._ctx.runtime.now.mono_ms, why)
-        self._then()
+        reason = self._failure_reason
+        if not reason and self._not_ready:
+            reason = (
+                f"the Merkle trees of {self._not_ready} groups are not ready on this node or the "
+                "peer"
+            )
+        self._ctx.tasks.end(self._task, self._ctx.runtime.now.mono_ms, reason)
+        self._callback()
 
 
-class _Plan(Struct, frozen=True):
-    """A round that is due; a peer that began one itself since then has made it needless."""
+class _PlannedExchange(Struct, frozen=True):
+    """An exchange that starts at `due_ms`, unless the peer starts one at or after `since_ms`."""
 
     due_ms: int
     since_ms: int
 
 
-class Rounds:
-    """Begins rounds and sessions of one node."""
+class RepairScheduler:
+    """Starts this node's exchanges, and the repair sessions for groups in the repair queue."""
 
     def __init__(self, ctx: Context, anti_entropy: AntiEntropy) -> None:
-        """Begin with a round with each peer when it is first heard."""
+        """Create the scheduler. It starts an exchange with each peer when that peer is first up."""
         self._ctx = ctx
         self._anti_entropy = anti_entropy
-        self._begun: list[Round] = []  # the first one runs, the others wait
-        self._taking = False  # marked groups will be looked at again soon
-        self._again: set[tuple[int, int, NodeId]] = set()  # marks that come back after a while
-        self._returns = dict.fromkeys(ctx.peers.ids, 0)
-        self._plans: dict[NodeId, _Plan] = {}
-        self._asked_ms: dict[str, int] = {}  # when a peer last began a round with this node
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._look)
+        self._exchanges: list[Exchange] = []  # The first one is running, and the others are queued.
+        self._queue_check_scheduled = False  # A check of the repair queue is scheduled.
+        # Failed queue entries with a scheduled retry.
+        self._retries: set[tuple[int, int, NodeId]] = set()
+        self._up_counts = dict.fromkeys(ctx.peers.ids, 0)
+        self._plans: dict[NodeId, _PlannedExchange] = {}
+        # The time at which each peer last started an exchange with this node.
+        self._peer_exchange_ms: dict[str, int] = {}
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._poll)
 
-    def asked_by(self, peer: str, compare: MerkleCompareRequest) -> None:
-        """Take note that a peer compares everything with this node; a session has one group."""
+    def record_peer_exchange(self, peer: str, compare: MerkleCompareRequest) -> None:
+        """Record that a peer is running an exchange, which makes one from this node unnecessary.
+
+        A request for a single group belongs to a repair session and does not count.
+        """
         if len(compare.groups) > 1:
-            self._asked_ms[peer] = self._ctx.runtime.now.mono_ms
+            self._peer_exchange_ms[peer] = self._ctx.runtime.now.mono_ms
 
     def repair(self, keyspace_id: int | None = None, group: int | None = None) -> list[int]:
-        """Compare with every peer now: all, a keyspace or one group. Return the tasks' ids.
+        """Start an exchange with every peer for all keyspaces, one keyspace or one group.
 
-        Peers that share nothing of it have no task.
+        Returns the IDs of the new tasks. There is none for a peer that shares none of the groups.
         """
         tasks = []
         for peer in self._ctx.peers.ids:
             groups = [
-                where
-                for where in self._shared(peer)
-                if keyspace_id in (None, where[0]) and group in (None, where[1])
+                group_id
+                for group_id in self._shared_groups(peer)
+                if keyspace_id in (None, group_id[0]) and group in (None, group_id[1])
             ]
             if groups:
-                tasks.append(self._begin(peer, groups, TaskKind.REPAIR, whole=group is None))
+                tasks.append(
+                    self._add_exchange(
+                        peer, groups, TaskKind.REPAIR, covers_keyspaces=group is None
+                    )
+                )
         return tasks
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         ctx = self._ctx
         now_ms = ctx.runtime.now.mono_ms
-        ctx.runtime.call_at(now_ms + ctx.config.repair_poll_ms, self._look)
+        ctx.runtime.call_at(now_ms + ctx.config.repair_poll_ms, self._poll)
         if ctx.tasks.repair_paused:
             return
         for peer in ctx.peers.ids:
-            self._note_return(peer)
+            self._plan_if_returned(peer)
             plan = self._plans.get(peer)
             if plan is None or now_ms < plan.due_ms or not ctx.peers.is_up(peer):
                 continue
-            if any(begun.peer == peer for begun in self._begun):
+            if any(exchange.peer == peer for exchange in self._exchanges):
                 continue
-            self._plan_routine(peer)
-            if self._asked_ms.get(peer, -1) < plan.since_ms:
-                groups = self._shared(peer)
+            self._plan_periodic(peer)
+            if self._peer_exchange_ms.get(peer, -1) < plan.since_ms:
+                groups = self._shared_groups(peer)
                 if groups:
-                    self._begin(peer, groups, TaskKind.ANTI_ENTROPY)
-        self._take_wanted()
+                    self._add_exchange(peer, groups, TaskKind.ANTI_ENTROPY)
+        self._process_repair_queue()
 
-    def _note_return(self, peer: NodeId) -> None:
-        """Plan a round with a peer that came back, or that this node hears for the first time."""
+    def _plan_if_returned(self, peer: NodeId) -> None:
+        """Plan an exchange with a peer that has come back or is up for the first time."""
         ctx = self._ctx
-        returns, known = ctx.peers.reachability.up_count(peer), self._returns.get(peer, 0)
-        if returns == known:
+        up_count, known = ctx.peers.reachability.up_count(peer), self._up_counts.get(peer, 0)
+        if up_count == known:
             return
-        self._returns[peer] = returns
+        self._up_counts[peer] = up_count
         now_ms = ctx.runtime.now.mono_ms
-        if known == 0:  # it is this node that came back
-            self._plans[peer] = _Plan(now_ms, now_ms + 1)
+        if known == 0:  # This node has just started.
+            self._plans[peer] = _PlannedExchange(now_ms, now_ms + 1)
             return
-        # Whoever was started begins at once; where only the link was cut, the smaller id does.
-        turns = 1 if ctx.node_id < peer else 2
+        # A peer that restarted starts the exchange itself at once. After a network partition, the
+        # node with the smaller ID goes first.
+        delay_steps = 1 if ctx.node_id < peer else 2
         config = ctx.config
-        turn_ms = max(
+        step_ms = max(
             config.repair_interval_ms // limits.repair.RETURNED_PEER_DELAY_DIVISOR,
             2 * config.repair_poll_ms,
         )
-        self._plans[peer] = _Plan(now_ms + turns * turn_ms, now_ms)
+        self._plans[peer] = _PlannedExchange(now_ms + delay_steps * step_ms, now_ms)
 
-    def _plan_routine(self, peer: NodeId) -> None:
-        """Plan the next regular round, at a moment that keeps nodes out of step."""
+    def _plan_periodic(self, peer: NodeId) -> None:
+        """Plan the next periodic exchange, with jitter so that the nodes do not synchronize."""
         ctx = self._ctx
         self._plans.pop(peer, None)
         if ctx.node_id < peer:
             interval_ms = ctx.config.repair_interval_ms
             jitter_ms = ctx.runtime.random.randrange(interval_ms // 4 + 1)
             due_ms = ctx.runtime.now.mono_ms + interval_ms - jitter_ms
-            self._plans[peer] = _Plan(due_ms, due_ms + 1)
+            self._plans[peer] = _PlannedExchange(due_ms, due_ms + 1)
 
-    def _shared(self, peer: NodeId) -> Groups:
-        """Return the groups of which both nodes are replicas. O(groups)."""
+    def _shared_groups(self, peer: NodeId) -> GroupIds:
+        """Return the groups that both nodes replicate. This is linear in the number of groups."""
         return [
             (keyspace, group)
             for keyspace, placement in self._ctx.topology.by_id.items()
-            for group, held in enumerate(placement.is_leaderless_replica)
-            if held and peer in placement.replicas[group]
+            for group, is_replica in enumerate(placement.is_leaderless_replica)
+            if is_replica and peer in placement.replicas[group]
         ]
 
-    def _begin(self, peer: NodeId, groups: Groups, kind: TaskKind, *, whole: bool = True) -> int:
+    def _add_exchange(
+        self, peer: NodeId, groups: GroupIds, kind: TaskKind, *, covers_keyspaces: bool = True
+    ) -> int:
         ctx = self._ctx
         task = ctx.tasks.begin(kind, f"with {peer}", len(groups), ctx.runtime.now.mono_ms)
-        begun = Round(ctx, self._anti_entropy, peer, groups, task, self._ended)
-        begun.whole = whole
-        self._begun.append(begun)
-        if len(self._begun) == 1:
-            begun.start()
+        exchange = Exchange(ctx, self._anti_entropy, peer, groups, task, self._on_exchange_end)
+        exchange.covers_keyspaces = covers_keyspaces
+        self._exchanges.append(exchange)
+        if len(self._exchanges) == 1:
+            exchange.start()
         return task.task_id
 
-    def _ended(self) -> None:
+    def _on_exchange_end(self) -> None:
         self._ctx.metrics.repair_rounds += 1
-        del self._begun[0]
-        if self._begun:
-            self._begun[0].start()
+        del self._exchanges[0]
+        if self._exchanges:
+            self._exchanges[0].start()
 
-    def _take_wanted(self) -> None:
-        """Begin with groups that somebody marked, a few at a time."""
+    def _process_repair_queue(self) -> None:
+        """Start sessions for groups in the repair queue, a few at a time."""
         ctx = self._ctx
-        room = limits.repair.ACTIVE_SESSIONS_MAX - self._anti_entropy.pending()
+        free_slots = limits.repair.ACTIVE_SESSIONS_MAX - self._anti_entropy.pending()
         for _ in range(min(len(ctx.tasks.repair_queue), limits.repair.QUEUE_ENTRIES_PER_POLL)):
-            if room <= 0:
+            if free_slots <= 0:
                 return
-            mark = ctx.tasks.repair_queue.take()
-            assert mark is not None
-            keyspace, group, peer = mark
+            entry = ctx.tasks.repair_queue.take()
+            assert entry is not None
+            keyspace, group, peer = entry
             placement = ctx.topology.by_id.get(keyspace)
             if placement is None or not {ctx.node_id, peer} <= set(placement.replicas[group]):
-                continue  # its own replicas compare it in their next round
+                continue  # The group's actual replicas compare it in their next exchange.
             if ctx.peers.is_up(peer) and ctx.store.trees.is_known(keyspace, group):
-                room -= 1
-                self._anti_entropy.sync(keyspace, group, peer, partial(self._synced, mark))
+                free_slots -= 1
+                self._anti_entropy.sync(keyspace, group, peer, partial(self._on_session_end, entry))
             else:
-                ctx.tasks.repair_queue.add(*mark)
+                ctx.tasks.repair_queue.add(*entry)
 
-    def _synced(self, mark: tuple[int, int, NodeId], synced: Synced) -> None:
-        # A peer whose tree is unknown compares the group itself when it is known again.
+    def _on_session_end(self, entry: tuple[int, int, NodeId], result: RepairResult) -> None:
+        # NOT_READY needs no retry, because the peer compares the group once its tree is rebuilt.
         ctx = self._ctx
-        if synced.ending is Ending.FAILED:
-            self._plan_again(mark)
-        if len(ctx.tasks.repair_queue) and not self._taking:
-            # Not only at the next look: after a crash of all nodes every group is marked.
-            self._taking = True
+        if result.outcome is RepairOutcome.FAILED:
+            self._schedule_retry(entry)
+        if len(ctx.tasks.repair_queue) and not self._queue_check_scheduled:
+            # Do not wait for the next poll, because every group is queued after all nodes have
+            # crashed.
+            self._queue_check_scheduled = True
             ctx.runtime.call_at(
-                ctx.runtime.now.mono_ms + ctx.config.repair_pause_ms, self._take_more
+                ctx.runtime.now.mono_ms + ctx.config.repair_pause_ms, self._continue_repair_queue
             )
 
-    def _plan_again(self, mark: tuple[int, int, NodeId]) -> None:
-        """Mark a group again after a while; once, however often it fails until then."""
-        if mark in self._again:
+    def _schedule_retry(self, entry: tuple[int, int, NodeId]) -> None:
+        """Put an entry back into the repair queue after a delay, unless that is already planned."""
+        if entry in self._retries:
             return
         ctx = self._ctx
-        self._again.add(mark)
+        self._retries.add(entry)
 
-        def again() -> None:
-            self._again.discard(mark)
-            ctx.tasks.repair_queue.add(*mark)
+        def retry() -> None:
+            self._retries.discard(entry)
+            ctx.tasks.repair_queue.add(*entry)
 
         ctx.runtime.call_at(
             ctx.runtime.now.mono_ms
             + ctx.config.repair_interval_ms // limits.repair.RETRY_DELAY_DIVISOR,
-            again,
+            retry,
         )
 
-    def _take_more(self) -> None:
-        self._taking = False
+    def _continue_repair_queue(self) -> None:
+        self._queue_check_scheduled = False
         if not self._ctx.tasks.repair_paused:
-            self._take_wanted()
+            self._process_repair_queue()

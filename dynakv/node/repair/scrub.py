@@ -1,9 +1,12 @@
-"""Rebuilds hash trees from the rows: after a crash, after damage, and now and then to verify them.
+"""Rebuilds Merkle trees from the rows on disk, and periodically verifies all rows (scrubbing).
 
-A group that became unknown is scanned without values, page by page with pauses; until the scan is
-complete it takes no part in anti-entropy, and then it is compared with every peer. The slow round
-over all groups (a scrub) reads the values as well: it finds damaged rows before anybody asks for
-them, and trees that no longer stand for the rows, which `MerkleTrees.drifts` counts.
+A tree becomes unknown after a crash, or when a row is found to be corrupt or is repaired. Its group
+is then scanned without values, page by page with pauses. The group takes no part in anti-entropy
+until the scan is complete, and is then compared with every peer.
+
+A scrub is a slow pass over all groups that also reads the values. It finds corrupt rows before a
+client needs them. It also finds trees that no longer match the rows, which `MerkleTrees.drifts`
+counts.
 """
 
 from collections.abc import Callable
@@ -16,116 +19,122 @@ from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Task, TaskKind
 
-_Where = tuple[int, int]  # keyspace id, group
+_GroupId = tuple[int, int]  # The keyspace ID and the shard group.
 
 
-class Rebuilds:
-    """Rebuilds one group at a time."""
+class Scrubber:
+    """Rebuilds unknown Merkle trees and scrubs shard groups, one group at a time."""
 
     def __init__(self, ctx: Context) -> None:
-        """Begin with the groups that are unknown now."""
+        """Queue the groups whose trees are unknown, and schedule the first scrub."""
         self._ctx = ctx
-        self._waiting: dict[_Where, None] = {}  # unknown groups
-        self._scrubs: dict[_Where, None] = {}  # of the round under way, not scrubbed yet
-        self._task: Task | None = None
+        self._to_rebuild: dict[_GroupId, None] = {}  # Groups whose tree is unknown.
+        # Groups that the current scrub has not finished yet.
+        self._to_scrub: dict[_GroupId, None] = {}
+        self._rebuild_task: Task | None = None
         self._scrub_task: Task | None = None
         self._busy = False
         for keyspace, placement in ctx.topology.by_id.items():
-            for group, held in enumerate(placement.is_leaderless_replica):
-                if held and not ctx.store.trees.is_known(keyspace, group):
-                    self._waiting[keyspace, group] = None
-        # Restarts must not let all nodes scrub in step, nor keep one from ever coming around.
+            for group, is_replica in enumerate(placement.is_leaderless_replica):
+                if is_replica and not ctx.store.trees.is_known(keyspace, group):
+                    self._to_rebuild[keyspace, group] = None
+        # A random start keeps nodes from scrubbing at the same time, and lets a node that restarts
+        # often still reach a scrub eventually.
         first_ms = int(ctx.runtime.random.random() * ctx.config.scrub_interval_ms)
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms + first_ms, self._scrub)
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + first_ms, self._start_scrub)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._poll)
 
     def pending(self) -> int:
-        """Return how many groups are unknown and wait for their rebuild, or are under way."""
-        return len(self._waiting)
+        """Return the number of groups whose tree rebuild is queued or in progress."""
+        return len(self._to_rebuild)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         ctx = self._ctx
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.repair_poll_ms, self._look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.repair_poll_ms, self._poll)
         for keyspace, group in ctx.store.trees.take_invalidated():
             placement = ctx.topology.by_id.get(keyspace)
             if placement is not None and placement.is_leaderless_replica[group]:
-                self._waiting.setdefault((keyspace, group))
-                if self._task is not None:
-                    self._task.total += 1
-        self._go_on()
+                self._to_rebuild.setdefault((keyspace, group))
+                if self._rebuild_task is not None:
+                    self._rebuild_task.total += 1
+        self._next_group()
 
-    def _scrub(self) -> None:
-        """Begin a slow round over all groups."""
+    def _start_scrub(self) -> None:
+        """Start a scrub of all groups, unless the previous one is still running."""
         ctx = self._ctx
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.scrub_interval_ms, self._scrub)
-        if self._scrubs:
+        ctx.runtime.call_at(
+            ctx.runtime.now.mono_ms + ctx.config.scrub_interval_ms, self._start_scrub
+        )
+        if self._to_scrub:
             return
         for keyspace, placement in ctx.topology.by_id.items():
-            for group, held in enumerate(placement.is_leaderless_replica):
-                if held:
-                    self._scrubs[keyspace, group] = None
-        total = len(self._scrubs)
+            for group, is_replica in enumerate(placement.is_leaderless_replica):
+                if is_replica:
+                    self._to_scrub[keyspace, group] = None
+        total = len(self._to_scrub)
         if total:
-            about = "all groups"
+            subject = "all groups"
             self._scrub_task = ctx.tasks.begin(
-                TaskKind.SCRUB, about, total, ctx.runtime.now.mono_ms
+                TaskKind.SCRUB, subject, total, ctx.runtime.now.mono_ms
             )
-        self._go_on()
+        self._next_group()
 
-    def _go_on(self) -> None:
-        """Begin with the next group, unknown ones first."""
+    def _next_group(self) -> None:
+        """Start the next group. Rebuilds of unknown trees take priority over the scrub."""
         if self._busy:
             return
         ctx = self._ctx
-        if self._waiting:
-            if self._task is None:
-                total, now_ms = len(self._waiting), ctx.runtime.now.mono_ms
-                self._task = ctx.tasks.begin(
-                    TaskKind.MERKLE_REBUILD, "unknown groups", total, now_ms
+        if self._to_rebuild:
+            if self._rebuild_task is None:
+                total, now_ms = len(self._to_rebuild), ctx.runtime.now.mono_ms
+                self._rebuild_task = ctx.tasks.begin(
+                    TaskKind.MERKLE_REBUILD, "groups without a Merkle tree", total, now_ms
                 )
-            self._begin(next(iter(self._waiting)), scrub=False)
+            self._start_group(next(iter(self._to_rebuild)), scrub=False)
             return
-        if self._task is not None:
-            ctx.tasks.end(self._task, ctx.runtime.now.mono_ms)
-            self._task = None
-        if self._scrubs:
-            self._begin(next(iter(self._scrubs)), scrub=True)
+        if self._rebuild_task is not None:
+            ctx.tasks.end(self._rebuild_task, ctx.runtime.now.mono_ms)
+            self._rebuild_task = None
+        if self._to_scrub:
+            self._start_group(next(iter(self._to_scrub)), scrub=True)
         elif self._scrub_task is not None:
             ctx.tasks.end(self._scrub_task, ctx.runtime.now.mono_ms)
             self._scrub_task = None
 
-    def _begin(self, where: _Where, *, scrub: bool) -> None:
+    def _start_group(self, group_id: _GroupId, *, scrub: bool) -> None:
         self._busy = True
         if (
-            where[0] not in self._ctx.topology.by_id
-        ):  # dropped: what its rows are changes without notice
-            self._waiting.pop(where, None)
-            self._scrubs.pop(where, None)
+            group_id[0] not in self._ctx.topology.by_id
+        ):  # The keyspace was dropped, so its rows are removed without updates to the trees.
+            self._to_rebuild.pop(group_id, None)
+            self._to_scrub.pop(group_id, None)
             self._count_done(scrub=scrub)
-            self._later(self._free)
+            self._after_pause(self._end_group)
             return
-        self._ctx.store.trees.begin_rebuild(*where)
-        self._read(where, None, scrub=scrub)
+        self._ctx.store.trees.begin_rebuild(*group_id)
+        self._read_page(group_id, None, scrub=scrub)
 
-    def _read(self, where: _Where, after: bytes | None, *, scrub: bool) -> None:
-        keyspace, group = where
+    def _read_page(self, group_id: _GroupId, after: bytes | None, *, scrub: bool) -> None:
+        keyspace, group = group_id
         rows_max, bytes_max = self._ctx.config.repair_page_rows, limits.storage.PAGE_BYTES_MAX
         scan = ScanRecords(
             keyspace, [group], b"", after, None, rows_max, bytes_max, keys_only=not scrub
         )
-        self._ctx.runtime.send_request(STORE, scan, 0, partial(self._was_read, where, scrub))
+        self._ctx.runtime.send_request(STORE, scan, 0, partial(self._on_page, group_id, scrub))
 
-    def _was_read(self, where: _Where, scrub: bool, reply: object) -> None:
-        assert isinstance(reply, ScanRecordsResult)
-        rows = self._verified(where, reply, scrub=scrub)
-        # A page may show writes that were not reported yet; see `MerkleTrees`.
+    def _on_page(self, group_id: _GroupId, scrub: bool, page: object) -> None:
+        assert isinstance(page, ScanRecordsResult)
+        rows = self._track_corruption(group_id, page, scrub=scrub)
+        # The page may contain writes that the store has not confirmed yet; see `MerkleTrees`.
         self._ctx.store.pending_writes.after_pending(
-            partial(self._count, where, scrub, rows, reply.next)
+            partial(self._add_page, group_id, scrub, rows, page.next)
         )
 
-    def _verified(self, where: _Where, page: ScanRecordsResult, *, scrub: bool) -> dict[bytes, Row]:
-        """Return the rows of the page, those known to be damaged as such."""
-        ctx, keyspace = self._ctx, where[0]
+    def _track_corruption(
+        self, group_id: _GroupId, page: ScanRecordsResult, *, scrub: bool
+    ) -> dict[bytes, Row]:
+        """Update the list of corrupt rows from a page. Return its rows, with corrupt ones marked."""
+        ctx, keyspace = self._ctx, group_id[0]
         rows = dict(zip(page.keys, page.rows, strict=True))
         for key, row in rows.items():
             if row is CORRUPT:
@@ -139,59 +148,60 @@ class Rebuilds:
                     rows[key] = CORRUPT
         return rows
 
-    def _count(
-        self, where: _Where, scrub: bool, rows: dict[bytes, Row], through: bytes | None
+    def _add_page(
+        self, group_id: _GroupId, scrub: bool, rows: dict[bytes, Row], through: bytes | None
     ) -> None:
         ctx = self._ctx
         ctx.metrics.rebuilt_rows += len(rows)
-        if not ctx.store.trees.add_page(*where, rows, through):
-            # Begun anew behind the others: one that is disturbed often must not hold them up.
-            queue = self._scrubs if scrub else self._waiting
-            queue[where] = queue.pop(where)
-            self._later(self._free)
+        if not ctx.store.trees.add_page(*group_id, rows, through):
+            # Restart the group at the end of the queue, so that a frequently interrupted group does
+            # not block the others.
+            queue = self._to_scrub if scrub else self._to_rebuild
+            queue[group_id] = queue.pop(group_id)
+            self._after_pause(self._end_group)
         elif through is not None:
-            self._later(partial(self._read, where, through, scrub=scrub))
+            self._after_pause(partial(self._read_page, group_id, through, scrub=scrub))
         else:
-            self._finish(where, scrub=scrub)
+            self._finish(group_id, scrub=scrub)
 
-    def _finish(self, where: _Where, *, scrub: bool) -> None:
+    def _finish(self, group_id: _GroupId, *, scrub: bool) -> None:
         ctx = self._ctx
-        before = ctx.store.trees.leaves(*where)
-        finished = ctx.store.trees.finish_rebuild(*where)
+        before = ctx.store.trees.leaves(*group_id)
+        finished = ctx.store.trees.finish_rebuild(*group_id)
         assert finished
-        if ctx.store.trees.leaves(*where) != before:
-            # A mark may stand for what the tree was before.
-            ctx.store.pending_writes.invalidate_checkpoints(where[0], [where[1]])
-        waited = where in self._waiting
-        self._waiting.pop(where, None)
+        if ctx.store.trees.leaves(*group_id) != before:
+            # An existing checkpoint may describe the old tree.
+            ctx.store.pending_writes.invalidate_checkpoints(group_id[0], [group_id[1]])
+        was_unknown = group_id in self._to_rebuild
+        self._to_rebuild.pop(group_id, None)
         if scrub:
-            self._scrubs.pop(where, None)
+            self._to_scrub.pop(group_id, None)
             ctx.metrics.scrubbed_groups += 1
         else:
             ctx.metrics.rebuilds += 1
         self._count_done(scrub=scrub)
-        if waited or ctx.store.trees.leaves(*where) != before:
-            self._want_comparison(where)
-        self._later(self._free)
+        if was_unknown or ctx.store.trees.leaves(*group_id) != before:
+            self._queue_anti_entropy(group_id)
+        self._after_pause(self._end_group)
 
     def _count_done(self, *, scrub: bool) -> None:
-        task = self._scrub_task if scrub else self._task
+        task = self._scrub_task if scrub else self._rebuild_task
         if task is not None:
             task.done += 1
 
-    def _free(self) -> None:
+    def _end_group(self) -> None:
         self._busy = False
-        self._go_on()
+        self._next_group()
 
-    def _want_comparison(self, where: _Where) -> None:
-        """Let the group be compared with every peer: it sat out until now."""
-        keyspace, group = where
+    def _queue_anti_entropy(self, group_id: _GroupId) -> None:
+        """Queue the group for anti-entropy with every peer, because its tree is new or changed."""
+        keyspace, group = group_id
         placement = self._ctx.topology.by_id.get(keyspace)
         for peer in placement.replicas[group] if placement is not None else ():
             if peer != self._ctx.node_id:
                 self._ctx.tasks.repair_queue.add(keyspace, group, peer)
 
-    def _later(self, then: Callable[[], None]) -> None:
+    def _after_pause(self, callback: Callable[[], None]) -> None:
         self._ctx.runtime.call_at(
-            self._ctx.runtime.now.mono_ms + self._ctx.config.repair_pause_ms, then
+            self._ctx.runtime.now.mono_ms + self._ctx.config.repair_pause_ms, callback
         )

@@ -1,26 +1,21 @@
-"""What one replica holds in some leaves of a hash tree, listed page by page without values.
+"""A repair session: compares one shard group with one peer and transfers the differences.
 
-Two of them are walked together by a session: it compares up to the key that both have listed.
+1. The replicas compare their Merkle roots and, if those differ, their leaves.
+2. Both list the *key digests* (records without their values) in the differing leaves, page by page
+   in key order. The session walks through the two lists together.
+3. The session pulls the records that are newer on the peer and pushes those that are newer locally.
+   It does both if each side has the newer version of one of a record's two registers.
 
-What a comparison of a shard group with a peer (`node/repair/session.py`) came to.
+If a session ends with DONE, then each side covers (`core.record.covers`) everything that the other
+side had in the differing leaves, and the other leaves were already equal. A key that is absent
+under a GC watermark covers any record that is purgeable at that watermark. Every record is sent
+with the watermark under which it was read, so that the receiver's GC fence can accept it where that
+is safe (`ReplicaWriteRequest.watermarks`).
 
-One comparison of one shard group with one peer, from the roots to equal rows.
-
-1. Compare: the roots, and where they differ the leaves.
-2. Both replicas list what they hold in the leaves that differ, page by page in key order, without
-   values; the two lists are walked together.
-3. What the peer holds newer is loaded from it and saved here; what this node holds newer is loaded
-   here and saved there. Where each has the newer of the two registers, both happen.
-
-A session that ends DONE has seen, for everything that either side held in a leaf that differed, the
-other side cover it (`core.record.covers`); leaves that were equal were equal. A key that is absent
-under a floor covers whatever is droppable under it. Every record is saved with the floor under
-which it was read, so that the fence of a collection lets it pass where it may
-(`ReplicaWriteRequest.watermarks`).
-
-Merkle trees as in DeCandia et al., "Dynamo" (2007), section 4.7; records instead of ranges are
-shipped because of what over-streaming cost others. Both sides list at once; else one ask is
-outstanding at any time. Pages are bounded in rows, replies in bytes, and a pause lies between them.
+The use of Merkle trees follows DeCandia et al., "Dynamo" (2007), section 4.7. The session transfers
+individual records instead of key ranges, to avoid the over-streaming known from other systems. Both
+sides list their keys concurrently; otherwise only one request is in flight at a time. Pages are
+limited in rows and responses in bytes, and the session pauses between pages.
 """
 
 from collections.abc import Callable, Iterable
@@ -48,7 +43,7 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from dynakv.node.repair.responder import in_leaves, leaf_scan, unlike
+from dynakv.node.repair.responder import differing_leaves, key_digest_scan, records_in_leaves
 from dynakv.node.replica.gc_fence import push_watermark
 from dynakv.node.replica.purge import purge_and_filter, purge_rows
 from dynakv.node.replica.replica import Replica
@@ -69,30 +64,31 @@ class RepairDiff(Struct, frozen=True):
     remote: dict[bytes, Record]
 
 
-class Outlines:
-    """What one replica holds in the leaves that differ, as far as it was listed."""
+class KeyDigests:
+    """The key digests that one replica has listed so far from the differing leaves."""
 
     def __init__(self) -> None:
-        """Begin with nothing listed."""
-        self.rows: dict[bytes, Record] = {}  # listed and not yet compared
-        self.through: bytes | None = None  # everything up to here was listed; None: nothing yet
-        self.complete = False  # everything was listed
-        self.floor = 0
+        """Start with nothing listed."""
+        self.rows: dict[bytes, Record] = {}  # Listed, but not yet compared.
+        # All keys up to this one have been listed. None before the first page and after the last.
+        self.through: bytes | None = None
+        self.complete = False  # All keys have been listed.
+        self.watermark = 0
 
     def add(self, records: list[Record], through: bytes | None) -> None:
-        """Take a page: all there is up to `through` (None: to the end)."""
+        """Add a page, which covers all keys up to `through` (None: to the end)."""
         self.rows.update((record.key, record) for record in records)
         self.through = through
         self.complete = through is None
 
-    def used_up(self, cursor: bytes | None) -> bool:
-        """Say whether a page is missing to go on behind `cursor`."""
+    def needs_page(self, cursor: bytes | None) -> bool:
+        """Return True if another page must be listed to continue after the key `cursor`."""
         if self.complete:
             return False
         return self.through is None or (cursor is not None and self.through <= cursor)
 
     def take(self, end: bytes | None) -> dict[bytes, Record]:
-        """Remove and return what lies up to `end` (None: all)."""
+        """Remove and return the digests up to and including the key `end` (None: all)."""
         if end is None:
             taken, self.rows = self.rows, {}
             return taken
@@ -102,51 +98,51 @@ class Outlines:
         return taken
 
 
-class Ending(Enum):
-    """How a session ended."""
+class RepairOutcome(Enum):
+    """The way in which a repair session ended."""
 
     DONE = "done"
-    NOT_READY = "not ready"  # a tree is being rebuilt, or the peer recovers: ask later
-    FAILED = "failed"  # an ask failed, or some key could not be made equal
+    NOT_READY = "not ready"  # A tree is being rebuilt, or the peer is recovering. Try again later.
+    FAILED = "failed"  # A request failed, or some key could not be repaired.
 
 
-class Synced(Struct, frozen=True):
-    """What a session came to; records and bytes of keys and values that were shipped."""
+class RepairResult(Struct, frozen=True):
+    """The outcome and the statistics of a repair session. Bytes count keys and values."""
 
-    ending: Ending
-    why: str = ""  # of an ending that is not DONE
+    outcome: RepairOutcome
+    reason: str = ""  # Set unless the outcome is DONE.
     differed: bool = False
-    keys_listed: int = 0  # on both sides
+    keys_listed: int = 0  # The sum of both sides.
     records_in: int = 0
     records_out: int = 0
     bytes_in: int = 0
     bytes_out: int = 0
 
 
-class Tally:
-    """What a comparison has listed and shipped so far."""
+class RepairStats:
+    """Counts the keys that a session has listed and the records that it has transferred."""
 
     __slots__ = ("_in", "_out", "keys_listed")
 
     def __init__(self) -> None:
-        """Begin with nothing."""
+        """Start with all counts at zero."""
         self.keys_listed = 0
-        self._in = [0, 0]  # records, bytes
+        self._in = [0, 0]  # Records and bytes.
         self._out = [0, 0]
 
-    def took(self, records: Iterable[Record]) -> None:
-        """Count records that came from the peer."""
+    def count_pulled(self, records: Iterable[Record]) -> None:
+        """Count records that were received from the peer."""
         _add(self._in, records)
 
-    def gave(self, records: Iterable[Record]) -> None:
-        """Count records that went to the peer."""
+    def count_pushed(self, records: Iterable[Record]) -> None:
+        """Count records that were sent to the peer."""
         _add(self._out, records)
 
-    def synced(self, ending: Ending, why: str, *, differed: bool) -> Synced:
-        """Return what the comparison came to."""
-        return Synced(
-            ending,
-            why,
+    def to_result(self, outcome: RepairOutcome, reason: str, *, differed: bool) -> RepairResult:
+        """Return the session's result with these statistics."""
+        return RepairResult(
+            outcome,
+            reason,
             differed,
             self.keys_listed,
             records_in=self._in[0],
@@ -162,12 +158,13 @@ def _add(counts: list[int], records: Iterable[Record]) -> None:
         counts[1] += len(record.key) + len(record.value or b"")
 
 
-# Puts a group of this node under a floor, durably, then calls back.
-Follow = Callable[[Placement, int, int, Callable[[], None]], None]
+# Durably raises the GC watermark of a recovering group. Called with the placement, the group, the
+# watermark and a completion callback.
+AdoptWatermark = Callable[[Placement, int, int, Callable[[], None]], None]
 
 
-class Session:
-    """Makes one group equal on this node and on `peer`; `then` gets the outcome, exactly once."""
+class RepairSession:
+    """Repairs one shard group between this node and one peer."""
 
     def __init__(
         self,
@@ -177,134 +174,148 @@ class Session:
         placement: Placement,
         group: int,
         peer: NodeId,
-        then: Callable[[Synced], None],
-        follow: Follow | None = None,
+        callback: Callable[[RepairResult], None],
+        adopt_watermark: AdoptWatermark | None = None,
     ) -> None:
-        """Prepare; both nodes are replicas of the group.
+        """Prepare the session. Both nodes must be replicas of the group.
 
-        `follow` is given where this replica recovers (`node/repair/recovery.py`): it puts the group
-        here under the peer's floor, and what is void there is dropped here.
+        `on_diff` is called with the differences in each page, and `callback` exactly once with the
+        result. `adopt_watermark` is given only if the local replica is recovering
+        (`node/repair/recovery.py`). The session then raises the local GC watermark to the peer's,
+        and removes the local rows that are obsolete under it.
         """
-        self._follow = follow
+        self._adopt_watermark = adopt_watermark
         self._ctx = ctx
         self._replica = replica
         self._on_diff = on_diff
         self._placement = placement
         self._group = group
         self._peer = peer
-        self._then = then
+        self._callback = callback
         self._leaves: dict[int, None] = {}
-        self._ours, self._theirs = Outlines(), Outlines()
-        self._cursor: bytes | None = None  # keys up to this one are equal
-        self._pulls: dict[bytes, Record] = {}  # outlines of what is to come here
+        self._local, self._remote = KeyDigests(), KeyDigests()
+        self._cursor: bytes | None = None  # The last key of the pages compared so far.
+        self._pulls: dict[bytes, Record] = {}  # Digests of the records to pull.
         self._pushes: dict[bytes, Record] = {}
-        self._voids: dict[bytes, Record] = {}  # outlines of own rows that are void there
-        self._open: list[bytes] = []  # keys that could not be made equal; the first is told
-        self._why = ""
-        self._piece = ctx.runtime.throttle.begin(
+        # Digests of local rows that are obsolete under the peer's watermark.
+        self._obsolete: dict[bytes, Record] = {}
+        # Keys that could not be repaired. Only the first one is reported.
+        self._unrepaired_keys: list[bytes] = []
+        self._failure_reason = ""
+        self._work_unit = ctx.runtime.throttle.begin(
             ctx.runtime.now.mono_ms
-        )  # of work: the page under way
-        self._listing = 0  # pages asked for; one that failed ended the session, and stays asked for
-        self._tally = Tally()
+        )  # The throttle's unit of work is the current page.
+        # Page requests in flight. A failed one ends the session and is never subtracted.
+        self._pages_in_flight = 0
+        self._stats = RepairStats()
 
     # --- roots and leaves --------------------------------------------------------------------
 
     def start(self, leaves: dict[int, None] | None = None) -> None:
-        """Begin; `leaves` are those that differ, where a Compare has shown that already."""
+        """Start the session. `leaves` are the differing leaves, if they are already known."""
         root = self._ctx.store.trees.root(self._placement.keyspace_id, self._group)
         if root is None:
-            self._end(Ending.NOT_READY, "the own tree is unknown")
+            self._end(RepairOutcome.NOT_READY, "this node's Merkle tree is being rebuilt")
         elif leaves is not None:
             self._leaves = leaves
             self._step()
         else:
             keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-            self._ask(MerkleCompareRequest(keyspace, epoch, [self._group], [root]), self._compared)
+            self._send(
+                MerkleCompareRequest(keyspace, epoch, [self._group], [root]), self._on_compared
+            )
 
-    def _compared(self, reply: object) -> None:
-        assert isinstance(reply, MerkleCompareResponse)
-        (floor,) = reply.watermarks
-        if self._follow is not None and floor > self._floor():
-            self._follow(self._placement, self._group, floor, lambda: self._likened(reply))
+    def _on_compared(self, response: object) -> None:
+        assert isinstance(response, MerkleCompareResponse)
+        (watermark,) = response.watermarks
+        if self._adopt_watermark is not None and watermark > self._local_watermark():
+            self._adopt_watermark(
+                self._placement, self._group, watermark, lambda: self._process_comparison(response)
+            )
         else:
-            self._likened(reply)
+            self._process_comparison(response)
 
-    def _likened(self, reply: MerkleCompareResponse) -> None:
-        (likeness,) = reply.comparisons
+    def _process_comparison(self, response: MerkleCompareResponse) -> None:
+        (comparison,) = response.comparisons
         self._ctx.store.gc_watermarks.observe_peer_watermark(
-            self._placement.keyspace_id, self._group, reply.watermarks[0]
+            self._placement.keyspace_id, self._group, response.watermarks[0]
         )
-        if likeness is TreeComparison.EQUAL:
-            self._end(Ending.DONE)
-        elif likeness is TreeComparison.DIFFERS:
-            self._compare_leaves(reply.leaves)
+        if comparison is TreeComparison.EQUAL:
+            self._end(RepairOutcome.DONE)
+        elif comparison is TreeComparison.DIFFERS:
+            self._compare_leaves(response.leaves)
         else:
-            self._end(Ending.NOT_READY, f"the tree of {self._peer} is unknown")
+            self._end(RepairOutcome.NOT_READY, f"the Merkle tree of {self._peer} is not ready")
 
-    def _compare_leaves(self, theirs: list[int]) -> None:
-        ours = self._ctx.store.trees.leaves(self._placement.keyspace_id, self._group)
-        if ours is None:
-            self._end(Ending.NOT_READY, "the own tree is unknown")
+    def _compare_leaves(self, remote: list[int]) -> None:
+        local = self._ctx.store.trees.leaves(self._placement.keyspace_id, self._group)
+        if local is None:
+            self._end(RepairOutcome.NOT_READY, "this node's Merkle tree is being rebuilt")
             return
-        self._leaves = unlike(ours, theirs)
+        self._leaves = differing_leaves(local, remote)
         if self._leaves:
             self._step()
         else:
-            self._end(Ending.DONE)
+            self._end(RepairOutcome.DONE)
 
     # --- pages -------------------------------------------------------------------------------
 
     def _step(self) -> None:
-        """List what is missing, on both sides at once, or make equal what both have listed."""
-        here, there = self._ours.used_up(self._cursor), self._theirs.used_up(self._cursor)
-        self._listing = here + there
-        if here:
-            self._list_here()
-        if there:
-            self._list_there()
-        if not self._listing:
-            ends = [s.through for s in (self._ours, self._theirs) if s.through is not None]
+        """List the next page on each side that needs one, or repair the keys that both listed."""
+        needs_local, needs_remote = (
+            self._local.needs_page(self._cursor),
+            self._remote.needs_page(self._cursor),
+        )
+        self._pages_in_flight = needs_local + needs_remote
+        if needs_local:
+            self._list_local()
+        if needs_remote:
+            self._list_remote()
+        if not self._pages_in_flight:
+            ends = [s.through for s in (self._local, self._remote) if s.through is not None]
             self._cursor = min(ends, default=None)
-            self._sort(self._ours.take(self._cursor), self._theirs.take(self._cursor))
-            # Whoever comes to a group lacks all of it: nothing to be alarmed at.
-            if self._follow is None and self._group not in self._placement.transitions:
+            self._plan_transfers(self._local.take(self._cursor), self._remote.take(self._cursor))
+            # A joining or recovering replica is expected to lack rows, so raise no alarm.
+            if self._adopt_watermark is None and self._group not in self._placement.transitions:
                 pages = dict(self._pushes), dict(self._pulls)
                 self._on_diff(RepairDiff(self._placement, self._group, self._peer, *pages))
             self._pull()
 
-    def _list_here(self) -> None:
-        after, rows_max = self._ours.through, self._ctx.config.repair_page_rows
-        scan = leaf_scan(self._placement.keyspace_id, self._group, after, rows_max)
-        self._ctx.runtime.send_request(STORE, scan, 0, self._listed_here)
+    def _list_local(self) -> None:
+        after, rows_max = self._local.through, self._ctx.config.repair_page_rows
+        scan = key_digest_scan(self._placement.keyspace_id, self._group, after, rows_max)
+        self._ctx.runtime.send_request(STORE, scan, 0, self._on_local_page)
 
-    def _list_there(self) -> None:
+    def _list_remote(self) -> None:
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-        after, rows_max = self._theirs.through, self._ctx.config.repair_page_rows
-        ask = KeyDigestsRequest(keyspace, epoch, self._group, list(self._leaves), after, rows_max)
-        self._ask(ask, self._listed_there)
+        after, rows_max = self._remote.through, self._ctx.config.repair_page_rows
+        request = KeyDigestsRequest(
+            keyspace, epoch, self._group, list(self._leaves), after, rows_max
+        )
+        self._send(request, self._on_remote_page)
 
-    def _listed(self, records: int) -> None:
-        self._tally.keys_listed += records
-        self._listing -= 1
-        if not self._listing:
+    def _count_page(self, records: int) -> None:
+        self._stats.keys_listed += records
+        self._pages_in_flight -= 1
+        if not self._pages_in_flight:
             self._step()
 
-    def _listed_here(self, reply: object) -> None:
-        assert isinstance(reply, ScanRecordsResult)
-        records = in_leaves(reply, self._leaves)
-        if self._follow is None:
+    def _on_local_page(self, response: object) -> None:
+        assert isinstance(response, ScanRecordsResult)
+        records = records_in_leaves(response, self._leaves)
+        if self._adopt_watermark is None:
             keyspace = self._placement.keyspace_id
             records = purge_and_filter(
                 self._ctx.store, self._ctx.metrics, keyspace, self._group, records
             )
-        self._ours.add(records, reply.next)
-        self._listed(len(records))
+        self._local.add(records, response.next)
+        self._count_page(len(records))
 
-    def _listed_there(self, reply: object) -> None:
-        assert isinstance(reply, KeyDigestsResponse)
-        self._theirs.add(reply.records, reply.next)
-        self._theirs.floor = reply.watermark
-        if reply.watermark < self._floor():
+    def _on_remote_page(self, response: object) -> None:
+        assert isinstance(response, KeyDigestsResponse)
+        self._remote.add(response.records, response.next)
+        self._remote.watermark = response.watermark
+        if response.watermark < self._local_watermark():
             push_watermark(
                 self._ctx.runtime,
                 self._ctx.store,
@@ -314,249 +325,278 @@ class Session:
                 self._peer,
             )
         self._ctx.store.gc_watermarks.observe_peer_watermark(
-            self._placement.keyspace_id, self._group, reply.watermark
+            self._placement.keyspace_id, self._group, response.watermark
         )
-        self._listed(len(reply.records))
+        self._count_page(len(response.records))
 
-    def _sort(self, ours: dict[bytes, Record], theirs: dict[bytes, Record]) -> None:
-        """Note what has to travel. Nothing of an outline can be verified: it only decides that."""
-        floor = self._floor()
-        for key in sorted(ours.keys() | theirs.keys()):
-            own, other = ours.get(key), theirs.get(key)
-            if own == other:
-                continue
-            if self._follow is not None and own is not None:
-                own = self._without_void(own, other)
-            pull = other is not None and not replica_covers(own, floor, other)
-            push = own is not None and not replica_covers(other, self._theirs.floor, own)
-            # Equal stamps and different content: one of the two is damaged, and reading it whole
-            # will show that; if it is not, `merge` chooses alike on both sides.
-            strange = own is not None and other is not None and not (pull or push)
-            if other is not None and (pull or strange):
-                self._pulls[key] = other
-            if own is not None and (push or strange):
-                self._pushes[key] = own
+    def _plan_transfers(self, local: dict[bytes, Record], remote: dict[bytes, Record]) -> None:
+        """Decide which records to pull and which to push.
 
-    def _without_void(self, own: Record, other: Record | None) -> Record | None:
-        """Return what counts of an own row beside that of the peer, whose floor may be higher.
-
-        A register at or below that floor, which the peer neither holds nor covers, is void. The
-        row is dropped as a whole when the peer covers the rest of it; until then it stays, and the
-        group has to be compared again.
+        Key digests have no values, so their checksums cannot be verified. They are used only for
+        this decision and are never stored.
         """
-        floor = self._theirs.floor
-        rest = keep_above(own, floor)
-        if rest is own or replica_covers(other, floor, own):
-            return own
-        if rest is None or (other is not None and covers(other, rest)):
-            self._voids[own.key] = own
+        watermark = self._local_watermark()
+        for key in sorted(local.keys() | remote.keys()):
+            local_row, remote_row = local.get(key), remote.get(key)
+            if local_row == remote_row:
+                continue
+            if self._adopt_watermark is not None and local_row is not None:
+                local_row = self._without_obsolete(local_row, remote_row)
+            pull = remote_row is not None and not replica_covers(local_row, watermark, remote_row)
+            push = local_row is not None and not replica_covers(
+                remote_row, self._remote.watermark, local_row
+            )
+            # If the stamps are equal but the contents differ, one of the two rows is probably
+            # corrupt, and reading it in full will reveal that. Otherwise, `merge` picks the same
+            # winner on both sides.
+            conflicting = local_row is not None and remote_row is not None and not (pull or push)
+            if remote_row is not None and (pull or conflicting):
+                self._pulls[key] = remote_row
+            if local_row is not None and (push or conflicting):
+                self._pushes[key] = local_row
+
+    def _without_obsolete(self, local_row: Record, remote_row: Record | None) -> Record | None:
+        """Return the part of a local row that is not obsolete under the peer's GC watermark.
+
+        A register is obsolete if it is at or below that watermark and the peer has neither it nor a
+        newer one. The row can only be removed as a whole, so it is removed once the peer covers its
+        other register. Until then it stays, and the group has to be compared again.
+        """
+        watermark = self._remote.watermark
+        rest = keep_above(local_row, watermark)
+        if rest is local_row or replica_covers(remote_row, watermark, local_row):
+            return local_row
+        if rest is None or (remote_row is not None and covers(remote_row, rest)):
+            self._obsolete[local_row.key] = local_row
             return None
-        self._leave_open(own.key, "part of it is void where the rest is not known yet")
+        self._record_unrepaired(
+            local_row.key, "it is partly obsolete, and the peer does not have the rest yet"
+        )
         return rest
 
-    # --- from there to here ------------------------------------------------------------------
+    # --- pulling from the peer ---------------------------------------------------------------
 
-    def _drop_void(self) -> None:
-        voids, self._voids = self._voids, {}
+    def _purge_obsolete(self) -> None:
+        obsolete, self._obsolete = self._obsolete, {}
 
-        def dropped(rows: list[Record | None]) -> None:
-            for key, row in zip(voids, rows, strict=True):
+        def on_purged(rows: list[Record | None]) -> None:
+            for key, row in zip(obsolete, rows, strict=True):
                 if row is None:
-                    self._leave_open(key, "it changed while it was compared")
+                    self._record_unrepaired(key, "it changed during the comparison")
             self._pull()
 
-        own = list(voids.values())
+        obsolete_rows = list(obsolete.values())
         purge_rows(
             self._ctx.store,
             self._ctx.metrics,
             self._placement.keyspace_id,
             self._group,
-            own,
-            dropped,
+            obsolete_rows,
+            on_purged,
         )
 
     def _pull(self) -> None:
-        if self._voids:
-            self._drop_void()
+        if self._obsolete:
+            self._purge_obsolete()
             return
         if not self._pulls:
             self._push()
             return
         keys = list(self._pulls)
-        load = ReplicaReadRequest(
+        request = ReplicaReadRequest(
             self._placement.keyspace_id, self._placement.epoch, keys, for_repair=True
         )
-        self._ask(load, lambda reply: self._pulled(keys, reply))
+        self._send(request, lambda response: self._on_pulled(keys, response))
 
-    def _pulled(self, keys: list[bytes], reply: object) -> None:
-        assert isinstance(reply, ReplicaReadResponse)
-        records, floors = self._readable(keys, reply, self._pulls)
+    def _on_pulled(self, keys: list[bytes], response: object) -> None:
+        assert isinstance(response, ReplicaReadResponse)
+        records, watermarks = self._transferable_records(keys, response, self._pulls)
         if not records:
             self._pull()
             return
-        self._tally.took(records)
-        save = ReplicaWriteRequest(
-            self._placement.keyspace_id, self._placement.epoch, records, watermarks=floors
+        self._stats.count_pulled(records)
+        request = ReplicaWriteRequest(
+            self._placement.keyspace_id, self._placement.epoch, records, watermarks=watermarks
         )
 
-        def saved(answer: object) -> None:
-            if self._settle(records, answer, self._floor()):
+        def on_written(write_response: object) -> None:
+            if self._process_write_response(records, write_response, self._local_watermark()):
                 self._pull()
 
-        self._replica.write(save, saved, local=False)
+        self._replica.write(request, on_written, local=False)
 
-    # --- from here to there ------------------------------------------------------------------
+    # --- pushing to the peer -----------------------------------------------------------------
 
     def _push(self) -> None:
         if not self._pushes:
             self._pause()
             return
         keys = list(self._pushes)
-        load = ReplicaReadRequest(
+        request = ReplicaReadRequest(
             self._placement.keyspace_id, self._placement.epoch, keys, for_repair=True
         )
         self._replica.read(
-            load, lambda reply: self._push_loaded(keys, reply), allow_recovering=True
+            request, lambda response: self._on_local_read(keys, response), allow_recovering=True
         )
 
-    def _push_loaded(self, keys: list[bytes], reply: object) -> None:
-        if isinstance(reply, PeerFailure):
-            self._fail(reply.reason)
+    def _on_local_read(self, keys: list[bytes], response: object) -> None:
+        if isinstance(response, PeerFailure):
+            self._fail(response.reason)
             return
-        assert isinstance(reply, ReplicaReadResponse)
-        records, floors = self._readable(keys, reply, self._pushes)
-        if self._follow is not None:
-            floor = self._theirs.floor
-            parts = [(keep_above(r, floor) or r, f) for r, f in zip(records, floors, strict=True)]
-            records, floors = [part for part, _ in parts], [f for _, f in parts]
+        assert isinstance(response, ReplicaReadResponse)
+        records, watermarks = self._transferable_records(keys, response, self._pushes)
+        if self._adopt_watermark is not None:
+            watermark = self._remote.watermark
+            parts = [
+                (keep_above(r, watermark) or r, f) for r, f in zip(records, watermarks, strict=True)
+            ]
+            records, watermarks = [part for part, _ in parts], [f for _, f in parts]
         if not records:
             self._push()
             return
-        self._tally.gave(records)
-        save = ReplicaWriteRequest(
-            self._placement.keyspace_id, self._placement.epoch, records, watermarks=floors
+        self._stats.count_pushed(records)
+        request = ReplicaWriteRequest(
+            self._placement.keyspace_id, self._placement.epoch, records, watermarks=watermarks
         )
 
-        def saved(answer: object) -> None:
-            if self._settle(records, answer, self._theirs.floor, may_refuse=self._comes):
+        def on_written(write_response: object) -> None:
+            if self._process_write_response(
+                records,
+                write_response,
+                self._remote.watermark,
+                allow_disk_full=self._pushes_are_optional,
+            ):
                 self._push()
 
-        self._ask(save, saved, self._push_refused)
+        self._send(request, on_written, self._on_push_failed)
 
-    def _push_refused(self, reason: FailureReason) -> None:
-        """Go on without a peer whose disk is full, where only what this node lacks counts.
+    def _on_push_failed(self, reason: FailureReason) -> None:
+        """Fail the session, unless the peer's disk is full and only the pulled records matter.
 
-        Who comes to a group, or recovers, may be what gives the others room again.
+        That is the case if this replica is recovering or the group is in transition. Finishing the
+        session may then be the very thing that frees space on the other nodes.
         """
-        if reason is FailureReason.NO_SPACE and self._comes:
+        if reason is FailureReason.NO_SPACE and self._pushes_are_optional:
             self._pushes.clear()
             self._pause()
         else:
             self._fail(reason)
 
     @property
-    def _comes(self) -> bool:
-        return self._follow is not None or self._group in self._placement.transitions
+    def _pushes_are_optional(self) -> bool:
+        return self._adopt_watermark is not None or self._group in self._placement.transitions
 
-    # --- both ways ---------------------------------------------------------------------------
+    # --- both directions ---------------------------------------------------------------------
 
-    def _readable(
-        self, keys: list[bytes], loaded: ReplicaReadResponse, wanted: dict[bytes, Record]
+    def _transferable_records(
+        self, keys: list[bytes], response: ReplicaReadResponse, pending: dict[bytes, Record]
     ) -> tuple[list[Record], list[int]]:
-        """Return what may be saved on the other side, with its floors.
+        """Return the records of a response that can be sent on, and their GC watermarks.
 
-        What was asked for is taken off `wanted`, but for what did not fit into the reply. A record
-        that was dropped since it was listed needs nothing more.
+        The keys are removed from `pending`, except for those that did not fit into the response. A
+        record that was purged after it was listed needs no transfer.
         """
         records: list[Record] = []
-        kept: list[int] = []
-        floors = loaded.watermarks or [0] * len(keys)
-        outcomes = loaded.statuses or [KeyStatus.OK] * len(keys)
-        for key, record, floor, outcome in zip(keys, loaded.records, floors, outcomes, strict=True):
-            if outcome is KeyStatus.RETRY:
+        record_watermarks: list[int] = []
+        watermarks = response.watermarks or [0] * len(keys)
+        statuses = response.statuses or [KeyStatus.OK] * len(keys)
+        for key, record, watermark, status in zip(
+            keys, response.records, watermarks, statuses, strict=True
+        ):
+            if status is KeyStatus.RETRY:
                 continue
-            outline = wanted.pop(key)
-            if outcome is not KeyStatus.OK:
-                self._leave_open(key, f"it is {outcome.name.lower()} where it is newer")
+            digest = pending.pop(key)
+            if status is not KeyStatus.OK:
+                self._record_unrepaired(
+                    key, f"reading the newer version failed: {status.name.lower()}"
+                )
             elif record is None:
-                if not is_purgeable(outline, floor):
-                    self._leave_open(key, "it vanished")
+                if not is_purgeable(digest, watermark):
+                    self._record_unrepaired(key, "it disappeared after it was listed")
             elif record.key != key or not is_intact(record):
-                self._leave_open(key, "it arrived corrupt")
+                self._record_unrepaired(key, "it arrived with an invalid checksum")
             else:
                 records.append(record)
-                kept.append(floor)
-        return records, kept
+                record_watermarks.append(watermark)
+        return records, record_watermarks
 
-    def _settle(
-        self, records: list[Record], reply: object, floor: int, *, may_refuse: bool = False
+    def _process_write_response(
+        self,
+        records: list[Record],
+        response: object,
+        watermark: int,
+        *,
+        allow_disk_full: bool = False,
     ) -> bool:
-        """Take note of what became of a Save; False: the session has ended."""
-        if isinstance(reply, PeerFailure):
-            self._fail(reply.reason)
+        """Record the keys that a write rejected. Return False if the session has ended."""
+        if isinstance(response, PeerFailure):
+            self._fail(response.reason)
             return False
-        assert isinstance(reply, ReplicaWriteResponse)
-        for record, outcome in zip(records, reply.statuses or (), strict=False):
-            dropped = outcome is KeyStatus.GC_FENCED and is_purgeable(record, floor)
-            if outcome is KeyStatus.RETRY and may_refuse:  # as in `_push_refused`
+        assert isinstance(response, ReplicaWriteResponse)
+        for record, status in zip(records, response.statuses or (), strict=False):
+            already_purged = status is KeyStatus.GC_FENCED and is_purgeable(record, watermark)
+            if status is KeyStatus.RETRY and allow_disk_full:  # See `_on_push_failed`.
                 continue
-            if outcome is not KeyStatus.OK and not dropped:
-                self._leave_open(record.key, f"a save of it was refused: {outcome.name.lower()}")
+            if status is not KeyStatus.OK and not already_purged:
+                self._record_unrepaired(record.key, f"writing it failed: {status.name.lower()}")
         return True
 
     def _pause(self) -> None:
-        """Let requests go first for a while."""
+        """Pause between pages, so that client requests take priority."""
         ctx = self._ctx
-        rest_ms = 0  # who recovers answers no reads: it makes haste
-        if self._follow is None:
-            rest_ms = ctx.runtime.throttle.pause_ms(self._piece, ctx.runtime.now.mono_ms)
+        pause_ms = 0  # A recovering replica serves no reads, so it is not throttled.
+        if self._adopt_watermark is None:
+            pause_ms = ctx.runtime.throttle.pause_ms(self._work_unit, ctx.runtime.now.mono_ms)
         if self._cursor is not None:
-            rest_ms = max(rest_ms, ctx.config.repair_pause_ms)
-        if rest_ms:
-            ctx.runtime.call_at(ctx.runtime.now.mono_ms + rest_ms, self._go_on)
+            pause_ms = max(pause_ms, ctx.config.repair_pause_ms)
+        if pause_ms:
+            ctx.runtime.call_at(ctx.runtime.now.mono_ms + pause_ms, self._next_page)
         else:
-            self._go_on()
+            self._next_page()
 
-    def _go_on(self) -> None:
-        """Go on behind the cursor, or end behind the last page."""
+    def _next_page(self) -> None:
+        """Continue with the next page, or end the session after the last one."""
         if self._cursor is not None:
-            self._piece = self._ctx.runtime.throttle.begin(self._ctx.runtime.now.mono_ms)
+            self._work_unit = self._ctx.runtime.throttle.begin(self._ctx.runtime.now.mono_ms)
             self._step()
-        elif self._open:
-            self._end(Ending.FAILED, f"{len(self._open)} keys stay different; {self._why}")
+        elif self._unrepaired_keys:
+            self._end(
+                RepairOutcome.FAILED,
+                f"{len(self._unrepaired_keys)} keys could not be repaired; {self._failure_reason}",
+            )
         else:
-            self._end(Ending.DONE)
+            self._end(RepairOutcome.DONE)
 
-    def _ask(
+    def _send(
         self,
         message: object,
-        then: Callable[[object], None],
-        failed: Callable[[FailureReason], None] | None = None,
+        callback: Callable[[object], None],
+        on_failed: Callable[[FailureReason], None] | None = None,
     ) -> None:
-        """Ask the peer; where that fails the session ends, if `failed` does not say otherwise."""
+        """Send a request to the peer. A failure ends the session, unless `on_failed` is given."""
         ctx = self._ctx
 
-        def answered(reply: object) -> None:
-            if isinstance(reply, PeerFailure):
-                (failed or self._fail)(reply.reason)
+        def on_response(response: object) -> None:
+            if isinstance(response, PeerFailure):
+                (on_failed or self._fail)(response.reason)
             else:
-                then(reply)
+                callback(response)
 
         deadline_ms = ctx.runtime.deadline(ctx.config.repair_timeout_ms)
-        # it takes long by itself
-        ctx.runtime.send_request(self._peer, message, deadline_ms, answered, timed=False)
+        # Repair requests are slow by nature, so they must not affect the peer's latency estimate.
+        ctx.runtime.send_request(self._peer, message, deadline_ms, on_response, timed=False)
 
     def _fail(self, reason: FailureReason) -> None:
         not_ready = reason is FailureReason.RECOVERING
-        ending = Ending.NOT_READY if not_ready else Ending.FAILED
-        self._end(ending, f"an ask failed: {reason.name.lower()}")
+        outcome = RepairOutcome.NOT_READY if not_ready else RepairOutcome.FAILED
+        self._end(outcome, f"a request failed: {reason.name.lower()}")
 
-    def _leave_open(self, key: bytes, why: str) -> None:
-        self._open.append(key)
-        self._why = self._why or f"the first is {key!r}: {why}"
+    def _record_unrepaired(self, key: bytes, reason: str) -> None:
+        self._unrepaired_keys.append(key)
+        self._failure_reason = self._failure_reason or f"the first is {key!r}: {reason}"
 
-    def _floor(self) -> int:
+    def _local_watermark(self) -> int:
         return self._ctx.store.gc_watermarks.watermark(self._placement.keyspace_id, self._group)
 
-    def _end(self, ending: Ending, why: str = "") -> None:
-        self._then(self._tally.synced(ending, why, differed=bool(self._leaves)))
+    def _end(self, outcome: RepairOutcome, reason: str = "") -> None:
+        self._callback(self._stats.to_result(outcome, reason, differed=bool(self._leaves)))

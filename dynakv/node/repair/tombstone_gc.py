@@ -1,26 +1,27 @@
-"""Collects deleted and expired records, group by group: fence, make equal, drop.
+"""Tombstone GC: establishes when tombstones and expired records can be purged safely.
 
-Of the replicas of a group the one with the smallest id drives. In every round it looks through the
-groups that it drives, one after the other; where nothing is old enough to go it does no more. Else,
-for a cut S that lies `gc_grace_ms` back:
+The replica with the smallest node ID coordinates the GC of a shard group. In each round, a node
+scans the groups that it coordinates one after the other, and skips those in which nothing is old
+enough to purge. For the others, it picks a *GC cutoff* S that is `gc_grace_ms` in the past:
 
-1. Fence: every replica durably refuses registers at or below S that it does not hold, unless they
-   come from a replica under the same floor. From now on whatever exists at or below S lies on some
-   replica already.
-2. Make equal, twice: the first pass over the other replicas (`AntiEntropy.sync`) brings everything
-   at or below S to this node, the second takes it from here to all of them. One pass would not do:
-   what the last replica brought, the first has not seen.
-3. Raise the floor to S everywhere. Each replica then drops what is droppable under it
-   (`node/replica/purge.py`). Whoever misses this hears of the floor later, and adopts it: it was
-   proven.
+1. Raise the *GC fence* to S (`node/replica/gc_fence.py`). Every replica then durably rejects
+   registers at or below S that it does not have, unless they come from a replica with at least its
+   own GC watermark. From now on, every register at or below S already exists on some replica.
+2. Repair twice. The first pass over the other replicas (`AntiEntropy.sync`) brings everything at or
+   below S to this node, and the second pass takes it from here to all of them. One pass is not
+   enough, because the first replica would lack the records that came from the last one.
+3. Raise the *GC watermark* to S on all replicas. Each one then purges the records that are
+   purgeable at S (`node/replica/purge.py`). A replica that misses this message learns the watermark
+   from a peer later, and can adopt it because steps 1 and 2 have made it safe.
 
-All replicas must take part in 1 and 2. One that is down, recovers or refuses ends the attempt, and
-nothing is lost by that but time: fences stay, and a later attempt has a later cut. So deleted keys
-wait for absent members; `waits_for` says for whom, `waiting` how many. Nothing of an attempt is
-remembered across a restart but its fences.
+All replicas must take part in steps 1 and 2. The attempt ends if one is down, is recovering or
+rejects a request. That only costs time: the fences stay, and the next attempt uses a later cutoff.
+Tombstones therefore accumulate while a member is down. `TombstoneGC.blocking_nodes` reports that
+member, and `TombstoneGC.pending_records` the number of records. Only the fences of an unfinished
+attempt survive a restart.
 
-Scylla's repair-based tombstone collection without fences still leaked what was replayed after the
-repair (scylladb#23712, #24415): step 1 is the answer.
+Scylla's repair-based tombstone GC has no fence, and resurrected deleted data that was replayed
+after the repair (scylladb#23712, #24415). Step 1 prevents that.
 """
 
 from collections.abc import Callable
@@ -39,251 +40,265 @@ from dynakv.node.messages.repair import (
     GCWatermarkRequest,
     GCWatermarkResponse,
 )
-from dynakv.node.repair.session import Ending, Synced
+from dynakv.node.repair.session import RepairOutcome, RepairResult
 from dynakv.node.replica.gc_fence import GCFenceService
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
-_PASSES = 2
+_REPAIR_PASSES = 2
 
 
-class Sync(Protocol):
-    """`AntiEntropy.sync`: makes a group equal here and on a peer, then says how it went."""
+class RepairFunction(Protocol):
+    """The signature of `AntiEntropy.sync`, which repairs a group between this node and a peer."""
 
     def __call__(
-        self, keyspace_id: int, group: int, peer: NodeId, then: Callable[[Synced], None]
+        self, keyspace_id: int, group: int, peer: NodeId, callback: Callable[[RepairResult], None]
     ) -> None:
-        """Begin; `then` is called exactly once, perhaps at once."""
+        """Start the repair. `callback` is called exactly once, possibly before this returns."""
 
 
-class Collection:
-    """Drives the collection of the groups whose replica with the smallest id this node is."""
+class TombstoneGC:
+    """Coordinates the GC of the shard groups in which this node has the smallest replica ID."""
 
-    def __init__(self, ctx: Context, fencing: GCFenceService, sync: Sync) -> None:
-        """Plan the first round, somewhere within the time between two; 0: there is none."""
+    def __init__(self, ctx: Context, gc_fence: GCFenceService, sync: RepairFunction) -> None:
+        """Schedule the first round at a random time within `gc_interval_ms`; 0 disables GC."""
         self._ctx = ctx
-        self._fencing = fencing
+        self._gc_fence = gc_fence
         self._sync = sync
-        # By (keyspace id, group), for groups that this node drives, as of their last look:
-        self._waiting: dict[tuple[int, int], int] = {}  # droppable records, not yet dropped
-        self._waits_for: dict[tuple[int, int], NodeId] = {}  # who was missing
-        every_ms = ctx.config.gc_interval_ms
-        if every_ms:
+        # The results of the latest attempt for each (keyspace ID, group) that this node
+        # coordinates.
+        self._pending_records: dict[tuple[int, int], int] = {}  # Purgeable records that remain.
+        self._blockers: dict[tuple[int, int], NodeId] = {}  # The replica that blocked the attempt.
+        interval_ms = ctx.config.gc_interval_ms
+        if interval_ms:
             ctx.runtime.call_at(
-                ctx.runtime.now.mono_ms + 1 + ctx.runtime.random.randrange(every_ms), self._round
+                ctx.runtime.now.mono_ms + 1 + ctx.runtime.random.randrange(interval_ms),
+                self._start_round,
             )
 
-    def waiting(self) -> dict[int, int]:
-        """Return how many deleted and expired records wait, by keyspace id; as of the last look."""
+    def pending_records(self) -> dict[int, int]:
+        """Return the number of purgeable records by keyspace ID, as of the latest scans."""
         counts: dict[int, int] = {}
-        for (keyspace, _), count in self._waiting.items():
+        for (keyspace, _), count in self._pending_records.items():
             counts[keyspace] = counts.get(keyspace, 0) + count
         return counts
 
-    def waits_for(self) -> dict[NodeId, int]:
-        """Return for how many groups which member was missing when they were last tried."""
+    def blocking_nodes(self) -> dict[NodeId, int]:
+        """Return for each member the number of groups whose latest GC attempt it blocked."""
         counts: dict[NodeId, int] = {}
-        for node_id in self._waits_for.values():
+        for node_id in self._blockers.values():
             counts[node_id] = counts.get(node_id, 0) + 1
         return counts
 
     # --- rounds ------------------------------------------------------------------------------
 
-    def _round(self) -> None:
-        """Look through all groups that this node drives, then plan the next round."""
+    def _start_round(self) -> None:
+        """Attempt GC for each group that this node coordinates, then schedule the next round."""
         ctx = self._ctx
-        driven = [
+        coordinated = [
             (placement.keyspace_id, group)
             for placement in ctx.topology.by_id.values()
             for group, replicas in enumerate(placement.replicas)
-            if replicas[0] == ctx.node_id  # they stand in order
+            if replicas[0] == ctx.node_id  # Replicas are sorted by node ID.
         ]
-        known = dict.fromkeys(driven)
-        for kept in (self._waiting, self._waits_for):
-            for where in [where for where in kept if where not in known]:
-                del kept[where]
-        ends_ms = ctx.runtime.now.mono_ms + ctx.config.gc_interval_ms
-        self._next(driven, 0, ends_ms)
+        known = dict.fromkeys(coordinated)
+        for results in (self._pending_records, self._blockers):
+            for group_id in [group_id for group_id in results if group_id not in known]:
+                del results[group_id]
+        next_round_ms = ctx.runtime.now.mono_ms + ctx.config.gc_interval_ms
+        self._next_group(coordinated, 0, next_round_ms)
 
-    def _next(self, driven: list[tuple[int, int]], index: int, ends_ms: int) -> None:
+    def _next_group(
+        self, coordinated: list[tuple[int, int]], index: int, next_round_ms: int
+    ) -> None:
         ctx = self._ctx
-        if index == len(driven):
+        if index == len(coordinated):
             ctx.runtime.call_at(
-                max(ends_ms, ctx.runtime.now.mono_ms + ctx.config.gc_pause_ms), self._round
+                max(next_round_ms, ctx.runtime.now.mono_ms + ctx.config.gc_pause_ms),
+                self._start_round,
             )
             return
-        keyspace, group = driven[index]
-        go_on = partial(self._next, driven, index + 1, ends_ms)
-        _Attempt(self, ctx, keyspace, group, partial(self._soon, go_on)).start()
+        keyspace, group = coordinated[index]
+        next_group = partial(self._next_group, coordinated, index + 1, next_round_ms)
+        _GCAttempt(self, ctx, keyspace, group, partial(self._after_pause, next_group)).start()
 
-    def _soon(self, what: Callable[[], None]) -> None:
+    def _after_pause(self, callback: Callable[[], None]) -> None:
         self._ctx.runtime.call_at(
-            self._ctx.runtime.now.mono_ms + self._ctx.config.gc_pause_ms, what
+            self._ctx.runtime.now.mono_ms + self._ctx.config.gc_pause_ms, callback
         )
 
-    # --- what attempts use -------------------------------------------------------------------
+    # --- used by `_GCAttempt` ----------------------------------------------------------------
 
-    def found(self, keyspace: int, group: int, count: int) -> None:
-        """Take note of how much waits in a group."""
-        self._waiting[keyspace, group] = count
+    def record_pending(self, keyspace: int, group: int, count: int) -> None:
+        """Record the number of purgeable records in a group."""
+        self._pending_records[keyspace, group] = count
 
-    def missed(self, keyspace: int, group: int, member: NodeId | None) -> None:
-        """Take note of whom an attempt lacked; None: nobody."""
+    def record_blocker(self, keyspace: int, group: int, member: NodeId | None) -> None:
+        """Record the replica that blocked an attempt, or None if no replica did."""
         if member is None:
-            self._waits_for.pop((keyspace, group), None)
+            self._blockers.pop((keyspace, group), None)
         else:
-            self._waits_for[keyspace, group] = member
+            self._blockers[keyspace, group] = member
 
-    def sync(self, keyspace: int, group: int, peer: NodeId, then: Callable[[Synced], None]) -> None:
-        """Make a group equal here and on a peer."""
-        self._sync(keyspace, group, peer, then)
+    def sync(
+        self, keyspace: int, group: int, peer: NodeId, callback: Callable[[RepairResult], None]
+    ) -> None:
+        """Repair a group between this node and a peer."""
+        self._sync(keyspace, group, peer, callback)
 
-    def ask(
+    def send(
         self,
         to: NodeId,
         message: GCFenceRequest | GCWatermarkRequest,
-        then: Callable[[object], None],
+        callback: Callable[[object], None],
     ) -> None:
-        """Ask a replica, which may be this node."""
+        """Send a request to a replica, which may be this node."""
         ctx = self._ctx
         if to != ctx.node_id:
             ctx.runtime.send_request(
-                to, message, ctx.runtime.deadline(limits.repair.GC_REQUEST_TIMEOUT_MS), then
+                to, message, ctx.runtime.deadline(limits.repair.GC_REQUEST_TIMEOUT_MS), callback
             )
         elif isinstance(message, GCFenceRequest):
-            self._fencing.raise_fences(message, then)
+            self._gc_fence.raise_fences(message, callback)
         else:
-            self._fencing.raise_watermarks(message, then)
+            self._gc_fence.raise_watermarks(message, callback)
 
 
-class _Attempt:
-    """One attempt at one group; ends in exactly one call of `ended`."""
+class _GCAttempt:
+    """One GC attempt for one shard group. It ends with exactly one call of `on_end`."""
 
     def __init__(
         self,
-        collection: Collection,
+        gc: TombstoneGC,
         ctx: Context,
         keyspace: int,
         group: int,
-        ended: Callable[[], None],
+        on_end: Callable[[], None],
     ) -> None:
-        self._collection = collection
+        self._gc = gc
         self._ctx = ctx
         self._keyspace = keyspace
         self._group = group
-        self._ended = ended
-        self._cut = make_timestamp(ctx.clock.wall_now_ms() - ctx.config.gc_grace_ms)
-        self._count = 0
-        self._out = 0
-        self._missing: NodeId | None = None
-        # Fence, comparisons and floor are one proof about one set of replicas.
+        self._on_end = on_end
+        self._cutoff = make_timestamp(ctx.clock.wall_now_ms() - ctx.config.gc_grace_ms)
+        self._purgeable_count = 0
+        self._in_flight = 0
+        self._blocker: NodeId | None = None
+        # All three steps must involve the same replicas, so the attempt ends if the epoch changes.
         self._epoch = (
             0 if keyspace not in ctx.topology.by_id else ctx.topology.by_id[keyspace].epoch
         )
 
     def start(self) -> None:
-        """Count first what there is to collect."""
+        """Start by counting the purgeable records in the local replica."""
         if self._placement() is None or not self._ctx.clock.monitor.in_sync:
-            self._ended()
+            self._on_end()
         else:
-            self._look(None)
+            self._scan_page(None)
 
     def _placement(self) -> Placement | None:
-        """Return the placement; None where this node has no say in it any more."""
+        """Return the placement, or None if this node may no longer coordinate the attempt."""
         placement = self._ctx.topology.by_id.get(self._keyspace)
         if placement is None or (self._keyspace, self._group) in self._ctx.store.recovering:
             return None
         if self._group in placement.transitions or placement.epoch != self._epoch:
             return None
         replicas = placement.replicas
-        driven = self._group < len(replicas) and replicas[self._group][0] == self._ctx.node_id
-        return placement if driven else None
+        coordinated = self._group < len(replicas) and replicas[self._group][0] == self._ctx.node_id
+        return placement if coordinated else None
 
-    def _look(self, after: bytes | None) -> None:
+    def _scan_page(self, after: bytes | None) -> None:
         rows, size = limits.storage.PAGE_ROWS_MAX, limits.storage.PAGE_BYTES_MAX
         scan = ScanRecords(
             self._keyspace, [self._group], b"", after, None, rows, size, keys_only=True
         )
-        self._ctx.runtime.send_request(STORE, scan, 0, self._looked)
+        self._ctx.runtime.send_request(STORE, scan, 0, self._on_page)
 
-    def _looked(self, page: object) -> None:
+    def _on_page(self, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
-        self._count += sum(isinstance(r, Record) and is_purgeable(r, self._cut) for r in page.rows)
+        self._purgeable_count += sum(
+            isinstance(r, Record) and is_purgeable(r, self._cutoff) for r in page.rows
+        )
         if page.next is not None:
             ctx = self._ctx
             ctx.runtime.call_at(
-                ctx.runtime.now.mono_ms + ctx.config.gc_pause_ms, partial(self._look, page.next)
+                ctx.runtime.now.mono_ms + ctx.config.gc_pause_ms,
+                partial(self._scan_page, page.next),
             )
             return
-        self._collection.found(self._keyspace, self._group, self._count)
-        if self._count:
-            self._fence()
+        self._gc.record_pending(self._keyspace, self._group, self._purgeable_count)
+        if self._purgeable_count:
+            self._raise_fence()
         else:
             self._end(None)
 
-    def _fence(self) -> None:
+    def _raise_fence(self) -> None:
+        """Step 1: raise the GC fence on all replicas, provided that all of them are up."""
         placement = self._placement()
         if placement is None:
-            self._ended()
+            self._on_end()
             return
         for member in placement.replicas[self._group]:
             if member != self._ctx.node_id and not self._ctx.peers.is_up(member):
                 self._end(member)
                 return
-        fence = GCFenceRequest(self._keyspace, placement.epoch, [self._group], self._cut)
-        self._ask_all(placement, fence, partial(self._make_equal, 0))
+        fence = GCFenceRequest(self._keyspace, placement.epoch, [self._group], self._cutoff)
+        self._send_to_all(placement, fence, partial(self._repair, 0))
 
-    def _make_equal(self, step: int) -> None:
-        """Take the next step of the passes over the other replicas; after the last, the floor."""
+    def _repair(self, step: int) -> None:
+        """Step 2: run the next repair session. After the last one, raise the watermark (step 3)."""
         placement = self._placement()
         if placement is None:
-            self._ended()
+            self._on_end()
             return
         others = [r for r in placement.replicas[self._group] if r != self._ctx.node_id]
-        if step == _PASSES * len(others):
-            floor = GCWatermarkRequest(self._keyspace, placement.epoch, [self._group], self._cut)
-            self._ask_all(placement, floor, self._collected)
+        if step == _REPAIR_PASSES * len(others):
+            request = GCWatermarkRequest(
+                self._keyspace, placement.epoch, [self._group], self._cutoff
+            )
+            self._send_to_all(placement, request, self._on_success)
             return
         peer = others[step % len(others)]
 
-        def synced(outcome: Synced) -> None:
-            if outcome.ending is Ending.DONE:
-                self._make_equal(step + 1)
+        def on_repaired(result: RepairResult) -> None:
+            if result.outcome is RepairOutcome.DONE:
+                self._repair(step + 1)
             else:
                 self._end(peer)
 
-        self._collection.sync(self._keyspace, self._group, peer, synced)
+        self._gc.sync(self._keyspace, self._group, peer, on_repaired)
 
-    def _ask_all(
+    def _send_to_all(
         self,
         placement: Placement,
         message: GCFenceRequest | GCWatermarkRequest,
-        then: Callable[[], None],
+        callback: Callable[[], None],
     ) -> None:
-        """Ask every replica; go on if all agree, else the attempt ends."""
+        """Send a request to every replica. Call `callback` if all accept, or else end the attempt."""
         replicas = placement.replicas[self._group]
-        self._out = len(replicas)
+        self._in_flight = len(replicas)
 
-        def answered(replica: NodeId, reply: object) -> None:
-            self._out -= 1
+        def on_response(replica: NodeId, response: object) -> None:
+            self._in_flight -= 1
             if not (
-                isinstance(reply, GCFenceResponse | GCWatermarkResponse) and all(reply.accepted)
+                isinstance(response, GCFenceResponse | GCWatermarkResponse)
+                and all(response.accepted)
             ):
-                self._missing = replica
-            if not self._out:
-                if self._missing is None:
-                    then()
+                self._blocker = replica
+            if not self._in_flight:
+                if self._blocker is None:
+                    callback()
                 else:
-                    self._end(self._missing)
+                    self._end(self._blocker)
 
         for replica in replicas:
-            self._collection.ask(replica, message, partial(answered, replica))
+            self._gc.send(replica, message, partial(on_response, replica))
 
-    def _collected(self) -> None:
+    def _on_success(self) -> None:
         self._ctx.metrics.gc_groups += 1
-        self._collection.found(self._keyspace, self._group, 0)
+        self._gc.record_pending(self._keyspace, self._group, 0)
         self._end(None)
 
-    def _end(self, missing: NodeId | None) -> None:
-        self._collection.missed(self._keyspace, self._group, missing)
-        self._ended()
+    def _end(self, blocker: NodeId | None) -> None:
+        self._gc.record_blocker(self._keyspace, self._group, blocker)
+        self._on_end()

@@ -35,7 +35,7 @@ class GCFenceService:
     """Raises the GC fences and GC watermarks of this node's shard groups."""
 
     def __init__(self, ctx: Context, on_watermark_raised: Callable[[int, int], None]) -> None:
-        """Create the service. It calls `on_watermark_raised(keyspace_id, group)` after each raise."""
+        """Create the service. It calls `on_watermark_raised(keyspace_id, group)` after a raise."""
         self._ctx = ctx
         self._on_watermark_raised = on_watermark_raised
         ctx.store.gc_watermarks.subscribe(self._schedule_adoption)

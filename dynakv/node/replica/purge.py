@@ -177,13 +177,13 @@ def purge_rows(
     store.pending_writes.submit(next_operation(), on_purged)
 
 
-def purge_corrupt_hints(
+def purge_corrupt_rows(
     runtime: Runtime, system_keyspace: int, groups: list[int], keys: list[bytes]
 ) -> None:
-    """Remove hints that fail their checksum, which can be neither delivered nor purged directly.
+    """Remove rows of a system keyspace, such as hints, that fail their checksum.
 
-    Each one is first overwritten with an empty record with stamp 0, and that record is then purged.
-    An intact hint under the same key is not affected.
+    A corrupt row cannot be purged directly. It is first overwritten with an empty record with stamp
+    0, and that record is then purged. An intact row under the same key is not affected.
     """
     if keys:
         placeholders = [make_value_record(key, None, 0, 0) for key in keys]

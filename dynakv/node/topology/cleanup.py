@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dynakv import limits
 from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store import metadata, operations
-from dynakv.node.hints.store import hidden_keyspace
+from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Task, TaskKind
@@ -68,7 +68,7 @@ class Sweeper:
     def _kept(self) -> list[int]:
         ctx = self._ctx
         hints = [
-            hidden_keyspace(peer, keyspace)
+            hint_keyspace_id(peer, keyspace)
             for keyspace in ctx.topology.by_id
             for peer in ctx.peers.ids
         ]

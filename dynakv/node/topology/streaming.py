@@ -23,7 +23,7 @@ from dynakv import limits
 from dynakv.core.topology.layout import NodeId, ReplicaTransition, majority
 from dynakv.core.topology.transition import replicas_to_catch_up
 from dynakv.node.repair.anti_entropy import AntiEntropy
-from dynakv.node.repair.session import Ending, Synced
+from dynakv.node.repair.session import RepairOutcome, RepairResult
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Task, TaskKind
 
@@ -129,11 +129,11 @@ class Settling:
                 return True
         return False
 
-    def _synced(self, where: _Where, merging: _Merging, peer: NodeId, synced: Synced) -> None:
+    def _synced(self, where: _Where, merging: _Merging, peer: NodeId, synced: RepairResult) -> None:
         merging.busy = False
         if self._task is not None:
             self._task.bytes += synced.bytes_in
-        if synced.ending is not Ending.DONE:
+        if synced.outcome is not RepairOutcome.DONE:
             merging.order.remove(peer)
             merging.order.append(peer)
             return

@@ -11,7 +11,7 @@ from functools import partial
 
 from dynakv.core.record import Record, RowKey, covers, keep_above
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.hints.store import hidden_keyspace
+from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.node.state.gc_watermarks import GCWatermarks
 from dynakv.node.state.tasks import RepairQueue
 from dynakv.sim.checkers.history import Violation, record_text
@@ -43,7 +43,7 @@ class HintJudge:
         self._keyspace_id = placing.keyspace_id
         self._processes = {process.name: process for process in placing.machines}
         self._targets = {
-            hidden_keyspace(NodeId(name), self._keyspace_id): name for name in self._processes
+            hint_keyspace_id(NodeId(name), self._keyspace_id): name for name in self._processes
         }
         self._marks = {name: WatchedRepairWanted() for name in self._processes}
         self.removed = 0  # hints that left a disk

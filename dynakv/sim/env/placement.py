@@ -8,13 +8,13 @@ from collections.abc import Sequence
 
 from dynakv.core.topology import layout, transition
 from dynakv.core.topology.layout import Keyspace, Layout, NodeId
-from dynakv.node.hints.store import hidden_keyspace
+from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.sim.env.process import Process
 
 
 def ids_with_hints(keyspace_id: int, processes: Sequence[Process]) -> dict[int, None]:
     """Return the id of a keyspace and those of the hidden ones that hold hints of it."""
-    hidden = [hidden_keyspace(NodeId(process.name), keyspace_id) for process in processes]
+    hidden = [hint_keyspace_id(NodeId(process.name), keyspace_id) for process in processes]
     return dict.fromkeys([keyspace_id, *hidden])
 
 

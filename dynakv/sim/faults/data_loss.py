@@ -77,7 +77,7 @@ class OlderImages:
         """Say whether some other process knows of what will be forgotten."""
         machines = self._placing.machines
         known = [
-            p.node.rollback_detector.claim(process.name) for p in machines if p.node is not None
+            p.node.rollback_detector.claim_for(process.name) for p in machines if p.node is not None
         ]
         return any(sequence > image.commit_sequence for _, sequence in known)
 

@@ -14,7 +14,7 @@ from dynakv.api.grpc.server import serve_clients
 from dynakv.core.record import make_expiry_record, make_record
 from dynakv.core.topology.layout import token_of
 from dynakv.errors import StorageError
-from dynakv.node.hints.store import HintFigures
+from dynakv.node.hints.store import HintStats
 from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.status import (
@@ -47,7 +47,7 @@ FIGURES = ServerStatus(
         cache_hits=4,
         cache_misses=5,
         counters={"puts": 6, "gets": 7},
-        hints=[HintFigures("n2", 1, 70), HintFigures("n3", 1_284, 99_000, 5_000)],
+        hints=[HintStats("n2", 1, 70), HintStats("n3", 1_284, 99_000, 5_000)],
         tombstones_waiting={"default": 31},
         gc_waits_for={"n3": 2},
         exchanges=[ExchangeStatus("default", "n2", 61_000, 730)],

@@ -7,7 +7,7 @@ from dynakv.core.record import Record, make_record
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import CountRecords, MergeRecords
 from dynakv.core.topology.layout import ConsistencyLevel, NodeId
-from dynakv.node.hints.store import hidden_keyspace
+from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.node.messages.client import ExpireRequest, PutRequest
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
@@ -185,7 +185,7 @@ def test_one_transaction_of_hints_is_under_way_at_a_time_and_what_waits_is_the_n
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.hold_disk("n1")
     for i in range(5):
-        cluster.nodes["n1"].hints.missed(
+        cluster.nodes["n1"].hints.record_missed_write(
             cluster.nodes["n1"].context.topology.by_name["default"],
             NodeId("n3"),
             [_record(cluster, b"k%d" % i)],
@@ -223,7 +223,7 @@ def test_hints_beyond_the_bytes_are_handed_to_anti_entropy_and_that_is_said_once
     assert len(cluster.hints("n1", "n3")) == 3
     assert counter(cluster, "hints_dropped_for_space") == 2
     assert wanted(cluster) == ["n3", "n3"]
-    assert [note.event for note in cluster.events].count("hints_have_no_room") == 1
+    assert [note.event for note in cluster.events].count("hint_store_full") == 1
 
 
 def test_no_hint_is_written_to_a_full_disk() -> None:
@@ -245,7 +245,7 @@ def test_hints_that_wait_when_the_disk_becomes_full_are_handed_over() -> None:
     cluster.hold_disk("n1")
     for i in range(3):
         record = _record(cluster, b"k%d" % i)
-        cluster.nodes["n1"].hints.missed(
+        cluster.nodes["n1"].hints.record_missed_write(
             ctx.topology.by_name["default"], NodeId("n3"), [record], None
         )
     cluster.nodes["n1"].set_disk_usage(DiskUsage.ALMOST_FULL)
@@ -290,7 +290,7 @@ def test_a_new_life_counts_what_former_ones_kept_before_it_writes_more() -> None
     assert (after.rows, after.bytes) == (before.rows, before.bytes)
     counts = [a.message for s, a in cluster.sent if s == "n1"]
     for peer in ("n2", "n3"):
-        assert counts.count(CountRecords(hidden_keyspace(NodeId(peer), cluster.keyspace_id))) == 1
+        assert counts.count(CountRecords(hint_keyspace_id(NodeId(peer), cluster.keyspace_id))) == 1
 
 
 def _record(cluster: Cluster, key: bytes) -> Record:

@@ -19,14 +19,20 @@ from dynakv.core.record import (
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PurgeRecords, RemoveRows
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.hints.store import Shelf, Target, hidden_keyspace, stamped_ms, weight
+from dynakv.node.hints.store import (
+    HintStore,
+    HintTarget,
+    hint_bytes,
+    hint_keyspace_id,
+    newest_stamp_ms,
+)
 from dynakv.node.messages.client import PutRequest
 from tests.node.hints.test_delivery import SECOND, away, held_by
 from tests.support.cluster import Cluster
 
 
 def forget(cluster: Cluster) -> None:
-    cluster.nodes["n1"].hints.forget_keyspace(cluster.keyspace_id)
+    cluster.nodes["n1"].hints.remove_keyspace(cluster.keyspace_id)
     cluster.run()
 
 
@@ -115,50 +121,50 @@ N2, N3 = NodeId("n2"), NodeId("n3")
 
 
 def test_each_target_and_keyspace_has_a_hidden_keyspace_of_its_own() -> None:
-    ids = {hidden_keyspace(peer, keyspace) for peer in (N2, N3) for keyspace in (1, 2)}
+    ids = {hint_keyspace_id(peer, keyspace) for peer in (N2, N3) for keyspace in (1, 2)}
     assert len(ids) == 4
     assert all(0 <= one < 1 << 64 for one in ids)
 
 
 def test_the_hidden_keyspace_is_part_of_the_format_on_disk() -> None:
-    assert hidden_keyspace(N2, 0x0123456789ABCDEF) == 0x750B348F3D06777E
+    assert hint_keyspace_id(N2, 0x0123456789ABCDEF) == 0x750B348F3D06777E
 
 
 def test_a_hint_is_as_young_as_its_youngest_register() -> None:
     value = make_value_record(b"k", b"v", make_timestamp(1_000), 1)
     expiry = make_expiry_record(b"k", 0, make_timestamp(9_000), 1)
-    assert stamped_ms(value) == 1_000
-    assert stamped_ms(merge(value, expiry)) == 9_000
+    assert newest_stamp_ms(value) == 1_000
+    assert newest_stamp_ms(merge(value, expiry)) == 9_000
 
 
 def test_a_row_weighs_key_value_and_overhead_and_nothing_if_it_is_not_there() -> None:
-    assert weight(make_record(b"key", b"value", 0, 1, 1)) == 8 + limits.hints.ROW_OVERHEAD_BYTES
-    assert weight(make_record(b"key", None, 0, 1, 1)) == 3 + limits.hints.ROW_OVERHEAD_BYTES
-    assert weight(None) == weight(CORRUPT) == 0
+    assert hint_bytes(make_record(b"key", b"value", 0, 1, 1)) == 8 + limits.hints.ROW_OVERHEAD_BYTES
+    assert hint_bytes(make_record(b"key", None, 0, 1, 1)) == 3 + limits.hints.ROW_OVERHEAD_BYTES
+    assert hint_bytes(None) == hint_bytes(CORRUPT) == 0
 
 
 def test_counts_of_all_shelves_add_up_in_their_target() -> None:
-    target = Target(N2)
-    one, other = Shelf(target, 1, 4), Shelf(target, 2, 4)
+    target = HintTarget(N2)
+    one, other = HintStore(target, 1, 4), HintStore(target, 2, 4)
     record = make_record(b"k", b"v", 0, make_timestamp(5), 1)
-    one.wrote(3, None, record)
-    other.found(10, 100)
+    one.record_write(3, None, record)
+    other.record_existing(10, 100)
     assert (target.rows, target.bytes) == (11, 102 + 11 * limits.hints.ROW_OVERHEAD_BYTES)
-    one.emptied()
+    one.reset()
     assert (target.rows, one.rows, one.oldest_ms) == (10, 0, None)
 
 
 def test_what_former_lives_left_may_be_in_any_group_and_of_any_age() -> None:
-    shelf = Shelf(Target(N2), 1, 4)
-    shelf.found(1, 10)
+    shelf = HintStore(HintTarget(N2), 1, 4)
+    shelf.record_existing(1, 10)
     assert (list(shelf.groups), shelf.oldest_ms) == ([0, 1, 2, 3], 0)
 
 
 def test_shelves_with_hints_take_turns() -> None:
-    target = Target(N2)
+    target = HintTarget(N2)
     for keyspace in (1, 2, 3):
-        shelf = target.shelves[keyspace] = Shelf(target, keyspace, 4)
+        shelf = target.stores[keyspace] = HintStore(target, keyspace, 4)
         if keyspace != 2:
             shelf.groups[0] = None
-    turns = [target.next_shelf() for _ in range(3)]
+    turns = [target.next_store() for _ in range(3)]
     assert [shelf.keyspace_id for shelf in turns if shelf] == [1, 3, 1]

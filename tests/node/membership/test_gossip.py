@@ -5,7 +5,7 @@ from dynakv.core.gossip.messages import Ack, NodeMeta, Ping, PushPull
 from dynakv.core.gossip.rumors import Rumor
 from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.gossip.swim import GossipIntervals
-from dynakv.node.membership.gossip import scaled
+from dynakv.node.membership.gossip import scale_intervals
 from dynakv.node.messages.effects import SendRequest
 from dynakv.node.messages.peer import CONTROL_REQUESTS, FailureReason, PeerFailure
 from tests.support.cluster import Cluster
@@ -105,8 +105,8 @@ def test_a_slow_answer_to_gossip_makes_no_peer_slow() -> None:
 
 
 def test_other_heartbeats_scale_all_times_but_that_of_a_pause() -> None:
-    assert scaled(1_000) == GossipIntervals()
-    assert scaled(100) == GossipIntervals(
+    assert scale_intervals(1_000) == GossipIntervals()
+    assert scale_intervals(100) == GossipIntervals(
         probe_ms=100,
         probe_timeout_ms=50,
         suspicion_min_ms=400,

@@ -36,7 +36,7 @@ def test_a_beat_of_another_cluster_or_layout_is_refused() -> None:
         cluster.run()
         assert cluster.responses_to(901) == [PeerFailure(FailureReason.CLUSTER_MISMATCH)]
         cluster.responses.clear()
-    assert events(cluster, "peer_foreign") == ["n2"]  # said once
+    assert events(cluster, "peer_incompatible") == ["n2"]  # said once
 
 
 def test_a_foreign_peer_is_down_until_it_follows_the_same_layout() -> None:
@@ -59,7 +59,7 @@ def test_a_peer_that_calls_this_node_foreign_is_foreign() -> None:
         else reply
     )
     cluster.pass_ms(1_200)
-    assert "n2" in events(cluster, "peer_foreign")
+    assert "n2" in events(cluster, "peer_incompatible")
 
 
 def test_a_frame_of_a_stranger_is_not_used() -> None:
@@ -85,7 +85,7 @@ def test_a_peer_of_another_version_is_down_and_named_once_with_both_versions(ver
     for _ in range(3):
         assert not node.handle_header(other, cluster.now)
     cluster.run()
-    (why,) = [note.fields["why"] for note in cluster.events if note.event == "peer_foreign"]
+    (why,) = [note.fields["why"] for note in cluster.events if note.event == "peer_incompatible"]
     assert f"speaks version {version} of the nodes' protocol" in str(why)
     assert f"this node version {PROTOCOL_VERSION}" in str(why)
     refusal = failure_of(cluster.put(b"k", b"v")).reason
@@ -105,10 +105,10 @@ def test_who_only_goes_by_the_name_of_a_peer_does_not_take_it_down() -> None:
     assert up(cluster)["n2"]
     node.context.peers.reachability.mark_down("n2")
     assert not node.handle_header(replace(twin, cluster_id=header.cluster_id + 1), cluster.now)
-    assert not events(cluster, "peer_foreign")
+    assert not events(cluster, "peer_incompatible")
     assert not node.handle_header(twin, cluster.now)
     cluster.run()
-    assert events(cluster, "peer_foreign") == ["n2"]
+    assert events(cluster, "peer_incompatible") == ["n2"]
 
 
 def test_a_frame_from_beyond_the_clock_bound_does_not_drag_the_clock_along() -> None:
@@ -230,7 +230,7 @@ def test_a_setting_that_differs_and_has_to_be_alike_is_named_once_with_both_valu
     )  # n2 tells n1 again and again
     cluster.run()
     cluster.pass_ms(5_000)
-    found = [note.fields for note in cluster.events if note.event == "setting_differs"]
+    found = [note.fields for note in cluster.events if note.event == "config_mismatch"]
     name, ours, theirs = "gc.grace_ms", limits.defaults.GC_GRACE_MS, 7_200_000
     by_others = {"setting": name, "here": ours, "peer": "n2", "there": theirs}
     by_itself = [

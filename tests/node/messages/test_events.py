@@ -15,7 +15,7 @@ LEVELS = ("info", "warning", "critical")
 # Events whose names are put together, by the module that does, and how it does.
 COMPUTED = {
     ("gossip", "'peer_' + state.value"): {f"peer_{state.value}" for state in Liveness},
-    ("heartbeat", "event"): {"clock_in_sync", "clock_doubted"},
+    ("heartbeat", "event"): {"clock_in_sync", "clock_out_of_sync"},
     ("node", "_DISK_EVENTS[disk_usage]"): set(_DISK_EVENTS.values()),
 }
 

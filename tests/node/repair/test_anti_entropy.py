@@ -1,7 +1,7 @@
 """Sessions run a few at a time and in order; each caller hears exactly once."""
 
 from dynakv.node.messages.repair import MerkleCompareRequest
-from dynakv.node.repair.session import Ending, Synced
+from dynakv.node.repair.session import RepairOutcome, RepairResult
 from tests.support.cluster import Cluster
 
 
@@ -9,8 +9,8 @@ def keyspace_of(cluster: Cluster) -> int:
     return int(cluster.layout.keyspaces[0].keyspace_id)
 
 
-def start(cluster: Cluster, group: int, peer: str = "n2") -> list[Synced]:
-    ended: list[Synced] = []
+def start(cluster: Cluster, group: int, peer: str = "n2") -> list[RepairResult]:
+    ended: list[RepairResult] = []
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), group, peer, ended.append)  # type: ignore[arg-type]
     cluster.run()
     return ended
@@ -43,8 +43,8 @@ def test_many_sessions_that_end_at_once_end() -> None:
         cluster.nodes["n1"].context.store.trees.invalidate(keyspace, group)
     ended = [start(cluster, group) for group in range(1, 64)]
     cluster.release("n2")
-    assert first[0].ending is Ending.DONE
-    assert {each[0].ending for each in ended} == {Ending.NOT_READY}
+    assert first[0].outcome is RepairOutcome.DONE
+    assert {each[0].outcome for each in ended} == {RepairOutcome.NOT_READY}
 
 
 def test_what_cannot_be_compared_fails_with_a_reason() -> None:
@@ -52,11 +52,11 @@ def test_what_cannot_be_compared_fails_with_a_reason() -> None:
     placement = cluster.nodes["n1"].context.topology.by_id[keyspace_of(cluster)]
     strange = placement.is_leaderless_replica.index(False)
     shared = next(g for g, r in enumerate(placement.replicas) if {"n1", "n2"} <= set(r))
-    assert "there is no group 64" in start(cluster, 64)[0].why
-    assert "no replicas on both" in start(cluster, strange)[0].why
-    assert "no replicas on both" in start(cluster, shared, "n1")[0].why
+    assert "there is no group 64" in start(cluster, 64)[0].reason
+    assert "no replicas on both" in start(cluster, strange)[0].reason
+    assert "no replicas on both" in start(cluster, shared, "n1")[0].reason
     cluster.nodes["n1"].context.peers.reachability.mark_down("n2")
-    assert start(cluster, shared)[0] == Synced(Ending.FAILED, "n2 is down")
+    assert start(cluster, shared)[0] == RepairResult(RepairOutcome.FAILED, "n2 is down")
 
 
 def test_counters_say_what_was_compared_and_shipped() -> None:

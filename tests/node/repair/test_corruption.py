@@ -81,20 +81,20 @@ def test_the_only_copy_of_a_key_is_given_up_when_an_operator_accepts_the_loss() 
         ):
             assert way_out in failure_of(parts).reason
         cluster.pass_ms(3_000)
-    assert cluster.nodes["n1"].recovery.accept_damage() == 1
+    assert cluster.nodes["n1"].recovery.accept_corruption_loss() == 1
     cluster.pass_ms(500)
     assert value_of(cluster.request(GetRequest("default", [b"k"]))) is None
     cluster.put(b"k", b"w")
     assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"w"
-    assert cluster.nodes["n1"].recovery.accept_damage() == 0
+    assert cluster.nodes["n1"].recovery.accept_corruption_loss() == 0
 
 
 def test_an_accepted_loss_is_no_greater_than_what_is_down() -> None:
     cluster, key = damaged()
     cluster.unreachable = {"n3"}
     cluster.pass_ms(3_000)
-    assert cluster.nodes["n2"].recovery.accept_damage(cluster.keyspace_id + 1) == 0
-    assert cluster.nodes["n2"].recovery.accept_damage(cluster.keyspace_id) == 1
+    assert cluster.nodes["n2"].recovery.accept_corruption_loss(cluster.keyspace_id + 1) == 0
+    assert cluster.nodes["n2"].recovery.accept_corruption_loss(cluster.keyspace_id) == 1
     # for a moment: what it has is not given up
     cluster.failing["n1", ReplicaReadRequest] = FailureReason.OVERLOADED
     cluster.pass_ms(1_000)
@@ -108,7 +108,7 @@ def test_who_was_up_when_the_loss_was_accepted_is_waited_for() -> None:
     cluster, key = damaged()
     cluster.unreachable = {"n3"}
     cluster.pass_ms(3_000)
-    assert cluster.nodes["n2"].recovery.accept_damage() == 1
+    assert cluster.nodes["n2"].recovery.accept_corruption_loss() == 1
     cluster.unreachable = {"n1", "n3"}
     cluster.pass_ms(10_000)
     assert not isinstance(row_of(cluster, "n2", key), Record)
@@ -124,7 +124,7 @@ def test_an_accepted_loss_waits_like_any_heal_and_is_not_for_later_damage() -> N
         cluster.corrupt_row("n1", b"k")
         cluster.request(GetRequest("default", [b"k"]))
         if accepts:
-            cluster.nodes["n1"].recovery.accept_damage()
+            cluster.nodes["n1"].recovery.accept_corruption_loss()
         cluster.pass_ms(800)
         assert not isinstance(row_of(cluster, "n1", b"k"), Record)
         cluster.pass_ms(3_000)
@@ -139,7 +139,7 @@ def test_where_all_copies_are_damaged_the_key_was_never_written() -> None:
         cluster.corrupt_row(node, key)
     for node in cluster.nodes:
         cluster.request(GetRequest("default", [key]), node)
-        cluster.nodes[node].recovery.accept_damage()
+        cluster.nodes[node].recovery.accept_corruption_loss()
     cluster.pass_ms(3_000)
     assert get_response_of(cluster.request(GetRequest("default", [key]))).records[0].value is None  # type: ignore[union-attr]
 
@@ -221,6 +221,6 @@ def test_what_the_leaver_could_not_read_either_is_lost_only_when_an_operator_say
     assert moving
     for group in moving:
         assert not isinstance(row_of(cluster, "n1", keys[group]), Record)
-    assert cluster.nodes["n1"].recovery.accept_damage() == len(moving)
+    assert cluster.nodes["n1"].recovery.accept_corruption_loss() == len(moving)
     cluster.pass_ms(30_000)
     assert cluster.nodes["n1"].layout.change is None

@@ -6,7 +6,7 @@ from dynakv.core.store.merkle import LEAVES
 from dynakv.core.store.operations import PutMetadata
 from dynakv.node.messages.client import GetRequest
 from dynakv.node.messages.replica import ReplicaWriteRequest
-from dynakv.node.repair.merkle_checkpoint import fact_of, leaves_of
+from dynakv.node.repair.merkle_checkpoint import decode_checkpoint, encode_checkpoint
 from tests.support.cluster import Cluster
 from tests.support.repair import give, keys_of, keyspace_of, record, tree_fits
 
@@ -175,11 +175,11 @@ def test_no_mark_hides_a_damaged_row_from_the_next_life() -> None:
 
 @pytest.mark.parametrize("leaves", [[0] * LEAVES, list(range(LEAVES)), [2**64 - 1] * LEAVES])
 def test_a_fact_brings_its_leaves_back(leaves: list[int]) -> None:
-    assert leaves_of(fact_of(leaves)) == leaves
+    assert decode_checkpoint(encode_checkpoint(leaves)) == leaves
 
 
 def test_a_fact_that_was_damaged_makes_nothing_known() -> None:
-    fact = bytearray(fact_of(list(range(LEAVES))))
+    fact = bytearray(encode_checkpoint(list(range(LEAVES))))
     fact[40] ^= 1
-    assert leaves_of(bytes(fact)) is None
-    assert leaves_of(b"") is None
+    assert decode_checkpoint(bytes(fact)) is None
+    assert decode_checkpoint(b"") is None

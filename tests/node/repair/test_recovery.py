@@ -250,8 +250,8 @@ def test_marked_groups_recover_and_a_mark_is_durable_before_that() -> None:
     cluster.unreachable.update(["n1", "n3"])
     node = cluster.nodes[NODE]
     groups = [(cluster.keyspace_id, group) for group in range(5)]
-    node.recovery.mark(groups, "tried")
-    node.recovery.mark(groups, "again")
+    node.recovery.mark_recovering(groups, "tried")
+    node.recovery.mark_recovering(groups, "again")
     cluster.run()
     (note,) = [note for note in cluster.events if note.event == "recovering"]
     assert "dynakv-admin recover --accept-loss --node n2" in str(note.fields["what_to_do"])
@@ -327,7 +327,7 @@ def test_a_group_that_is_marked_again_while_its_mark_is_removed_stays_marked() -
     node, groups = cluster.nodes[NODE], recovering(cluster)
     cluster.hold_disk(NODE)
     node.recovery.accept_loss()
-    node.recovery.mark(list(node.context.store.recovering), "it forgot once more")
+    node.recovery.mark_recovering(list(node.context.store.recovering), "it forgot once more")
     cluster.release_disk(NODE)
     cluster.run()
     assert recovering(cluster) == groups
@@ -357,7 +357,7 @@ def test_groups_that_recover_are_a_task_until_the_last_one_answers() -> None:
     cluster.pass_ms(1_000)
     assert recoveries(cluster) == []
     where = [(keyspace_of(cluster), group) for group in range(4)]
-    cluster.nodes["n1"].recovery.mark(where, "a test")
+    cluster.nodes["n1"].recovery.mark_recovering(where, "a test")
     cluster.pass_ms(2_000)
     (task,) = recoveries(cluster)
     assert (task.state, task.done, task.total) == ("running", 0, 4)
@@ -373,7 +373,7 @@ def test_groups_marked_later_belong_to_the_same_task() -> None:
     for peer in peers:
         cluster.failing[peer, MerkleCompareRequest] = FailureReason.CONNECTION_LOST
     for group in (1, 2):
-        cluster.nodes["n1"].recovery.mark([(keyspace_of(cluster), group)], "a test")
+        cluster.nodes["n1"].recovery.mark_recovering([(keyspace_of(cluster), group)], "a test")
         cluster.pass_ms(1_500)
     (task,) = recoveries(cluster)
     assert (task.state, task.done, task.total) == ("running", 0, 2)

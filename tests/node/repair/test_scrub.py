@@ -155,7 +155,7 @@ def test_a_keyspace_that_is_dropped_during_a_scrub_is_no_drift() -> None:
         keys = [b"%d" % i for i in range(start, start + 1_000)]
         cluster.request(PutRequest("a", keys, keys))
     rebuilds = [node._scrubber for node in cluster.nodes.values()]
-    while not all(rebuild._scrubs for rebuild in rebuilds):
+    while not all(rebuild._to_scrub for rebuild in rebuilds):
         cluster.pass_ms(10)
     cluster.request(DropKeyspace("a"))
     cluster.pass_ms(10_000)

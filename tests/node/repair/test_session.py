@@ -23,7 +23,7 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from dynakv.node.repair.session import Ending, Outlines, Synced, Tally
+from dynakv.node.repair.session import KeyDigests, RepairOutcome, RepairResult, RepairStats
 from tests.support.cluster import START, Cluster
 
 
@@ -32,7 +32,7 @@ def row(key: bytes) -> Record:
 
 
 def test_what_lies_up_to_a_key_is_taken_once() -> None:
-    side = Outlines()
+    side = KeyDigests()
     side.add([row(b"a"), row(b"c")], b"c")
     assert list(side.take(b"b")) == [b"a"]
     assert list(side.take(b"b")) == []
@@ -40,14 +40,14 @@ def test_what_lies_up_to_a_key_is_taken_once() -> None:
 
 
 def test_a_page_is_missing_until_the_list_reaches_beyond_what_was_compared() -> None:
-    side = Outlines()
-    assert side.used_up(None)
+    side = KeyDigests()
+    assert side.needs_page(None)
     side.add([row(b"a")], b"m")
-    assert not side.used_up(None)
-    assert not side.used_up(b"k")
-    assert side.used_up(b"m")
+    assert not side.needs_page(None)
+    assert not side.needs_page(b"k")
+    assert side.needs_page(b"m")
     side.add([], None)
-    assert not side.used_up(b"m")
+    assert not side.needs_page(b"m")
 
 
 GROUP = 5
@@ -81,9 +81,11 @@ def give(cluster: Cluster, node: str, *records: Record) -> None:
         assert reply == ReplicaWriteResponse(None, None)
 
 
-def sync(cluster: Cluster, at: str = "n1", peer: str = "n2", *, within_ms: int = 20_000) -> Synced:
+def sync(
+    cluster: Cluster, at: str = "n1", peer: str = "n2", *, within_ms: int = 20_000
+) -> RepairResult:
     """Let one node make the group equal with a peer; return what came of it."""
-    ended: list[Synced] = []
+    ended: list[RepairResult] = []
     cluster.nodes[at].anti_entropy.sync(keyspace_of(cluster), GROUP, peer, ended.append)  # type: ignore[arg-type]
     cluster.run()
     for _ in range(within_ms // 10):
@@ -106,7 +108,7 @@ def test_equal_groups_cost_one_ask() -> None:
     cluster = pair()
     cluster.put(keys_of(cluster, 1)[0], b"v", w=2)
     cluster.sent.clear()
-    assert sync(cluster) == Synced(Ending.DONE)
+    assert sync(cluster) == RepairResult(RepairOutcome.DONE)
     assert len(cluster.requests_sent(MerkleCompareRequest)) == 1
     assert not cluster.requests_sent(KeyDigestsRequest)
 
@@ -121,7 +123,7 @@ def test_what_each_side_lacks_travels_and_nothing_else() -> None:
     give(cluster, "n2", make_record(keys[0], None, 0, stamped(50), 1))
     cluster.sent.clear()
     synced = sync(cluster)
-    assert synced.ending is Ending.DONE
+    assert synced.outcome is RepairOutcome.DONE
     assert (synced.records_out, synced.records_in) == (1, 2)
     assert synced.bytes_out == len(keys[6] + b"mine")
     assert synced.bytes_in == len(keys[7] + b"yours" + keys[0])
@@ -137,7 +139,7 @@ def test_crosswise_registers_travel_both_ways() -> None:
     give(cluster, "n1", make_value_record(key, b"new", stamped(40), 1))
     give(cluster, "n2", make_expiry_record(key, START.wall_ms + 90_000, stamped(60), 1))
     synced = sync(cluster)
-    assert synced.ending is Ending.DONE
+    assert synced.outcome is RepairOutcome.DONE
     assert rows(cluster, "n1") == rows(cluster, "n2")
     (row,) = rows(cluster, "n1").values()
     assert isinstance(row, Record)
@@ -153,11 +155,11 @@ def test_a_key_absent_under_a_floor_needs_nothing_that_is_droppable_under_it() -
         stamped(1)
     )
     synced = sync(cluster)
-    assert synced.ending is Ending.DONE
+    assert synced.outcome is RepairOutcome.DONE
     assert set(rows(cluster, "n1")) == {lives}
     # And the same seen from the other side.
     synced = sync(cluster, "n2", "n1")
-    assert synced.ending is Ending.DONE
+    assert synced.outcome is RepairOutcome.DONE
     assert synced.records_out == 0
     assert set(rows(cluster, "n1")) == {lives}
 
@@ -181,7 +183,7 @@ def test_many_pages_are_compared_to_the_last_key() -> None:
         give(cluster, node, *(r for i, r in enumerate(record) if i % skipped))
     give(cluster, "n1", *record[:300])  # so that pages end at different keys
     synced = sync(cluster)
-    assert synced.ending is Ending.DONE
+    assert synced.outcome is RepairOutcome.DONE
     assert rows(cluster, "n1") == rows(cluster, "n2")
     assert list(rows(cluster, "n1"))
     assert max(rows(cluster, "n2")) == keys[-1]
@@ -196,7 +198,7 @@ def test_large_values_travel_in_bounded_replies() -> None:
         give(cluster, "n2" if i < 3 else "n1", make_record(key, value, 0, stamped(0, i), 1))
     cluster.sent.clear()
     synced = sync(cluster)
-    assert (synced.ending, synced.records_in, synced.records_out) == (Ending.DONE, 3, 2)
+    assert (synced.outcome, synced.records_in, synced.records_out) == (RepairOutcome.DONE, 3, 2)
     assert len(cluster.requests_sent(ReplicaReadRequest)) == 2
     assert rows(cluster, "n1") == rows(cluster, "n2")
 
@@ -206,7 +208,7 @@ def test_a_tree_that_is_unknown_on_either_side_makes_no_proof() -> None:
         cluster = pair()
         give(cluster, "n2", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
         cluster.nodes[node].context.store.trees.invalidate(keyspace_of(cluster), GROUP)
-        assert sync(cluster).ending is Ending.NOT_READY
+        assert sync(cluster).outcome is RepairOutcome.NOT_READY
 
 
 @pytest.mark.parametrize(
@@ -219,12 +221,12 @@ def test_an_ask_that_fails_ends_the_session(kind: type) -> None:
     give(cluster, "n2", make_record(yours, b"v", 0, stamped(0), 1))
     cluster.failing["n2", kind] = FailureReason.CONNECTION_LOST
     synced = sync(cluster)
-    assert synced.ending is Ending.FAILED
-    assert "connection_lost" in synced.why
+    assert synced.outcome is RepairOutcome.FAILED
+    assert "connection_lost" in synced.reason
     cluster.failing["n2", kind] = FailureReason.RECOVERING
-    assert sync(cluster).ending is Ending.NOT_READY
+    assert sync(cluster).outcome is RepairOutcome.NOT_READY
     cluster.failing.clear()
-    assert sync(cluster).ending is Ending.DONE
+    assert sync(cluster).outcome is RepairOutcome.DONE
     assert rows(cluster, "n1") == rows(cluster, "n2")
 
 
@@ -236,8 +238,8 @@ def test_a_row_that_is_damaged_where_it_is_newer_stays_open(where: str) -> None:
     give(cluster, where, make_record(other, b"v", 0, stamped(0), 1))
     cluster.corrupt_row(where, key)
     synced = sync(cluster)
-    assert synced.ending is Ending.FAILED
-    assert "corrupt" in synced.why
+    assert synced.outcome is RepairOutcome.FAILED
+    assert "corrupt" in synced.reason
     away = "n1" if where == "n2" else "n2"
     assert set(rows(cluster, away)) == {other}
 
@@ -249,8 +251,8 @@ def test_a_damaged_row_that_would_be_overwritten_stays_open() -> None:
     give(cluster, "n2", make_record(key, b"new", 0, stamped(50), 1))
     cluster.corrupt_row("n1", key)
     synced = sync(cluster)
-    assert synced.ending is Ending.FAILED
-    assert "corrupt" in synced.why
+    assert synced.outcome is RepairOutcome.FAILED
+    assert "corrupt" in synced.reason
 
 
 def test_a_record_that_arrives_corrupt_is_not_saved() -> None:
@@ -267,12 +269,12 @@ def test_a_record_that_arrives_corrupt_is_not_saved() -> None:
 
     cluster.alter = alter
     synced = sync(cluster)
-    assert synced.ending is Ending.FAILED
+    assert synced.outcome is RepairOutcome.FAILED
     assert not rows(cluster, "n1")
 
 
 def test_a_save_that_is_fenced_leaves_its_key_open_unless_it_may_be_dropped() -> None:
-    for floor, ending in ((0, Ending.FAILED), (stamped(9), Ending.DONE)):
+    for floor, ending in ((0, RepairOutcome.FAILED), (stamped(9), RepairOutcome.DONE)):
         cluster = pair()
         (key,) = keys_of(cluster, 1)
         give(cluster, "n1", make_record(key, None, 0, stamped(0), 1))
@@ -290,7 +292,7 @@ def test_a_save_that_is_fenced_leaves_its_key_open_unless_it_may_be_dropped() ->
             cluster.nodes["n2"].context.store.gc_watermarks.watermarks[
                 keyspace_of(cluster), GROUP
             ] = floor
-        assert sync(cluster).ending is ending
+        assert sync(cluster).outcome is ending
 
 
 times = st.integers(0, 3).map(stamped)
@@ -320,7 +322,7 @@ def test_both_sides_end_with_the_merge_of_both(
         give(cluster, node, record)
         known = expected.get(names[i])
         expected[names[i]] = merge(known, record) if known else record
-    assert sync(cluster).ending is Ending.DONE
+    assert sync(cluster).outcome is RepairOutcome.DONE
     assert rows(cluster, "n1") == rows(cluster, "n2") == expected
 
 
@@ -329,10 +331,10 @@ def test_a_page_of_the_own_disk_that_comes_after_the_peers_failed_changes_nothin
     give(cluster, "n1", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
     cluster.failing["n2", KeyDigestsRequest] = FailureReason.CONNECTION_LOST
     cluster.hold_disk("n1")
-    ended: list[Synced] = []
+    ended: list[RepairResult] = []
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), ended.append)
     cluster.run()
-    assert [synced.ending for synced in ended] == [Ending.FAILED]
+    assert [synced.outcome for synced in ended] == [RepairOutcome.FAILED]
     cluster.release_disk("n1")
     cluster.pass_ms(100)
     assert len(ended) == 1
@@ -353,12 +355,12 @@ def test_both_sides_list_at_once() -> None:
 
 
 def test_each_way_has_its_own_counts() -> None:
-    tally = Tally()
+    tally = RepairStats()
     tally.keys_listed += 5
-    tally.took([make_record(b"key", b"value", 0, 1, 1), make_record(b"k", None, 0, 1, 1)])
-    tally.gave([make_record(b"k", b"v", 0, 1, 1)])
-    assert tally.synced(Ending.DONE, "", differed=True) == Synced(
-        Ending.DONE,
+    tally.count_pulled([make_record(b"key", b"value", 0, 1, 1), make_record(b"k", None, 0, 1, 1)])
+    tally.count_pushed([make_record(b"k", b"v", 0, 1, 1)])
+    assert tally.to_result(RepairOutcome.DONE, "", differed=True) == RepairResult(
+        RepairOutcome.DONE,
         differed=True,
         keys_listed=5,
         records_in=2,

@@ -10,8 +10,8 @@ from dynakv.core.store.operations import ScanRecords
 from dynakv.core.topology.layout import META_NAME
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest, MerkleCompareRequest
-from dynakv.node.repair.session import Ending, Synced
-from dynakv.node.repair.tombstone_gc import Collection
+from dynakv.node.repair.session import RepairOutcome, RepairResult
+from dynakv.node.repair.tombstone_gc import TombstoneGC
 from dynakv.node.replica.gc_fence import GCFenceService
 from tests.support.cluster import START, Cluster, warm_cluster
 from tests.support.tombstone_gc import Cutter
@@ -110,16 +110,16 @@ def test_while_a_replica_is_down_nothing_is_fenced_and_it_is_told_who_is_missing
     cluster.pass_ms(6_000)
     assert set(cluster.rows(b"k")) == {"n1", "n2", "n3"}
     collection = cluster.nodes["n1"].tombstone_gc
-    assert collection.waits_for() == {"n3": 1}
-    assert collection.waiting() == {cutter.keyspace: 1, cluster.layout.meta.keyspace_id: 0}
+    assert collection.blocking_nodes() == {"n3": 1}
+    assert collection.pending_records() == {cutter.keyspace: 1, cluster.layout.meta.keyspace_id: 0}
     figures = cluster.nodes["n1"].status()
     assert figures.tombstones_waiting == {"default": 1, META_NAME: 0}
     assert figures.gc_waits_for == {"n3": 1}
     cluster.unreachable.clear()
     cluster.pass_ms(6_000)
     assert cluster.rows(b"k") == {}
-    assert collection.waits_for() == {}
-    assert collection.waiting() == {cutter.keyspace: 0, cluster.layout.meta.keyspace_id: 0}
+    assert collection.blocking_nodes() == {}
+    assert collection.pending_records() == {cutter.keyspace: 0, cluster.layout.meta.keyspace_id: 0}
 
 
 def test_a_replica_that_refuses_ends_the_attempt() -> None:
@@ -131,7 +131,7 @@ def test_a_replica_that_refuses_ends_the_attempt() -> None:
     round_over(cutter)
     assert len(cluster.rows(b"k")) == 3
     assert cluster.requests_sent(GCWatermarkRequest) == []
-    assert cluster.nodes["n1"].tombstone_gc.waits_for() == {"n2": 1}
+    assert cluster.nodes["n1"].tombstone_gc.blocking_nodes() == {"n2": 1}
 
 
 def test_a_comparison_that_fails_ends_the_attempt() -> None:
@@ -156,10 +156,10 @@ def test_a_replica_that_missed_the_floor_adopts_it_from_a_later_comparison() -> 
     cluster.failing["n3", GCWatermarkRequest] = FailureReason.CONNECTION_LOST
     round_over(cutter)
     assert list(cluster.rows(b"k")) == ["n3"]
-    ended: list[Synced] = []
+    ended: list[RepairResult] = []
     cluster.nodes["n3"].anti_entropy.sync(cutter.keyspace, cutter.group, "n1", ended.append)  # type: ignore[arg-type]
     cluster.pass_ms(1_500)
-    assert [outcome.ending for outcome in ended] == [Ending.DONE]
+    assert [outcome.outcome for outcome in ended] == [RepairOutcome.DONE]
     assert cluster.rows(b"k") == {}
 
 
@@ -208,9 +208,9 @@ def test_both_passes_go_over_all_others_between_fence_and_floor() -> None:
         cutter.save(node, TOMBSTONE)
     ctx = cluster.nodes["n1"].context
     steps: list[str] = []
-    open_: list[Callable[[Synced], None]] = []
+    open_: list[Callable[[RepairResult], None]] = []
 
-    def sync(keyspace: int, group: int, peer: str, then: Callable[[Synced], None]) -> None:
+    def sync(keyspace: int, group: int, peer: str, then: Callable[[RepairResult], None]) -> None:
         assert (keyspace, group) == (cutter.keyspace, cutter.group)
         assert [to for _, to in cluster.requests_sent(GCFenceRequest)] == ["n2", "n3"]
         assert cluster.requests_sent(GCWatermarkRequest) == []
@@ -219,10 +219,10 @@ def test_both_passes_go_over_all_others_between_fence_and_floor() -> None:
 
     config = ctx.config
     ctx.config = type(config)(config.node_id, **{**CONFIG, "gc_interval_ms": 10})  # type: ignore[arg-type]
-    Collection(ctx, GCFenceService(ctx, lambda *_: None), sync)
+    TombstoneGC(ctx, GCFenceService(ctx, lambda *_: None), sync)
     cluster.pass_ms(3_000)
     while open_:
-        open_.pop()(Synced(Ending.DONE))
+        open_.pop()(RepairResult(RepairOutcome.DONE))
         cluster.run()
     assert steps == ["n2", "n3", "n2", "n3"]
     assert [to for _, to in cluster.requests_sent(GCWatermarkRequest)] == ["n2", "n3"]

@@ -4,7 +4,7 @@ from dynakv import limits
 from dynakv.core.record import Record, make_record
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaWriteRequest
-from dynakv.node.repair.session import Ending, Synced
+from dynakv.node.repair.session import RepairOutcome, RepairResult
 from tests.support.cluster import Cluster
 from tests.support.repair import give, keys_of, keyspace_of, record, stamped
 
@@ -22,17 +22,17 @@ def trio(nodes: int = 3) -> Cluster:
     return cluster
 
 
-def sync(cluster: Cluster, at: str, peer: str) -> Synced:
-    ended: list[Synced] = []
+def sync(cluster: Cluster, at: str, peer: str) -> RepairResult:
+    ended: list[RepairResult] = []
     cluster.nodes[at].anti_entropy.sync(keyspace_of(cluster), GROUP, peer, ended.append)  # type: ignore[arg-type]
     cluster.pass_ms(200)
     (synced,) = ended
-    assert synced.ending is Ending.DONE
+    assert synced.outcome is RepairOutcome.DONE
     return synced
 
 
 def alarms(cluster: Cluster) -> list[dict[str, str | int]]:
-    return [note.fields for note in cluster.events if note.event == "old_version_on_minority"]
+    return [note.fields for note in cluster.events if note.event == "under_replicated_version"]
 
 
 def counted(cluster: Cluster) -> int:
@@ -148,7 +148,7 @@ def test_of_one_page_a_bounded_number_of_keys_is_asked_about() -> None:
 def test_a_replica_that_recovers_raises_no_alarm() -> None:
     cluster = trio()
     give(cluster, "n1", *old(cluster))
-    cluster.nodes["n2"].recovery.mark([(keyspace_of(cluster), GROUP)], "a test")
+    cluster.nodes["n2"].recovery.mark_recovering([(keyspace_of(cluster), GROUP)], "a test")
     cluster.pass_ms(5_000)
     assert cluster.requests_sent(ReplicaWriteRequest)  # it was brought there
     assert not alarms(cluster)

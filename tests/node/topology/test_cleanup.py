@@ -6,7 +6,7 @@ from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store import metadata, operations
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode, NodeId
-from dynakv.node.hints.store import hidden_keyspace
+from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.node.messages.client import PutRequest
 from dynakv.node.state.tasks import TaskKind, TaskState
 from tests.support.cluster import Cluster, warm_cluster
@@ -111,7 +111,7 @@ def test_facts_about_the_groups_of_a_dropped_keyspace_are_forgotten() -> None:
 
 def test_hints_of_living_keyspaces_are_no_strays() -> None:
     cluster = warm_cluster()
-    hidden = hidden_keyspace(
+    hidden = hint_keyspace_id(
         NodeId("n2"), cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
     )
     cluster.disks["n1"].rows[hidden, 0, b"h"] = make_record(b"h", b"v", 0, 1 << 40, 1)

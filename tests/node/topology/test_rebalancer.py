@@ -310,7 +310,7 @@ def test_a_node_that_recovers_does_not_count_as_having_the_layout() -> None:
     cluster = filled()
     node = cluster.nodes["n2"]
     assert node._rebalancer.tell().epoch == 1
-    node.recovery.mark([(cluster.keyspace_id, 0)], "a test says so")
+    node.recovery.mark_recovering([(cluster.keyspace_id, 0)], "a test says so")
     assert node._rebalancer.tell().epoch == 0
 
 
@@ -403,7 +403,7 @@ def test_a_change_that_waits_for_a_damaged_row_goes_on_when_its_loss_is_accepted
     cluster.failing.clear()
     cluster.pass_ms(60_000)
     assert cluster.nodes["n1"].layout.change is not None
-    assert cluster.nodes["n2"].recovery.accept_damage() == 1
+    assert cluster.nodes["n2"].recovery.accept_corruption_loss() == 1
     finish(cluster)
     assert [record and record.value for record in map(cluster.get, KEYS)] == [
         b"v" + key for key in KEYS

@@ -31,7 +31,7 @@ def test_only_an_equal_epoch_with_another_digest_is_foreign() -> None:
     cluster.submit(create(), "n1")
     cluster.pass_ms(3_000)
     assert epochs(cluster) == [2, 2, 1]
-    assert [note for note in cluster.events if note.event == "peer_foreign"] == []
+    assert [note for note in cluster.events if note.event == "peer_incompatible"] == []
     assert cluster.nodes["n3"].context.peers.reachability.states() == {"n1": True, "n2": True}
 
 
