@@ -51,7 +51,7 @@ from dynakv.node.messages.raft import (
     TermAck,
 )
 from dynakv.node.multiraft.group import is_decodable
-from dynakv.node.multiraft.snapshot import time_of
+from dynakv.node.multiraft.snapshot import snapshot_group_time
 from dynakv.v1 import node_internal_pb2 as pb
 
 
@@ -286,7 +286,11 @@ def _refuse_flaw(message: Message) -> None:
     found = validate_message(message)
     if found is None and not all(map(is_decodable, message.entries)):
         found = "with an entry that holds neither commands nor a change of members"
-    if found is None and message.snapshot is not None and time_of(message.snapshot) is None:
+    if (
+        found is None
+        and message.snapshot is not None
+        and snapshot_group_time(message.snapshot) is None
+    ):
         found = "with a snapshot that does not say its time"
     if found is not None:
         raise PeerError(f"a peer sent a Raft message {found}")

@@ -40,7 +40,7 @@ raft_write_session_row = write_batch.session_to_row
 
 
 def _without_sessions(
-    self: snapshot.Offer, page: Any, of: Callable[..., SnapshotChunkResponse | None]
+    self: snapshot.OutgoingSnapshot, page: Any, of: Callable[..., SnapshotChunkResponse | None]
 ) -> SnapshotChunkResponse | None:
     made = of(self, page)
     return None if made is None else structs.replace(made, sessions=[])
@@ -50,7 +50,7 @@ _READS_ALONE: list[Patch] = [(leader, "_is_only_voter", lambda member: True)]
 _ATTEMPTS = count(1)
 
 
-def _new_ids(original: Callable[..., Any], self: router.CommandErrand) -> Any:
+def _new_ids(original: Callable[..., Any], self: router.ProposeRequest) -> Any:
     message = original(self)
     number = next(_ATTEMPTS)
     moved = [structs.replace(c, client=c.client ^ number) for c in message.commands]
@@ -80,7 +80,7 @@ def _newcomer_founds() -> list[Patch]:
 
 
 def _bugs() -> dict[str, list[Patch]]:
-    offer = snapshot.Offer
+    offer = snapshot.OutgoingSnapshot
     return {
         "answers_before_durable": [
             (multiraft_group, "SEND_BEFORE_SYNC_TYPES", frozenset(MessageType))
@@ -88,28 +88,30 @@ def _bugs() -> dict[str, list[Patch]]:
         "vote_not_persisted": _state_row(vote=MemberId(0)),
         "term_not_persisted": _state_row(term=1),
         "outcomes_forgotten": [(write_batch, "session_to_row", _session_row)],
-        "snapshot_of_two_moments": [(snapshot._Part, "changed", lambda self, before: 0)],
+        "snapshot_of_two_moments": [
+            (snapshot._SnapshotScan, "save_old_rows", lambda self, before: 0)
+        ],
         "snapshot_without_sessions": [
             (
                 offer,
-                "take",
-                lambda self, page, of=offer.take: _without_sessions(self, page, of),
+                "build_chunk",
+                lambda self, page, of=offer.build_chunk: _without_sessions(self, page, of),
             )
         ],
         "snapshot_without_members": [
             (
                 multiraft_group,
-                "snapshot_of",
-                lambda state, term, of=multiraft_group.snapshot_of: structs.replace(
+                "create_snapshot",
+                lambda state, term, of=multiraft_group.create_snapshot: structs.replace(
                     of(state, term), membership=ConfState()
                 ),
             )
         ],
         "retry_under_another_id": [
             (
-                router.CommandErrand,
-                "message",
-                lambda self, of=router.CommandErrand.message: _new_ids(of, self),
+                router.ProposeRequest,
+                "build_message",
+                lambda self, of=router.ProposeRequest.build_message: _new_ids(of, self),
             )
         ],
         "broken_means_nothing_done": [(router, "NOT_EXECUTED_REASONS", frozenset(FailureReason))],
@@ -138,7 +140,7 @@ def _bugs() -> dict[str, list[Patch]]:
         "leads_without_quorum": [*_READS_ALONE, (leader, "check_quorum", lambda member: True)],
         "newcomer_founds": _newcomer_founds(),
         "stale_of_any_age": [
-            (reads.RaftReads, "fresh_enough", lambda self, group, max_age_ms: True)
+            (reads.RaftReads, "is_fresh_enough", lambda self, group, max_age_ms: True)
         ],
     }
 

@@ -31,7 +31,7 @@ from dynakv.node.messages.effects import SendRequest
 from dynakv.node.messages.peer import PROTOCOL_VERSION, FailureReason, Header, PeerFailure
 from dynakv.node.messages.raft import RaftBatchRequest
 from dynakv.node.multiraft.group import RaftGroup
-from dynakv.node.multiraft.snapshot import snapshot_of
+from dynakv.node.multiraft.snapshot import create_snapshot
 from dynakv.v1 import node_internal_pb2 as pb
 from tests.support.cluster import Cluster
 from tests.support.raft_cluster import RaftNodes
@@ -206,7 +206,7 @@ def made_up(dice: Random, group: RaftGroup, sender: str) -> Message:
     first = index + dice.choice([1, 1, 1, 1, 1, 0, 2])
     entries = [_entry(dice, group, term, first + i) for i in range(dice.randrange(-2, 4))]
     kind = dice.choice(sorted(PEER_MESSAGE_TYPES))
-    offered = replace(snapshot_of(group.state, max(1, log_term)), index=near(log.last))
+    offered = replace(create_snapshot(group.state, max(1, log_term)), index=near(log.last))
     senders = [one for one, node in group.nodes.items() if node == sender]
     return Message(
         kind,

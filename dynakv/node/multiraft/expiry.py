@@ -23,7 +23,7 @@ from dynakv.core.store.operations import PurgeRecords, ScanRecords, ScanRecordsR
 from dynakv.node.messages.effects import STORE
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.host import RaftHost
-from dynakv.node.multiraft.reads import late_in
+from dynakv.node.multiraft.reads import find_overdue_expiries
 from dynakv.node.state.context import Context
 
 
@@ -114,7 +114,7 @@ class ExpiryWorker:
                 ctx.store.cache.invalidate(keyspace, key)
             ctx.runtime.send_request(STORE, purge, 0, _ignore_result)
         if not self._scanning_sessions and group.is_leader:
-            overdue = late_in(ctx.clock, response.rows, group.state.time)
+            overdue = find_overdue_expiries(ctx.clock, response.rows, group.state.time)
             if overdue:
                 group.advance_time(make_timestamp(max(overdue.values())), _ignore_result)
                 self._host.schedule(group.id)

@@ -65,7 +65,7 @@ class ForwardedRequests:
             if term_ack is not None and not self._host.is_valid_term_ack(sender, group, term_ack):
                 term_ack = None
             on_read = partial(self._respond_to_read, group, respond)
-            self._reads.read(group, message.keys, on_read, term_ack, part=True)
+            self._reads.read(group, message.keys, on_read, term_ack, allow_partial=True)
 
     def scan(self, message: ForwardScanRequest, respond: Respond) -> None:
         """Serve one page of a linearizable range scan."""

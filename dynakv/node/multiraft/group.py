@@ -43,7 +43,7 @@ from dynakv.core.statemachine.schema import GroupState, ReplacementMember
 from dynakv.core.statemachine.write_batch import GroupWrite, GroupWriteResult, remaining_write
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.raft import RaftResult, TermAck
-from dynakv.node.multiraft.snapshot import Offer, snapshot_of, state_after
+from dynakv.node.multiraft.snapshot import OutgoingSnapshot, create_snapshot, state_after_snapshot
 from dynakv.node.request.batch_validation import batches_bytes
 
 _decode_replacement: Final = msgpack.Decoder(ReplacementMember).decode
@@ -256,7 +256,7 @@ class RaftGroup:
         self.failed = False  # The member has stopped, for example after it found a corrupt row.
         self.paused = False  # A snapshot chunk is being read, so no Ready may be processed.
         # The snapshots that followers are fetching from this leader.
-        self.outgoing_snapshots: dict[MemberId, Offer] = {}
+        self.outgoing_snapshots: dict[MemberId, OutgoingSnapshot] = {}
         # Until this monotonic time, a corrupt row causes no further leadership transfer.
         self.transfer_backoff_until_ms = 0
         # A snapshot that has been received completely and is about to be installed.
@@ -546,13 +546,13 @@ class RaftGroup:
             self._snapshot_deferred = True
             return None
         term = self.raft.member.log.term(self.state.applied)
-        return None if term is None else snapshot_of(self.state, term)
+        return None if term is None else create_snapshot(self.state, term)
 
     def _start_outgoing_snapshot(self, to: MemberId, index: int) -> None:
         existing = self.outgoing_snapshots.get(to)
         if existing is None or existing.index != index:
             state = self.state
-            self.outgoing_snapshots[to] = Offer(
+            self.outgoing_snapshots[to] = OutgoingSnapshot(
                 index, state.time, state.generation, self._mono_ms()
             )
 
@@ -563,7 +563,7 @@ class RaftGroup:
         )
         self.staged_snapshot = None
         self.bypass_cache = True
-        return state_after(self.state, snapshot)
+        return state_after_snapshot(self.state, snapshot)
 
     def pause_between_writes(self, callback: Callable[[], None]) -> None:
         """Pause the group as soon as no write is in progress, and then call `callback`.
@@ -584,7 +584,7 @@ class RaftGroup:
                 self.end_outgoing_snapshot(member, failed=True)
         else:
             for offer in self.outgoing_snapshots.values():
-                offer.changed(outcome.rows_before, outcome.sessions_before)
+                offer.save_old_rows(outcome.rows_before, outcome.sessions_before)
                 offer.log_bytes += payload_bytes(write.entries)
         if self._snapshot_deferred:
             self._snapshot_deferred = False

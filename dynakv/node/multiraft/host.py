@@ -32,7 +32,7 @@ from dynakv.node.multiraft.flow_control import (
 )
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.leadership import GossipStates, LeaderBalancer, preferred_leaders
-from dynakv.node.multiraft.snapshot import outdated
+from dynakv.node.multiraft.snapshot import snapshots_to_abort
 from dynakv.node.multiraft.startup import FIRST_INDEX, JOINING_REASON, GroupLoader
 from dynakv.node.multiraft.transport import (
     PeerIncarnations,
@@ -395,7 +395,9 @@ class RaftHost:
             for to, snapshot in self.groups[active_id].outgoing_snapshots.items()
         }
         idle_ms_max = limits.raft.SNAPSHOT_IDLE_TICKS * self._ctx.config.raft_tick_ms
-        for group_id, member in outdated(snapshots, self._ctx.runtime.now.mono_ms - idle_ms_max):
+        for group_id, member in snapshots_to_abort(
+            snapshots, self._ctx.runtime.now.mono_ms - idle_ms_max
+        ):
             self.groups[group_id].end_outgoing_snapshot(member, failed=True)
         if self._active:
             self._schedule_tick()

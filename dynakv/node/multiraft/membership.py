@@ -1,45 +1,14 @@
-"""The leader of a group sees to it that the members are the replicas that the layout names.
+"""Membership changes of Raft groups: adding, replacing and removing members.
 
-New replicas ask to be admitted (`node/multiraft/membership.py`). Who is a replica no more is
-removed here: a learner at once, a voter only when every present replica has a vote, and when a
-majority of those who stay were seen to hold an entry that was made for the purpose. Without that
-look a group could be left with members that have forgotten or are gone, and never decide anything
-again. A leader whose own node has to go hands over first, and its successor removes it.
+The layout says which nodes should be the replicas of a group. Three classes make the group's Raft
+configuration match it, and each documents its own protocol:
 
-In any keyspace a learner goes whose node does not need it: another process may have asked for it in
-the node's name, on a copy of its directory, and ended since.
+* `MembershipReconciler` runs on the leader and removes members whose node is no longer a replica.
+* `MemberRejoin` adds a new replica, or replaces a member that lost its state. It implements both
+  the joining node's side and the leader's side.
+* `MemberRemoval` runs on the removed node. It confirms the removal and deletes the group's rows.
 
-None of this is needed for safety, which rests on the membership alone: two leaders with different
-layouts in mind can only undo each other's work. Else keyspaces that never moved are left alone.
-
-Members that forgot come back: as learners under a new id, then in place of who they were.
-
-A member that cannot know any more what it has voted or acknowledged takes part in nothing. Its node
-draws a new id and asks, again and again, whoever leads the group to admit it. The leader adds it as
-a learner; only then, when a majority is known to work without it, the node empties what it has of
-the group and takes what the leader sends. Once the learner has caught up, one joint change makes it
-a voter and removes the member that forgot (Ongaro's dissertation, 4.2.1 and 4.3).
-
-All of it can begin anew at any moment: the leader decides by the membership alone, and a node that
-ends in between draws another id, in whose favour the learner before it is removed. Without a
-majority nothing happens.
-
-Members of Raft groups find out that they are out, and what they held goes.
-
-A node that the layout has taken a group from goes on taking part in it, for the others may need its
-vote until they have removed it, and know it: of two members the one that stays may forget in a
-crash that the removal was decided, and needs the other to find out. So its own log does not count,
-but another member that has applied at least as much, durably, and does not list it: ids are never
-used again, so who was a member and is none at a later index was removed. One such member is enough,
-even if its directory was set back: up to an index all have applied the same, and one that was set
-back to before this member came has not applied as much. Then its rows of the group are removed, and
-only then may the group come back (`core/topology/transition.py` waits for that).
-
-Whoever was away while the others were replaced by members under new ids learns of these as well.
-
-A member that was removed although its node is a replica, by a leader that knew an older layout,
-finds out in the same way and joins again under another id. It may sleep, and miss nobody; so every
-group asks now and then, a few at a time.
+Source: Ongaro, "Consensus: Bridging Theory and Practice" (2014), sections 4.2.1 and 4.3.
 """
 
 from collections.abc import Callable
@@ -65,7 +34,7 @@ from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import RaftJoinRequest, RaftJoinResponse, RaftJoinResult
 from dynakv.node.multiraft.group import GroupId, RaftGroup, encode_replacement
 from dynakv.node.multiraft.host import RaftHost
-from dynakv.node.multiraft.snapshot_transfer import RaftClearing
+from dynakv.node.multiraft.snapshot_transfer import GenerationCleanup
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
@@ -75,452 +44,556 @@ from dynakv.node.state.topology import Topology
 _Replicas = tuple[NodeId, ...]
 
 
-class RaftFollowing:
-    """Looks at the groups that this node leads, more often while the ring is being changed."""
+class MembershipReconciler:
+    """Removes members that the layout no longer lists from the groups that this node leads.
+
+    A learner whose node is not a replica is removed immediately. A voter is removed only when every
+    current replica is a voter, and a majority of the remaining voters have stored an empty entry
+    that the leader proposed for this check. Without the check, the group could be left with members
+    that are down or have lost their state, and could never commit again. A leader that has to be
+    removed transfers leadership first, and its successor removes it.
+
+    Keyspaces whose groups have never moved are skipped, with one exception. In every keyspace, the
+    leader removes a learner that its node does not need. Another process may have requested that
+    learner under the node's name, running on a copy of its directory, and exited since.
+
+    Safety does not depend on this class, only on the Raft configuration. Two successive leaders
+    with different layouts can at worst undo each other's changes.
+    """
 
     def __init__(
-        self, runtime: Runtime, topology: Topology, config: NodeConfig, consensus: RaftHost
+        self, runtime: Runtime, topology: Topology, config: NodeConfig, host: RaftHost
     ) -> None:
-        """Begin where the layout has Raft groups."""
+        """Create the reconciler. It polls while there are Raft groups, and faster in a ring change."""
         self._runtime = runtime
         self._topology = topology
         self._config = config
-        self._consensus = consensus
-        self._looking = False
-        # Term and index of the entries that those who stay have to hold before somebody goes.
-        self._marks: dict[GroupId, tuple[int, int]] = {}
-        topology.subscribe(self._follow)
-        self._follow()
+        self._host = host
+        self._polling = False
+        # The term and index of each group's probe entry, which the remaining voters must store
+        # before a voter is removed.
+        self._probe_entries: dict[GroupId, tuple[int, int]] = {}
+        topology.subscribe(self._on_layout_change)
+        self._on_layout_change()
 
-    def settled(self) -> list[GroupId]:
-        """Return the groups led here whose members are exactly the replicas in the layout."""
+    def reconciled_groups(self) -> list[GroupId]:
+        """Return the groups that this node leads and whose members match the layout's replicas."""
         return [
             group.id
-            for group, placement in self._led()
-            if group.raft.member.committed_in_term and _are(group, placement.replicas[group.id[1]])
+            for group, placement in self._led_groups()
+            if group.raft.member.committed_in_term
+            and _members_match(group, placement.replicas[group.id[1]])
         ]
 
-    def _led(self) -> list[tuple[RaftGroup, Placement]]:
+    def _led_groups(self) -> list[tuple[RaftGroup, Placement]]:
         by_id = self._topology.by_id
-        groups = [group for group in self._consensus.groups.values() if group.is_leader]
+        groups = [group for group in self._host.groups.values() if group.is_leader]
         return [(group, by_id[group.id[0]]) for group in groups if group.id[0] in by_id]
 
-    def _follow(self) -> None:
-        if not self._looking and _has_groups(self._topology):
-            self._looking = True
-            self._later()
+    def _on_layout_change(self) -> None:
+        if not self._polling and _has_groups(self._topology):
+            self._polling = True
+            self._schedule_poll()
 
-    def _later(self) -> None:
-        # Two looks for each check of the quorum, after which nobody counts as heard for a moment.
+    def _schedule_poll(self) -> None:
+        # Poll at least twice per check-quorum interval, because that check briefly marks all
+        # followers as inactive.
         ticks = (
             limits.raft.POLL_TICKS
             if self._topology.layout.change is None
             else limits.raft.RECONCILE_TICKS
         )
         self._runtime.call_at(
-            self._runtime.now.mono_ms + ticks * self._config.raft_tick_ms, self._look
+            self._runtime.now.mono_ms + ticks * self._config.raft_tick_ms, self._poll
         )
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if not _has_groups(self._topology):
-            self._looking = False
+            self._polling = False
             return
-        self._later()
-        for group, placement in self._led():
-            unneeded = _unneeded(group)
+        self._schedule_poll()
+        for group, placement in self._led_groups():
+            unneeded = _abandoned_learner(group)
             if unneeded is not None:
-                self._remove(group, unneeded)
+                self._propose_removal(group, unneeded)
             elif placement.keyspace.initial_members:
-                self._lead(group, placement.replicas[group.id[1]])
+                self._reconcile(group, placement.replicas[group.id[1]])
 
-    def _lead(self, group: RaftGroup, replicas: _Replicas) -> None:
+    def _reconcile(self, group: RaftGroup, replicas: _Replicas) -> None:
         if self._config.node_id not in replicas:
-            self._consensus.leadership.transfer_to_any(group, replicas)
+            self._host.leadership.transfer_to_any(group, replicas)
             return
-        leaver = _leaver(group, replicas)
-        if leaver is None:
-            self._marks.pop(group.id, None)
-        elif leaver in group.state.membership.learners or self._others_hold(group, leaver):
-            self._remove(group, leaver)
+        outgoing = _next_member_to_remove(group, replicas)
+        if outgoing is None:
+            self._probe_entries.pop(group.id, None)
+        elif outgoing in group.state.membership.learners or self._remaining_voters_have_quorum(
+            group, outgoing
+        ):
+            self._propose_removal(group, outgoing)
 
-    def _remove(self, group: RaftGroup, leaver: MemberId) -> None:
-        self._consensus.schedule(group.id)
-        change = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, leaver),))
+    def _propose_removal(self, group: RaftGroup, outgoing: MemberId) -> None:
+        self._host.schedule(group.id)
+        change = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, outgoing),))
         if group.raft.propose_conf_change(change) is None:
-            node = group.nodes.get(leaver, NodeId(""))
+            node = group.nodes.get(outgoing, NodeId(""))
             self._runtime.log_event("raft_member_removed", group=group.id[1], node=node)
 
-    def _others_hold(self, group: RaftGroup, leaver: MemberId) -> bool:
-        """Say whether a majority of those who stay hold an entry made for the purpose."""
+    def _remaining_voters_have_quorum(self, group: RaftGroup, outgoing: MemberId) -> bool:
+        """Return True if a majority of the remaining voters have stored the probe entry.
+
+        If there is no probe entry from the current term, propose one and return False.
+        """
         member = group.raft.member
-        term, index = self._marks.get(group.id, (0, 0))
+        term, index = self._probe_entries.get(group.id, (0, 0))
         if term != member.term:
-            self._consensus.schedule(group.id)
+            self._host.schedule(group.id)
             if group.raft.propose([b""]) is None:
-                self._marks[group.id] = (member.term, member.log.last)
+                self._probe_entries[group.id] = (member.term, member.log.last)
             return False
-        staying = [voter for voter in group.state.membership.voters if voter != leaver]
+        staying = [voter for voter in group.state.membership.voters if voter != outgoing]
         progress = member.tracker.progress
-        holding = sum(voter in progress and progress[voter].match >= index for voter in staying)
-        return holding >= majority(len(staying))
+        matching = sum(voter in progress and progress[voter].match >= index for voter in staying)
+        return matching >= majority(len(staying))
 
 
 def _has_groups(topology: Topology) -> bool:
     return any(placement.raft for placement in topology.by_id.values())
 
 
-def _are(group: RaftGroup, replicas: _Replicas) -> bool:
-    """Say whether a group's members are these replicas.
+def _members_match(group: RaftGroup, replicas: _Replicas) -> bool:
+    """Return True if the group's voters are exactly these replicas, and no other node is joining.
 
-    A voter's node may have another member as a learner, having forgotten: both go when it goes.
+    A voter's node may also have a learner, if the voter lost its state. That does not count as a
+    difference, because both members are removed when the node leaves the group.
     """
     membership = group.state.membership
     nodes = sorted(group.nodes.get(member, NodeId("")) for member in membership.voters)
-    coming = any(group.nodes.get(member) not in nodes for member in membership.learners)
-    return not (membership.joint or coming) and nodes == sorted(replicas)
+    has_new_learner = any(group.nodes.get(member) not in nodes for member in membership.learners)
+    return not (membership.joint or has_new_learner) and nodes == sorted(replicas)
 
 
-def _unneeded(group: RaftGroup) -> MemberId | None:
-    """Return a learner that is silent while its node answers as a voter, None if there is none.
+def _abandoned_learner(group: RaftGroup) -> MemberId | None:
+    """Return an inactive learner whose node still responds as a voter, or None if there is none.
 
-    The voter of a node that really forgot is silent before the learner is admitted, and a new
-    learner counts as heard until the next check of the quorum, which forgets the voter as well.
+    This never matches a real rejoin. If a node really lost its state, its voter was already
+    inactive before the learner was added. A new learner counts as active until the next quorum
+    check, and that check also clears the voter's activity flag.
     """
     membership = group.state.membership
     if membership.joint or not membership.learners:
         return None
-    heard = [m for m, p in group.raft.member.tracker.progress.items() if p.recently_active]
-    voting = [group.nodes.get(member) for member in membership.voters if member in heard]
-    silent = [member for member in membership.learners if member not in heard]
-    return next((member for member in silent if group.nodes.get(member) in voting), None)
+    active = [m for m, p in group.raft.member.tracker.progress.items() if p.recently_active]
+    active_voter_nodes = [
+        group.nodes.get(member) for member in membership.voters if member in active
+    ]
+    inactive = [member for member in membership.learners if member not in active]
+    return next(
+        (member for member in inactive if group.nodes.get(member) in active_voter_nodes), None
+    )
 
 
-def _leaver(group: RaftGroup, replicas: _Replicas) -> MemberId | None:
-    """Return the member that is to be removed next, None if none is, or not yet."""
+def _next_member_to_remove(group: RaftGroup, replicas: _Replicas) -> MemberId | None:
+    """Return the member to remove next, or None if no member can be removed at the moment."""
     membership = group.state.membership
-    gone = [m for m in members_of(membership) if group.nodes.get(m) not in replicas]
-    if not gone or membership.joint:
+    surplus = [m for m in members_of(membership) if group.nodes.get(m) not in replicas]
+    if not surplus or membership.joint:
         return None
-    learners = [member for member in gone if member in membership.learners]
+    learners = [member for member in surplus if member in membership.learners]
     if learners:
         return learners[0]
-    voting = {group.nodes.get(member) for member in membership.voters}
-    if any(node not in voting for node in replicas):
+    voter_nodes = {group.nodes.get(member) for member in membership.voters}
+    if any(node not in voter_nodes for node in replicas):
         return None
     progress = group.raft.member.tracker.progress
-    return min(gone, key=lambda member: progress[member].match if member in progress else 0)
+    return min(surplus, key=lambda member: progress[member].match if member in progress else 0)
 
 
-class _Joining(Struct):
-    """A group that this node wants to take part in again."""
+class _JoinAttempt(Struct):
+    """The progress of this node's attempt to join or rejoin one group."""
 
     member: MemberId
-    generation: int = 0  # of what lies here from before
-    begun: bool = False  # as a blank member; before, nothing of the group is touched
-    forgot: bool = False  # who it was never votes again: that is durable
+    generation: int = 0  # The generation of the previous member's rows on disk.
+    # The leader has added the new member. Until then, the old rows are kept.
+    admitted: bool = False
+    # It is recorded on disk that the previous member will never vote again.
+    old_id_retired: bool = False
 
 
-class RaftJoining:
-    """Asks for admission to the groups that stopped here, and admits others to those led here."""
+class MemberRejoin:
+    """Joins groups under a new member ID, and admits such members to the groups that it leads.
 
-    def __init__(self, ctx: Context, consensus: RaftHost) -> None:
-        """Look after the groups of `consensus`."""
+    A member that may have lost its votes or acknowledged entries is stopped. It returns as follows,
+    and a new replica joins in the same way:
+
+    1. The node generates a new member ID and repeatedly asks the group's leader to admit it.
+    2. The leader adds the new ID as a learner.
+    3. The node deletes its rows of the group and receives the leader's state. It waits for step 2
+       before it deletes anything, because that step proves that a majority works without it.
+    4. When the learner has caught up, one joint configuration change promotes it to voter and
+       removes the old member.
+
+    The procedure can restart at any point, because the leader decides each step from the
+    configuration alone. A node that restarts in the middle generates another ID, and the leader
+    replaces the earlier learner with it. Without a majority of the group, nothing happens.
+    """
+
+    def __init__(self, ctx: Context, host: RaftHost) -> None:
+        """Register with `host` to be notified of stopped members and of loaded learners."""
         self._ctx = ctx
-        self._consensus = consensus
-        self.clearing = RaftClearing(ctx)
-        self._joining: dict[GroupId, _Joining] = {}
-        self._asking = False
-        consensus.on_stopped = self._stopped
-        consensus.on_learner = self._goes_on
+        self._host = host
+        self.cleanup = GenerationCleanup(ctx)
+        self._attempts: dict[GroupId, _JoinAttempt] = {}
+        self._retry_scheduled = False
+        host.on_stopped = self._on_member_stopped
+        host.on_learner = self._resume_learner
 
-    # --- who wants to join -------------------------------------------------------------------
+    # --- the joining node's side -------------------------------------------------------------
 
-    def give_up(self, where: GroupId) -> None:
-        """Want no part in a group any more: the layout has taken it from this node."""
-        self._joining.pop(where, None)
+    def cancel(self, group_id: GroupId) -> None:
+        """Stop trying to join a group that the layout no longer assigns to this node."""
+        self._attempts.pop(group_id, None)
 
-    def wants_in(self, where: GroupId) -> int:
-        """Return the id under which this node waits to be admitted, having forgotten; 0: no."""
-        joining = self._joining.get(where)
-        waits = joining is not None and joining.forgot and not joining.begun
-        return joining.member if joining is not None and waits else 0
+    def pending_member_id(self, group_id: GroupId) -> int:
+        """Return the new member ID that is waiting for admission after a loss of state, or 0."""
+        attempt = self._attempts.get(group_id)
+        is_waiting = attempt is not None and attempt.old_id_retired and not attempt.admitted
+        return attempt.member if attempt is not None and is_waiting else 0
 
-    def _stopped(self, where: GroupId, forgot: bool, generation: int) -> None:
-        joining = _Joining(MemberId(1 + self._ctx.runtime.random.getrandbits(63)), generation)
-        self._joining[where] = joining
+    def _on_member_stopped(self, group_id: GroupId, lost_state: bool, generation: int) -> None:
+        attempt = _JoinAttempt(MemberId(1 + self._ctx.runtime.random.getrandbits(63)), generation)
+        self._attempts[group_id] = attempt
 
-        def ended(_: object) -> None:
-            joining.forgot = True
+        def on_written(_: object) -> None:
+            attempt.old_id_retired = True
 
-        if forgot:  # whoever it was must not vote again, not even if nobody ever admits it
-            self._write_blank(where, joining, ended)
-        self._ask_later()
+        # The old member must never vote again, even if the new one is never admitted.
+        if lost_state:
+            self._write_uninitialized_state(group_id, attempt, on_written)
+        self._schedule_join_requests()
 
-    def _write_blank(
-        self, where: GroupId, joining: _Joining, then: Callable[[object], None]
+    def _write_uninitialized_state(
+        self, group_id: GroupId, attempt: _JoinAttempt, callback: Callable[[object], None]
     ) -> None:
         incarnation = self._ctx.store.persisted.incarnation
-        state = uninitialized_state(incarnation, joining.member, joining.generation)
-        self._ctx.runtime.send_request(STORE, RaftWrite([GroupWrite(*where, state)]), 0, then)
+        state = uninitialized_state(incarnation, attempt.member, attempt.generation)
+        self._ctx.runtime.send_request(
+            STORE, RaftWrite([GroupWrite(*group_id, state)]), 0, callback
+        )
 
-    def _goes_on(self, group: RaftGroup) -> None:
-        """Take note of a learner that a former life of this node had begun to be."""
-        self._joining[group.id] = _Joining(group.raft.member.id, begun=True)
-        self._ask_later()
+    def _resume_learner(self, group: RaftGroup) -> None:
+        """Resume the join of a member that became a learner in an earlier run of this node."""
+        self._attempts[group.id] = _JoinAttempt(group.raft.member.id, admitted=True)
+        self._schedule_join_requests()
 
-    def _ask_later(self) -> None:
-        if not self._asking:
-            self._asking = True
+    def _schedule_join_requests(self) -> None:
+        if not self._retry_scheduled:
+            self._retry_scheduled = True
             ctx = self._ctx
             ctx.runtime.call_at(
                 ctx.runtime.now.mono_ms + limits.raft.REJOIN_RETRY_TICKS * ctx.config.raft_tick_ms,
-                self._ask,
+                self._send_join_requests,
             )
 
-    def _ask(self) -> None:
-        """Ask the other nodes of some groups; who is a voter has what it wanted.
+    def _send_join_requests(self) -> None:
+        """Send join requests for a bounded number of groups, and drop the joins that are complete.
 
-        A group that the layout has taken from this node waits to be emptied, or to come back.
+        A group that the layout no longer assigns to this node is skipped until its rows are deleted
+        or it is assigned here again.
         """
-        ctx, self._asking = self._ctx, False
-        wanted: list[GroupId] = []
-        for where, joining in list(self._joining.items()):
-            group = self._consensus.groups.get(where)
-            whole = group is not None and joining.begun and _takes_part(group)
-            placement = self._consensus.placement(where[0])
-            if whole or placement is None:
-                del self._joining[where]
-                self._consensus.stopped.pop(where, None)
-            elif placement.is_replica[where[1]]:
-                wanted.append(where)
-        # Those that come need their turn until they are there, the others one after the other: some
-        # may wait for nodes that never return.
-        begun = [where for where in wanted if self._joining[where].begun]
-        others = [where for where in wanted if not self._joining[where].begun]
-        others = others[: max(1, limits.raft.REJOINS_MAX - len(begun))]
-        for where in others:
-            self._joining[where] = self._joining.pop(where)
+        ctx, self._retry_scheduled = self._ctx, False
+        pending: list[GroupId] = []
+        for group_id, attempt in list(self._attempts.items()):
+            group = self._host.groups.get(group_id)
+            is_complete = group is not None and attempt.admitted and _is_voter(group)
+            placement = self._host.placement(group_id[0])
+            if is_complete or placement is None:
+                del self._attempts[group_id]
+                self._host.stopped.pop(group_id, None)
+            elif placement.is_replica[group_id[1]]:
+                pending.append(group_id)
+        # An admitted member is included every time until it is a voter. The other groups rotate,
+        # because some of them may be waiting for nodes that never return.
+        admitted = [group_id for group_id in pending if self._attempts[group_id].admitted]
+        others = [group_id for group_id in pending if not self._attempts[group_id].admitted]
+        others = others[: max(1, limits.raft.REJOINS_MAX - len(admitted))]
+        for group_id in others:
+            self._attempts[group_id] = self._attempts.pop(group_id)
         by_peer: dict[NodeId, list[GroupId]] = {}
-        for where in begun + others:
-            for node in ctx.topology.by_id[where[0]].replicas[where[1]]:
+        for group_id in admitted + others:
+            for node in ctx.topology.by_id[group_id[0]].replicas[group_id[1]]:
                 if node != ctx.node_id and ctx.peers.is_up(node):
-                    by_peer.setdefault(node, []).append(where)
-        for node, wheres in by_peer.items():
-            members = [self._joining[where].member for where in wheres]
-            join = RaftJoinRequest(
-                [keyspace for keyspace, _ in wheres],
-                [group for _, group in wheres],
+                    by_peer.setdefault(node, []).append(group_id)
+        for node, group_ids in by_peer.items():
+            members = [self._attempts[group_id].member for group_id in group_ids]
+            request = RaftJoinRequest(
+                [keyspace for keyspace, _ in group_ids],
+                [group for _, group in group_ids],
                 members,
                 ctx.store.persisted.incarnation,
             )
             until_ms = ctx.runtime.now.mono_ms + ctx.config.raft_request_timeout_ms
-            ctx.runtime.send_request(node, join, until_ms, partial(self._answered, wheres, members))
-        if self._joining:
-            self._ask_later()
+            ctx.runtime.send_request(
+                node, request, until_ms, partial(self._on_join_response, group_ids, members)
+            )
+        if self._attempts:
+            self._schedule_join_requests()
 
-    def _answered(self, wheres: list[GroupId], members: list[MemberId], reply: object) -> None:
-        if not isinstance(reply, RaftJoinResponse):
+    def _on_join_response(
+        self, group_ids: list[GroupId], members: list[MemberId], response: object
+    ) -> None:
+        if not isinstance(response, RaftJoinResponse):
             return
-        for where, member, outcome in zip(wheres, members, reply.results, strict=True):
-            joining = self._joining.get(where)
-            if joining is None or joining.member != member or not outcome.admitted:
+        for group_id, member, outcome in zip(group_ids, members, response.results, strict=True):
+            attempt = self._attempts.get(group_id)
+            if attempt is None or attempt.member != member or not outcome.admitted:
                 continue
-            group = self._consensus.groups.get(where)
-            if not joining.begun:
-                joining.begun = True
-                self._empty(where, joining, outcome.replacements)
+            group = self._host.groups.get(group_id)
+            if not attempt.admitted:
+                attempt.admitted = True
+                self._reset_group(group_id, attempt, outcome.replacements)
             elif group is not None and group.state.uninitialized:
                 group.update_members(outcome.replacements)
 
-    def _empty(
-        self, where: GroupId, joining: _Joining, told: tuple[ReplacementMember, ...]
+    def _reset_group(
+        self, group_id: GroupId, attempt: _JoinAttempt, replacements: tuple[ReplacementMember, ...]
     ) -> None:
-        """Make the new id durable, which ends the old one, then remove what the group has here."""
-        keyspace, group = where
+        """Persist the new member ID, delete the group's old rows, and start the new member.
 
-        def written(_: object) -> None:
-            places = [place for place in system_keyspaces(keyspace) if place != states]
-            self.clearing.clear([keyspace, *places], group, begin)
+        Persisting the new ID retires the old one.
+        """
+        keyspace, group = group_id
 
-        def begin() -> None:
-            if self._joining.get(where) is joining:
-                made = self._consensus.start_uninitialized(where, joining.member)
-                if made is not None:
-                    made.bypass_cache = True
-                    made.update_members(told)
+        def on_written(_: object) -> None:
+            keyspaces = [
+                system_keyspace
+                for system_keyspace in system_keyspaces(keyspace)
+                if system_keyspace != states
+            ]
+            self.cleanup.clear([keyspace, *keyspaces], group, start_member)
+
+        def start_member() -> None:
+            if self._attempts.get(group_id) is attempt:
+                new_group = self._host.start_uninitialized(group_id, attempt.member)
+                if new_group is not None:
+                    new_group.bypass_cache = True
+                    new_group.update_members(replacements)
 
         states = state_keyspace(keyspace)
-        self._write_blank(where, joining, written)
+        self._write_uninitialized_state(group_id, attempt, on_written)
 
-    # --- who admits --------------------------------------------------------------------------
+    # --- the leader's side -------------------------------------------------------------------
 
-    def asked(
-        self, sender: str, message: RaftJoinRequest, reply: Callable[[PeerResponse], None]
+    def handle_join_request(
+        self, sender: str, message: RaftJoinRequest, respond: Callable[[PeerResponse], None]
     ) -> None:
-        """Take a step towards the admission of each member, where this node leads."""
+        """Serve a join request: advance each member's admission in the groups that this node leads.
+
+        If the request has applied indexes, it comes from `MemberRemoval`, and the response says
+        whether each member has been removed. Any member of the group can answer that.
+        """
         outcomes = []
         applied = message.applied or [0] * len(message.groups)
         columns = zip(message.keyspaces, message.groups, message.members, applied, strict=True)
-        for keyspace, number, member, known in columns:
-            placement = self._ctx.topology.by_id.get(keyspace)  # None: dropped in this very turn
-            group = self._consensus.groups.get((keyspace, number)) if placement else None
-            if known:
-                removed = group is not None and _removed(group, member, known)
-                newer = group is not None and group.state.applied > known
-                told = group.state.replacements if group is not None and newer else ()
-                outcomes.append(RaftJoinResult(admitted=False, replacements=told, removed=removed))
+        for keyspace, number, member, applied_index in columns:
+            # None if the keyspace was dropped in this iteration.
+            placement = self._ctx.topology.by_id.get(keyspace)
+            group = self._host.groups.get((keyspace, number)) if placement else None
+            if applied_index:
+                removed = group is not None and _was_removed(group, member, applied_index)
+                newer = group is not None and group.state.applied > applied_index
+                replacements = group.state.replacements if group is not None and newer else ()
+                outcomes.append(
+                    RaftJoinResult(admitted=False, replacements=replacements, removed=removed)
+                )
                 continue
             if group is not None and group.leader in (None, sender) and not group.is_leader:
-                self._find_leader(group)
+                self._reset_leader(group)
             elif group is not None and placement is not None and placement.keyspace.initial_members:
-                self._consensus.activate(group.id)  # else a lost leader may not be missed
+                # A quiesced group would not notice that its leader is gone.
+                self._host.activate(group.id)
             if placement is None or group is None or not group.is_leader:
                 outcomes.append(RaftJoinResult(admitted=False, replacements=()))
                 continue
-            wanted = ReplacementMember(member, sender, message.incarnation)
+            candidate = ReplacementMember(member, sender, message.incarnation)
             if (
                 sender in placement.replicas[number]
                 and not self._ctx.peers[sender].suspected_rollback
             ):
-                self._admit(group, wanted)
+                self._admit(group, candidate)
             admitted = member in members_of(group.state.membership)
             outcomes.append(RaftJoinResult(admitted, group.state.replacements))
-        reply(RaftJoinResponse(outcomes))
+        respond(RaftJoinResponse(outcomes))
 
-    def _find_leader(self, group: RaftGroup) -> None:
-        """Let time go on in a group that may sleep in the belief that the newcomer leads it."""
-        self._consensus.activate(group.id)
+    def _reset_leader(self, group: RaftGroup) -> None:
+        """Activate a group that may be quiesced with the joining node recorded as its leader."""
+        self._host.activate(group.id)
         group.raft.forget_leader()
 
-    def _admit(self, group: RaftGroup, wanted: ReplacementMember) -> None:
-        """Propose what is due; where something is pending the core refuses, and is asked again."""
-        change = _next_change(group, wanted)
+    def _admit(self, group: RaftGroup, candidate: ReplacementMember) -> None:
+        """Propose the next configuration change for a joining member.
+
+        Raft rejects the proposal while another change is pending. The node's next request retries
+        it.
+        """
+        change = _next_change(group, candidate)
         if change is not None:
-            self._consensus.schedule(group.id)
+            self._host.schedule(group.id)
             if group.raft.propose_conf_change(change) is None:
                 self._ctx.runtime.log_event(
-                    "raft_member_replaced", group=group.id[1], node=wanted.node
+                    "raft_member_replaced", group=group.id[1], node=candidate.node
                 )
 
 
-def _next_change(group: RaftGroup, wanted: ReplacementMember) -> ConfChange | None:
-    """Return the change that is due for a member that wants to take part; None: none, or not yet.
+def _next_change(group: RaftGroup, candidate: ReplacementMember) -> ConfChange | None:
+    """Return the next configuration change for a joining member, or None if none is due.
 
-    A node has one voter at any time, and whatever else it had goes with the same change.
+    A node never has more than one voter. The change that promotes the new member also removes the
+    node's other members.
     """
     membership = group.state.membership
     if membership.joint:
         return None
-    own, node = wanted.member, wanted.node
-    former = [m for m in members_of(membership) if group.nodes.get(m) == node and m != own]
-    if own not in members_of(membership):
+    new_id, node = candidate.member, candidate.node
+    former = [m for m in members_of(membership) if group.nodes.get(m) == node and m != new_id]
+    if new_id not in members_of(membership):
         learners = [
             ConfChangeSingle(ConfChangeType.REMOVE, m) for m in former if m in membership.learners
         ]
-        added = ConfChangeSingle(ConfChangeType.ADD_LEARNER, own)
-        return ConfChange((*learners, added), context=encode_replacement(wanted))
-    if own in membership.voters:
+        added = ConfChangeSingle(ConfChangeType.ADD_LEARNER, new_id)
+        return ConfChange((*learners, added), context=encode_replacement(candidate))
+    if new_id in membership.voters:
         return None
     member = group.raft.member
-    progress = member.tracker.progress.get(own)
-    held = 0 if progress is None else progress.match
-    if not held or held + limits.raft.CAUGHT_UP_LAG_MAX < member.log.last:
+    progress = member.tracker.progress.get(new_id)
+    match_index = 0 if progress is None else progress.match
+    if not match_index or match_index + limits.raft.CAUGHT_UP_LAG_MAX < member.log.last:
         return None
     removed = [ConfChangeSingle(ConfChangeType.REMOVE, m) for m in former]
-    return ConfChange((ConfChangeSingle(ConfChangeType.ADD_VOTER, own), *removed))
+    return ConfChange((ConfChangeSingle(ConfChangeType.ADD_VOTER, new_id), *removed))
 
 
-def _removed(group: RaftGroup, member: MemberId, applied: int) -> bool:
-    """Say whether one who was a member at the index `applied` is none any more."""
+def _was_removed(group: RaftGroup, member: MemberId, applied: int) -> bool:
+    """Return True if a member that has applied the log up to `applied` has since been removed."""
     state = group.state
     return state.applied >= applied and member not in members_of(state.membership)
 
 
-def _takes_part(group: RaftGroup) -> bool:
+def _is_voter(group: RaftGroup) -> bool:
     membership = group.state.membership
     return group.raft.member.id in membership.voters and not membership.joint
 
 
-_NOBODY_ANY_MORE = MemberId(1)  # stands on disk while the rows of a group are being removed
+# The member ID in the state row while a group's rows are being deleted.
+_PLACEHOLDER_MEMBER = MemberId(1)
 
 
-class RaftLeaving:
-    """The groups that this node has left, until nothing of them is here."""
+class MemberRemoval:
+    """Detects that this node's members have been removed, and then deletes their groups' rows.
 
-    def __init__(self, ctx: Context, consensus: RaftHost, joining: RaftJoining) -> None:
-        """Go on with what a former life had left."""
+    After the layout has moved a group away, the local member keeps participating, because the
+    others may need its vote until they have durably applied its removal. For example, in a group of
+    two, the remaining member can lose the commit index of the removal in a crash, and needs the
+    other member to commit it again.
+
+    The member's own log is therefore no proof of its removal. The proof is another member that has
+    durably applied at least as many entries and does not list this member. Member IDs are never
+    reused, so a member that is missing at a later index was removed. One such response is enough,
+    even from a node whose directory was rolled back: all members apply the same entries up to any
+    given index, and a node that was rolled back to before this member joined has applied too few
+    entries to qualify.
+
+    The node then deletes its rows of the group. Only after that may the group be placed on the node
+    again, and `core/topology/transition.py` waits for it.
+
+    The same query has two more uses. A member that was down while the others were replaced learns
+    their new IDs from it. A member that was wrongly removed by a leader with an older layout learns
+    of its removal, and rejoins under a new ID. That member may be quiesced and would notice
+    nothing, so all groups send the query periodically, a few at a time.
+    """
+
+    def __init__(self, ctx: Context, host: RaftHost, rejoin: MemberRejoin) -> None:
+        """Load the list of former groups whose rows an earlier run had not deleted yet."""
         self._ctx = ctx
-        self._consensus = consensus
-        self._joining = joining
-        self.left: dict[GroupId, None] = {
+        self._host = host
+        self._rejoin = rejoin
+        self.former_groups: dict[GroupId, None] = {
             (keyspace, group): None
             for keyspace, group, _ in metadata.group_entries(
                 ctx.store.persisted.metadata, metadata.FORMER_GROUP
             )
             if keyspace in ctx.topology.by_id and ctx.topology.by_id[keyspace].raft
         }
-        self._emptying: dict[GroupId, None] = {}
-        self._mine = _groups_of(ctx.topology)
-        self._looking = False
-        self._turn = 0  # of the groups that ask without having a reason
-        ctx.topology.subscribe(self._follow)
-        self._follow()
+        self._deleting: dict[GroupId, None] = {}
+        self._assigned = _assigned_groups(ctx.topology)
+        self._polling = False
+        self._rotation = 0  # The position in the rotation of groups that send a removal query.
+        ctx.topology.subscribe(self._on_layout_change)
+        self._on_layout_change()
 
-    def _follow(self) -> None:
-        """Take note of the groups that the layout in force has taken from this node.
+    def _on_layout_change(self) -> None:
+        """Record the groups that the current layout has moved away from this node.
 
-        A directory that was set back may say so of groups to which the node has come back. What it
-        holds of those stays until their leader has admitted it again
-        (`node/multiraft/membership.py`).
+        A directory that was rolled back may list a group as former although the node is a replica
+        again. The rows of such a group are kept until its leader has readmitted the node
+        (`MemberRejoin`).
         """
         ctx = self._ctx
-        mine, before = _groups_of(ctx.topology), self._mine
-        self._mine = mine
-        self.left |= {where: None for where in before if where not in mine}
-        self.left = {
-            where: None
-            for where in self.left
-            if where[0] in ctx.topology.by_id and (where not in mine or where in self._emptying)
+        assigned, before = _assigned_groups(ctx.topology), self._assigned
+        self._assigned = assigned
+        self.former_groups |= {group_id: None for group_id in before if group_id not in assigned}
+        self.former_groups = {
+            group_id: None
+            for group_id in self.former_groups
+            if group_id[0] in ctx.topology.by_id
+            and (group_id not in assigned or group_id in self._deleting)
         }
-        for keyspace, group in self.left:
-            if (keyspace, group) not in self._emptying:
-                self._consensus.loader.load(ctx.topology.by_id[keyspace], [group])
-        if not self._looking and _has_groups(ctx.topology):
-            self._looking = True
-            self._later()
+        for keyspace, group in self.former_groups:
+            if (keyspace, group) not in self._deleting:
+                self._host.loader.load(ctx.topology.by_id[keyspace], [group])
+        if not self._polling and _has_groups(ctx.topology):
+            self._polling = True
+            self._schedule_poll()
 
-    def _later(self) -> None:
+    def _schedule_poll(self) -> None:
         ctx = self._ctx
-        soon_ms = limits.raft.REJOIN_RETRY_TICKS * ctx.config.raft_tick_ms
-        busy = self.left or ctx.topology.layout.change is not None
+        retry_ms = limits.raft.REJOIN_RETRY_TICKS * ctx.config.raft_tick_ms
+        urgent = self.former_groups or ctx.topology.layout.change is not None
         ctx.runtime.call_at(
-            ctx.runtime.now.mono_ms + (soon_ms if busy else ctx.config.raft_balance_ms), self._look
+            ctx.runtime.now.mono_ms + (retry_ms if urgent else ctx.config.raft_balance_ms),
+            self._poll,
         )
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if not _has_groups(self._ctx.topology):
-            self._looking = False
+            self._polling = False
             return
-        self._later()
-        groups = self._consensus.groups
-        for where in [w for w in self.left if w not in self._emptying]:
-            # One that stopped is of no use to the others, if it has not come back meanwhile; what
-            # is in neither is being loaded.
-            group = groups.get(where)
-            if where in self._consensus.stopped if group is None else group.state.uninitialized:
-                self._empty(where)
-        known = [group for group in groups.values() if not group.state.uninitialized]
-        doubtful = [g for g in known if g.leader is None or g.id in self.left or _is_out(g)]
-        self._ask(self._next(doubtful or known))
+        self._schedule_poll()
+        groups = self._host.groups
+        for group_id in [
+            former_id for former_id in self.former_groups if former_id not in self._deleting
+        ]:
+            # The other members have no use for a stopped or uninitialized member, so its rows can
+            # be deleted without a query. A group that is neither running nor stopped is still being
+            # loaded.
+            group = groups.get(group_id)
+            if group_id in self._host.stopped if group is None else group.state.uninitialized:
+                self._delete_group(group_id)
+        initialized = [group for group in groups.values() if not group.state.uninitialized]
+        possibly_removed = [
+            g
+            for g in initialized
+            if g.leader is None or g.id in self.former_groups or _has_applied_own_removal(g)
+        ]
+        self._send_removal_queries(self._next_in_rotation(possibly_removed or initialized))
 
-    def _next(self, groups: list[RaftGroup]) -> list[RaftGroup]:
-        """Return the groups whose turn it is."""
-        start = self._turn if self._turn < len(groups) else 0
-        self._turn = start + limits.raft.REJOINS_MAX
-        return groups[start : self._turn]
+    def _next_in_rotation(self, groups: list[RaftGroup]) -> list[RaftGroup]:
+        """Return the next few groups of the rotation."""
+        start = self._rotation if self._rotation < len(groups) else 0
+        self._rotation = start + limits.raft.REJOINS_MAX
+        return groups[start : self._rotation]
 
-    def _ask(self, groups: list[RaftGroup]) -> None:
-        """Ask the replicas of some groups whether the members here were removed."""
+    def _send_removal_queries(self, groups: list[RaftGroup]) -> None:
+        """Ask the replicas of these groups whether the local members have been removed."""
         ctx = self._ctx
         by_peer: dict[NodeId, list[RaftGroup]] = {}
         for group in groups:
@@ -532,85 +605,106 @@ class RaftLeaving:
             for node in placement.replicas[group.id[1]]:
                 if node != ctx.node_id and ctx.peers.is_up(node):
                     by_peer.setdefault(node, []).append(group)
-        for node, some in by_peer.items():
-            ask = RaftJoinRequest(
-                [group.id[0] for group in some],
-                [group.id[1] for group in some],
-                [group.raft.member.id for group in some],
+        for node, peer_groups in by_peer.items():
+            request = RaftJoinRequest(
+                [group.id[0] for group in peer_groups],
+                [group.id[1] for group in peer_groups],
+                [group.raft.member.id for group in peer_groups],
                 ctx.store.persisted.incarnation,
-                [group.state.applied for group in some],
+                [group.state.applied for group in peer_groups],
             )
             until_ms = ctx.runtime.now.mono_ms + ctx.config.raft_request_timeout_ms
-            ctx.runtime.send_request(node, ask, until_ms, partial(self._answered, ask))
+            ctx.runtime.send_request(
+                node, request, until_ms, partial(self._on_query_response, request)
+            )
 
-    def _answered(self, ask: RaftJoinRequest, reply: object) -> None:
-        if isinstance(reply, RaftJoinResponse):
-            columns = zip(ask.keyspaces, ask.groups, ask.members, reply.results, strict=True)
+    def _on_query_response(self, request: RaftJoinRequest, response: object) -> None:
+        if isinstance(response, RaftJoinResponse):
+            columns = zip(
+                request.keyspaces, request.groups, request.members, response.results, strict=True
+            )
             for keyspace, group, member, outcome in columns:
                 if outcome.removed:
-                    self._out((keyspace, group), member)
+                    self._handle_removal((keyspace, group), member)
                 else:
-                    self._meet((keyspace, group), member, outcome.replacements)
+                    self._learn_members((keyspace, group), member, outcome.replacements)
 
-    def _meet(self, where: GroupId, member: MemberId, told: tuple[ReplacementMember, ...]) -> None:
-        """Learn who the others are now: a leader whom this member does not know is not heard."""
-        group = self._consensus.groups.get(where)
-        if told and group is not None and group.leader is None and group.raft.member.id == member:
-            group.update_members((*group.state.replacements, *told))
+    def _learn_members(
+        self, group_id: GroupId, member: MemberId, replacements: tuple[ReplacementMember, ...]
+    ) -> None:
+        """Learn the IDs of the current members, because messages from an unknown leader are
+        dropped.
+        """
+        group = self._host.groups.get(group_id)
+        if (
+            replacements
+            and group is not None
+            and group.leader is None
+            and group.raft.member.id == member
+        ):
+            group.update_members((*group.state.replacements, *replacements))
 
-    def _out(self, where: GroupId, member: MemberId) -> None:
-        """Take note that a member of this node is none any more."""
-        group = self._consensus.groups.get(where)
-        if group is None or group.raft.member.id != member or where in self._emptying:
+    def _handle_removal(self, group_id: GroupId, member: MemberId) -> None:
+        """Handle a confirmed removal: delete the group's rows, or rejoin if it still belongs here."""
+        group = self._host.groups.get(group_id)
+        if group is None or group.raft.member.id != member or group_id in self._deleting:
             return
-        if where in self.left:
-            self._empty(where)
+        if group_id in self.former_groups:
+            self._delete_group(group_id)
         else:
-            self._consensus.stop_stale_members([(*where, member)], "it was removed")
+            self._host.stop_stale_members([(*group_id, member)], "it was removed from the group")
 
-    def _empty(self, where: GroupId) -> None:
-        """Remove all that is here of a group; a node that ends in between does it again."""
+    def _delete_group(self, group_id: GroupId) -> None:
+        """Delete all local rows of a group. If the node restarts in the middle, it starts over."""
         if self._ctx.topology.newest_epoch > self._ctx.topology.layout.epoch:
-            return  # the group may have come back; the next look knows
-        keyspace, group = where
-        self._emptying[where] = None
-        self._joining.give_up(where)
-        self._consensus.remove_group(where)
+            return  # A newer layout may have moved the group back. The next poll checks again.
+        keyspace, group = group_id
+        self._deleting[group_id] = None
+        self._rejoin.cancel(group_id)
+        self._host.remove_group(group_id)
         states = state_keyspace(keyspace)
-        others = [place for place in system_keyspaces(keyspace) if place != states]
+        others = [
+            system_keyspace
+            for system_keyspace in system_keyspaces(keyspace)
+            if system_keyspace != states
+        ]
 
-        def ended(_: object) -> None:
-            places = [keyspace, *others, states]
-            self._joining.clearing.clear(places, group, partial(self._emptied, where))
+        def on_written(_: object) -> None:
+            keyspaces = [keyspace, *others, states]
+            self._rejoin.cleanup.clear(keyspaces, group, partial(self._on_rows_deleted, group_id))
 
-        state = uninitialized_state(self._ctx.store.persisted.incarnation, _NOBODY_ANY_MORE)
-        self._ctx.runtime.send_request(STORE, RaftWrite([GroupWrite(*where, state)]), 0, ended)
+        state = uninitialized_state(self._ctx.store.persisted.incarnation, _PLACEHOLDER_MEMBER)
+        self._ctx.runtime.send_request(
+            STORE, RaftWrite([GroupWrite(*group_id, state)]), 0, on_written
+        )
 
-    def _emptied(self, where: GroupId) -> None:
+    def _on_rows_deleted(self, group_id: GroupId) -> None:
         ctx = self._ctx
 
-        def forgotten(_: object) -> None:
-            del self._emptying[where]
-            self.left.pop(where, None)
-            self._consensus.loader.allow_reload(where)  # not before: nothing may begin in between
+        def on_marker_deleted(_: object) -> None:
+            del self._deleting[group_id]
+            self.former_groups.pop(group_id, None)
+            # Allow this only now, so that the group cannot start while its rows are being deleted.
+            self._host.loader.allow_reload(group_id)
             ctx.metrics.groups_handed_off += 1
-            if where in _groups_of(ctx.topology):  # it came back meanwhile
-                self._consensus.loader.load(ctx.topology.by_id[where[0]], [where[1]])
+            # The group has moved back in the meantime.
+            if group_id in _assigned_groups(ctx.topology):
+                self._host.loader.load(ctx.topology.by_id[group_id[0]], [group_id[1]])
 
         ctx.runtime.send_request(
             STORE,
-            PutMetadata({metadata.group_key(metadata.FORMER_GROUP, *where): None}),
+            PutMetadata({metadata.group_key(metadata.FORMER_GROUP, *group_id): None}),
             0,
-            forgotten,
+            on_marker_deleted,
         )
 
 
-def _is_out(group: RaftGroup) -> bool:
-    """Say whether a member has applied its own removal."""
+def _has_applied_own_removal(group: RaftGroup) -> bool:
+    """Return True if the member has applied its own removal."""
     return group.raft.member.id not in members_of(group.state.membership)
 
 
-def _groups_of(topology: Topology) -> dict[GroupId, None]:
+def _assigned_groups(topology: Topology) -> dict[GroupId, None]:
     return {
         (keyspace, group): None
         for keyspace, placement in topology.by_id.items()

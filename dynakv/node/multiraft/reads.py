@@ -1,18 +1,19 @@
-"""Reads of Raft groups from the own disk, once the group has said that they may be served.
+"""Linearizable reads, stale reads and range scans of Raft groups, served from the local disk.
 
-A linearizable read waits until the leader knows that it still leads and that what was committed
-before is applied (`core/raft/read_index.py`); then any row that STORE shows will do. The reads of a
-turn are one round of heartbeats and one ask of STORE.
+A linearizable read first waits until the leader has confirmed its leadership and has applied
+everything that was committed before the read began (`core/raft/read_index.py`). After that, any row
+that the store returns is recent enough. The reads of one iteration share one round of heartbeats
+and one store request per keyspace.
 
-Group time alone decides expiry. A key whose deadline has passed by the clock but not by group time
-(nothing was written since) is not judged by the clock, which another leader may not share: a
-command that does nothing carries group time past the deadline, and the row is read again. Rows are
-judged by the group time at which they were asked for: one that expired since may have been given
-longer in time.
+Only group time decides expiry. If there were no recent writes, a key may have expired by the
+leader's clock but not by group time. The leader cannot just report it as absent, because the next
+leader's clock may differ. It commits a no-op command that advances group time past the expiry, and
+then reads the row again. Rows are checked against the group time at which the read was requested,
+and not a later one, because a write in between may have extended the expiry.
 
-A stale read is served by any replica that can tell how old its state is at most: everything that
-was committed before the leader proposed the newest command applied here is in it. Group time runs
-at most the clock bound ahead of a trusted clock.
+Any replica can serve a stale read if it can bound the age of its state. That state includes
+everything that was committed before the leader proposed the newest applied command. Group time is
+at most the maximum clock offset ahead of a clock that is in sync.
 """
 
 from collections.abc import Callable, Sequence
@@ -38,12 +39,12 @@ from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.state.clock import Clock
 from dynakv.node.state.context import Context
 
-Found = Callable[[RaftResult, list[Record | None]], None]
-Listed = Callable[[RaftResult, list[Record], bytes | None], None]
+ReadCallback = Callable[[RaftResult, list[Record | None]], None]
+ScanCallback = Callable[[RaftResult, list[Record], bytes | None], None]
 
 
 class ScanRange(Struct, frozen=True, gc=False):
-    """From `start` or behind `after`, below `end`."""
+    """One page of a key range. It starts at `start` or after `after`, and excludes `end`."""
 
     start: bytes
     after: bytes | None
@@ -52,194 +53,215 @@ class ScanRange(Struct, frozen=True, gc=False):
     keys_only: bool
 
 
-class _Wanted(Struct, frozen=True, gc=False):
+class _PendingRead(Struct, frozen=True, gc=False):
+    """A read that may be served and is waiting for its rows."""
+
     group: RaftGroup
     keys: list[bytes]
-    found: Found
-    lags: bool  # a stale read: group time is not moved for it
-    part: bool  # the first records that fit one message will do
-    time: int  # of the group when it was asked: the rows are of then or later
-    rows: list[Row]  # read so far, of the first keys
+    callback: ReadCallback
+    stale: bool  # A stale read never advances group time.
+    allow_partial: bool  # The caller accepts the records of only the first keys.
+    time: int  # The group time when the read was queued. The rows are at least this recent.
+    rows: list[Row]  # The rows read so far, which belong to the first keys.
 
     @property
-    def unread(self) -> list[bytes]:
-        """The other keys."""
+    def unread_keys(self) -> list[bytes]:
+        """The keys whose rows have not been read yet."""
         return self.keys[len(self.rows) :]
 
 
 class RaftReads:
-    """Reads rows for groups of this node; gathers those of a turn."""
+    """Reads rows for this node's Raft groups, combining the reads of each iteration."""
 
-    def __init__(self, ctx: Context, consensus: RaftHost) -> None:
-        """Read for the node of this context."""
+    def __init__(self, ctx: Context, host: RaftHost) -> None:
+        """Serve reads for the groups of `host`."""
         self._ctx = ctx
-        self._consensus = consensus
-        self._wanted: list[_Wanted] = []
+        self._host = host
+        self._queue: list[_PendingRead] = []
 
     def read(
         self,
         group: RaftGroup,
         keys: list[bytes],
-        found: Found,
-        vouch: TermAck | None = None,
+        callback: ReadCallback,
+        term_ack: TermAck | None = None,
         *,
-        part: bool = False,
+        allow_partial: bool = False,
     ) -> None:
-        """Read keys as the leader of their group; live records only, None where there is none.
+        """Read keys linearizably from a group that this node leads.
 
-        `vouch`: of the node that passed the read on, if its word counts. `part`: the first records
-        will do, as many as fit one message.
+        Args:
+            group: The group that holds the keys.
+            keys: The keys to read.
+            callback: Called with the status and, if that is OK, one item per key: its live record,
+                or None.
+            term_ack: The term acknowledgement of the node that forwarded the read, if it is valid.
+            allow_partial: The callback may get only the first records, as many as fit in one
+                message.
         """
 
-        def confirmed(verdict: RaftResult) -> None:
-            if verdict is RaftResult.OK:
-                self._want(group, keys, found, part=part)
+        def on_confirmed(status: RaftResult) -> None:
+            if status is RaftResult.OK:
+                self._enqueue(group, keys, callback, allow_partial=allow_partial)
             else:
-                found(verdict, [])
+                callback(status, [])
 
-        group.confirm_read(confirmed, vouch)
-        self._consensus.schedule(group.id)
+        group.confirm_read(on_confirmed, term_ack)
+        self._host.schedule(group.id)
 
-    def vouch(self, where: GroupId) -> TermAck | None:
-        """Return what this node can say of the term of a group that another one leads."""
-        return self._consensus.term_ack(where)
+    def term_ack(self, group_id: GroupId) -> TermAck | None:
+        """Return the local member's term acknowledgement, to send with a forwarded read."""
+        return self._host.term_ack(group_id)
 
-    def fresh_enough(self, group: RaftGroup, max_age_ms: int) -> bool:
-        """Say whether what is applied here is at most so old; False where this node cannot tell."""
+    def is_fresh_enough(self, group: RaftGroup, max_age_ms: int) -> bool:
+        """Return True if the local state is at most `max_age_ms` old, and False if that is unknown."""
         ctx = self._ctx
         if not ctx.clock.monitor.in_sync or group.failed:
             return False
         age_ms = ctx.clock.wall_now_ms() - wall_ms_of(group.state.time)
-        apart_ms = 2 * ctx.config.clock_offset_ms_max  # of two clocks that a majority trusts
-        # Group time ahead of that was given by clocks that were wrong, and says nothing.
-        return -apart_ms <= age_ms <= max_age_ms - apart_ms
+        # Two clocks that are both in sync can differ by this much.
+        skew_ms = 2 * ctx.config.clock_offset_ms_max
+        # If group time is further ahead than that, it came from wrong clocks and does not show the
+        # age.
+        return -skew_ms <= age_ms <= max_age_ms - skew_ms
 
-    def read_stale(self, group: RaftGroup, keys: list[bytes], found: Found) -> None:
-        """Read keys as they are applied here."""
-        self._want(group, keys, found, lags=True)
+    def read_stale(self, group: RaftGroup, keys: list[bytes], callback: ReadCallback) -> None:
+        """Read keys from the locally applied state, without contacting the leader."""
+        self._enqueue(group, keys, callback, stale=True)
 
-    def _want(
+    def _enqueue(
         self,
         group: RaftGroup,
         keys: list[bytes],
-        found: Found,
+        callback: ReadCallback,
         *,
-        lags: bool = False,
-        part: bool = False,
+        stale: bool = False,
+        allow_partial: bool = False,
     ) -> None:
-        self._wanted.append(_Wanted(group, keys, found, lags, part, group.state.time, []))
+        self._queue.append(
+            _PendingRead(group, keys, callback, stale, allow_partial, group.state.time, [])
+        )
 
     def flush(self) -> None:
-        """Ask STORE for what the turn gathered."""
-        while self._wanted:  # what is answered from memory may be late, and read once more
-            self._ask()
+        """Serve the reads that were queued in this iteration, from the cache or from the store."""
+        while self._queue:  # A read from the cache may find an expired row and queue another read.
+            self._read_queued()
 
-    def _ask(self) -> None:
-        # What is read in parts must not keep others from their first rows.
-        wanted = sorted(self._wanted, key=lambda one: bool(one.rows))
-        self._wanted = []
-        by_place: dict[int, list[_Wanted]] = {}
-        for one in wanted:
-            place = data_keyspace(one.group.id[0], one.group.state.generation)
-            anew = not (one.rows or one.group.bypass_cache)
-            cached = self._cached(place, one.keys) if anew else None
+    def _read_queued(self) -> None:
+        # New reads go first, so that a large read that needs several requests cannot starve them.
+        queued = sorted(self._queue, key=lambda pending: bool(pending.rows))
+        self._queue = []
+        by_keyspace: dict[int, list[_PendingRead]] = {}
+        for pending in queued:
+            keyspace = data_keyspace(pending.group.id[0], pending.group.state.generation)
+            use_cache = not (pending.rows or pending.group.bypass_cache)
+            cached = self._read_from_cache(keyspace, pending.keys) if use_cache else None
             if cached is not None:
-                self._judge(one, cached)
+                self._complete(pending, cached)
             else:
-                by_place.setdefault(place, []).append(one)
-        for place, many in by_place.items():
-            keys = [key for one in many for key in one.unread]
-            groups = [one.group.id[1] for one in many for _ in one.unread]
+                by_keyspace.setdefault(keyspace, []).append(pending)
+        for keyspace, reads in by_keyspace.items():
+            keys = [key for pending in reads for key in pending.unread_keys]
+            groups = [pending.group.id[1] for pending in reads for _ in pending.unread_keys]
             ticket = self._ctx.store.cache.begin_read()
-            then = partial(self._read, place, many, ticket)
-            self._ctx.runtime.send_request(STORE, ReadRecords(place, groups, keys), 0, then)
+            on_read = partial(self._on_rows_read, keyspace, reads, ticket)
+            self._ctx.runtime.send_request(STORE, ReadRecords(keyspace, groups, keys), 0, on_read)
 
-    def _cached(self, place: int, keys: list[bytes]) -> list[Row] | None:
+    def _read_from_cache(self, keyspace: int, keys: list[bytes]) -> list[Row] | None:
         rows: list[Row] = []
         for key in keys:
-            row = self._ctx.store.cache.get(place, key)
+            row = self._ctx.store.cache.get(keyspace, key)
             if row is MISS:
                 return None
             rows.append(row)
         return rows
 
-    def _read(self, place: int, many: list[_Wanted], ticket: int, reply: object) -> None:
-        assert isinstance(reply, ReadRecordsResult)
+    def _on_rows_read(
+        self, keyspace: int, reads: list[_PendingRead], ticket: int, response: object
+    ) -> None:
+        assert isinstance(response, ReadRecordsResult)
         cache = self._ctx.store.cache
         start = 0
-        for one in many:
-            keys = one.unread
-            rows = reply.rows[start : start + len(keys)]
+        for pending in reads:
+            keys = pending.unread_keys
+            rows = response.rows[start : start + len(keys)]
             start += len(keys)
-            if data_keyspace(one.group.id[0], one.group.state.generation) != place:
-                one.rows.clear()  # a snapshot has replaced the rows meanwhile
-                self._wanted.append(one)
+            if data_keyspace(pending.group.id[0], pending.group.state.generation) != keyspace:
+                pending.rows.clear()  # A snapshot was installed during the read.
+                self._queue.append(pending)
                 continue
-            if not one.group.bypass_cache:
+            if not pending.group.bypass_cache:
                 for key, row in zip(keys, rows, strict=False):
-                    cache.fill(ticket, place, key, row)
-            one.rows.extend(rows)
-            if not one.unread or (one.part and one.rows):
-                self._judge(one, one.rows)
+                    cache.fill(ticket, keyspace, key, row)
+            pending.rows.extend(rows)
+            if not pending.unread_keys or (pending.allow_partial and pending.rows):
+                self._complete(pending, pending.rows)
             else:
-                self._wanted.append(one)  # the others of this turn took all the room
+                # The store's response was full, so read the rest later.
+                self._queue.append(pending)
         cache.end_read(ticket)
 
-    def _judge(self, one: _Wanted, rows: list[Row]) -> None:
-        """Answer with what is live by group time, or let that pass deadlines first.
+    def _complete(self, pending: _PendingRead, rows: list[Row]) -> None:
+        """Complete a read with the records that are live at its group time.
 
-        What is past them by then is read again: it may have been given longer meanwhile.
+        If some rows have expired by the clock only, first advance group time past their expiry.
+        Then read those rows again, because a write may have extended their expiry in the meantime.
         """
-        if one.group.failed:  # its rows may have been removed before the last were read
-            one.found(RaftResult.UNKNOWN, [])
+        if pending.group.failed:  # The group's rows may have been deleted during the read.
+            pending.callback(RaftResult.UNKNOWN, [])
             return
-        late = {} if one.lags else late_in(self._ctx.clock, rows, one.time)
-        if late:
-            keys = [one.keys[place] for place in late]
+        overdue = (
+            {} if pending.stale else find_overdue_expiries(self._ctx.clock, rows, pending.time)
+        )
+        if overdue:
+            keys = [pending.keys[position] for position in overdue]
 
-            def passed(verdict: RaftResult) -> None:
-                if verdict is RaftResult.OK:
-                    self._want(one.group, keys, found)
-                    self._consensus.schedule(one.group.id)
+            def on_time_advanced(status: RaftResult) -> None:
+                if status is RaftResult.OK:
+                    self._enqueue(pending.group, keys, on_reread)
+                    self._host.schedule(pending.group.id)
                 else:
-                    one.found(verdict, [])
+                    pending.callback(status, [])
 
-            def found(verdict: RaftResult, records: list[Record | None]) -> None:
-                if verdict is RaftResult.OK:
-                    for place, record in zip(late, records, strict=True):
-                        rows[place] = record
-                    self._judge(one, rows)
+            def on_reread(status: RaftResult, records: list[Record | None]) -> None:
+                if status is RaftResult.OK:
+                    for position, record in zip(overdue, records, strict=True):
+                        rows[position] = record
+                    self._complete(pending, rows)
                 else:
-                    one.found(verdict, [])
+                    pending.callback(status, [])
 
-            one.group.advance_time(make_timestamp(max(late.values())), passed)
-            self._consensus.schedule(one.group.id)
+            pending.group.advance_time(make_timestamp(max(overdue.values())), on_time_advanced)
+            self._host.schedule(pending.group.id)
             return
-        now_ms = wall_ms_of(one.time)
+        now_ms = wall_ms_of(pending.time)
         records: list[Record | None] = []
         for row in rows:
             if row is None or isinstance(row, Record):
                 records.append(None if row is None or is_expired(row, now_ms) else row)
             else:
-                one.found(RaftResult.CORRUPT, [])
+                pending.callback(RaftResult.CORRUPT, [])
                 return
-        one.found(RaftResult.OK, records)
+        pending.callback(RaftResult.OK, records)
 
     # --- ranges ------------------------------------------------------------------------------
 
-    def scan(self, group: RaftGroup, scan: ScanRange, listed: Listed) -> None:
-        """Read a page as the leader of a group; live records only."""
+    def scan(self, group: RaftGroup, scan: ScanRange, callback: ScanCallback) -> None:
+        """Read one page of live records linearizably from a group that this node leads.
 
-        def confirmed(verdict: RaftResult) -> None:
-            if verdict is RaftResult.OK:
-                self._scan(group, scan, listed)
+        `callback` gets the status, the records and the key to continue after (None at the end).
+        """
+
+        def on_confirmed(status: RaftResult) -> None:
+            if status is RaftResult.OK:
+                self._scan(group, scan, callback)
             else:
-                listed(verdict, [], None)
+                callback(status, [], None)
 
-        group.confirm_read(confirmed)
-        self._consensus.schedule(group.id)
+        group.confirm_read(on_confirmed)
+        self._host.schedule(group.id)
 
-    def _scan(self, group: RaftGroup, scan: ScanRange, listed: Listed) -> None:
+    def _scan(self, group: RaftGroup, scan: ScanRange, callback: ScanCallback) -> None:
         request = ScanRecords(
             data_keyspace(group.id[0], group.state.generation),
             [group.id[1]],
@@ -251,46 +273,57 @@ class RaftReads:
             scan.keys_only,
         )
         self._ctx.runtime.send_request(
-            STORE, request, 0, partial(self._page, group, group.state, scan, listed)
+            STORE, request, 0, partial(self._on_page, group, group.state, scan, callback)
         )
 
-    def _page(
-        self, group: RaftGroup, before: GroupState, scan: ScanRange, listed: Listed, reply: object
+    def _on_page(
+        self,
+        group: RaftGroup,
+        before: GroupState,
+        scan: ScanRange,
+        callback: ScanCallback,
+        response: object,
     ) -> None:
-        assert isinstance(reply, ScanRecordsResult)
+        assert isinstance(response, ScanRecordsResult)
         if group.failed:
-            listed(RaftResult.UNKNOWN, [], None)
+            callback(RaftResult.UNKNOWN, [], None)
             return
         if group.state.generation != before.generation:
-            self._scan(group, scan, listed)  # a snapshot has replaced the rows meanwhile
+            self._scan(group, scan, callback)  # A snapshot was installed during the read.
             return
-        late = late_in(self._ctx.clock, reply.rows, before.time)
-        if late:
+        overdue = find_overdue_expiries(self._ctx.clock, response.rows, before.time)
+        if overdue:
 
-            def passed(verdict: RaftResult) -> None:
-                if verdict is RaftResult.OK:
-                    self._scan(group, scan, listed)
+            def on_time_advanced(status: RaftResult) -> None:
+                if status is RaftResult.OK:
+                    self._scan(group, scan, callback)
                 else:
-                    listed(verdict, [], None)
+                    callback(status, [], None)
 
-            group.advance_time(make_timestamp(max(late.values())), passed)
-            self._consensus.schedule(group.id)
+            group.advance_time(make_timestamp(max(overdue.values())), on_time_advanced)
+            self._host.schedule(group.id)
             return
         now_ms = wall_ms_of(before.time)
-        records = [row for row in reply.rows if isinstance(row, Record)]
-        if len(records) < len(reply.rows):
-            listed(RaftResult.CORRUPT, [], None)
+        records = [row for row in response.rows if isinstance(row, Record)]
+        if len(records) < len(response.rows):
+            callback(RaftResult.CORRUPT, [], None)
             return
-        listed(RaftResult.OK, [row for row in records if not is_expired(row, now_ms)], reply.next)
+        callback(
+            RaftResult.OK, [row for row in records if not is_expired(row, now_ms)], response.next
+        )
 
 
-def late_in(clock: Clock, rows: Sequence[Row], time: int) -> dict[int, int]:
-    """Return by place the deadlines that the clock has passed and the group time `time` has not."""
+def find_overdue_expiries(clock: Clock, rows: Sequence[Row], time: int) -> dict[int, int]:
+    """Find the rows that have expired by this node's clock but not by the group time `time`.
+
+    Returns:
+        The expiry in milliseconds of each such row, keyed by its position in `rows`.
+    """
     if not clock.monitor.ever_in_sync:
         return {}
     clock_ms, group_ms = clock.wall_now_ms(), wall_ms_of(time)
     return {
-        place: row.expiry_ms
-        for place, row in enumerate(rows)
+        position: row.expiry_ms
+        for position, row in enumerate(rows)
         if isinstance(row, Record) and is_expired(row, clock_ms) and not is_expired(row, group_ms)
     }

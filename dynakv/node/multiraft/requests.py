@@ -1,20 +1,17 @@
-"""What the clients of one turn want of a Raft keyspace, put together: one errand for each group.
+"""Client requests to Raft keyspaces: batching them, splitting them by group, and responding.
 
-What a group is asked costs mostly what its messages cost, however many commands or keys are in
-them. So messages of one turn that share kind and deadline are one operation, as in leaderless mode
-(`node/coordinator/put.py`, `node/coordinator/get.py`); each caller is still answered for itself, as
-its groups decide.
+`RaftRequests` translates each client request into state machine operations or reads. The cost of a
+request to a group is mostly its messages, however many commands or keys they carry. Requests of one
+iteration that have the same kind and deadline are therefore combined (`CommandBatch`, `ReadBatch`),
+as in leaderless keyspaces (`node/coordinator/put.py`, `node/coordinator/get.py`). The batch becomes
+one `LeaderRequest` per group, and each client gets its responses as its groups finish.
 
-Small plain puts that follow each other in a group and have no request id from their client are a
-*bundle*: one command under one id. None of them can fail, so none is the worse for the others, and
-what is paid per command (its id, its session, who waits for it) is paid once.
+Consecutive small unconditional puts to one group that have no client request ID form a *bundle*,
+which is one command with one request ID. None of these puts can fail, so they cannot affect each
+other, and the cost per command (its ID, its session entry and its callback) is paid once.
 
-Lists of a Raft keyspace: one scan by the leader of every shard group, merged in key order.
-
-Each page of a group is as linearizable as a get; groups are read at different moments, so a list is
-not a snapshot. Output stops at the smallest last key of any unfinished page.
-
-Clients' messages to Raft keyspaces: what each asks for, and what its answer is made of.
+In this module, an *entry* is the position of a key or an atomic batch in a request, not a log
+entry.
 """
 
 from collections.abc import Callable
@@ -57,7 +54,13 @@ from dynakv.node.messages.client import (
 from dynakv.node.messages.raft import RaftResult
 from dynakv.node.multiraft.group import GroupId
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
-from dynakv.node.multiraft.router import CommandErrand, ReadErrand, RequestIds, Router, ScanErrand
+from dynakv.node.multiraft.router import (
+    ProposeRequest,
+    ReadRequest,
+    RequestIds,
+    Router,
+    ScanRequest,
+)
 from dynakv.node.replica.apply import make_page
 from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.node.request.response_router import ResponseRouter
@@ -67,10 +70,11 @@ from dynakv.node.state.metrics import Metrics
 from dynakv.node.state.placement import Placement
 from dynakv.node.state.runtime import Runtime
 
-# Client, sequence, settled below, issued at, and whether no earlier attempt can have been done.
+# The client ID, the sequence number, the lowest sequence number that is still outstanding, the
+# issue time in milliseconds, and True if no earlier attempt can have been applied.
 RequestId = tuple[int, int, int, int, bool]
-# Makes the answer to entries of what their commands came to, and who leads.
-Part = Callable[
+# Builds a client response from entries, their results and the leader's node ID.
+ResponseBuilder = Callable[
     [list[int], list[tuple[OperationResult, ...]], str],
     PutResponse | ExpireResponse | ExecuteResponse | ErrorResponse,
 ]
@@ -79,19 +83,22 @@ _NO_ID: Final = (0, 0, 0, 0, True)
 
 
 class CommandBatch:
-    """Batches of operations, each of which is a command or a part of a bundle."""
+    """The writes that clients sent in one iteration, combined into one request per group.
+
+    Each atomic batch of operations becomes a command of its own or a part of a bundle.
+    """
 
     __slots__ = (
         "_batches",
+        "_build_response",
         "_callers",
         "_commands",
         "_ctx",
         "_deadline_ms",
-        "_given",
         "_ids",
-        "_part",
         "_placement",
         "_previous",
+        "_request_ids",
         "_router",
         "size_bytes",
     )
@@ -103,121 +110,139 @@ class CommandBatch:
         ids: RequestIds,
         placement: Placement,
         deadline_ms: int,
-        part: Part,
+        build_response: ResponseBuilder,
         *,
         previous: bool,
     ) -> None:
-        """Begin without any; `part` makes every answer."""
+        """Create an empty batch. With `previous`, results include the previous records."""
         self._ctx = ctx
         self._router = router
         self._ids = ids
         self._placement = placement
         self._deadline_ms = deadline_ms
-        self._part = part
+        self._build_response = build_response
         self._previous = previous
         self._callers = ResponseRouter(ctx.runtime, ctx.metrics)
         self._batches: list[tuple[Operation, ...]] = []
-        self._given: list[RequestId] = []  # parallel
-        # By its first entry: each command, and all the entries that it does.
+        self._request_ids: list[RequestId] = []  # One for each item of `_batches`.
+        # Each command and the entries that it carries, keyed by the first of them.
         self._commands: dict[int, tuple[RaftCommand, list[int]]] = {}
         self.size_bytes = 0
 
     @property
     def size(self) -> int:
-        """How many batches there are."""
+        """The number of atomic batches that have been added."""
         return len(self._batches)
 
     def add(
-        self, call: int, batches: list[tuple[Operation, ...]], given: list[RequestId] | None
+        self,
+        call_id: int,
+        batches: list[tuple[Operation, ...]],
+        request_ids: list[RequestId] | None,
     ) -> None:
-        """Append the batches of one call; those without a request id get one."""
-        self._callers.add(call, len(batches))
+        """Add the atomic batches of one call. Those without a request ID get one from this node."""
+        self._callers.add(call_id, len(batches))
         self._batches += batches
-        self._given += given or [_NO_ID] * len(batches)
+        self._request_ids += request_ids or [_NO_ID] * len(batches)
 
     def start(self) -> None:
-        """Give each group its commands."""
+        """Send each group's commands to its leader."""
         placement = self._placement
-        for group, bundles in self._bundles().items():
-            where = (placement.keyspace_id, group)
-            ahead_ms = self._router.ahead_ms(where)
-            some = {entries[0]: self._command(entries, ahead_ms) for entries in bundles}
-            ran = partial(self._ran, where)
-            deadline_ms, failed = self._deadline_ms, self._failed
-            self._router.go(
-                CommandErrand(self._ctx, placement, group, deadline_ms, some, ran, failed)
+        for group, bundles in self._group_into_commands().items():
+            group_id = (placement.keyspace_id, group)
+            ahead_ms = self._router.future_group_time_ms(group_id)
+            group_commands = {
+                entries[0]: self._build_command(entries, ahead_ms) for entries in bundles
+            }
+            on_results = partial(self._on_results, group_id)
+            deadline_ms, on_failure = self._deadline_ms, self._on_failure
+            self._router.submit(
+                ProposeRequest(
+                    self._ctx, placement, group, deadline_ms, group_commands, on_results, on_failure
+                )
             )
 
-    def _bundles(self) -> dict[int, list[list[int]]]:
-        """Return for each group the entries of each of its commands, all in their order."""
+    def _group_into_commands(self) -> dict[int, list[list[int]]]:
+        """Return, for each group, the list of entries of each of its commands, in request order."""
         by_group: dict[int, list[list[int]]] = {}
-        growing: dict[int, list[int]] = {}  # the last command of a group, if more may join it
+        # Each group's last command, if more puts can be added to it.
+        open_bundles: dict[int, list[int]] = {}
         groups = self._placement.groups_of([batch[0].key for batch in self._batches])
         for entry, group in enumerate(groups):
-            joins = not (self._previous or self._given[entry][0]) and _plain(self._batches[entry])
-            entries = growing.pop(group, None)
-            if entries is None or not joins:
+            can_bundle = not (
+                self._previous or self._request_ids[entry][0]
+            ) and _is_small_plain_put(self._batches[entry])
+            entries = open_bundles.pop(group, None)
+            if entries is None or not can_bundle:
                 entries = []
                 by_group.setdefault(group, []).append(entries)
             entries.append(entry)
-            if joins and len(entries) < limits.raft.BUNDLE_PUTS_MAX:
-                growing[group] = entries
+            if can_bundle and len(entries) < limits.raft.BUNDLE_PUTS_MAX:
+                open_bundles[group] = entries
         return by_group
 
-    def _command(self, entries: list[int], ahead_ms: int) -> RaftCommand:
-        """Make the command that does these entries; `ahead_ms` as `Router.ahead_ms` says."""
+    def _build_command(self, entries: list[int], ahead_ms: int) -> RaftCommand:
+        """Build the command for these entries. `ahead_ms` comes from `Router.future_group_time_ms`."""
         now_ms = self._ctx.clock.wall_now_ms()
-        client, sequence, settled, issued_ms, first = self._given[entries[0]]
+        client, sequence, settled_below, issued_ms, first = self._request_ids[entries[0]]
         if not client:
-            client, sequence, settled = self._ids.take()
+            client, sequence, settled_below = self._ids.allocate()
             issued_ms, first = now_ms, True
         if first and ahead_ms:
             issued_ms = max(issued_ms, ahead_ms)
-        operations = tuple([one for entry in entries for one in self._batches[entry]])
-        time = make_timestamp(now_ms)  # the leader's clock may be in doubt, this one is not
+        operations = tuple([operation for entry in entries for operation in self._batches[entry]])
+        time = make_timestamp(now_ms)  # This node's clock is in sync, but the leader's may not be.
         command = RaftCommand(
-            time, 0, operations, client, sequence, settled, issued_ms, self._previous
+            time, 0, operations, client, sequence, settled_below, issued_ms, self._previous
         )
         self._commands[entries[0]] = command, entries
         return command
 
-    def _ran(
-        self, where: GroupId, firsts: list[int], results: list[tuple[OperationResult, ...]]
+    def _on_results(
+        self,
+        group_id: GroupId,
+        first_entries: list[int],
+        results: list[tuple[OperationResult, ...]],
     ) -> None:
-        leader = self._router.leader(where)
-        found: dict[int, tuple[OperationResult, ...]] = {}
-        for first, outcome in zip(firsts, results, strict=True):
-            entries = self._settle(first)
-            each = [outcome] if len(entries) == 1 else [(result,) for result in outcome]
-            found.update(zip(entries, each, strict=True))
+        leader = self._router.leader(group_id)
+        by_entry: dict[int, tuple[OperationResult, ...]] = {}
+        for first, outcome in zip(first_entries, results, strict=True):
+            entries = self._finish_command(first)
+            per_entry = [outcome] if len(entries) == 1 else [(result,) for result in outcome]
+            by_entry.update(zip(entries, per_entry, strict=True))
 
-        def reply(
-            own: list[int], mine: list[int]
+        def build_for_caller(
+            caller_entries: list[int], batch_entries: list[int]
         ) -> PutResponse | ExpireResponse | ExecuteResponse | ErrorResponse:
-            return self._part(own, [found[entry] for entry in mine], leader)
+            return self._build_response(
+                caller_entries, [by_entry[entry] for entry in batch_entries], leader
+            )
 
-        self._callers.respond(sorted(found), reply)
+        self._callers.respond(sorted(by_entry), build_for_caller)
 
-    def _failed(self, firsts: list[int], failure: Failure, leader: str) -> None:
-        entries = [entry for first in firsts for entry in self._settle(first)]
+    def _on_failure(self, first_entries: list[int], failure: Failure, leader: str) -> None:
+        entries = [entry for first in first_entries for entry in self._finish_command(first)]
         self._callers.fail(sorted(entries), failure, leader)
 
-    def _settle(self, first: int) -> list[int]:
-        """Take note that nobody waits for a command any more; return its entries."""
+    def _finish_command(self, first: int) -> list[int]:
+        """Release the request ID of a finished command, and return the command's entries."""
         command, entries = self._commands.pop(first)
-        self._ids.settle(command.client, command.sequence)
+        self._ids.release(command.client, command.sequence)
         return entries
 
 
-def _plain(batch: tuple[Operation, ...]) -> bool:
-    """Say whether a batch is one blind write of a small value."""
+def _is_small_plain_put(batch: tuple[Operation, ...]) -> bool:
+    """Return True if the batch is a single unconditional put of a small value."""
     if len(batch) > 1 or not is_blind_write(batch[0]):
         return False
     return len(cast(PutOperation, batch[0]).value) <= limits.raft.BUNDLE_VALUE_BYTES_MAX
 
 
 class ReadBatch:
-    """Keys to read: linearizable, or as old as `max_age_ms` where that is not 0."""
+    """The gets that clients sent in one iteration, combined into one read per group.
+
+    The reads are linearizable if `max_age_ms` is 0. Otherwise they may be up to that old.
+    """
 
     __slots__ = (
         "_callers",
@@ -238,7 +263,7 @@ class ReadBatch:
         deadline_ms: int,
         max_age_ms: int,
     ) -> None:
-        """Begin without any."""
+        """Create an empty batch with a monotonic deadline."""
         self._router = router
         self._reads = reads
         self._placement = placement
@@ -249,63 +274,74 @@ class ReadBatch:
 
     @property
     def size(self) -> int:
-        """How many keys there are."""
+        """The number of keys that have been added."""
         return len(self._keys)
 
-    def add(self, call: int, keys: list[bytes]) -> None:
-        """Append the keys of one call."""
-        self._callers.add(call, len(keys))
+    def add(self, call_id: int, keys: list[bytes]) -> None:
+        """Add the keys of one call."""
+        self._callers.add(call_id, len(keys))
         self._keys += keys
 
     def start(self) -> None:
-        """Ask each group for its keys."""
+        """Read each group's keys from its leader, or locally if a stale read is possible."""
         placement = self._placement
         by_group: dict[int, dict[int, bytes]] = {}
         groups = placement.groups_of(self._keys)
         for entry, (group, key) in enumerate(zip(groups, self._keys, strict=True)):
             by_group.setdefault(group, {})[entry] = key
         for group, keys in by_group.items():
-            where = (placement.keyspace_id, group)
-            found = partial(self._found, where)
-            errand = ReadErrand(
-                placement, group, self._deadline_ms, self._reads, keys, found, self._failed
+            group_id = (placement.keyspace_id, group)
+            on_records = partial(self._on_records, group_id)
+            request = ReadRequest(
+                placement, group, self._deadline_ms, self._reads, keys, on_records, self._on_failure
             )
-            own, stale = self._router.member(where), self._max_age_ms
-            if stale and own is not None and self._reads.fresh_enough(own, stale):
-                then = partial(self._found_stale, errand, found, list(keys))
-                self._reads.read_stale(own, list(keys.values()), then)
+            member, max_age_ms = self._router.local_member(group_id), self._max_age_ms
+            if (
+                max_age_ms
+                and member is not None
+                and self._reads.is_fresh_enough(member, max_age_ms)
+            ):
+                callback = partial(self._on_stale_read, request, on_records, list(keys))
+                self._reads.read_stale(member, list(keys.values()), callback)
             else:
-                self._router.go(errand)
+                self._router.submit(request)
 
-    def _found(self, where: GroupId, entries: list[int], records: list[Record | None]) -> None:
-        leader = self._router.leader(where)
-        found = dict(zip(entries, records, strict=True))
+    def _on_records(
+        self, group_id: GroupId, entries: list[int], records: list[Record | None]
+    ) -> None:
+        leader = self._router.leader(group_id)
+        by_entry = dict(zip(entries, records, strict=True))
 
-        def reply(own: list[int], mine: list[int]) -> GetResponse:
-            return GetResponse(own, [found[entry] for entry in mine], leader)
+        def build_for_caller(caller_entries: list[int], batch_entries: list[int]) -> GetResponse:
+            return GetResponse(caller_entries, [by_entry[entry] for entry in batch_entries], leader)
 
-        self._callers.respond(entries, reply)
+        self._callers.respond(entries, build_for_caller)
 
-    def _failed(self, entries: list[int], failure: Failure, leader: str) -> None:
+    def _on_failure(self, entries: list[int], failure: Failure, leader: str) -> None:
         self._callers.fail(entries, failure, leader)
 
-    def _found_stale(
+    def _on_stale_read(
         self,
-        errand: ReadErrand,
-        found: Callable[[list[int], list[Record | None]], None],
+        request: ReadRequest,
+        on_records: Callable[[list[int], list[Record | None]], None],
         entries: list[int],
-        verdict: RaftResult,
+        status: RaftResult,
         records: list[Record | None],
     ) -> None:
-        """Answer with what this replica holds; what it cannot read the leader is asked for."""
-        if verdict is RaftResult.OK:
-            found(entries, records)
+        """Respond with the result of a local stale read, or ask the leader if that read failed."""
+        if status is RaftResult.OK:
+            on_records(entries, records)
         else:
-            self._router.go(errand)
+            self._router.submit(request)
 
 
 class RaftList:
-    """Serves one List."""
+    """Serves one `ListRequest` by scanning each group at its leader and merging the pages by key.
+
+    Each group's page is linearizable, like a get. The groups are read at different moments, so the
+    whole list is not a snapshot. The response ends at the smallest last key of any group that has
+    more rows.
+    """
 
     def __init__(
         self,
@@ -313,133 +349,146 @@ class RaftList:
         metrics: Metrics,
         router: Router,
         reads: RaftReads,
-        call: int,
+        call_id: int,
         message: ListRequest,
         placement: Placement,
         deadline_ms: int,
     ) -> None:
-        """Prepare the message that came under `call`."""
+        """Prepare to serve `message`, and to respond to `call_id` by a monotonic deadline."""
         self._runtime = runtime
         self._metrics = metrics
         self._router = router
         self._reads = reads
-        self._call = call
+        self._call_id = call_id
         self._message = message
         self._placement = placement
         self._deadline_ms = deadline_ms
         self._limit = min(
             message.limit or limits.storage.PAGE_ROWS_MAX, limits.storage.PAGE_ROWS_MAX
         )
-        self._left = 0
+        self._remaining_groups = 0
         self._records: list[Record] = []
-        self._ends: list[bytes] = []
-        self._over = False
+        self._page_ends: list[bytes] = []
+        self._finished = False
 
     def start(self) -> None:
-        """Scan every group that is wanted."""
+        """Start a scan of each requested group."""
         message = self._message
         groups = len(self._placement.replicas)
-        share = min(
+        rows_per_group = min(
             self._limit, max(limits.storage.SCAN_ROWS_PER_GROUP_MIN, 2 * self._limit // groups)
         )
-        scan = ScanRange(message.start, message.after, message.end, share, message.keys_only)
-        named = range(groups) if message.groups is None else frozenset(message.groups)
-        wanted = [group for group in range(groups) if group in named]
-        self._left = len(wanted)
-        if not wanted:
-            self._answer()
-        for group in wanted:
-            errand = ScanErrand(
+        scan = ScanRange(
+            message.start, message.after, message.end, rows_per_group, message.keys_only
+        )
+        requested = range(groups) if message.groups is None else frozenset(message.groups)
+        selected = [group for group in range(groups) if group in requested]
+        self._remaining_groups = len(selected)
+        if not selected:
+            self._respond()
+        for group in selected:
+            request = ScanRequest(
                 self._placement,
                 group,
                 self._deadline_ms,
                 self._reads,
                 scan,
-                self._scanned,
-                partial(self._failed),
+                self._on_page,
+                partial(self._on_failure),
             )
-            self._router.go(errand)
+            self._router.submit(request)
 
-    def _scanned(self, records: list[Record], further: bytes | None) -> None:
+    def _on_page(self, records: list[Record], next_key: bytes | None) -> None:
         self._records += records
-        if further is not None:
-            self._ends.append(further)
-        self._left -= 1
-        if not self._left and not self._over:
-            self._answer()
+        if next_key is not None:
+            self._page_ends.append(next_key)
+        self._remaining_groups -= 1
+        if not self._remaining_groups and not self._finished:
+            self._respond()
 
-    def _answer(self) -> None:
-        self._over = True
-        end = min(self._ends, default=None)
-        found = sorted(self._records, key=lambda record: record.key)
-        shown = [record for record in found if end is None or record.key <= end]
-        self._runtime.send_response(self._call, make_page(shown, self._limit, end))
+    def _respond(self) -> None:
+        self._finished = True
+        end = min(self._page_ends, default=None)
+        merged = sorted(self._records, key=lambda record: record.key)
+        page = [record for record in merged if end is None or record.key <= end]
+        self._runtime.send_response(self._call_id, make_page(page, self._limit, end))
 
-    def _failed(self, entries: list[int], failure: Failure, leader: str) -> None:
-        if not self._over:
-            self._over = True
+    def _on_failure(self, entries: list[int], failure: Failure, leader: str) -> None:
+        if not self._finished:
+            self._finished = True
             self._metrics.failed_entries += 1
-            self._runtime.send_response(self._call, ErrorResponse(entries, failure, leader))
+            self._runtime.send_response(self._call_id, ErrorResponse(entries, failure, leader))
 
 
-_SOMETHING: Final = make_value_record(b"", b"", 0, 0)  # stands for a value that nobody asked to see
-# What must be equal for commands to go together: keyspace, deadline, kind, if records are shown.
-Shape = tuple[Placement, int, type, bool]
+# Stands in for a previous value if the client only asked whether there was one.
+_PLACEHOLDER_RECORD: Final = make_value_record(b"", b"", 0, 0)
+# Commands are batched together if they agree in keyspace, deadline, kind of request, and whether
+# previous records are returned.
+BatchKey = tuple[Placement, int, type, bool]
 
 
 class RaftRequests:
-    """Serves clients; every entry of a message is answered exactly once."""
+    """Serves client requests to Raft keyspaces. Each entry gets exactly one response."""
 
     def __init__(self, ctx: Context, router: Router, reads: RaftReads) -> None:
-        """Serve for the node of this context."""
+        """Send commands and linearizable reads through `router`, and read locally with `reads`."""
         self._ctx = ctx
         self._router = router
         self._reads = reads
         self._ids = RequestIds(ctx.runtime.run_id)
-        # What this turn has gathered, by what must be equal for messages to go together.
-        self._commands: dict[Shape, CommandBatch] = {}
+        # The batches that are being collected in this iteration.
+        self._commands: dict[BatchKey, CommandBatch] = {}
         self._gets: dict[tuple[Placement, int, int], ReadBatch] = {}
 
     def serve(
-        self, call: int, message: DataRequest, placement: Placement, deadline_ms: int
+        self, call_id: int, message: DataRequest, placement: Placement, deadline_ms: int
     ) -> None:
-        """Begin to serve a valid message."""
+        """Start to serve a validated request. Gets and writes wait for `flush`."""
         match message:
             case GetRequest():
-                self._get(call, message, placement, deadline_ms)
+                self._add_get(call_id, message, placement, deadline_ms)
             case ListRequest():
                 RaftList(
                     self._ctx.runtime,
                     self._ctx.metrics,
                     self._router,
                     self._reads,
-                    call,
+                    call_id,
                     message,
                     placement,
                     deadline_ms,
                 ).start()
-            case CountRequest():  # leaders list, but nobody counts
-                every = list(range(len(placement.replicas)))
-                self._ctx.runtime.send_response(call, CountResponse([0], 0, every, None))
-            # no value need be shown, nor remembered for a retry
+            # Raft groups cannot count keys, so report every group as diverged. The client then
+            # counts by listing.
+            case CountRequest():
+                all_groups = list(range(len(placement.replicas)))
+                self._ctx.runtime.send_response(call_id, CountResponse([0], 0, all_groups, None))
+            # The deleted value need not be returned, or stored for a retry.
             case PutRequest(existence_only=True):
-                self._run(
-                    call, (placement, deadline_ms, Delete, False), _puts(message, 0), _deleted
+                self._add_commands(
+                    call_id,
+                    (placement, deadline_ms, Delete, False),
+                    _put_operations(message, 0),
+                    _build_delete_response,
                 )
             case PutRequest():
-                batches = _puts(message, placement.keyspace.settings.default_ttl_ms)
+                batches = _put_operations(message, placement.keyspace.settings.default_ttl_ms)
                 puts = (placement, deadline_ms, PutRequest, message.previous)
-                self._run(call, puts, batches, partial(_stored, previous=message.previous))
+                self._add_commands(
+                    call_id, puts, batches, partial(_build_put_response, previous=message.previous)
+                )
             case ExpireRequest():
                 expires = (placement, deadline_ms, ExpireRequest, False)
-                self._run(call, expires, _expires(message), _expired)
+                self._add_commands(
+                    call_id, expires, _expire_operations(message), _build_expire_response
+                )
             case ExecuteRequest():
                 self._execute(
-                    call, message, (placement, deadline_ms, ExecuteRequest, message.previous)
+                    call_id, message, (placement, deadline_ms, ExecuteRequest, message.previous)
                 )
 
     def flush(self) -> None:
-        """Begin with what the turn has gathered."""
+        """Start the batches that were collected in this iteration."""
         commands, self._commands = self._commands, {}
         gets, self._gets = self._gets, {}
         for batch in commands.values():
@@ -449,75 +498,88 @@ class RaftRequests:
 
     # --- commands ----------------------------------------------------------------------------
 
-    def _execute(self, call: int, message: ExecuteRequest, shape: Shape) -> None:
+    def _execute(self, call_id: int, message: ExecuteRequest, batch_key: BatchKey) -> None:
         ids: list[RequestId] | None = None
         if message.clients is not None:
             assert message.sequences is not None
             assert message.issued_ms is not None
-            failure = self._too_new(message.batches, message.issued_ms, shape[0])
+            failure = self._check_issue_times(message.batches, message.issued_ms, batch_key[0])
             if failure is not None:
-                self._refuse(call, len(message.batches), failure)
+                self._reject(call_id, len(message.batches), failure)
                 return
             count = len(message.clients)
-            settled, first = (
+            settled_below, first = (
                 message.settled_below or [0] * count,
                 message.first_attempt or [False] * count,
             )
-            columns = message.clients, message.sequences, settled, message.issued_ms, first
+            columns = message.clients, message.sequences, settled_below, message.issued_ms, first
             ids = list(zip(*columns, strict=True))
-        self._run(call, shape, message.batches, ExecuteResponse, ids)
+        self._add_commands(call_id, batch_key, message.batches, ExecuteResponse, ids)
 
-    def _run(
+    def _add_commands(
         self,
-        call: int,
-        shape: Shape,
+        call_id: int,
+        batch_key: BatchKey,
         batches: list[tuple[Operation, ...]],
-        part: Part,
+        build_response: ResponseBuilder,
         ids: list[RequestId] | None = None,
     ) -> None:
         self._ctx.metrics.puts += len(batches)
-        failure = self._refusal(batches)
+        failure = self._check_can_write(batches)
         if failure is not None:
-            self._refuse(call, len(batches), failure)
+            self._reject(call_id, len(batches), failure)
             return
         size_bytes = batches_bytes(batches)
-        together = self._commands.get(shape)
-        if together is not None and (
-            together.size + len(batches) > limits.coordinator.BATCH_KEYS_MAX
-            or together.size_bytes + size_bytes > limits.coordinator.BATCH_BYTES_MAX
+        combined = self._commands.get(batch_key)
+        if combined is not None and (
+            combined.size + len(batches) > limits.coordinator.BATCH_KEYS_MAX
+            or combined.size_bytes + size_bytes > limits.coordinator.BATCH_BYTES_MAX
         ):
-            together.start()
-            together = None
-        if together is None:
-            placement, deadline_ms, _, previous = shape
-            together = self._commands[shape] = CommandBatch(
-                self._ctx, self._router, self._ids, placement, deadline_ms, part, previous=previous
+            combined.start()
+            combined = None
+        if combined is None:
+            placement, deadline_ms, _, previous = batch_key
+            combined = self._commands[batch_key] = CommandBatch(
+                self._ctx,
+                self._router,
+                self._ids,
+                placement,
+                deadline_ms,
+                build_response,
+                previous=previous,
             )
-        together.add(call, batches, ids)
-        together.size_bytes += size_bytes
+        combined.add(call_id, batches, ids)
+        combined.size_bytes += size_bytes
 
-    def _too_new(
+    def _check_issue_times(
         self, batches: list[tuple[Operation, ...]], issued_ms: list[int], placement: Placement
     ) -> Failure | None:
-        """Refuse ids from the future: they would be remembered until then."""
+        """Return a failure if a request ID was issued too far in the future, and otherwise None.
+
+        The group would have to keep the result of such a request until that time.
+        """
         ctx, allowed_ms = self._ctx, limits.raft.REQUEST_WINDOW_MS
         now_ms = ctx.clock.wall_now_ms()
         if max(issued_ms) - now_ms <= allowed_ms or not ctx.clock.monitor.in_sync:
             return None
         groups = placement.groups_of([batch[0].key for batch in batches])
         for group, ms in zip(groups, issued_ms, strict=True):
-            group_ms = self._router.ahead_ms((placement.keyspace_id, group))
+            group_ms = self._router.future_group_time_ms((placement.keyspace_id, group))
             ahead_ms = ms - max(now_ms, group_ms)
             if ahead_ms > allowed_ms:
                 return Failure(
                     ErrorKind.INVALID,
-                    f"request id: issued_ms {ms} is {ahead_ms} ms ahead of node {ctx.node_id},"
-                    f" at most {allowed_ms} are allowed",
+                    f"invalid request ID: issued_ms {ms} is {ahead_ms} ms ahead of the clock of"
+                    f" node {ctx.node_id}, and at most {allowed_ms} ms are allowed",
                 )
         return None
 
-    def _refusal(self, batches: list[tuple[Operation, ...]]) -> Failure | None:
-        """Say why this node gives no command an id now: it carries the clock's time."""
+    def _check_can_write(self, batches: list[tuple[Operation, ...]]) -> Failure | None:
+        """Return the reason why this node cannot accept these commands now, or None if it can.
+
+        A request ID contains the current time, so the clock must be in sync. The disk must also
+        have enough free space.
+        """
         ctx = self._ctx
         if not ctx.clock.monitor.in_sync:
             ctx.metrics.clock_refusals += 1
@@ -535,30 +597,32 @@ class RaftRequests:
             return Failure(ErrorKind.EXHAUSTED, reason)
         return None
 
-    def _refuse(self, call: int, count: int, failure: Failure) -> None:
+    def _reject(self, call_id: int, count: int, failure: Failure) -> None:
         self._ctx.metrics.failed_entries += count
-        self._ctx.runtime.send_response(call, ErrorResponse(list(range(count)), failure))
+        self._ctx.runtime.send_response(call_id, ErrorResponse(list(range(count)), failure))
 
     # --- reads -------------------------------------------------------------------------------
 
-    def _get(self, call: int, get: GetRequest, placement: Placement, deadline_ms: int) -> None:
+    def _add_get(
+        self, call_id: int, get: GetRequest, placement: Placement, deadline_ms: int
+    ) -> None:
         self._ctx.metrics.gets += len(get.keys)
-        shape = (placement, deadline_ms, get.max_age_ms or 0)
-        together = self._gets.get(shape)
+        batch_key = (placement, deadline_ms, get.max_age_ms or 0)
+        combined = self._gets.get(batch_key)
         if (
-            together is not None
-            and together.size + len(get.keys) > limits.coordinator.BATCH_KEYS_MAX
+            combined is not None
+            and combined.size + len(get.keys) > limits.coordinator.BATCH_KEYS_MAX
         ):
-            together.start()
-            together = None
-        if together is None:
-            together = self._gets[shape] = ReadBatch(
-                self._ctx, self._router, self._reads, placement, deadline_ms, shape[2]
+            combined.start()
+            combined = None
+        if combined is None:
+            combined = self._gets[batch_key] = ReadBatch(
+                self._ctx, self._router, self._reads, placement, deadline_ms, batch_key[2]
             )
-        together.add(call, get.keys)
+        combined.add(call_id, get.keys)
 
 
-def _puts(put: PutRequest, default_ttl_ms: int) -> list[tuple[Operation, ...]]:
+def _put_operations(put: PutRequest, default_ttl_ms: int) -> list[tuple[Operation, ...]]:
     count = len(put.keys)
     ttls_ms = put.ttls_ms or [0] * count
     expiries_ms = put.expiries_ms or [0] * count
@@ -574,7 +638,7 @@ def _puts(put: PutRequest, default_ttl_ms: int) -> list[tuple[Operation, ...]]:
     return batches
 
 
-def _expires(expire: ExpireRequest) -> list[tuple[Operation, ...]]:
+def _expire_operations(expire: ExpireRequest) -> list[tuple[Operation, ...]]:
     count = len(expire.keys)
     ttls_ms = expire.ttls_ms or [0] * count
     expiries_ms = expire.expiries_ms or [0] * count
@@ -584,29 +648,36 @@ def _expires(expire: ExpireRequest) -> list[tuple[Operation, ...]]:
     ]
 
 
-def _stored(
+def _build_put_response(
     entries: list[int], results: list[tuple[OperationResult, ...]], leader: str, *, previous: bool
 ) -> PutResponse | ErrorResponse:
-    """Return the answer to puts: each a command of one operation without a condition."""
-    done = [result[0] for result in results if isinstance(result[0], Applied)]
-    if len(done) < len(results):
+    """Build the response to puts, each of which is a command with one unconditional operation."""
+    applied = [result[0] for result in results if isinstance(result[0], Applied)]
+    if len(applied) < len(results):
         return ErrorResponse(entries, SESSION_EXPIRED, leader)
-    before = [one.previous for one in done] if previous else None
-    return PutResponse(entries, [one.time for one in done], [one.writer for one in done], before)
+    before = [outcome.previous for outcome in applied] if previous else None
+    return PutResponse(
+        entries,
+        [outcome.time for outcome in applied],
+        [outcome.writer for outcome in applied],
+        before,
+    )
 
 
-def _deleted(
+def _build_delete_response(
     entries: list[int], results: list[tuple[OperationResult, ...]], leader: str
 ) -> PutResponse | ErrorResponse:
-    """Return the answer to deletions of which only is asked whether there was a value."""
-    answer = _stored(entries, results, leader, previous=False)
-    if isinstance(answer, ErrorResponse):
-        return answer
-    there = [isinstance(result[0], Applied) and result[0].took_effect for result in results]
-    return replace(answer, previous=[_SOMETHING if one else None for one in there])
+    """Build the response to deletes whose client only asked whether each key had a value."""
+    response = _build_put_response(entries, results, leader, previous=False)
+    if isinstance(response, ErrorResponse):
+        return response
+    existed = [isinstance(result[0], Applied) and result[0].took_effect for result in results]
+    return replace(
+        response, previous=[_PLACEHOLDER_RECORD if had_value else None for had_value in existed]
+    )
 
 
-def _expired(
+def _build_expire_response(
     entries: list[int], results: list[tuple[OperationResult, ...]], leader: str
 ) -> ExpireResponse | ErrorResponse:
     applied = [result[0].took_effect for result in results if isinstance(result[0], Applied)]

@@ -1,20 +1,16 @@
-"""Takes what only the leader of a group can do to that leader, here or elsewhere, until a deadline.
+"""Routing of requests to the leader of a Raft group, with retries until a deadline.
 
-An errand is tried at whoever seems to lead. Where nobody does, or the attempt ended without a
-decision, it waits for a leader and is tried again: commands carry request ids, so another attempt
-never does a thing twice (`core/statemachine/apply.py`). A leader elsewhere that is too busy is
-asked less and less often, since each attempt carries the whole payload. At its deadline an errand
-fails: with an unknown outcome where some attempt may have put it into a log, else with the word
-that nothing was done.
+`Router` runs a `LeaderRequest` on the local member if that is the leader, and otherwise forwards it
+to the last known leader. If no leader is known, or an attempt ends without a result, the request
+waits and is retried. Retries are safe because each command has a request ID, so the state machine
+never applies it twice (`core/statemachine/apply.py`). Retries to a busy remote leader back off
+exponentially, because each attempt carries the whole payload.
 
-The errands of a Raft group: commands to run, keys to read, a range to scan.
+A write that reaches its deadline fails with an unknown outcome if any attempt may have reached a
+log. Otherwise the error says that nothing was done.
 
-Request ids of a node's own: for commands whose client gave none, so that retries run once.
-
-A state machine remembers the outcomes of a client's requests from the lowest one that is not
-settled on, up to a bound (`core/statemachine/apply.py`); an id below what is remembered would not
-be run any more. So ids come in lanes, each a client of its own: a lane gives out no id that is
-further above its oldest open one than half of that bound. One slow command holds up its lane only.
+`ProposeRequest`, `ReadRequest` and `ScanRequest` are the kinds of request. `RequestIds` allocates
+IDs for commands whose client did not supply one.
 """
 
 from collections.abc import Callable
@@ -47,252 +43,286 @@ from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
-_HOPS_MAX = 2  # then it waits a little: two members may each think that the other one leads
-Ended = Callable[[RaftResult], None]  # an attempt is over; DONE: nothing is left to do
+# After this many redirects a request waits, because two members may each name the other as the
+# leader.
+_REDIRECTS_MAX = 2
+# Called when an attempt ends. OK means that the whole request is complete.
+AttemptCallback = Callable[[RaftResult], None]
 
 
-class Errand:
-    """Something for the leader of one group; subclasses say what."""
+class LeaderRequest:
+    """Base class for a request that only the leader of a group can serve, with its retry state."""
 
     __slots__ = (
-        "again_ms",
-        "busy",
+        "backoff_ms",
         "deadline_ms",
-        "hops",
-        "last_verdict",
-        "lost",
-        "more",
-        "over",
-        "pause_ms",
-        "perhaps",
+        "finished",
+        "group_id",
+        "has_more",
+        "in_flight",
+        "last_status",
+        "maybe_applied",
         "placement",
-        "where",
+        "redirects",
+        "retry_at_ms",
+        "unanswered_attempts",
     )
 
     def __init__(self, placement: Placement, group: int, deadline_ms: int) -> None:
-        """Prepare for a group of a keyspace; monotonic deadline."""
+        """Create a request for one group of a keyspace. `deadline_ms` is a monotonic time."""
         self.placement = placement
-        self.where: GroupId = (placement.keyspace_id, group)
+        self.group_id: GroupId = (placement.keyspace_id, group)
         self.deadline_ms = deadline_ms
-        self.over = False
-        self.busy = False  # an attempt is under way
-        self.perhaps = False  # some attempt may have left something behind
-        self.lost = 0  # attempts that may only have been too short: each has twice as long
-        self.hops = 0  # attempts at leaders that others had named, in a row
-        self.last_verdict: RaftResult | None = None  # of an attempt that ended
-        self.more = False  # a part is done, and the rest did not fit the same reply
-        self.again_ms = 0  # a busy leader elsewhere is not asked before
-        self.pause_ms = 0  # after the next attempt that finds the leader busy
+        self.finished = False
+        self.in_flight = False  # An attempt is in progress.
+        self.maybe_applied = False  # Some attempt may have reached a leader's log.
+        # The number of attempts that got no response. Each one doubles the next attempt's timeout.
+        self.unanswered_attempts = 0
+        self.redirects = 0  # The number of consecutive redirects that were followed.
+        self.last_status: RaftResult | None = None  # The status of the last failed attempt.
+        self.has_more = False  # The last response was partial, and the rest must be fetched.
+        self.retry_at_ms = 0  # A busy remote leader is not retried before this monotonic time.
+        self.backoff_ms = 0  # The delay to use the next time that the leader is busy.
 
-    def run_here(self, group: RaftGroup, ended: Ended) -> None:
-        """Try with the own member, which leads."""
+    def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
+        """Make an attempt on the local member, which is the leader, and call `on_done` afterwards."""
         raise NotImplementedError
 
-    def message(self) -> RaftRequest:
-        """Return what asks another node's member to do it."""
+    def build_message(self) -> RaftRequest:
+        """Return the peer message that forwards the unfinished part of the request to the leader."""
         raise NotImplementedError
 
-    def took(self, reply: object) -> tuple[RaftResult, str]:
-        """Take what the other node answered; return the verdict on what is left, and who leads."""
+    def handle_response(self, response: object) -> tuple[RaftResult, str]:
+        """Process a peer's response. Return the status of the remaining work, and the leader."""
         raise NotImplementedError
 
     def fail(self, leader: str) -> None:
-        """Answer that it was not done in time."""
+        """Report to the caller that the deadline has passed. `leader` is empty if it is unknown."""
         raise NotImplementedError
 
 
 class Router:
-    """Knows who seems to lead, and who waits for a leader."""
+    """Tracks the leader of each group, sends requests to it, and retries them until they finish."""
 
-    def __init__(self, ctx: Context, consensus: RaftHost) -> None:
-        """Route for the node of this context."""
+    def __init__(self, ctx: Context, host: RaftHost) -> None:
+        """Route requests for the node that runs `host`."""
         self._ctx = ctx
-        self._consensus = consensus
-        self._hints: dict[GroupId, NodeId] = {}  # of groups that this node has no member of
-        self._ahead: dict[GroupId, int] = {}  # group time that was far ahead of the clock here
-        self._tries: dict[GroupId, int] = {}
-        self._parked: dict[GroupId, list[Errand]] = {}
-        self._looking = False
-        # Invariant: of errands that are not over, since they hold values.
-        self._deadlines: dict[int, dict[Errand, None]] = {}
+        self._host = host
+        # The last known leader of each group that has no local member.
+        self._leader_hints: dict[GroupId, NodeId] = {}
+        # Group times, reported by leaders, that were far ahead of this node's clock.
+        self._future_group_times: dict[GroupId, int] = {}
+        self._probe_counts: dict[GroupId, int] = {}
+        self._waiting: dict[GroupId, list[LeaderRequest]] = {}
+        self._retry_scheduled = False
+        # The requests by deadline. Invariant: finished requests are removed, so that their values
+        # are freed.
+        self._deadlines: dict[int, dict[LeaderRequest, None]] = {}
 
-    def leader(self, where: GroupId) -> str:
-        """Return the node that seems to lead a group, empty where nobody is known to."""
-        group = self._knowing(where)
+    def leader(self, group_id: GroupId) -> str:
+        """Return the ID of the node that last was known to lead a group, or an empty string."""
+        group = self._informed_member(group_id)
         if group is not None:
             return group.leader or ""
-        return self._hints.get(where, "")
+        return self._leader_hints.get(group_id, "")
 
-    def _knowing(self, where: GroupId) -> RaftGroup | None:
-        """Return this node's member if it hears who leads; one that comes or goes need not."""
-        group = self._consensus.groups.get(where)
-        placement = self._ctx.topology.by_id.get(where[0])
-        staying = placement is not None and placement.is_replica[where[1]]
+    def _informed_member(self, group_id: GroupId) -> RaftGroup | None:
+        """Return the local member if it can be relied on to know the leader, and otherwise None.
+
+        A member that is joining or leaving the group may receive nothing from the leader.
+        """
+        group = self._host.groups.get(group_id)
+        placement = self._ctx.topology.by_id.get(group_id[0])
+        staying = placement is not None and placement.is_replica[group_id[1]]
         return group if group is not None and staying and not group.state.uninitialized else None
 
-    def ahead_ms(self, where: GroupId) -> int:
-        """Return the time of a group that is known to be far ahead of this node's clock, else 0.
+    def future_group_time_ms(self, group_id: GroupId) -> int:
+        """Return the group time in milliseconds if it is far ahead of this node's clock, else 0.
 
-        All clocks were ahead and have been set right, and group time never goes back. By the clock
-        a new request would seem too old to be run, so it says that it is as new as the group.
+        This happens after all clocks were ahead and have been corrected, because group time never
+        decreases. A new request that used the clock's time would be rejected as too old, so it uses
+        this time as its issue time.
         """
-        group = self._consensus.groups.get(where)
-        time = max(self._ahead.get(where, 0), 0 if group is None else group.state.time)
-        return wall_ms_of(time) if self._far_ahead(time) else 0
+        group = self._host.groups.get(group_id)
+        time = max(
+            self._future_group_times.get(group_id, 0), 0 if group is None else group.state.time
+        )
+        return wall_ms_of(time) if self._is_far_ahead(time) else 0
 
-    def _far_ahead(self, time: int) -> bool:
+    def _is_far_ahead(self, time: int) -> bool:
         return wall_ms_of(time) - self._ctx.clock.wall_now_ms() > limits.raft.REQUEST_WINDOW_MS // 2
 
-    def member(self, where: GroupId) -> RaftGroup | None:
-        """Return this node's own member of a group, None where it has none."""
-        return self._consensus.groups.get(where)
+    def local_member(self, group_id: GroupId) -> RaftGroup | None:
+        """Return this node's member of a group, or None if it has none."""
+        return self._host.groups.get(group_id)
 
-    def go(self, errand: Errand) -> None:
-        """Begin with an errand that is not over."""
-        if errand.deadline_ms not in self._deadlines:
-            self._deadlines[errand.deadline_ms] = {}
-            self._ctx.runtime.call_at(errand.deadline_ms, partial(self._expire, errand.deadline_ms))
-        self._deadlines[errand.deadline_ms][errand] = None
-        self._try(errand)
+    def submit(self, request: LeaderRequest) -> None:
+        """Start an unfinished request, and retry it until it succeeds or its deadline passes."""
+        if request.deadline_ms not in self._deadlines:
+            self._deadlines[request.deadline_ms] = {}
+            self._ctx.runtime.call_at(
+                request.deadline_ms, partial(self._fail_at_deadline, request.deadline_ms)
+            )
+        self._deadlines[request.deadline_ms][request] = None
+        self._attempt(request)
 
-    def _try(self, errand: Errand) -> None:
-        where = errand.where
-        group = self._consensus.groups.get(where)
+    def _attempt(self, request: LeaderRequest) -> None:
+        group_id = request.group_id
+        group = self._host.groups.get(group_id)
         if group is not None and group.is_leader:
-            errand.busy = True
-            errand.run_here(group, partial(self._ended, errand, ""))
-            self._consensus.schedule(where)
+            request.in_flight = True
+            request.run_locally(group, partial(self._on_attempt_done, request, ""))
+            self._host.schedule(group_id)
             return
-        leader = self._guess(errand, self._knowing(where))
+        leader = self._choose_target(request, self._informed_member(group_id))
         if leader is None or leader == self._ctx.node_id:
-            self._park(errand)
+            self._retry_later(request)
             return
-        errand.busy = True
+        request.in_flight = True
         ctx = self._ctx
-        attempt_ms = ctx.config.raft_request_timeout_ms << errand.lost
-        until_ms = min(errand.deadline_ms, ctx.runtime.now.mono_ms + attempt_ms)
-        then = partial(self._answered, errand, leader)
-        ctx.runtime.send_request(leader, errand.message(), until_ms, then)
+        attempt_ms = ctx.config.raft_request_timeout_ms << request.unanswered_attempts
+        until_ms = min(request.deadline_ms, ctx.runtime.now.mono_ms + attempt_ms)
+        callback = partial(self._on_response, request, leader)
+        ctx.runtime.send_request(leader, request.build_message(), until_ms, callback)
 
-    def _guess(self, errand: Errand, group: RaftGroup | None) -> NodeId | None:
-        """Return whom to ask: the leader, or without a member here somebody who may know it."""
+    def _choose_target(self, request: LeaderRequest, group: RaftGroup | None) -> NodeId | None:
+        """Return the node to try next, or None to wait.
+
+        This is the leader if it is known. A node without a local member otherwise tries the
+        replicas in rotation, because they may know the leader.
+        """
         if group is not None and group.leader is not None:
             return group.leader
-        hint = self._hints.get(errand.where)
+        hint = self._leader_hints.get(request.group_id)
         if hint is not None and hint != self._ctx.node_id:
             return hint
         if group is not None:
-            return None  # an election is under way, and its end will be heard
+            return None  # An election is in progress, and the local member will learn its result.
         placement = self._ctx.topology.by_id.get(
-            errand.where[0], errand.placement
-        )  # it may have moved
-        replicas = placement.replicas[errand.where[1]]
+            request.group_id[0], request.placement
+        )  # The group may have moved since the request was created.
+        replicas = placement.replicas[request.group_id[1]]
         up = [
             node for node in replicas if node != self._ctx.node_id and self._ctx.peers.is_up(node)
         ]
-        tried = self._tries[errand.where] = self._tries.get(errand.where, 0) + 1
-        return up[tried % len(up)] if up else None
+        probe_count = self._probe_counts[request.group_id] = (
+            self._probe_counts.get(request.group_id, 0) + 1
+        )
+        return up[probe_count % len(up)] if up else None
 
-    def _answered(self, errand: Errand, asked: NodeId, reply: object) -> None:
-        if isinstance(reply, PeerFailure):
-            self._hints.pop(errand.where, None)
-            # A group that sleeps has not missed its leader yet.
-            self._consensus.schedule(errand.where)
-            if reply.reason not in NOT_EXECUTED_REASONS:
-                errand.perhaps = True
-                errand.lost += 1
-            self._ended(errand, "", RaftResult.NOT_LEADER)
+    def _on_response(self, request: LeaderRequest, target: NodeId, response: object) -> None:
+        if isinstance(response, PeerFailure):
+            self._leader_hints.pop(request.group_id, None)
+            # Activate the group, because a quiesced group does not notice that its leader is gone.
+            self._host.schedule(request.group_id)
+            if response.reason not in NOT_EXECUTED_REASONS:
+                request.maybe_applied = True
+                request.unanswered_attempts += 1
+            self._on_attempt_done(request, "", RaftResult.NOT_LEADER)
             return
-        if isinstance(reply, ForwardProposeResponse) and self._far_ahead(reply.time):
-            self._ahead[errand.where] = reply.time
-        verdict, leader = errand.took(reply)
-        if verdict is RaftResult.OK and errand.more:
-            self._try(errand)
+        if isinstance(response, ForwardProposeResponse) and self._is_far_ahead(response.time):
+            self._future_group_times[request.group_id] = response.time
+        status, leader = request.handle_response(response)
+        if status is RaftResult.OK and request.has_more:
+            self._attempt(request)
             return
-        if verdict is RaftResult.BUSY:
-            errand.again_ms = self._ctx.runtime.now.mono_ms + errand.pause_ms
-            longer_ms = 2 * max(errand.pause_ms, limits.raft.RETRY_MS)
-            errand.pause_ms = min(longer_ms, limits.raft.BUSY_RETRY_MS_MAX)
-        if verdict is RaftResult.NOT_LEADER:
-            self._hints.pop(errand.where, None)
+        if status is RaftResult.BUSY:
+            request.retry_at_ms = self._ctx.runtime.now.mono_ms + request.backoff_ms
+            longer_ms = 2 * max(request.backoff_ms, limits.raft.RETRY_MS)
+            request.backoff_ms = min(longer_ms, limits.raft.BUSY_RETRY_MS_MAX)
+        if status is RaftResult.NOT_LEADER:
+            self._leader_hints.pop(request.group_id, None)
         elif not leader:
-            leader = asked
-        self._ended(errand, leader if leader != asked or verdict is RaftResult.OK else "", verdict)
+            leader = target
+        self._on_attempt_done(
+            request, leader if leader != target or status is RaftResult.OK else "", status
+        )
 
-    def _ended(self, errand: Errand, leader: str, verdict: RaftResult) -> None:
-        """Take note that an attempt is over; try again, at once where a leader was named."""
-        errand.busy = False
-        if leader and self._knowing(errand.where) is None:
-            self._hints[errand.where] = NodeId(leader)
-        if errand.over:
+    def _on_attempt_done(self, request: LeaderRequest, leader: str, status: RaftResult) -> None:
+        """Finish the request, or retry it: immediately if the response named a leader, else later."""
+        request.in_flight = False
+        if leader and self._informed_member(request.group_id) is None:
+            self._leader_hints[request.group_id] = NodeId(leader)
+        if request.finished:
             return
-        if verdict is RaftResult.OK:
-            errand.over = True
-            del self._deadlines[errand.deadline_ms][errand]
+        if status is RaftResult.OK:
+            request.finished = True
+            del self._deadlines[request.deadline_ms][request]
             return
-        if verdict not in NOT_EXECUTED_RESULTS:
-            errand.perhaps = True
-        errand.last_verdict = verdict
-        if leader and errand.hops < _HOPS_MAX:
-            errand.hops += 1
-            self._try(errand)
+        if status not in NOT_EXECUTED_RESULTS:
+            request.maybe_applied = True
+        request.last_status = status
+        if leader and request.redirects < _REDIRECTS_MAX:
+            request.redirects += 1
+            self._attempt(request)
         else:
-            self._park(errand)
+            self._retry_later(request)
 
-    def _park(self, errand: Errand) -> None:
-        self._parked.setdefault(errand.where, []).append(errand)
-        if not self._looking:
-            self._looking = True
+    def _retry_later(self, request: LeaderRequest) -> None:
+        self._waiting.setdefault(request.group_id, []).append(request)
+        if not self._retry_scheduled:
+            self._retry_scheduled = True
             self._ctx.runtime.call_at(
-                self._ctx.runtime.now.mono_ms + limits.raft.RETRY_MS, self._look
+                self._ctx.runtime.now.mono_ms + limits.raft.RETRY_MS, self._retry_waiting
             )
 
-    def _look(self) -> None:
-        self._looking = False
-        parked, self._parked = self._parked, {}
-        for errands in parked.values():
-            for errand in errands:
-                if errand.over:
+    def _retry_waiting(self) -> None:
+        self._retry_scheduled = False
+        parked, self._waiting = self._waiting, {}
+        for requests in parked.values():
+            for request in requests:
+                if request.finished:
                     continue
-                if errand.again_ms > self._ctx.runtime.now.mono_ms:
-                    self._park(errand)
+                if request.retry_at_ms > self._ctx.runtime.now.mono_ms:
+                    self._retry_later(request)
                 else:
-                    errand.hops = 0
-                    self._try(errand)
+                    request.redirects = 0
+                    self._attempt(request)
 
-    def leader_changed(self, where: GroupId) -> None:
-        """Try again what waits for a leader of this group."""
-        for errand in self._parked.pop(where, ()):
-            if not errand.over:
-                self._try(errand)
+    def handle_leader_change(self, group_id: GroupId) -> None:
+        """Retry the requests that are waiting for this group to get a leader."""
+        for request in self._waiting.pop(group_id, ()):
+            if not request.finished:
+                self._attempt(request)
 
-    def _expire(self, deadline_ms: int) -> None:
-        for errand in self._deadlines.pop(deadline_ms):
-            errand.over = True
-            errand.perhaps = errand.perhaps or errand.busy
-            errand.fail(self.leader(errand.where))
-
-
-Ran = Callable[[list[int], list[tuple[OperationResult, ...]]], None]  # entries, their results
-OnFailure = Callable[[list[int], Failure, str], None]  # entries, why, and who leads
+    def _fail_at_deadline(self, deadline_ms: int) -> None:
+        for request in self._deadlines.pop(deadline_ms):
+            request.finished = True
+            request.maybe_applied = request.maybe_applied or request.in_flight
+            request.fail(self.leader(request.group_id))
 
 
-def _why(errand: Errand) -> str:
-    placement, group = errand.placement, errand.where[1]
+# Called with entries and their results.
+OnResults = Callable[[list[int], list[tuple[OperationResult, ...]]], None]
+# Called with entries, the failure and the leader.
+OnFailure = Callable[[list[int], Failure, str], None]
+
+
+def _describe_group(request: LeaderRequest) -> str:
+    placement, group = request.placement, request.group_id[1]
     return f"shard group {group} of keyspace {placement.name}"
 
 
-def _no_leader(errand: Errand, what: str) -> str:
+def _describe_no_leader(request: LeaderRequest, verb: str) -> str:
     return (
-        f"nothing was {what}: no leader of {_why(errand)} answered in time; a majority of its"
-        f" {errand.placement.keyspace.n} replicas is needed"
+        f"nothing was {verb}: no leader of {_describe_group(request)} responded in time. A "
+        f"majority of its {request.placement.keyspace.n} replicas must be up"
     )
 
 
-class CommandErrand(Errand):
-    """Commands for one group; entries are the caller's names for them."""
+class ProposeRequest(LeaderRequest):
+    """A request to propose commands in one group. The caller identifies each by an entry number."""
 
-    __slots__ = ("_asked", "_ctx", "_done", "_failed", "_left", "_open", "_ran", "_worst")
+    __slots__ = (
+        "_completed",
+        "_ctx",
+        "_on_failure",
+        "_on_results",
+        "_pending",
+        "_remaining",
+        "_sent_entries",
+        "_worst_status",
+    )
 
     def __init__(
         self,
@@ -301,91 +331,100 @@ class CommandErrand(Errand):
         group: int,
         deadline_ms: int,
         commands: dict[int, RaftCommand],
-        ran: Ran,
-        failed: OnFailure,
+        on_results: OnResults,
+        on_failure: OnFailure,
     ) -> None:
-        """Prepare commands by entry, each with a request id; every entry is answered once."""
+        """Create the request. Each command must have a request ID.
+
+        Each entry is reported exactly once, to either `on_results` or `on_failure`.
+        """
         super().__init__(placement, group, deadline_ms)
         self._ctx = ctx
-        self._open = commands
-        self._ran = ran
-        self._failed = failed
-        self._asked: list[int] = []
-        self._done: list[tuple[int, tuple[OperationResult, ...]]] = []
-        self._left = 0
-        self._worst = RaftResult.OK
+        self._pending = commands
+        self._on_results = on_results
+        self._on_failure = on_failure
+        self._sent_entries: list[int] = []
+        self._completed: list[tuple[int, tuple[OperationResult, ...]]] = []
+        self._remaining = 0
+        self._worst_status = RaftResult.OK
 
-    def run_here(self, group: RaftGroup, ended: Ended) -> None:
-        """Propose what is open."""
-        self._left = len(self._open)
-        self._worst = RaftResult.OK
-        propose_all(self._ctx, group, dict(self._open), partial(self._decided, ended))
+    def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
+        """Propose the commands that have no result yet."""
+        self._remaining = len(self._pending)
+        self._worst_status = RaftResult.OK
+        propose_all(self._ctx, group, dict(self._pending), partial(self._on_outcome, on_done))
 
-    def _decided(
-        self, ended: Ended, entry: int, outcome: tuple[OperationResult, ...] | RaftResult
+    def _on_outcome(
+        self,
+        on_done: AttemptCallback,
+        entry: int,
+        outcome: tuple[OperationResult, ...] | RaftResult,
     ) -> None:
         if isinstance(outcome, RaftResult):
-            self._worst = max(self._worst, outcome)
+            self._worst_status = max(self._worst_status, outcome)
         else:
-            self._done.append((entry, outcome))
-        self._left -= 1
-        if not self._left:
-            self._answer()
-            ended(self._worst)
+            self._completed.append((entry, outcome))
+        self._remaining -= 1
+        if not self._remaining:
+            self._deliver_results()
+            on_done(self._worst_status)
 
-    def _answer(self) -> None:
-        done, self._done = self._done, []
-        if done and not self.over:
+    def _deliver_results(self) -> None:
+        done, self._completed = self._completed, []
+        if done and not self.finished:
             for entry, _ in done:
-                del self._open[entry]
-            self._ran([entry for entry, _ in done], [results for _, results in done])
+                del self._pending[entry]
+            self._on_results([entry for entry, _ in done], [results for _, results in done])
 
-    def message(self) -> ForwardProposeRequest:
-        """Ask for what is open."""
-        keyspace, group = self.where
-        self._asked = list(self._open)
+    def build_message(self) -> ForwardProposeRequest:
+        """Return a message with the commands that have no result yet."""
+        keyspace, group = self.group_id
+        self._sent_entries = list(self._pending)
         return ForwardProposeRequest(
-            keyspace, self.placement.epoch, group, list(self._open.values())
+            keyspace, self.placement.epoch, group, list(self._pending.values())
         )
 
-    def took(self, reply: object) -> tuple[RaftResult, str]:
-        """Take one verdict a command; results that did not fit the reply are asked for again."""
-        assert isinstance(reply, ForwardProposeResponse)
+    def handle_response(self, response: object) -> tuple[RaftResult, str]:
+        """Process each command's status. Results that did not fit are fetched by another attempt."""
+        assert isinstance(response, ForwardProposeResponse)
         worst = RaftResult.OK
-        self.more = False
-        for entry, verdict, results in zip(self._asked, reply.statuses, reply.results, strict=True):
-            if verdict is RaftResult.OK:
-                self._done.append((entry, results))
-            elif verdict is RaftResult.RESULT_TOO_LARGE:
-                self.more = self.perhaps = True
+        self.has_more = False
+        for entry, status, results in zip(
+            self._sent_entries, response.statuses, response.results, strict=True
+        ):
+            if status is RaftResult.OK:
+                self._completed.append((entry, results))
+            elif status is RaftResult.RESULT_TOO_LARGE:
+                self.has_more = self.maybe_applied = True
             else:
-                worst = max(worst, verdict)
-        self._answer()
-        return worst, reply.leader
+                worst = max(worst, status)
+        self._deliver_results()
+        return worst, response.leader
 
     def fail(self, leader: str) -> None:
-        """Say whether anything may have been done."""
-        entries = list(self._open)
-        if self.perhaps:
+        """Fail the unfinished commands, with an unknown outcome if they may have reached a log."""
+        entries = list(self._pending)
+        if self.maybe_applied:
             failure = Failure(
                 ErrorKind.UNKNOWN,
-                f"the outcome is unknown: {_why(self)} did not answer in time, and may do it yet",
+                f"the outcome is unknown: {_describe_group(self)} did not respond in time, and "
+                "may still apply the write",
             )
-        elif self.last_verdict is RaftResult.BUSY:
+        elif self.last_status is RaftResult.BUSY:
             failure = Failure(
                 ErrorKind.EXHAUSTED,
-                f"nothing was done: {_why(self)} takes no more, since too much is waiting there,"
-                " or disks that it needs are nearly full",
+                f"nothing was done: {_describe_group(self)} is not accepting writes, because too "
+                "many are queued or its replicas' disks are almost full",
             )
         else:
-            failure = Failure(ErrorKind.UNAVAILABLE, _no_leader(self, "done"))
-        self._failed(entries, failure, leader)
+            failure = Failure(ErrorKind.UNAVAILABLE, _describe_no_leader(self, "done"))
+        self._on_failure(entries, failure, leader)
 
 
-class ReadErrand(Errand):
-    """Keys of one group to read; linearizable."""
+class ReadRequest(LeaderRequest):
+    """A request to read keys of one group linearizably."""
 
-    __slots__ = ("_entries", "_failed", "_found", "_keys", "_reads")
+    __slots__ = ("_entries", "_keys", "_on_failure", "_on_records", "_reads")
 
     def __init__(
         self,
@@ -394,53 +433,55 @@ class ReadErrand(Errand):
         deadline_ms: int,
         reads: RaftReads,
         keys: dict[int, bytes],
-        found: Callable[[list[int], list[Record | None]], None],
-        failed: OnFailure,
+        on_records: Callable[[list[int], list[Record | None]], None],
+        on_failure: OnFailure,
     ) -> None:
-        """Prepare to read keys by entry."""
+        """Create the request. `keys` maps the caller's entry numbers to the keys."""
         super().__init__(placement, group, deadline_ms)
         self._reads = reads
         self._entries = list(keys)
         self._keys = list(keys.values())
-        self._found = found
-        self._failed = failed
+        self._on_records = on_records
+        self._on_failure = on_failure
 
-    def run_here(self, group: RaftGroup, ended: Ended) -> None:
-        """Read as leader."""
-        self._reads.read(group, self._keys, partial(self._done, ended))
+    def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
+        """Read the keys from the local leader."""
+        self._reads.read(group, self._keys, partial(self._on_local_read, on_done))
 
-    def _done(self, ended: Ended, verdict: RaftResult, records: list[Record | None]) -> None:
-        if verdict is RaftResult.OK and not self.over:
-            self._found(self._entries, records)
-        ended(verdict)
+    def _on_local_read(
+        self, on_done: AttemptCallback, status: RaftResult, records: list[Record | None]
+    ) -> None:
+        if status is RaftResult.OK and not self.finished:
+            self._on_records(self._entries, records)
+        on_done(status)
 
-    def message(self) -> ForwardReadRequest:
-        """Ask for the keys."""
-        keyspace, group = self.where
-        vouch = self._reads.vouch(self.where)
-        return ForwardReadRequest(keyspace, self.placement.epoch, group, self._keys, vouch)
+    def build_message(self) -> ForwardReadRequest:
+        """Return a message with the unread keys and the local member's term acknowledgement."""
+        keyspace, group = self.group_id
+        term_ack = self._reads.term_ack(self.group_id)
+        return ForwardReadRequest(keyspace, self.placement.epoch, group, self._keys, term_ack)
 
-    def took(self, reply: object) -> tuple[RaftResult, str]:
-        """Take the records; those beyond what fits one reply are asked for again."""
-        assert isinstance(reply, ForwardReadResponse)
-        if reply.status is RaftResult.OK and not self.over:
-            count = len(reply.records)
+    def handle_response(self, response: object) -> tuple[RaftResult, str]:
+        """Deliver the returned records. Those that did not fit are fetched by another attempt."""
+        assert isinstance(response, ForwardReadResponse)
+        if response.status is RaftResult.OK and not self.finished:
+            count = len(response.records)
             entries, self._entries = self._entries[:count], self._entries[count:]
             self._keys = self._keys[count:]
-            self._found(entries, reply.records)
-            self.more = bool(self._keys)
-        return reply.status, reply.leader
+            self._on_records(entries, response.records)
+            self.has_more = bool(self._keys)
+        return response.status, response.leader
 
     def fail(self, leader: str) -> None:
-        """Say that nobody could tell in time."""
-        kind = ErrorKind.EXHAUSTED if self.last_verdict is RaftResult.BUSY else ErrorKind.TIMEOUT
-        self._failed(self._entries, Failure(kind, _no_leader(self, "read")), leader)
+        """Fail the unread keys, because no leader served them before the deadline."""
+        kind = ErrorKind.EXHAUSTED if self.last_status is RaftResult.BUSY else ErrorKind.TIMEOUT
+        self._on_failure(self._entries, Failure(kind, _describe_no_leader(self, "read")), leader)
 
 
-class ScanErrand(Errand):
-    """One page of a range of one group; linearizable as of some moment of the scan."""
+class ScanRequest(LeaderRequest):
+    """A request to read one page of a key range from one group linearizably."""
 
-    __slots__ = ("_failed", "_listed", "_range", "_reads")
+    __slots__ = ("_on_failure", "_on_page", "_range", "_reads")
 
     def __init__(
         self,
@@ -449,30 +490,34 @@ class ScanErrand(Errand):
         deadline_ms: int,
         reads: RaftReads,
         scan: ScanRange,
-        listed: Callable[[list[Record], bytes | None], None],
-        failed: OnFailure,
+        on_page: Callable[[list[Record], bytes | None], None],
+        on_failure: OnFailure,
     ) -> None:
-        """Prepare to scan."""
+        """Create the request. `on_page` gets the records and the key to continue after, if any."""
         super().__init__(placement, group, deadline_ms)
         self._reads = reads
         self._range = scan
-        self._listed = listed
-        self._failed = failed
+        self._on_page = on_page
+        self._on_failure = on_failure
 
-    def run_here(self, group: RaftGroup, ended: Ended) -> None:
-        """Scan as leader."""
-        self._reads.scan(group, self._range, partial(self._done, ended))
+    def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
+        """Scan the range on the local leader."""
+        self._reads.scan(group, self._range, partial(self._on_local_scan, on_done))
 
-    def _done(
-        self, ended: Ended, verdict: RaftResult, records: list[Record], further: bytes | None
+    def _on_local_scan(
+        self,
+        on_done: AttemptCallback,
+        status: RaftResult,
+        records: list[Record],
+        next_key: bytes | None,
     ) -> None:
-        if verdict is RaftResult.OK and not self.over:
-            self._listed(records, further)
-        ended(verdict)
+        if status is RaftResult.OK and not self.finished:
+            self._on_page(records, next_key)
+        on_done(status)
 
-    def message(self) -> ForwardScanRequest:
-        """Ask for the range."""
-        keyspace, group = self.where
+    def build_message(self) -> ForwardScanRequest:
+        """Return a message with the range to scan."""
+        keyspace, group = self.group_id
         scan = self._range
         return ForwardScanRequest(
             keyspace,
@@ -485,61 +530,77 @@ class ScanErrand(Errand):
             scan.keys_only,
         )
 
-    def took(self, reply: object) -> tuple[RaftResult, str]:
-        """Take the page."""
-        assert isinstance(reply, ForwardScanResponse)
-        if reply.status is RaftResult.OK and not self.over:
-            self._listed(reply.records, reply.next)
-        return reply.status, reply.leader
+    def handle_response(self, response: object) -> tuple[RaftResult, str]:
+        """Deliver the returned page."""
+        assert isinstance(response, ForwardScanResponse)
+        if response.status is RaftResult.OK and not self.finished:
+            self._on_page(response.records, response.next)
+        return response.status, response.leader
 
     def fail(self, leader: str) -> None:
-        """Say that nobody could tell in time."""
-        self._failed([0], Failure(ErrorKind.TIMEOUT, _no_leader(self, "read")), leader)
+        """Fail the scan, because no leader served it before the deadline."""
+        self._on_failure([0], Failure(ErrorKind.TIMEOUT, _describe_no_leader(self, "read")), leader)
 
 
-Id = tuple[int, int, int]  # client, sequence, settled below
+# (client ID, sequence number, lowest outstanding sequence number)
+AllocatedId = tuple[int, int, int]
 
 
-class _Lane:
-    __slots__ = ("client", "last", "open")
+class _Session:
+    """One client ID of this node, and the sequence numbers that are outstanding under it."""
+
+    __slots__ = ("client", "last_sequence", "outstanding")
 
     def __init__(self, client: int) -> None:
         self.client = client
-        self.last = 0
-        self.open: dict[int, None] = {}  # sequences, in the order they were given out
+        self.last_sequence = 0
+        self.outstanding: dict[int, None] = {}  # In order of allocation.
 
 
 class RequestIds:
-    """Gives out ids that no other node and no other life of this one gives out."""
+    """Allocates request IDs that are unique across nodes and across the runs of this node.
 
-    __slots__ = ("_full", "_lanes", "_life")
+    The node gives these IDs to commands that have none, so that its retries are applied at most
+    once.
 
-    def __init__(self, life: int) -> None:
-        """Begin the ids of one life, which has a random-looking number of its own."""
-        self._life = b"raft requests\0%016x\0" % life
-        self._lanes: dict[int, _Lane] = {}
-        self._full: dict[int, _Lane] = {}
+    The state machine keeps a bounded number of results per client, starting at the client's lowest
+    outstanding sequence number, and does not apply a request that is older than those results
+    (`core/statemachine/apply.py`). The allocator therefore uses several client IDs. Under each, it
+    stays within half of that bound of the oldest outstanding sequence number. A slow command thus
+    blocks only its own client ID.
+    """
 
-    def take(self) -> Id:
-        """Return an id that is open until `settle`."""
-        if not self._lanes:
-            number = len(self._full)
-            client = xxh3_64_intdigest(self._life + b"%d" % number) or 1
-            self._lanes[client] = _Lane(client)
-        lane = next(iter(self._lanes.values()))
-        lane.last = sequence = lane.last + 1
-        lane.open[sequence] = None
-        oldest = next(iter(lane.open))
+    __slots__ = ("_available", "_exhausted", "_seed")
+
+    def __init__(self, run_id: int) -> None:
+        """Derive the client IDs from `run_id`, which is different in each run of each node."""
+        self._seed = b"raft requests\0%016x\0" % run_id
+        self._available: dict[int, _Session] = {}
+        self._exhausted: dict[int, _Session] = {}
+
+    def allocate(self) -> AllocatedId:
+        """Return a new request ID, which is outstanding until it is passed to `release`."""
+        if not self._available:
+            number = len(self._exhausted)
+            client = xxh3_64_intdigest(self._seed + b"%d" % number) or 1
+            self._available[client] = _Session(client)
+        session = next(iter(self._available.values()))
+        session.last_sequence = sequence = session.last_sequence + 1
+        session.outstanding[sequence] = None
+        oldest = next(iter(session.outstanding))
         if sequence - oldest + 1 >= limits.raft.REQUEST_ID_WINDOW:
-            self._full[lane.client] = self._lanes.pop(lane.client)
-        return lane.client, sequence, oldest
+            self._exhausted[session.client] = self._available.pop(session.client)
+        return session.client, sequence, oldest
 
-    def settle(self, client: int, sequence: int) -> None:
-        """Take note that nobody waits for this id any more; ids of others are ignored."""
-        lane = self._lanes.get(client) or self._full.get(client)
-        if lane is None:
+    def release(self, client: int, sequence: int) -> None:
+        """Mark a request ID as finished. IDs that were not allocated here are ignored."""
+        session = self._available.get(client) or self._exhausted.get(client)
+        if session is None:
             return
-        lane.open.pop(sequence, None)
-        oldest = next(iter(lane.open), lane.last + 1)
-        if client in self._full and lane.last - oldest + 2 < limits.raft.REQUEST_ID_WINDOW:
-            self._lanes[client] = self._full.pop(client)
+        session.outstanding.pop(sequence, None)
+        oldest = next(iter(session.outstanding), session.last_sequence + 1)
+        if (
+            client in self._exhausted
+            and session.last_sequence - oldest + 2 < limits.raft.REQUEST_ID_WINDOW
+        ):
+            self._available[client] = self._exhausted.pop(client)

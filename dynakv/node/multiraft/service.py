@@ -22,11 +22,11 @@ from dynakv.node.multiraft.forwarded import ForwardedRequests
 from dynakv.node.multiraft.group import GroupId
 from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.leadership import GossipStates
-from dynakv.node.multiraft.membership import RaftFollowing, RaftJoining, RaftLeaving
+from dynakv.node.multiraft.membership import MemberRejoin, MemberRemoval, MembershipReconciler
 from dynakv.node.multiraft.reads import RaftReads
 from dynakv.node.multiraft.requests import RaftRequests
 from dynakv.node.multiraft.router import Router
-from dynakv.node.multiraft.snapshot_transfer import RaftReceiving, RaftSending
+from dynakv.node.multiraft.snapshot_transfer import SnapshotReceiver, SnapshotSender
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
@@ -41,17 +41,17 @@ class MultiRaft:
         self.reads = RaftReads(ctx, self.host)
         self.router = Router(ctx, self.host)
         # Each listener is called with the ID of a group that has a new leader.
-        self.leader_listeners: list[Callable[[GroupId], None]] = [self.router.leader_changed]
+        self.leader_listeners: list[Callable[[GroupId], None]] = [self.router.handle_leader_change]
         self.host.on_leader_change = self._on_leader_change
         self._requests = RaftRequests(ctx, self.router, self.reads)
         self._forwarded = ForwardedRequests(ctx, self.host, self.reads)
-        self._snapshot_sender = RaftSending(ctx.runtime, ctx.config, self.host)
-        self._snapshot_receiver = RaftReceiving(ctx, self.host)
+        self._snapshot_sender = SnapshotSender(ctx.runtime, ctx.config, self.host)
+        self._snapshot_receiver = SnapshotReceiver(ctx, self.host)
         self._snapshot_receiver.start()
         self._expiry = ExpiryWorker(ctx, self.host)
-        self._rejoin = RaftJoining(ctx, self.host)
-        self._reconciler = RaftFollowing(ctx.runtime, ctx.topology, ctx.config, self.host)
-        self._removal = RaftLeaving(ctx, self.host, self._rejoin)
+        self._rejoin = MemberRejoin(ctx, self.host)
+        self._reconciler = MembershipReconciler(ctx.runtime, ctx.topology, ctx.config, self.host)
+        self._removal = MemberRemoval(ctx, self.host, self._rejoin)
 
     def _on_leader_change(self, group_id: GroupId) -> None:
         for listener in self.leader_listeners:
@@ -59,18 +59,18 @@ class MultiRaft:
 
     def reconciled_groups(self) -> list[GroupId]:
         """Return the groups that this node leads and whose members match the layout's replicas."""
-        return self._reconciler.settled()
+        return self._reconciler.reconciled_groups()
 
     def pending_meta_member_id(self) -> int:
         """Return the member ID under which this node is waiting to rejoin the meta group.
 
         The result is 0 unless the node's previous member of the meta group lost its state.
         """
-        return self._rejoin.wants_in((int(self._ctx.topology.layout.meta.keyspace_id), 0))
+        return self._rejoin.pending_member_id((int(self._ctx.topology.layout.meta.keyspace_id), 0))
 
     def former_groups(self) -> list[GroupId]:
         """Return the groups that have moved to other nodes and still have rows on this one."""
-        return list(self._removal.left)
+        return list(self._removal.former_groups)
 
     def serve(
         self, call_id: int, message: DataRequest, placement: Placement, deadline_ms: int
@@ -86,7 +86,7 @@ class MultiRaft:
             case RaftBatchRequest():
                 self.host.handle_batch(sender, message, respond)
             case RaftJoinRequest():
-                self._rejoin.asked(sender, message, respond)
+                self._rejoin.handle_join_request(sender, message, respond)
             case ForwardProposeRequest():
                 self._forwarded.propose(message, respond)
             case ForwardReadRequest():
@@ -94,7 +94,7 @@ class MultiRaft:
             case ForwardScanRequest():
                 self._forwarded.scan(message, respond)
             case SnapshotChunkRequest():
-                self._snapshot_sender.fetch(sender, message, respond)
+                self._snapshot_sender.serve_chunk(sender, message, respond)
             case _:
                 assert_never(message)
 

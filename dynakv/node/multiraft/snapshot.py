@@ -1,14 +1,18 @@
-"""A snapshot that a leader offers one follower: the state at one index, read page by page.
+"""Raft snapshots: their contents, and the leader's consistent view of a group at one index.
 
-The group goes on while its pages are read. What a command changes behind the page that was read
-last is kept as it was before (`shadow`), leaves with the next page, and is skipped when its turn
-comes: so all pages together show the state at the index of the offer, in no order, and of a row
-that changed only the key stays in memory for long. Where even that grows beyond its bound the offer
-ends, and the follower is offered a later one. So does too much that is kept for all the offers of a
-node, with the entries that follow them.
-
-What a Raft snapshot carries itself; its rows are fetched page by page
+A leader sends a snapshot to a follower that needs log entries that have been compacted. The Raft
+`Snapshot` message holds only metadata: the index, term, membership and group time
+(`create_snapshot`). The follower fetches the rows separately, in chunks
 (`node/multiraft/snapshot_transfer.py`).
+
+The group keeps applying commands during the transfer, so `OutgoingSnapshot` uses copy-on-write. If
+a command changes a row that has not been read yet, the old version is saved and sent with the next
+chunk, and the scan later skips that key. Together, the chunks therefore hold the state at the
+snapshot's index, though not in key order. Only the key of a changed row stays in memory for long.
+
+A snapshot is aborted if this saved state exceeds its limit, and the follower is then sent a newer
+one. There is also a limit for all snapshots of a node together, which includes the log entries that
+follow them.
 """
 
 from collections.abc import Callable, Mapping
@@ -28,192 +32,224 @@ from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import SnapshotChunkResponse
 
 _ROW_BYTES: Final = 64
-_To = tuple[tuple[int, int], MemberId]  # keyspace and group, and its member
+_Follower = tuple[tuple[int, int], MemberId]  # ((keyspace ID, group), follower's member ID)
 
 
-class _Part:
-    """One of the two kinds of rows: how far it was read, and what changed behind that."""
+class _SnapshotScan:
+    """The scan position and copy-on-write state of a snapshot's records, or of its sessions."""
 
-    __slots__ = ("_key_bytes", "_value_bytes", "done", "read_to", "rows_max", "shadow", "skipped")
+    __slots__ = (
+        "_key_bytes",
+        "_value_bytes",
+        "changed_keys",
+        "done",
+        "old_rows",
+        "read_to",
+        "rows_max",
+    )
 
     def __init__(self) -> None:
-        self.read_to: bytes | None = None  # everything up to this key was read
+        self.read_to: bytes | None = None  # All keys up to and including this one have been read.
         self.done = False
-        self.skipped = SortedSet()  # unread keys whose rows on disk are newer than the offer
-        self.shadow: list[Record] = []  # what they were, until that has left
+        # Unread keys whose rows have changed since the snapshot's index.
+        self.changed_keys = SortedSet()
+        # The old versions of those rows that have not been sent yet.
+        self.old_rows: list[Record] = []
         self.rows_max = (
             limits.raft.SNAPSHOT_CHUNK_ROWS_MAX
-        )  # to list for the next page: of large ones, few
-        self._key_bytes = self._value_bytes = 0  # of the one and the other
+        )  # The number of rows to scan for the next chunk. It shrinks if the rows are large.
+        self._key_bytes = self._value_bytes = 0  # The sizes of `changed_keys` and `old_rows`.
 
     @property
-    def held_bytes(self) -> int:
-        """What is in memory because rows changed."""
+    def memory_bytes(self) -> int:
+        """The memory that the copy-on-write state uses."""
         return self._key_bytes + self._value_bytes
 
     @property
-    def room_bytes(self) -> int:
-        """What the shadow leaves of the next page."""
+    def free_chunk_bytes(self) -> int:
+        """The space that remains in the next chunk after the saved old rows."""
         return max(limits.raft.SNAPSHOT_CHUNK_BYTES_MAX - self._value_bytes, 0)
 
-    def changed(self, before: Mapping[bytes, Record | None]) -> None:
-        """Keep what rows were."""
+    def save_old_rows(self, before: Mapping[bytes, Record | None]) -> None:
+        """Save the old version of each changed row that has not been read yet."""
         for key, row in before.items():
-            if self._unread(key) and key not in self.skipped:
-                self.skipped.add(key)
+            if self._is_unread(key) and key not in self.changed_keys:
+                self.changed_keys.add(key)
                 self._key_bytes += _ROW_BYTES + len(key)
                 if row is not None:
-                    self.shadow.append(row)
+                    self.old_rows.append(row)
                     self._value_bytes += len(row.value or b"")
 
-    def take(self, page: ScanRecordsResult) -> list[Record] | None:
-        """Return the shadow, then the rows of a page that did not change; None: one is damaged.
+    def next_rows(self, page: ScanRecordsResult) -> list[Record] | None:
+        """Return the next chunk's rows: the saved old rows, then the unchanged rows of `page`.
 
-        Together they may be more than a page: then its end is read again with the next one.
+        If they do not all fit in a chunk, the end of the page is scanned again for the next one.
+        Return None if a row is corrupt.
         """
         read = zip(page.keys, page.rows, strict=True)
-        rows: list[Row] = [*self.shadow, *(None if k in self.skipped else row for k, row in read)]
-        shown = take_rows(
+        rows: list[Row] = [
+            *self.old_rows,
+            *(None if k in self.changed_keys else row for k, row in read),
+        ]
+        chunk = take_rows(
             rows[: limits.raft.SNAPSHOT_CHUNK_ROWS_MAX], limits.raft.SNAPSHOT_CHUNK_BYTES_MAX
         )
-        left, self.shadow = self.shadow[: len(shown)], self.shadow[len(shown) :]
-        self._value_bytes -= sum(len(row.value or b"") for row in left)
-        if len(shown) == len(rows):
+        sent_old_rows, self.old_rows = self.old_rows[: len(chunk)], self.old_rows[len(chunk) :]
+        self._value_bytes -= sum(len(row.value or b"") for row in sent_old_rows)
+        if len(chunk) == len(rows):
             self.read_to, self.done = page.next, page.next is None
-        elif len(shown) > len(left):
-            self.read_to = page.keys[len(shown) - len(left) - 1]
-        while self.skipped and not self._unread(self.skipped[0]):
-            self._key_bytes -= _ROW_BYTES + len(self.skipped.pop(0))
-        self.rows_max = max(2 * len(shown), limits.storage.PAGE_ROWS_MAX)
-        if any(isinstance(row, Corrupt) for row in shown):
+        elif len(chunk) > len(sent_old_rows):
+            self.read_to = page.keys[len(chunk) - len(sent_old_rows) - 1]
+        while self.changed_keys and not self._is_unread(self.changed_keys[0]):
+            self._key_bytes -= _ROW_BYTES + len(self.changed_keys.pop(0))
+        self.rows_max = max(2 * len(chunk), limits.storage.PAGE_ROWS_MAX)
+        if any(isinstance(row, Corrupt) for row in chunk):
             return None
-        return [row for row in shown if isinstance(row, Record)]
+        return [row for row in chunk if isinstance(row, Record)]
 
-    def _unread(self, key: bytes) -> bool:
+    def _is_unread(self, key: bytes) -> bool:
         return not self.done and (self.read_to is None or key > self.read_to)
 
 
-class Offer:
-    """The state of a group at `index`, for one follower."""
+class OutgoingSnapshot:
+    """A leader's view of its group's state at log index `index`, which one follower is fetching."""
 
     __slots__ = (
-        "ahead",
+        "chunks_sent",
         "data",
         "generation",
         "index",
-        "last_page",
+        "last_chunk",
+        "last_used_ms",
         "log_bytes",
-        "pages",
+        "prefetched",
         "reading",
         "sessions",
         "time",
-        "used_ms",
         "waiting",
     )
 
     def __init__(self, index: int, time: int, generation: int, now_ms: int) -> None:
-        """Begin before the first page; `time` is the group's at `index`."""
+        """Start before the first chunk. `time` is the group time at `index`."""
         self.index = index
         self.time = time
         self.generation = generation
-        self.used_ms = now_ms  # monotonic: when somebody last asked for a page
-        self.data = _Part()
-        self.sessions = _Part()
-        self.log_bytes = 0  # of the entries since: the follower goes on with them, so they are kept
-        self.pages = 0  # given out so far
-        # asked for again where the answer was lost
-        self.last_page: SnapshotChunkResponse | None = None
-        self.ahead: SnapshotChunkResponse | None = None  # read while the one before was on its way
+        self.last_used_ms = now_ms  # The monotonic time of the last request for a chunk.
+        self.data = _SnapshotScan()
+        self.sessions = _SnapshotScan()
+        # The size of the log entries after `index`. They are kept because the follower needs them
+        # next.
+        self.log_bytes = 0
+        self.chunks_sent = 0  # The number of chunks sent so far.
+        # The last chunk is kept, because the follower requests it again if the response is lost.
+        self.last_chunk: SnapshotChunkResponse | None = None
+        # The next chunk, which was read while the previous one was in flight.
+        self.prefetched: SnapshotChunkResponse | None = None
         self.reading = False
-        self.waiting: list[Callable[[PeerResponse], None]] = []  # for the page that is being read
+        # The requests that wait for the chunk that is being read.
+        self.waiting: list[Callable[[PeerResponse], None]] = []
 
-    def changed(
+    def save_old_rows(
         self, rows: Mapping[bytes, Record | None], sessions: Mapping[bytes, Record | None]
     ) -> None:
-        """Take note of what rows were before commands changed them."""
-        self.data.changed(rows)
-        self.sessions.changed(sessions)
+        """Save the versions that records and sessions had before commands changed them."""
+        self.data.save_old_rows(rows)
+        self.sessions.save_old_rows(sessions)
 
     @property
-    def too_large(self) -> bool:
-        """Whether more was kept for it than is allowed."""
+    def is_too_large(self) -> bool:
+        """True if the copy-on-write state exceeds the limit for one snapshot."""
         return (
-            self.data.held_bytes + self.sessions.held_bytes > limits.raft.SNAPSHOT_SHADOW_BYTES_MAX
+            self.data.memory_bytes + self.sessions.memory_bytes
+            > limits.raft.SNAPSHOT_SHADOW_BYTES_MAX
         )
 
     @property
-    def held_bytes(self) -> int:
-        """What is in memory because of it."""
-        return self.data.held_bytes + self.sessions.held_bytes + self.log_bytes
+    def memory_bytes(self) -> int:
+        """The memory that this snapshot retains, including the log entries that follow it."""
+        return self.data.memory_bytes + self.sessions.memory_bytes + self.log_bytes
 
     @property
-    def part(self) -> _Part:
-        """The rows whose turn it is: records first, then sessions."""
+    def current_scan(self) -> _SnapshotScan:
+        """The scan that supplies the next chunk. Records are sent first, and then sessions."""
         return self.sessions if self.data.done else self.data
 
-    def take(self, page: ScanRecordsResult) -> SnapshotChunkResponse | None:
-        """Return the next page of the snapshot from what lies on disk; None: a row is damaged."""
-        part = self.part
-        rows = part.take(page)
+    def build_chunk(self, page: ScanRecordsResult) -> SnapshotChunkResponse | None:
+        """Build the next chunk from a scanned page. Return None if a row is corrupt."""
+        scan = self.current_scan
+        rows = scan.next_rows(page)
         if rows is None:
             return None
-        if part is self.data:
+        if scan is self.data:
             return SnapshotChunkResponse(False, rows, [], last=False)
         sessions = [(int.from_bytes(r.key, "big"), r.value or b"") for r in rows]
-        return SnapshotChunkResponse(False, [], sessions, last=part.done)
+        return SnapshotChunkResponse(False, [], sessions, last=scan.done)
 
-    def give(self, page: SnapshotChunkResponse) -> SnapshotChunkResponse:
-        """Take note that the next page leaves, and return it."""
-        self.pages += 1
-        self.last_page, self.ahead = page, None
-        return page
+    def mark_sent(self, chunk: SnapshotChunkResponse) -> SnapshotChunkResponse:
+        """Record that a chunk is being sent, and return it."""
+        self.chunks_sent += 1
+        self.last_chunk, self.prefetched = chunk, None
+        return chunk
 
 
-def outdated(offers: Mapping[_To, Offer], before_ms: int) -> list[_To]:
-    """Return for whom nobody has asked since then, or whose offer holds too much.
+def snapshots_to_abort(
+    snapshots: Mapping[_Follower, OutgoingSnapshot], before_ms: int
+) -> list[_Follower]:
+    """Return the snapshots that are too large, or have not been used since `before_ms`.
 
-    `offers` are all of a node. Where they hold too much together, those end that got least far.
+    `snapshots` are all the outgoing snapshots of a node. If the others together retain too much
+    memory, the result also includes those that have made the least progress.
     """
-    ended = [to for to, offer in offers.items() if offer.used_ms < before_ms or offer.too_large]
-    rest = {to: offer for to, offer in offers.items() if to not in ended}
-    held = sum(offer.held_bytes for offer in rest.values())
-    for to in sorted(rest, key=lambda to: (rest[to].pages, -rest[to].held_bytes)):
-        if held <= limits.raft.ALL_LOGS_BYTES_MAX:
+    aborted = [
+        follower
+        for follower, snapshot in snapshots.items()
+        if snapshot.last_used_ms < before_ms or snapshot.is_too_large
+    ]
+    remaining = {
+        follower: snapshot for follower, snapshot in snapshots.items() if follower not in aborted
+    }
+    total_bytes = sum(snapshot.memory_bytes for snapshot in remaining.values())
+    for follower in sorted(
+        remaining,
+        key=lambda follower: (remaining[follower].chunks_sent, -remaining[follower].memory_bytes),
+    ):
+        if total_bytes <= limits.raft.ALL_LOGS_BYTES_MAX:
             break
-        held -= rest[to].held_bytes
-        ended.append(to)
-    return ended
+        total_bytes -= remaining[follower].memory_bytes
+        aborted.append(follower)
+    return aborted
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_Data = tuple[Time, tuple[ReplacementMember, ...]]  # group time, members that replaced others
-_decode: Final = msgspec.msgpack.Decoder(_Data).decode
+# The payload of a `Snapshot`: the group time and the replacement members.
+_Payload = tuple[Time, tuple[ReplacementMember, ...]]
+_decode: Final = msgspec.msgpack.Decoder(_Payload).decode
 
 
-def snapshot_of(state: GroupState, term: int) -> Snapshot:
-    """Return the snapshot of a durable state; `term` is that of the entry it ends with."""
+def create_snapshot(state: GroupState, term: int) -> Snapshot:
+    """Return the snapshot metadata for a durable state. `term` is its last applied entry's term."""
     return Snapshot(
         state.applied, term, state.membership, _encode((state.time, state.replacements))
     )
 
 
-def time_of(snapshot: Snapshot) -> int | None:
-    """Return the group time there; None where the snapshot is not one of `snapshot_of`."""
-    data = _data_of(snapshot)
+def snapshot_group_time(snapshot: Snapshot) -> int | None:
+    """Return the group time in a snapshot, or None if the snapshot's payload cannot be decoded."""
+    data = _decode_payload(snapshot)
     return None if data is None else data[0]
 
 
-def _data_of(snapshot: Snapshot) -> _Data | None:
+def _decode_payload(snapshot: Snapshot) -> _Payload | None:
     try:
-        data: _Data = _decode(snapshot.data)
+        data: _Payload = _decode(snapshot.data)
     except msgspec.DecodeError:
         return None
     return data
 
 
-def state_after(state: GroupState, snapshot: Snapshot) -> GroupState:
-    """Return the state of a member that received a snapshot into the next generation of rows."""
-    data = _data_of(snapshot)
+def state_after_snapshot(state: GroupState, snapshot: Snapshot) -> GroupState:
+    """Return a member's state after it installs a snapshot as its next generation of rows."""
+    data = _decode_payload(snapshot)
     assert data is not None
     time, replacements = data
     return replace(

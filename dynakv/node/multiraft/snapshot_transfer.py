@@ -1,21 +1,18 @@
-"""Empties a group's rows of a hidden keyspace: a generation left behind, or never used.
+"""Transfer of Raft snapshots: the leader sends them in chunks, and the follower installs them.
 
-Fetches the snapshots that leaders offer, beside what is there, and lets the core take them.
+1. Raft on the leader sends a SNAPSHOT message, which holds only metadata
+   (`node/multiraft/snapshot.py`).
+2. `SnapshotReceiver` on the follower holds that message back from Raft, and requests the rows chunk
+   by chunk from the leader's `SnapshotSender`.
+3. The follower writes the chunks into the next *generation* of the group's rows, which is a
+   separate system keyspace beside its current rows (`core/statemachine/schema.py`).
+4. When all chunks are on disk, the receiver passes the message to Raft. The resulting `Ready`
+   switches the group to the new generation in one transaction.
+5. `GenerationCleanup` deletes the old generation.
 
-The offer is held back from the core until every page lies in the next generation of rows
-(`core/statemachine/schema.py`); the core's Ready then makes that generation the group's state in
-one transaction. Whatever happens before leaves the member as it was, with all that it has
-acknowledged. Pages of no use are removed at once, those that a crash left behind when the group is
-loaded.
-
-Gives followers the pages of the snapshots that this node's groups have offered them.
-
-A page is read while the group takes no Ready (`Group.paused`), so that it shows exactly what is
-applied; that holds the group up for one read of a bounded page at a time. The next page is read
-while the one before is on its way.
-
-A leader with a damaged row has no snapshot to give, and those who need one may be needed for a
-majority. So it lets another member lead.
+A failure before step 4 leaves the member unchanged, with everything that it has acknowledged. The
+chunks of an abandoned snapshot are deleted immediately, and those that a crash left behind are
+deleted when the group is loaded.
 """
 
 from collections.abc import Callable
@@ -42,365 +39,407 @@ from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkRespons
 from dynakv.node.multiraft.flow_control import is_disk_full_for
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.host import RaftHost
-from dynakv.node.multiraft.snapshot import Offer
+from dynakv.node.multiraft.snapshot import OutgoingSnapshot
 from dynakv.node.replica.purge import purge_corrupt_rows
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.runtime import Runtime
 
-_Place = tuple[int, int]  # hidden keyspace, group
+_Target = tuple[int, int]  # (system keyspace ID, group)
 
 
-class RaftClearing:
-    """Removes rows page by page; whoever asks for a place that is being emptied waits with it."""
+class GenerationCleanup:
+    """Deletes a group's rows from system keyspaces page by page, such as an unused generation.
+
+    A request for rows that are already being deleted waits for the running deletion.
+    """
 
     def __init__(self, ctx: Context) -> None:
-        """Begin with nothing to empty."""
+        """Start with no deletion in progress."""
         self._ctx = ctx
-        self._waiting: dict[_Place, list[Callable[[], None]]] = {}
+        self._waiting: dict[_Target, list[Callable[[], None]]] = {}
 
-    def clear(self, places: list[int], group: int, then: Callable[[], None]) -> None:
-        """Remove a group's rows of these keyspaces, then call `then`."""
-        if not places:
-            then()
+    def clear(self, keyspaces: list[int], group: int, callback: Callable[[], None]) -> None:
+        """Delete a group's rows from these keyspaces, in order, and then call `callback`."""
+        if not keyspaces:
+            callback()
             return
-        rest = partial(self.clear, places[1:], group, then)
-        place = (places[0], group)
-        waiting = self._waiting.get(place)
+        clear_rest = partial(self.clear, keyspaces[1:], group, callback)
+        target = (keyspaces[0], group)
+        waiting = self._waiting.get(target)
         if waiting is not None:
-            waiting.append(rest)
+            waiting.append(clear_rest)
             return
-        self._waiting[place] = [rest]
-        self._page(place, None)
+        self._waiting[target] = [clear_rest]
+        self._scan_page(target, None)
 
-    def _page(self, place: _Place, after: bytes | None) -> None:
+    def _scan_page(self, target: _Target, after: bytes | None) -> None:
         self._ctx.runtime.send_request(
-            STORE, scan_for_purge(*place, after), 0, partial(self._listed, place)
+            STORE, scan_for_purge(*target, after), 0, partial(self._on_page, target)
         )
 
-    def _listed(self, place: _Place, reply: object) -> None:
-        assert isinstance(reply, ScanRecordsResult)
-        ctx, (keyspace, group) = self._ctx, place
-        if reply.keys:
-            groups = [group] * len(reply.keys)
-            checksums = [row.checksum if isinstance(row, Record) else 0 for row in reply.rows]
+    def _on_page(self, target: _Target, response: object) -> None:
+        assert isinstance(response, ScanRecordsResult)
+        ctx, (keyspace, group) = self._ctx, target
+        if response.keys:
+            groups = [group] * len(response.keys)
+            checksums = [row.checksum if isinstance(row, Record) else 0 for row in response.rows]
 
-            def dropped(found: object) -> None:
-                assert isinstance(found, PurgeRecordsResult)
-                # What stayed is damaged: a scan of keys does not tell.
-                pairs = zip(reply.keys, found.rows, strict=True)
-                stayed = [key for key, row in pairs if row is None]
-                purge_corrupt_rows(ctx.runtime, keyspace, [group] * len(stayed), stayed)
-                self._go_on(place, reply.next)
+            def on_purged(result: object) -> None:
+                assert isinstance(result, PurgeRecordsResult)
+                # The rows that were not purged are corrupt, which a keys-only scan does not detect.
+                pairs = zip(response.keys, result.rows, strict=True)
+                corrupt_keys = [key for key, row in pairs if row is None]
+                purge_corrupt_rows(ctx.runtime, keyspace, [group] * len(corrupt_keys), corrupt_keys)
+                self._continue(target, response.next)
 
             ctx.runtime.send_request(
-                STORE, PurgeRecords(keyspace, groups, reply.keys, checksums), 0, dropped
+                STORE, PurgeRecords(keyspace, groups, response.keys, checksums), 0, on_purged
             )
         else:
-            self._go_on(place, reply.next)
+            self._continue(target, response.next)
 
-    def _go_on(self, place: _Place, further: bytes | None) -> None:
-        if further is not None:
-            self._page(place, further)
+    def _continue(self, target: _Target, next_key: bytes | None) -> None:
+        if next_key is not None:
+            self._scan_page(target, next_key)
             return
-        for then in self._waiting.pop(place):
-            then()
+        for callback in self._waiting.pop(target):
+            callback()
 
 
-def _nothing() -> None:
-    """Nobody waits for it."""
+def _do_nothing() -> None:
+    """Do nothing. This is the callback for a cleanup that no caller waits for."""
 
 
-class _Receiving(Struct):
-    """One snapshot on its way."""
+class _IncomingSnapshot(Struct):
+    """The progress of one snapshot that this node is fetching."""
 
     group: RaftGroup
     sender: str
     message: Message
     snapshot: Snapshot
-    page: int = 0  # to be fetched next
+    next_chunk: int = 0  # The number of the next chunk to fetch.
     fetching: bool = False
-    storing: int = 0  # pages that the disk is asked for
-    last: bool = False  # it has been fetched
+    writes_in_flight: int = 0  # The number of chunks that are being written.
+    has_last_chunk: bool = False  # The last chunk has arrived.
     failures: int = 0
-    over: bool = False
+    finished: bool = False
 
 
-class RaftReceiving:
-    """At most one snapshot per group at a time."""
+class SnapshotReceiver:
+    """The follower's side: fetches and installs snapshots, at most one per group at a time."""
 
-    def __init__(self, ctx: Context, consensus: RaftHost) -> None:
+    def __init__(self, ctx: Context, host: RaftHost) -> None:
         """Create the receiver. It does nothing until `start` is called."""
         self._ctx = ctx
-        self._consensus = consensus
-        self._clearing = RaftClearing(ctx)
-        self._under_way: dict[GroupId, _Receiving] = {}
+        self._host = host
+        self._cleanup = GenerationCleanup(ctx)
+        self._incoming: dict[GroupId, _IncomingSnapshot] = {}
 
     def start(self) -> None:
         """Register with the Raft host, which reports snapshot announcements and loaded groups."""
-        self._consensus.on_snapshot = self._offered
-        self._consensus.on_snapshot_installed = self._installed
-        self._consensus.on_loaded = self._remove_unused
+        self._host.on_snapshot = self._on_snapshot_message
+        self._host.on_snapshot_installed = self._on_installed
+        self._host.on_loaded = self._delete_unused_generation
 
-    def _offered(self, sender: str, group: RaftGroup, message: Message) -> None:
-        """Begin to fetch, unless that snapshot is under way or nobody needs it."""
+    def _on_snapshot_message(self, sender: str, group: RaftGroup, message: Message) -> None:
+        """Start to fetch an announced snapshot, unless it is obsolete or already being fetched."""
         snapshot = message.snapshot
         assert snapshot is not None
         member = group.raft.member
-        needless = snapshot.index <= member.log.committed or message.term < member.term
-        if needless:
-            group.raft.step(message)  # which says so
+        obsolete = snapshot.index <= member.log.committed or message.term < member.term
+        if obsolete:
+            group.raft.step(message)  # Raft rejects it and responds to the sender.
             return
         if member.log.snapshot is not None:
-            return  # one is about to become the state: its rows lie where this one's would
-        known = self._under_way.get(group.id)
-        if known is not None:
-            # A later leader has other offers, perhaps of less: who led before gives no more pages.
-            if (message.term, snapshot.index) <= (known.message.term, known.snapshot.index):
+            return  # Another snapshot is being installed, and its rows occupy the next generation.
+        existing = self._incoming.get(group.id)
+        if existing is not None:
+            # A newer leader's snapshot wins even if its index is lower, because the previous leader
+            # sends no more chunks.
+            if (message.term, snapshot.index) <= (existing.message.term, existing.snapshot.index):
                 return
-            known.over = True
-        receiving = _Receiving(group, sender, message, snapshot)
-        self._under_way[group.id] = receiving
-        self._clear(receiving, partial(self._fetch, receiving))
+            existing.finished = True
+        incoming = _IncomingSnapshot(group, sender, message, snapshot)
+        self._incoming[group.id] = incoming
+        self._delete_chunks(incoming, partial(self._fetch_chunk, incoming))
 
-    def _clear(self, receiving: _Receiving, then: Callable[[], None]) -> None:
-        """Remove all pages that came so far, of this snapshot or those before.
+    def _delete_chunks(self, incoming: _IncomingSnapshot, callback: Callable[[], None]) -> None:
+        """Delete all chunks that have been received, of this snapshot or of earlier ones.
 
-        Some may still wait for the disk, which works in order: when an empty removal is done, so
-        are they, and the search for what is left sees them.
+        Some chunks may still be queued for the disk. The store executes operations in order, so an
+        empty removal serves as a barrier, and the scan that follows it sees all of them.
         """
 
-        def written(_: object) -> None:
-            if not self._dropped(receiving):
-                self._remove_unused(receiving.group, then)
+        def on_barrier(_: object) -> None:
+            if not self._is_group_unloaded(incoming):
+                self._delete_unused_generation(incoming.group, callback)
 
-        self._ctx.runtime.send_request(STORE, RemoveRows(0, [], []), 0, written)
+        self._ctx.runtime.send_request(STORE, RemoveRows(0, [], []), 0, on_barrier)
 
-    def _remove_unused(self, group: RaftGroup, then: Callable[[], None] = _nothing) -> None:
-        """Empty the generation that is not the group's state."""
-        self._clearing.clear(self._places(group), group.id[1], then)
+    def _delete_unused_generation(
+        self, group: RaftGroup, callback: Callable[[], None] = _do_nothing
+    ) -> None:
+        """Delete the rows of the generation that the group is not using."""
+        self._cleanup.clear(self._next_generation_keyspaces(group), group.id[1], callback)
 
-    def _places(self, group: RaftGroup) -> list[int]:
+    def _next_generation_keyspaces(self, group: RaftGroup) -> list[int]:
         keyspace, generation = group.id[0], group.state.generation + 1
         return [data_keyspace(keyspace, generation), session_keyspace(keyspace, generation)]
 
-    def _fetch(self, receiving: _Receiving) -> None:
-        if receiving.over or self._dropped(receiving):
+    def _fetch_chunk(self, incoming: _IncomingSnapshot) -> None:
+        if incoming.finished or self._is_group_unloaded(incoming):
             return
-        if is_disk_full_for(self._ctx.topology, self._ctx.store, receiving.group.id[0]):
-            self._give_up(receiving)  # it is offered again
+        if is_disk_full_for(self._ctx.topology, self._ctx.store, incoming.group.id[0]):
+            self._abort(incoming)  # The leader will send another snapshot later.
             return
-        receiving.fetching = True
-        ctx, (keyspace, group) = self._ctx, receiving.group.id
-        fetch = SnapshotChunkRequest(keyspace, group, receiving.snapshot.index, receiving.page)
+        incoming.fetching = True
+        ctx, (keyspace, group) = self._ctx, incoming.group.id
+        request = SnapshotChunkRequest(
+            keyspace, group, incoming.snapshot.index, incoming.next_chunk
+        )
         until_ms = ctx.runtime.now.mono_ms + ctx.config.repair_timeout_ms
         ctx.runtime.send_request(
-            receiving.sender, fetch, until_ms, partial(self._fetched, receiving)
+            incoming.sender, request, until_ms, partial(self._on_chunk, incoming)
         )
 
-    def _dropped(self, receiving: _Receiving) -> bool:
-        return self._consensus.groups.get(receiving.group.id) is not receiving.group
+    def _is_group_unloaded(self, incoming: _IncomingSnapshot) -> bool:
+        return self._host.groups.get(incoming.group.id) is not incoming.group
 
-    def _fetched(self, receiving: _Receiving, reply: object) -> None:
-        if receiving.over or self._dropped(receiving):
+    def _on_chunk(self, incoming: _IncomingSnapshot, response: object) -> None:
+        if incoming.finished or self._is_group_unloaded(incoming):
             return
-        if not isinstance(reply, SnapshotChunkResponse) or not all(map(is_intact, reply.records)):
-            receiving.failures += 1
-            if receiving.failures > limits.raft.SNAPSHOT_FETCH_ATTEMPTS_MAX:
-                self._give_up(receiving)
+        if not isinstance(response, SnapshotChunkResponse) or not all(
+            map(is_intact, response.records)
+        ):
+            incoming.failures += 1
+            if incoming.failures > limits.raft.SNAPSHOT_FETCH_ATTEMPTS_MAX:
+                self._abort(incoming)
             else:
-                again_ms = self._ctx.runtime.now.mono_ms + limits.raft.RETRY_MS * receiving.failures
-                self._ctx.runtime.call_at(again_ms, partial(self._fetch, receiving))
-        elif reply.gone:
-            self._give_up(receiving)
+                retry_at_ms = (
+                    self._ctx.runtime.now.mono_ms + limits.raft.RETRY_MS * incoming.failures
+                )
+                self._ctx.runtime.call_at(retry_at_ms, partial(self._fetch_chunk, incoming))
+        elif response.gone:
+            self._abort(incoming)
         else:
-            receiving.page += 1
-            receiving.failures = 0
-            receiving.fetching = False
-            receiving.last = reply.last
-            self._store(receiving, reply)
-            self._go_on(receiving)
+            incoming.next_chunk += 1
+            incoming.failures = 0
+            incoming.fetching = False
+            incoming.has_last_chunk = response.last
+            self._write_chunk(incoming, response)
+            self._fetch_or_install(incoming)
 
-    def _store(self, receiving: _Receiving, page: SnapshotChunkResponse) -> None:
-        """Lay a page into the next generation; nobody merges anything else into it."""
-        group = receiving.group.id[1]
-        data, sessions = self._places(receiving.group)
-        rows = [session_to_row(client, session) for client, session in page.sessions]
-        then = partial(self._stored, receiving)
+    def _write_chunk(self, incoming: _IncomingSnapshot, chunk: SnapshotChunkResponse) -> None:
+        """Write a chunk into the next generation, which has no other writer."""
+        group = incoming.group.id[1]
+        data, sessions = self._next_generation_keyspaces(incoming.group)
+        rows = [session_to_row(client, session) for client, session in chunk.sessions]
+        callback = partial(self._on_chunk_written, incoming)
         writes = [
-            MergeRecords(place, [group] * len(records), records, overwrite_corrupt=True)
-            for place, records in ((data, page.records), (sessions, rows))
+            MergeRecords(keyspace, [group] * len(records), records, overwrite_corrupt=True)
+            for keyspace, records in ((data, chunk.records), (sessions, rows))
             if records
         ]
         for write in writes[:-1]:
-            self._ctx.runtime.send_request(STORE, write, 0, _ignored)
+            self._ctx.runtime.send_request(STORE, write, 0, _ignore_result)
         if writes:
-            receiving.storing += 1
-            self._ctx.runtime.send_request(STORE, writes[-1], 0, then)
+            incoming.writes_in_flight += 1
+            self._ctx.runtime.send_request(STORE, writes[-1], 0, callback)
 
-    def _stored(self, receiving: _Receiving, reply: object) -> None:
-        del reply
-        receiving.storing -= 1
-        self._go_on(receiving)
+    def _on_chunk_written(self, incoming: _IncomingSnapshot, response: object) -> None:
+        del response
+        incoming.writes_in_flight -= 1
+        self._fetch_or_install(incoming)
 
-    def _go_on(self, receiving: _Receiving) -> None:
-        """Fetch the next page while the last ones are written, or take the whole."""
-        if receiving.over or self._dropped(receiving):
+    def _fetch_or_install(self, incoming: _IncomingSnapshot) -> None:
+        """Fetch the next chunk while earlier ones are written, or install the finished snapshot."""
+        if incoming.finished or self._is_group_unloaded(incoming):
             return
-        if not receiving.last:
-            if not receiving.fetching and receiving.storing < limits.raft.SNAPSHOT_CHUNK_WRITES_MAX:
-                self._fetch(receiving)
+        if not incoming.has_last_chunk:
+            if (
+                not incoming.fetching
+                and incoming.writes_in_flight < limits.raft.SNAPSHOT_CHUNK_WRITES_MAX
+            ):
+                self._fetch_chunk(incoming)
             return
-        if receiving.storing:
+        if incoming.writes_in_flight:
             return
-        group = receiving.group
-        group.staged_snapshot = receiving.snapshot
-        group.raft.step(receiving.message)
-        self._consensus.schedule(group.id)
-        if group.raft.member.log.snapshot is receiving.snapshot:
-            self._end(receiving)
-        else:  # the entries came all the same, or another leader
-            self._give_up(receiving)
+        group = incoming.group
+        group.staged_snapshot = incoming.snapshot
+        group.raft.step(incoming.message)
+        self._host.schedule(group.id)
+        if group.raft.member.log.snapshot is incoming.snapshot:
+            self._finish(incoming)
+        else:  # The log has caught up by other means, or the leader has changed.
+            self._abort(incoming)
 
-    def _give_up(self, receiving: _Receiving) -> None:
-        """Leave no page on the disk: perhaps it is full because of them."""
-        self._end(receiving)
-        self._clear(receiving, _nothing)
+    def _abort(self, incoming: _IncomingSnapshot) -> None:
+        """Abort a transfer and delete its chunks, which may be the reason why the disk is full."""
+        self._finish(incoming)
+        self._delete_chunks(incoming, _do_nothing)
 
-    def _end(self, receiving: _Receiving) -> None:
-        receiving.over = True
-        if self._under_way.get(receiving.group.id) is receiving:
-            del self._under_way[receiving.group.id]
+    def _finish(self, incoming: _IncomingSnapshot) -> None:
+        incoming.finished = True
+        if self._incoming.get(incoming.group.id) is incoming:
+            del self._incoming[incoming.group.id]
 
-    def _installed(self, group: RaftGroup) -> None:
-        """The generation before is of no use any more; nor is what came too late.
+    def _on_installed(self, group: RaftGroup) -> None:
+        """Clean up after a snapshot: delete the old generation, and end any other transfer.
 
-        What is cached of the present one is of the time before the last.
+        The generations alternate between two keyspaces, so cached rows of the new generation's
+        keyspace are two generations old. They are dropped.
         """
         self._ctx.store.cache.drop(data_keyspace(group.id[0], group.state.generation))
         group.bypass_cache = False
-        known = self._under_way.get(group.id)
-        if known is not None:
-            self._end(known)
-        self._remove_unused(group)
+        existing = self._incoming.get(group.id)
+        if existing is not None:
+            self._finish(existing)
+        self._delete_unused_generation(group)
         self._ctx.runtime.log_event(
             "raft_snapshot_received", group=group.id[1], index=group.state.applied
         )
 
 
-def _ignored(_: object) -> None:
-    """STORE works in order: the reply to what is asked next is all that matters."""
+def _ignore_result(_: object) -> None:
+    """Ignore the result. The store works in order, so waiting for the next write is enough."""
 
 
-GONE = SnapshotChunkResponse(True, [], [], last=False)
-Reply = Callable[[PeerResponse], None]
+SNAPSHOT_GONE = SnapshotChunkResponse(True, [], [], last=False)
+Respond = Callable[[PeerResponse], None]
 
 
-class RaftSending:
-    """Serves FetchSnapshot."""
+class SnapshotSender:
+    """The leader's side: serves the chunks of outgoing snapshots (`SnapshotChunkRequest`).
 
-    def __init__(self, runtime: Runtime, config: NodeConfig, consensus: RaftHost) -> None:
-        """Serve for the node of this context."""
+    The group is paused (`RaftGroup.paused`) while a chunk is read, so that the chunk matches the
+    applied state exactly. Each pause lasts for one disk read of bounded size. The next chunk is
+    read while the previous one is in flight.
+
+    A leader that finds a corrupt row cannot provide a snapshot, and the follower that needs one may
+    be required for a majority. The leader therefore transfers leadership to another member.
+    """
+
+    def __init__(self, runtime: Runtime, config: NodeConfig, host: RaftHost) -> None:
+        """Serve the snapshots of the groups of `host`."""
         self._runtime = runtime
         self._config = config
-        self._consensus = consensus
+        self._host = host
 
-    def fetch(self, sender: str, message: SnapshotChunkRequest, reply: Reply) -> None:
-        """Answer with the page asked for: the next one, or the last one again."""
-        group = self._consensus.groups.get((message.keyspace, message.group))
-        member = None if group is None else _offered_to(group, sender, message.index)
-        offer = None if group is None or member is None else group.outgoing_snapshots.get(member)
-        if group is None or member is None or offer is None or offer.index != message.index:
-            reply(GONE)
+    def serve_chunk(self, sender: str, message: SnapshotChunkRequest, respond: Respond) -> None:
+        """Respond with the requested chunk, which must be the next one or a repeat of the last one."""
+        group = self._host.groups.get((message.keyspace, message.group))
+        member = None if group is None else _find_recipient(group, sender, message.index)
+        outgoing = None if group is None or member is None else group.outgoing_snapshots.get(member)
+        if group is None or member is None or outgoing is None or outgoing.index != message.index:
+            respond(SNAPSHOT_GONE)
             return
-        offer.used_ms = self._runtime.now.mono_ms
-        if message.chunk != offer.pages:
-            # Only the last one can be given again: what it came from may have changed.
-            again = offer.last_page if message.chunk == offer.pages - 1 else None
-            reply(again or GONE)
-        elif offer.ahead is not None:
-            self._give(group, member, offer, offer.ahead, [reply])
+        outgoing.last_used_ms = self._runtime.now.mono_ms
+        if message.chunk != outgoing.chunks_sent:
+            # Only the last chunk can be repeated, because the rows of earlier ones may have
+            # changed.
+            repeated = outgoing.last_chunk if message.chunk == outgoing.chunks_sent - 1 else None
+            respond(repeated or SNAPSHOT_GONE)
+        elif outgoing.prefetched is not None:
+            self._send_chunk(group, member, outgoing, outgoing.prefetched, [respond])
         else:
-            offer.waiting.append(reply)
-            self._read_next(group, member, offer)
+            outgoing.waiting.append(respond)
+            self._schedule_read(group, member, outgoing)
 
-    def _give(
+    def _send_chunk(
         self,
         group: RaftGroup,
         member: MemberId,
-        offer: Offer,
-        page: SnapshotChunkResponse,
-        to: list[Reply],
+        outgoing: OutgoingSnapshot,
+        chunk: SnapshotChunkResponse,
+        responders: list[Respond],
     ) -> None:
-        """Let a page leave, and read the next one meanwhile."""
-        offer.give(page)
-        if not page.last:  # else the follower's own answer ends it, once all is in place there
-            self._read_next(group, member, offer)
-        for reply in to:
-            reply(page)
+        """Send a chunk, and start to read the next one."""
+        outgoing.mark_sent(chunk)
+        # After the last chunk, the follower's Raft response ends the transfer, once it has
+        # installed the snapshot.
+        if not chunk.last:
+            self._schedule_read(group, member, outgoing)
+        for respond in responders:
+            respond(chunk)
 
-    def _read_next(self, group: RaftGroup, member: MemberId, offer: Offer) -> None:
-        if not offer.reading:
-            offer.reading = True
-            group.pause_between_writes(partial(self._read, group, member, offer))
-            self._consensus.schedule(group.id)
+    def _schedule_read(
+        self, group: RaftGroup, member: MemberId, outgoing: OutgoingSnapshot
+    ) -> None:
+        if not outgoing.reading:
+            outgoing.reading = True
+            group.pause_between_writes(partial(self._read_chunk, group, member, outgoing))
+            self._host.schedule(group.id)
 
-    def _read(self, group: RaftGroup, member: MemberId, offer: Offer) -> None:
-        """Read the next page; the group is paused until it is here."""
-        if group.outgoing_snapshots.get(member) is not offer:  # given up meanwhile
+    def _read_chunk(self, group: RaftGroup, member: MemberId, outgoing: OutgoingSnapshot) -> None:
+        """Scan the rows for the next chunk. The group stays paused until the scan returns."""
+        # The snapshot was aborted in the meantime.
+        if group.outgoing_snapshots.get(member) is not outgoing:
             group.paused = False
-            self._consensus.schedule(group.id)
-            _end(offer)
+            self._host.schedule(group.id)
+            _fail_waiting_requests(outgoing)
             return
         keyspace, number = group.id
-        place = session_keyspace if offer.part is offer.sessions else data_keyspace
+        keyspace_of = (
+            session_keyspace if outgoing.current_scan is outgoing.sessions else data_keyspace
+        )
         scan = ScanRecords(
-            place(keyspace, offer.generation),
+            keyspace_of(keyspace, outgoing.generation),
             [number],
             b"",
-            offer.part.read_to,
+            outgoing.current_scan.read_to,
             None,
-            min(offer.part.rows_max, self._config.raft_page_rows),
-            offer.part.room_bytes,
+            min(outgoing.current_scan.rows_max, self._config.raft_page_rows),
+            outgoing.current_scan.free_chunk_bytes,
         )
-        self._runtime.send_request(STORE, scan, 0, partial(self._have, group, member, offer))
+        self._runtime.send_request(
+            STORE, scan, 0, partial(self._on_chunk_read, group, member, outgoing)
+        )
 
-    def _have(self, group: RaftGroup, member: MemberId, offer: Offer, found: object) -> None:
-        assert isinstance(found, ScanRecordsResult)
+    def _on_chunk_read(
+        self, group: RaftGroup, member: MemberId, outgoing: OutgoingSnapshot, result: object
+    ) -> None:
+        assert isinstance(result, ScanRecordsResult)
         group.paused = False
-        self._consensus.schedule(group.id)
-        offer.reading = False
-        page = offer.take(found)
-        if page is None:
+        self._host.schedule(group.id)
+        outgoing.reading = False
+        chunk = outgoing.build_chunk(result)
+        if chunk is None:
             self._runtime.log_event("raft_snapshot_corrupt", group=group.id[1])
-            if group.outgoing_snapshots.get(member) is offer:
+            if group.outgoing_snapshots.get(member) is outgoing:
                 group.end_outgoing_snapshot(member, failed=True)
-                self._let_another_lead(group, member)
-            _end(offer)
-        elif offer.waiting:
-            waiting, offer.waiting = offer.waiting, []
-            self._give(group, member, offer, page, waiting)
+                self._transfer_leadership(group, member)
+            _fail_waiting_requests(outgoing)
+        elif outgoing.waiting:
+            waiting, outgoing.waiting = outgoing.waiting, []
+            self._send_chunk(group, member, outgoing, chunk, waiting)
         else:
-            offer.ahead = page
+            outgoing.prefetched = chunk
 
-    def _let_another_lead(self, group: RaftGroup, needy: MemberId) -> None:
-        """Hand a group over, but not again and again: the others may have damaged rows as well."""
+    def _transfer_leadership(self, group: RaftGroup, follower: MemberId) -> None:
+        """Transfer leadership to a member other than the follower that needs the snapshot.
+
+        Transfers are rate-limited, because the other members may have corrupt rows too.
+        """
         if self._runtime.now.mono_ms >= group.transfer_backoff_until_ms:
             group.transfer_backoff_until_ms = (
                 self._runtime.now.mono_ms + self._config.raft_balance_ms
             )
-            others = [node for node in group.nodes.values() if node != group.nodes.get(needy)]
-            self._consensus.leadership.transfer_to_any(group, tuple(others))
+            others = [node for node in group.nodes.values() if node != group.nodes.get(follower)]
+            self._host.leadership.transfer_to_any(group, tuple(others))
 
 
-def _end(offer: Offer) -> None:
-    """Tell whoever waits that there is no such snapshot any more."""
-    waiting, offer.waiting = offer.waiting, []
-    for reply in waiting:
-        reply(GONE)
+def _fail_waiting_requests(outgoing: OutgoingSnapshot) -> None:
+    """Respond to all waiting requests that the snapshot is no longer available."""
+    waiting, outgoing.waiting = outgoing.waiting, []
+    for respond in waiting:
+        respond(SNAPSHOT_GONE)
 
 
-def _offered_to(group: RaftGroup, node: str, index: int) -> MemberId | None:
-    """Return the member of a node that was offered this snapshot; a former one may have others."""
-    offered = [m for m, offer in group.outgoing_snapshots.items() if offer.index == index]
-    return next((m for m in reversed(offered) if group.nodes.get(m) == node), None)
+def _find_recipient(group: RaftGroup, node: str, index: int) -> MemberId | None:
+    """Return the member on a node that the snapshot at `index` is for, or None.
+
+    An earlier member on the same node may still have a snapshot of its own.
+    """
+    candidates = [m for m, outgoing in group.outgoing_snapshots.items() if outgoing.index == index]
+    return next((m for m in reversed(candidates) if group.nodes.get(m) == node), None)

@@ -145,7 +145,7 @@ class RaftTransport:
                 continue
             if message.kind is MessageType.SNAPSHOT:
                 snapshot = group.outgoing_snapshots.get(message.to)
-                if snapshot is None or not (snapshot.pages or snapshot.reading):
+                if snapshot is None or not (snapshot.chunks_sent or snapshot.reading):
                     group.raft.report_snapshot(message.to, failed=True)
                     self._schedule(group_id)
             elif message.kind is MessageType.APPEND:

@@ -37,7 +37,7 @@ from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.raft import ForwardReadRequest, ForwardReadResponse, RaftResult
 from dynakv.node.messages.topology import RebalanceStatusRequest, RebalanceStatusResponse
 from dynakv.node.multiraft.group import GroupId, RaftGroup
-from dynakv.node.multiraft.router import Ended, Errand, RequestIds
+from dynakv.node.multiraft.router import AttemptCallback, LeaderRequest, RequestIds
 from dynakv.node.multiraft.service import MultiRaft
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
@@ -87,7 +87,7 @@ class Deciding:
     ) -> None:
         """Call `found` with the node that makes layouts, or `failed` with why it is not known."""
         search = _Search(self._ctx.node_id, self._placement, deadline_ms, found, failed)
-        self._raft.router.go(search)
+        self._raft.router.submit(search)
 
     # --- deciding ----------------------------------------------------------------------------
 
@@ -99,15 +99,15 @@ class Deciding:
         """
         ctx, group = self._ctx, self._group
         assert group is not None
-        client, sequence, settled_below = self._ids.take()
+        client, sequence, settled_below = self._ids.allocate()
         operations = meta_group.commit_operations(layout, self._decided)
-        issued_ms = self._raft.router.ahead_ms(group.id) or ctx.clock.wall_now_ms()
+        issued_ms = self._raft.router.future_group_time_ms(group.id) or ctx.clock.wall_now_ms()
         command = RaftCommand(
             0, ctx.clock.writer, operations, client, sequence, settled_below, issued_ms, False
         )
 
         def ended(outcome: tuple[OperationResult, ...] | RaftResult) -> None:
-            self._ids.settle(client, sequence)
+            self._ids.release(client, sequence)
             if isinstance(outcome, tuple) and all(isinstance(one, Applied) for one in outcome):
                 self._decided = layout.epoch
                 then(None)
@@ -179,7 +179,7 @@ def _failure(outcome: tuple[OperationResult, ...] | RaftResult) -> Failure:
     )
 
 
-class _Search(Errand):
+class _Search(LeaderRequest):
     """Looks for the leader of the meta group: whoever proves to lead it by a read."""
 
     __slots__ = ("_failed", "_found", "_node_id")
@@ -197,26 +197,26 @@ class _Search(Errand):
         self._found = found
         self._failed = failed
 
-    def run_here(self, group: RaftGroup, ended: Ended) -> None:
+    def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
         def confirmed(verdict: RaftResult) -> None:
-            late = self.over
-            ended(verdict)
+            late = self.finished
+            on_done(verdict)
             if verdict is RaftResult.OK and not late:
                 self._found(self._node_id)
 
         group.confirm_read(confirmed)
 
-    def message(self) -> ForwardReadRequest:
-        keyspace, group = self.where
+    def build_message(self) -> ForwardReadRequest:
+        keyspace, group = self.group_id
         return ForwardReadRequest(keyspace, self.placement.epoch, group, [meta_group.EPOCH_KEY])
 
-    def took(self, reply: object) -> tuple[RaftResult, str]:
-        assert isinstance(reply, ForwardReadResponse)
-        if reply.status is RaftResult.OK and not reply.leader:
+    def handle_response(self, response: object) -> tuple[RaftResult, str]:
+        assert isinstance(response, ForwardReadResponse)
+        if response.status is RaftResult.OK and not response.leader:
             return RaftResult.NOT_LEADER, ""  # it ceased to lead while it read
-        if reply.status is RaftResult.OK and not self.over:
-            self._found(NodeId(reply.leader))
-        return reply.status, reply.leader
+        if response.status is RaftResult.OK and not self.finished:
+            self._found(NodeId(response.leader))
+        return response.status, response.leader
 
     def fail(self, leader: str) -> None:
         del leader

@@ -9,7 +9,7 @@ from dynakv.limits.defaults import RAFT_TICK_MS
 from dynakv.limits.raft import CAMPAIGN_RETRY_TICKS
 from dynakv.node.multiraft.group import RaftGroup
 from dynakv.node.multiraft.leadership import preferred_leaders
-from dynakv.node.multiraft.snapshot import Offer
+from dynakv.node.multiraft.snapshot import OutgoingSnapshot
 from dynakv.node.node import Node
 from tests.support.raft_cluster import RaftNodes
 
@@ -80,7 +80,9 @@ def test_a_leader_keeps_a_group_while_its_snapshot_is_on_its_way() -> None:
     other = nodes.others(KEY)[0]
     take(nodes, other)
     group = nodes.member(other, KEY)
-    group.outgoing_snapshots[MemberId(9)] = Offer(group.state.applied, 0, 0, nodes.now.mono_ms)
+    group.outgoing_snapshots[MemberId(9)] = OutgoingSnapshot(
+        group.state.applied, 0, 0, nodes.now.mono_ms
+    )
     assert nodes.nodes[other].rebalance_leaders(None, nodes.clock_of(other)) == 0
     group.outgoing_snapshots.clear()
     assert nodes.nodes[other].rebalance_leaders(None, nodes.clock_of(other)) == 1

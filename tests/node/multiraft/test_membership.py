@@ -429,7 +429,7 @@ def test_a_member_without_a_leader_learns_who_the_others_are_now() -> None:
     me = behind.raft.member.id
     ask = RaftJoinRequest([group.id[0]], [group.id[1]], [me], 5, [1])
     outcome = outcome_at(cluster, str(group.leader), ask)
-    cluster.nodes[name].raft._removal._answered(ask, RaftJoinResponse([outcome]))
+    cluster.nodes[name].raft._removal._on_query_response(ask, RaftJoinResponse([outcome]))
     assert behind.nodes == group.nodes
 
 
@@ -489,7 +489,7 @@ def test_a_newcomer_that_nobody_has_admitted_yet_can_go_again() -> None:
     raft = cluster.nodes["n4"].raft
     while not raft.former_groups():
         cluster.pass_ms(10)
-    raft._rejoin._ask()  # its next look comes before that of those who leave
+    raft._rejoin._send_join_requests()  # its next look comes before that of those who leave
     finish(cluster)
     assert [m.node_id for m in cluster.nodes["n1"].layout.members] == ["n1", "n2", "n3"]
 

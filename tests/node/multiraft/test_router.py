@@ -24,7 +24,7 @@ from dynakv.node.messages.effects import Now
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.raft import ForwardProposeRequest, ForwardProposeResponse, RaftResult
 from dynakv.node.multiraft.group import RaftGroup
-from dynakv.node.multiraft.router import Ended, Errand, RequestIds
+from dynakv.node.multiraft.router import AttemptCallback, LeaderRequest, RequestIds
 from tests.support.raft_cluster import RaftNodes
 
 
@@ -138,7 +138,7 @@ def test_a_busy_leader_is_asked_less_and_less_often() -> None:
     assert isinstance(part, ExecuteResponse)
 
 
-E = TypeVar("E", bound=Errand)
+E = TypeVar("E", bound=LeaderRequest)
 
 
 def sent(nodes: RaftNodes, kind: type[E]) -> E:
@@ -146,18 +146,18 @@ def sent(nodes: RaftNodes, kind: type[E]) -> E:
     node = nodes.nodes[nodes.leader(b"k")]
     placement = node.context.topology.by_name["default"]
     errand = kind(placement, nodes.group_of(b"k"), nodes.now.mono_ms + 10_000)
-    node.raft.router.go(errand)
+    node.raft.router.submit(errand)
     return errand
 
 
-class NoRoom(Errand):
+class NoRoom(LeaderRequest):
     """What its leader always refuses."""
 
     tries = 0
 
-    def run_here(self, group: RaftGroup, ended: Ended) -> None:
+    def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
         self.tries += 1
-        ended(RaftResult.BUSY)
+        on_done(RaftResult.BUSY)
 
 
 def test_where_no_payload_travels_a_busy_leader_is_asked_at_every_look() -> None:
@@ -167,17 +167,17 @@ def test_where_no_payload_travels_a_busy_leader_is_asked_at_every_look() -> None
     assert errand.tries == 11
 
 
-class Easy(Errand):
+class Easy(LeaderRequest):
     """What its leader does at once."""
 
-    def run_here(self, group: RaftGroup, ended: Ended) -> None:
-        ended(RaftResult.OK)
+    def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
+        on_done(RaftResult.OK)
 
 
 def test_what_is_done_is_not_kept_until_its_deadline() -> None:
     nodes = RaftNodes()
     errand = sent(nodes, Easy)
-    assert errand.over
+    assert errand.finished
     kept = ref(errand)
     del errand
     assert kept() is None
@@ -253,7 +253,7 @@ def test_no_id_comes_twice_and_none_is_further_ahead_than_outcomes_are_kept(
     seen: set[tuple[int, int]] = set()
     for step in steps:
         if step < 7 or not open_ids:
-            client, sequence, settled = ids.take()
+            client, sequence, settled = ids.allocate()
             assert (client, sequence) not in seen
             seen.add((client, sequence))
             open_ids.append((client, sequence))
@@ -261,23 +261,23 @@ def test_no_id_comes_twice_and_none_is_further_ahead_than_outcomes_are_kept(
             assert settled == min(mine)
             assert sequence - settled < limits.raft.SESSION_RESULTS_MAX
         else:
-            ids.settle(*open_ids.pop(step % len(open_ids)))
+            ids.release(*open_ids.pop(step % len(open_ids)))
 
 
 def test_lives_and_nodes_have_clients_of_their_own() -> None:
-    clients = {RequestIds(life).take()[0] for life in range(4)}
+    clients = {RequestIds(life).allocate()[0] for life in range(4)}
     assert len(clients) == 4
     assert 0 not in clients
 
 
 def test_one_slow_request_holds_up_its_lane_only() -> None:
     ids = RequestIds(1)
-    slow = ids.take()
+    slow = ids.allocate()
     used = {slow[0]}
     for _ in range(3 * limits.raft.REQUEST_ID_WINDOW):
-        client, sequence, _ = ids.take()
+        client, sequence, _ = ids.allocate()
         used.add(client)
-        ids.settle(client, sequence)
+        ids.release(client, sequence)
     assert len(used) == 2
-    ids.settle(*slow[:2])
-    ids.settle(99, 1)  # of somebody else
+    ids.release(*slow[:2])
+    ids.release(99, 1)  # of somebody else

@@ -3,7 +3,7 @@
 from dynakv.core.statemachine.commands import OperationResult, Put, RaftCommand
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.raft import ForwardProposeRequest, ForwardProposeResponse, RaftResult
-from dynakv.node.multiraft.router import CommandErrand
+from dynakv.node.multiraft.router import ProposeRequest
 from tests.support.raft_cluster import RaftNodes
 
 CONTEXT = RaftNodes().nodes["n1"].context
@@ -24,26 +24,27 @@ class Caller:
         self.failures.append((entries, failure.kind))
 
 
-def errand(caller: Caller) -> CommandErrand:
+def errand(caller: Caller) -> ProposeRequest:
     commands = {entry: RaftCommand(0, 0, (Put(b"k", b"v"),), 1, entry) for entry in (3, 5, 8)}
-    return CommandErrand(CONTEXT, PLACEMENT, 4, 1_000, commands, caller.done, caller.failed)
+    return ProposeRequest(CONTEXT, PLACEMENT, 4, 1_000, commands, caller.done, caller.failed)
 
 
 def test_only_what_was_not_decided_is_asked_again() -> None:
     caller = Caller()
     mine = errand(caller)
-    assert len(mine.message().commands) == 3
+    assert len(mine.build_message().commands) == 3
     verdicts = [RaftResult.OK, RaftResult.BUSY, RaftResult.UNKNOWN]
-    assert mine.took(ForwardProposeResponse(verdicts, [(), (), ()], "n2")) == (
+    assert mine.handle_response(ForwardProposeResponse(verdicts, [(), (), ()], "n2")) == (
         RaftResult.UNKNOWN,
         "n2",
     )
     assert caller.ran == [3]
-    again = mine.message()
+    again = mine.build_message()
     assert isinstance(again, ForwardProposeRequest)
     assert [command.sequence for command in again.commands] == [5, 8]
     assert (
-        mine.took(ForwardProposeResponse([RaftResult.OK] * 2, [(), ()], "n2"))[0] is RaftResult.OK
+        mine.handle_response(ForwardProposeResponse([RaftResult.OK] * 2, [(), ()], "n2"))[0]
+        is RaftResult.OK
     )
     assert caller.ran == [3, 5, 8]
 
@@ -57,7 +58,7 @@ def test_the_failure_says_whether_anything_may_have_been_done() -> None:
     ):
         caller = Caller()
         mine = errand(caller)
-        mine.perhaps, mine.last_verdict = perhaps, last
+        mine.maybe_applied, mine.last_status = perhaps, last
         mine.fail("n3")
         assert caller.failures == [([3, 5, 8], kind)]
 
@@ -65,7 +66,7 @@ def test_the_failure_says_whether_anything_may_have_been_done() -> None:
 def test_what_is_decided_after_the_deadline_is_told_to_nobody() -> None:
     caller = Caller()
     mine = errand(caller)
-    mine.message()
-    mine.over = True
-    mine.took(ForwardProposeResponse([RaftResult.OK] * 3, [(), (), ()], ""))
+    mine.build_message()
+    mine.finished = True
+    mine.handle_response(ForwardProposeResponse([RaftResult.OK] * 3, [(), (), ()], ""))
     assert caller.ran == []

@@ -12,7 +12,13 @@ from dynakv.core.raft.messages import ConfState, MemberId, Snapshot
 from dynakv.core.record import CORRUPT, Record, Row, make_record
 from dynakv.core.statemachine.schema import GroupState, number_key, session_to_row
 from dynakv.core.store.operations import ScanRecordsResult
-from dynakv.node.multiraft.snapshot import Offer, outdated, snapshot_of, state_after, time_of
+from dynakv.node.multiraft.snapshot import (
+    OutgoingSnapshot,
+    create_snapshot,
+    snapshot_group_time,
+    snapshots_to_abort,
+    state_after_snapshot,
+)
 
 KEYS = [b"%02d" % i for i in range(12)]
 
@@ -40,13 +46,13 @@ def test_all_pages_together_are_the_state_at_the_beginning(
 ) -> None:
     rows: dict[bytes, Row] = {key: row(key, 1) for key in sorted(begin)}
     first = dict(rows)
-    offer = Offer(5, 0, 0, 0)
+    offer = OutgoingSnapshot(5, 0, 0, 0)
     shown: list[Record] = []
     time = 1
 
     def take() -> None:
-        if offer.part is offer.data:
-            page = offer.take(page_of(rows, offer.data.read_to, count))
+        if offer.current_scan is offer.data:
+            page = offer.build_chunk(page_of(rows, offer.data.read_to, count))
             assert page is not None
             shown.extend(page.records)
 
@@ -57,26 +63,26 @@ def test_all_pages_together_are_the_state_at_the_beginning(
             continue
         before = rows.get(key)
         assert before is None or isinstance(before, Record)
-        offer.changed({key: before}, {})
+        offer.save_old_rows({key: before}, {})
         if what == "put":
             rows[key] = row(key, time)
         else:
             rows.pop(key, None)
-    while offer.part is offer.data:
+    while offer.current_scan is offer.data:
         take()
     assert len(shown) == len(first)
     assert {r.key: r for r in shown} == first
 
 
 def test_what_changed_is_shown_in_pages_that_fit_a_message() -> None:
-    offer = Offer(5, 0, 0, 0)
+    offer = OutgoingSnapshot(5, 0, 0, 0)
     large = {key: make_record(key, bytes(3 << 20), 0, 1, 1) for key in KEYS}
-    offer.changed(large, {})  # all of it was deleted
+    offer.save_old_rows(large, {})  # all of it was deleted
     small = [b"s%04d" % i for i in range(limits.raft.SNAPSHOT_CHUNK_ROWS_MAX + 9)]
-    offer.changed({key: row(key, 1) for key in small}, {})
+    offer.save_old_rows({key: row(key, 1) for key in small}, {})
     shown: list[Record] = []
-    while offer.part is offer.data:
-        page = offer.take(ScanRecordsResult([], [], None))
+    while offer.current_scan is offer.data:
+        page = offer.build_chunk(ScanRecordsResult([], [], None))
         assert page is not None
         assert (
             sum(len(r.value or b"") for r in page.records) <= limits.raft.SNAPSHOT_CHUNK_BYTES_MAX
@@ -84,64 +90,68 @@ def test_what_changed_is_shown_in_pages_that_fit_a_message() -> None:
         assert len(page.records) <= limits.raft.SNAPSHOT_CHUNK_ROWS_MAX
         shown += page.records
     assert [r.key for r in shown] == KEYS + small
-    assert offer.held_bytes == 0
+    assert offer.memory_bytes == 0
 
 
 def test_sessions_follow_the_records_and_end_it() -> None:
-    offer = Offer(5, 0, 0, 0)
-    data = offer.take(ScanRecordsResult([], [], None))
+    offer = OutgoingSnapshot(5, 0, 0, 0)
+    data = offer.build_chunk(ScanRecordsResult([], [], None))
     assert data is not None
     assert not data.last
     session = session_to_row(7, b"s")
-    last = offer.take(ScanRecordsResult([number_key(7)], [session], None))
+    last = offer.build_chunk(ScanRecordsResult([number_key(7)], [session], None))
     assert last is not None
     assert (last.sessions, last.last) == ([(7, b"s")], True)
-    assert offer.give(data) is data
-    assert offer.give(last) is last
-    assert (offer.pages, offer.last_page) == (2, last)
+    assert offer.mark_sent(data) is data
+    assert offer.mark_sent(last) is last
+    assert (offer.chunks_sent, offer.last_chunk) == (2, last)
 
 
 def test_a_damaged_row_ends_it_and_so_does_too_much_that_changed() -> None:
-    assert Offer(5, 0, 0, 0).take(ScanRecordsResult([b"k"], [CORRUPT], None)) is None
-    offer = Offer(5, 0, 0, 0)
+    assert (
+        OutgoingSnapshot(5, 0, 0, 0).build_chunk(ScanRecordsResult([b"k"], [CORRUPT], None)) is None
+    )
+    offer = OutgoingSnapshot(5, 0, 0, 0)
     big = make_record(b"k", b"x" * (8 << 20), 0, 1, 1)
     for i in range(limits.raft.SNAPSHOT_SHADOW_BYTES_MAX // (8 << 20)):
-        assert not offer.too_large
-        offer.changed({b"%d" % i: big}, {})
-    assert offer.too_large
+        assert not offer.is_too_large
+        offer.save_old_rows({b"%d" % i: big}, {})
+    assert offer.is_too_large
 
 
 def test_where_all_offers_of_a_node_hold_too_much_one_ends() -> None:
-    offers = {((1, group), MemberId(1)): Offer(1, 0, 0, 100 * group) for group in (1, 2, 3)}
+    offers = {
+        ((1, group), MemberId(1)): OutgoingSnapshot(1, 0, 0, 100 * group) for group in (1, 2, 3)
+    }
     first, second, _ = offers
-    assert outdated(offers, 150) == [first]
+    assert snapshots_to_abort(offers, 150) == [first]
     for offer in offers.values():
         offer.log_bytes = limits.raft.ALL_LOGS_BYTES_MAX // 3
-    assert outdated(offers, 0) == []
-    offers[second].changed({b"k": make_record(b"k", b"x", 0, 1, 1)}, {})
-    assert outdated(offers, 0) == [second]
+    assert snapshots_to_abort(offers, 0) == []
+    offers[second].save_old_rows({b"k": make_record(b"k", b"x", 0, 1, 1)}, {})
+    assert snapshots_to_abort(offers, 0) == [second]
     del offers[second]
-    assert outdated(offers, 0) == []
+    assert snapshots_to_abort(offers, 0) == []
 
 
 def test_the_offer_that_got_furthest_is_finished_though_it_holds_most() -> None:
-    offers = {((1, group), MemberId(1)): Offer(1, 0, 0, 0) for group in (1, 2, 3)}
+    offers = {((1, group), MemberId(1)): OutgoingSnapshot(1, 0, 0, 0) for group in (1, 2, 3)}
     old, young, middle = offers.values()
-    old.pages, young.pages, middle.pages = 90, 1, 10
+    old.chunks_sent, young.chunks_sent, middle.chunks_sent = 90, 1, 10
     old.log_bytes = limits.raft.ALL_LOGS_BYTES_MAX * 3 // 4
     young.log_bytes = middle.log_bytes = limits.raft.ALL_LOGS_BYTES_MAX // 5
-    assert outdated(offers, 0) == [list(offers)[1]]
+    assert snapshots_to_abort(offers, 0) == [list(offers)[1]]
     middle.log_bytes *= 2
-    assert outdated(offers, 0) == [list(offers)[1], list(offers)[2]]
+    assert snapshots_to_abort(offers, 0) == [list(offers)[1], list(offers)[2]]
 
 
 def test_what_was_given_out_counts_no_more() -> None:
-    offer = Offer(5, 0, 0, 0)
+    offer = OutgoingSnapshot(5, 0, 0, 0)
     large = make_record(b"b", bytes(limits.raft.SNAPSHOT_SHADOW_BYTES_MAX), 0, 1, 1)
-    offer.changed({b"b": large}, {})
-    assert offer.too_large
-    offer.take(ScanRecordsResult([], [], b"b"))
-    assert offer.held_bytes == 0  # nor does its key, though no page had it
+    offer.save_old_rows({b"b": large}, {})
+    assert offer.is_too_large
+    offer.build_chunk(ScanRecordsResult([], [], b"b"))
+    assert offer.memory_bytes == 0  # nor does its key, though no page had it
 
 
 def test_an_offer_outlasts_writes_to_many_times_as_much_as_it_may_keep() -> None:
@@ -149,15 +159,15 @@ def test_an_offer_outlasts_writes_to_many_times_as_much_as_it_may_keep() -> None
     keys = [b"%04d" % i for i in range(4 * limits.raft.SNAPSHOT_SHADOW_BYTES_MAX // len(value))]
     first = {key: Record(key, value, 1, 1, 0, 1, 1, 0) for key in keys}
     rows: dict[bytes, Row] = dict(first)
-    offer = Offer(5, 0, 0, 0)
+    offer = OutgoingSnapshot(5, 0, 0, 0)
     shown: list[Record] = []
-    while offer.part is offer.data:
+    while offer.current_scan is offer.data:
         for key in keys[-3:]:  # those that would be read last
-            offer.changed({key: first[key]}, {})
+            offer.save_old_rows({key: first[key]}, {})
             rows[key] = row(key, 2)
         del keys[-3:]
-        assert offer.held_bytes < limits.raft.SNAPSHOT_CHUNK_BYTES_MAX
-        page = offer.take(page_of(rows, offer.data.read_to, 4))
+        assert offer.memory_bytes < limits.raft.SNAPSHOT_CHUNK_BYTES_MAX
+        page = offer.build_chunk(page_of(rows, offer.data.read_to, 4))
         assert page is not None
         shown += page.records
     assert sorted(shown, key=lambda record: record.key) == list(first.values())
@@ -169,14 +179,14 @@ STATE = GroupState(
 
 
 def test_a_receiver_stands_where_the_sender_stood_and_keeps_its_own_name_and_vote() -> None:
-    snapshot = snapshot_of(STATE, 6)
-    assert time_of(snapshot) == STATE.time
+    snapshot = create_snapshot(STATE, 6)
+    assert snapshot_group_time(snapshot) == STATE.time
     mine = replace(STATE, member_id=MemberId(9), applied=3, commit=3, last=4, time=1, generation=0)
-    after = state_after(mine, snapshot)
+    after = state_after_snapshot(mine, snapshot)
     assert (after.applied, after.commit, after.last, after.offset) == (88, 88, 88, 88)
     assert (after.offset_term, after.time, after.generation) == (6, STATE.time, 1)
     assert (after.member_id, after.term, after.vote) == (9, 7, 2)
 
 
 def test_what_is_none_of_ours_has_no_time() -> None:
-    assert time_of(Snapshot(1, 1, ConfState(), b"\xc1")) is None
+    assert snapshot_group_time(Snapshot(1, 1, ConfState(), b"\xc1")) is None

@@ -20,8 +20,8 @@ from dynakv.core.store.operations import MergeRecords, ScanRecords
 from dynakv.node.messages.client import PutRequest
 from dynakv.node.messages.effects import STORE, SendRequest
 from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
-from dynakv.node.multiraft.snapshot import Offer, snapshot_of
-from dynakv.node.multiraft.snapshot_transfer import GONE, RaftClearing
+from dynakv.node.multiraft.snapshot import OutgoingSnapshot, create_snapshot
+from dynakv.node.multiraft.snapshot_transfer import SNAPSHOT_GONE, GenerationCleanup
 from tests.node.multiraft.test_membership import until_back, wipe
 from tests.support.raft_cluster import RaftNodes
 
@@ -37,7 +37,7 @@ def test_every_row_of_the_places_goes_damaged_ones_too() -> None:
                 rows[place, group, b"%d" % i] = make_record(b"%d" % i, b"v", 0, 1, 1)
     rows[PLACE, 0, b"7"] = operations.Record(b"7", b"w", 1, 1, 0, 1, 1, 99)
     done: list[int] = []
-    clearing = RaftClearing(nodes.nodes["n1"].context)
+    clearing = GenerationCleanup(nodes.nodes["n1"].context)
     clearing.clear([PLACE, OTHER], 0, lambda: done.append(1))
     clearing.clear([PLACE], 0, lambda: done.append(2))
     nodes.run()
@@ -48,7 +48,7 @@ def test_every_row_of_the_places_goes_damaged_ones_too() -> None:
 
 def test_nothing_to_clear_is_done_at_once() -> None:
     done: list[int] = []
-    RaftClearing(RaftNodes().nodes["n1"].context).clear([], 0, lambda: done.append(1))
+    GenerationCleanup(RaftNodes().nodes["n1"].context).clear([], 0, lambda: done.append(1))
     assert done == [1]
 
 
@@ -196,7 +196,7 @@ def test_an_offer_is_ignored_while_another_one_becomes_the_state() -> None:
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
     group = nodes.member(follower, b"k")
     member = group.raft.member
-    data = snapshot_of(group.state, 1).data
+    data = create_snapshot(group.state, 1).data
     index = group.state.applied + 50
     member.log.snapshot = Snapshot(index, member.term, group.state.membership, data)
     newer = Snapshot(index + 9, member.term, group.state.membership, data)
@@ -218,7 +218,7 @@ def test_the_offer_of_a_later_leader_replaces_one_of_more() -> None:
     nodes.hold(later, SnapshotChunkRequest)
 
     def offer(sender: str, term: int, index: int) -> None:
-        data = snapshot_of(state, 1).data
+        data = create_snapshot(state, 1).data
         snapshot = Snapshot(state.applied + index, term, state.membership, data)
         message = Message(MessageType.SNAPSHOT, member.id, member.lead, term, snapshot=snapshot)
         nodes.nodes[follower].raft.host.on_snapshot(sender, group, message)
@@ -319,7 +319,9 @@ def offered() -> tuple[RaftNodes, str, str, SnapshotChunkRequest]:
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
     group = nodes.member(leader, b"k")
     member = next(m for m, node in group.nodes.items() if node == follower)
-    group.outgoing_snapshots[member] = Offer(group.state.applied, 0, 0, nodes.now.mono_ms)
+    group.outgoing_snapshots[member] = OutgoingSnapshot(
+        group.state.applied, 0, 0, nodes.now.mono_ms
+    )
     return nodes, leader, follower, SnapshotChunkRequest(*group.id, group.state.applied, 0)
 
 
@@ -342,7 +344,7 @@ def test_pages_come_in_order_and_the_last_one_again() -> None:
     assert isinstance(last, SnapshotChunkResponse)
     assert last.last
     assert len(last.sessions) == 1
-    assert fetch(nodes, leader, follower, first) == GONE
+    assert fetch(nodes, leader, follower, first) == SNAPSHOT_GONE
 
 
 def test_a_page_that_is_asked_for_twice_at_once_is_read_once() -> None:
@@ -361,16 +363,16 @@ def test_a_page_that_is_asked_for_twice_at_once_is_read_once() -> None:
 def test_nobody_else_and_no_other_snapshot_is_served() -> None:
     nodes, leader, follower, first = offered()
     other = next(n for n in nodes.nodes if n not in (leader, follower))
-    assert fetch(nodes, leader, other, first) == GONE
-    assert fetch(nodes, leader, "n9", first) == GONE
+    assert fetch(nodes, leader, other, first) == SNAPSHOT_GONE
+    assert fetch(nodes, leader, "n9", first) == SNAPSHOT_GONE
     wrong = SnapshotChunkRequest(first.keyspace, first.group, first.index + 1, 0)
-    assert fetch(nodes, leader, follower, wrong) == GONE
+    assert fetch(nodes, leader, follower, wrong) == SNAPSHOT_GONE
 
 
 def test_a_damaged_row_is_not_passed_on() -> None:
     nodes, leader, follower, first = offered()
     nodes.corrupt_row(leader, b"k")
-    assert fetch(nodes, leader, follower, first) == GONE
+    assert fetch(nodes, leader, follower, first) == SNAPSHOT_GONE
     assert nodes.member(leader, b"k").outgoing_snapshots == {}
     assert not nodes.member(leader, b"k").paused
 
@@ -414,7 +416,9 @@ def test_what_is_kept_for_all_snapshots_of_a_node_is_bounded() -> None:
     assert offer.log_bytes > 1_000
     led = [g for g in nodes.nodes[leader].raft.host.groups.values() if g.is_leader]
     other = next(g for g in led if g is not group)
-    other.outgoing_snapshots[member] = Offer(other.state.applied, 0, 0, nodes.now.mono_ms)
+    other.outgoing_snapshots[member] = OutgoingSnapshot(
+        other.state.applied, 0, 0, nodes.now.mono_ms
+    )
     nodes.nodes[leader].raft.host.schedule(other.id)
     offer.log_bytes = other.outgoing_snapshots[member].log_bytes = (
         limits.raft.ALL_LOGS_BYTES_MAX // 2

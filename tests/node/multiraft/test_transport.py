@@ -11,7 +11,7 @@ from dynakv.node.messages.client import PutRequest
 from dynakv.node.messages.effects import SendRequest
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.raft import RaftBatchRequest, RaftJoinRequest
-from dynakv.node.multiraft.snapshot import Offer
+from dynakv.node.multiraft.snapshot import OutgoingSnapshot
 from dynakv.node.multiraft.startup import member_id
 from dynakv.node.multiraft.transport import RaftTransport
 from tests.support.cluster import Disk
@@ -51,8 +51,8 @@ def test_a_snapshot_that_is_being_fetched_is_not_offered_anew_when_an_answer_is_
     )
     for pages, flow in ((0, ProgressState.PROBE), (1, ProgressState.SNAPSHOT)):
         progress.become_snapshot(group.state.applied)
-        group.outgoing_snapshots[member] = Offer(group.state.applied, 0, 0, 0)
-        group.outgoing_snapshots[member].pages = pages
+        group.outgoing_snapshots[member] = OutgoingSnapshot(group.state.applied, 0, 0, 0)
+        group.outgoing_snapshots[member].chunks_sent = pages
         message = Message(MessageType.SNAPSHOT, member, group.raft.member.id)
         frames.send(group, (message,))
         frames.flush()
