@@ -96,12 +96,12 @@ from dynakv.node.status import (
     build_node_status,
     build_raft_status,
 )
-from dynakv.node.topology.changes import Changes
+from dynakv.node.topology.changes import LayoutChanges
 from dynakv.node.topology.handler import TopologyHandler
-from dynakv.node.topology.handoff import Handover
-from dynakv.node.topology.meta_group import Deciding, Refounding
-from dynakv.node.topology.rebalancer import Conductor
-from dynakv.node.topology.sync import Layouts
+from dynakv.node.topology.handoff import Handoff
+from dynakv.node.topology.meta_group import MetaGroup, MetaRebootstrap
+from dynakv.node.topology.rebalancer import Rebalancer
+from dynakv.node.topology.sync import LayoutSync
 
 __all__ = ["Node", "NodeConfig"]
 
@@ -166,19 +166,19 @@ class Node:
         self.raft = MultiRaft(ctx, self.gossip_states)
 
         # Layout changes.
-        self._layout_sync = Layouts(
+        self._layout_sync = LayoutSync(
             ctx,
             self._hints.remove_keyspace,
             self.recovery.mark_recovering,
             self.raft.host.is_loaded,
         )
-        meta_group = Deciding(ctx, self.raft, self._layout_sync)
-        self._layout_changes = Changes(ctx, self._layout_sync, meta_group)
-        self._meta_rebootstrap = Refounding(ctx, self.raft, self._layout_sync)
+        meta_group = MetaGroup(ctx, self.raft, self._layout_sync)
+        self._layout_changes = LayoutChanges(ctx, self._layout_sync, meta_group)
+        self._meta_rebootstrap = MetaRebootstrap(ctx, self.raft, self._layout_sync)
         self._meta_rebootstrap.start()
-        self._handoff = Handover(ctx)
+        self._handoff = Handoff(ctx)
         self._handoff.start()
-        self._rebalancer = Conductor(ctx, self._layout_changes, self.anti_entropy, self.raft)
+        self._rebalancer = Rebalancer(ctx, self._layout_changes, self.anti_entropy, self.raft)
         self._topology_handler = TopologyHandler(self._layout_changes, self._rebalancer)
 
         # Client requests.
@@ -218,14 +218,14 @@ class Node:
         )
         if not is_member or header.version != PROTOCOL_VERSION:
             ctx.metrics.rejected_frames += 1
-            self._layout_sync.heard_stranger(header)
+            self._layout_sync.handle_unknown_peer(header)
             self._heartbeat.handle_rejected_header(header)
             return False
         if not ctx.clock.hlc.observe(header.hlc, ctx.clock.wall_now_ms()):
             ctx.metrics.rejected_timestamps += 1
         ctx.peers.reachability.record_message(header.node_id, now.mono_ms)
         self.rollback_detector.handle_header(header)
-        self._layout_sync.heard(header)
+        self._layout_sync.handle_header(header)
         return True
 
     def handle_request(
@@ -403,7 +403,7 @@ class Node:
         ctx = self._ctx
         ctx.runtime.log_event("data_loss_detected", why=reason)
         ctx.clock.use_new_writer_id()
-        self._layout_sync.distrust()
+        self._layout_sync.mark_restored()
         self.recovery.mark_recovering(ctx.topology.leaderless_groups(), reason)
         self.raft.host.handle_data_loss(reason)
 

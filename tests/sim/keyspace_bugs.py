@@ -12,34 +12,35 @@ from tests.sim.bugs import patched
 
 def id_reused() -> Any:
     """A keyspace that is made again has the id of its predecessor."""
-    original = changes.Changes._begin
+    original = changes.LayoutChanges._start_change
 
-    def begin(self: changes.Changes, pending: Any) -> Any:
-        self._new_id = lambda: xxh3_64_intdigest(name_of(pending.change).encode())
+    def begin(self: changes.LayoutChanges, pending: Any) -> Any:
+        self._new_keyspace_id = lambda: xxh3_64_intdigest(name_of(pending.change).encode())
         return original(self, pending)
 
-    return patched((changes.Changes, "_begin", begin))
+    return patched((changes.LayoutChanges, "_start_change", begin))
 
 
 def layout_not_persisted() -> Any:
     """A layout is in force, and sent on, before any disk has it."""
 
-    def keep(self: sync.Layouts, layout: Any, kept: Callable[[], None]) -> None:
+    def keep(self: sync.LayoutSync, layout: Any, kept: Callable[[], None]) -> None:
         if layout.epoch > self.epoch:
-            self._put_in_force(layout, [], kept)
+            self._apply(layout, [], kept)
 
-    return patched((sync.Layouts, "keep", keep))
+    return patched((sync.LayoutSync, "install", keep))
 
 
 def answered_by_the_maker_alone() -> Any:
     """A change is acknowledged as soon as its maker has it."""
-    return patched((sync.Layouts, "has", lambda *_: True))
+    return patched((sync.LayoutSync, "peer_has_epoch", lambda *_: True))
 
 
 def dropped_rows_stay() -> Any:
     """Rows of a dropped keyspace are looked for at a start only."""
     return patched(
-        (cleanup.Sweeper, "clear", lambda *_: None), (cleanup.Sweeper, "_begin", _nothing)
+        (cleanup.KeyspaceCleanup, "remove_keyspace", lambda *_: None),
+        (cleanup.KeyspaceCleanup, "_start_scan", _nothing),
     )
 
 

@@ -85,7 +85,7 @@ def quorum_off_by_one() -> AbstractContextManager[None]:
 
 def counted_before_settled() -> AbstractContextManager[None]:
     """A new replica says that it has everything as soon as it knows of its group."""
-    return patched((streaming.Settling, "settled", lambda self: list(self._groups)))
+    return patched((streaming.Streaming, "caught_up_groups", lambda self: list(self._groups)))
 
 
 def one_equal_replica_is_enough() -> AbstractContextManager[None]:
@@ -112,7 +112,7 @@ def step_without_barrier() -> AbstractContextManager[None]:
         after = original(refused, way, seen, epoch)
         return keyspace if after == refused else after
 
-    def mine(self: streaming.Settling) -> Any:
+    def mine(self: streaming.Streaming) -> Any:
         return [
             ((keyspace, group), move)
             for keyspace, placement in self._ctx.topology.by_id.items()
@@ -122,7 +122,10 @@ def step_without_barrier() -> AbstractContextManager[None]:
             in transition.replicas_to_catch_up(move, placement.keyspace.placement[group])
         ]
 
-    return patched((transition, "_advance_keyspace", advanced), (streaming.Settling, "_mine", mine))
+    return patched(
+        (transition, "_advance_keyspace", advanced),
+        (streaming.Streaming, "_local_transitions", mine),
+    )
 
 
 def transfer_misses_the_last_page() -> AbstractContextManager[None]:
@@ -160,30 +163,30 @@ def revert_forgets_a_group() -> AbstractContextManager[None]:
 
 def comes_without_fence() -> AbstractContextManager[None]:
     """A new replica takes what its peers have deleted and forgotten."""
-    return patched((sync.Layouts, "_fences", lambda *_: {}))
+    return patched((sync.LayoutSync, "_raise_gc_fences", lambda *_: {}))
 
 
 def old_rows_vouched_for() -> AbstractContextManager[None]:
     """What somebody held of a group that it left passes the fence of those who hold it now."""
-    original = handoff._PageToGive._send
+    original = handoff._PageHandoff._send
 
-    def send(self: handoff._PageToGive, message: Any, then: Any) -> None:
+    def send(self: handoff._PageHandoff, message: Any, then: Any) -> None:
         if isinstance(message, ReplicaWriteRequest):
-            floors = [self._floor] * len(message.records)  # theirs, not that of the rows
+            floors = [self._peer_watermark] * len(message.records)  # theirs, not that of the rows
             message = structs.replace(message, watermarks=floors)
         original(self, message, then)
 
-    return patched((handoff._PageToGive, "_send", send))
+    return patched((handoff._PageHandoff, "_send", send))
 
 
 def leaver_gives_nothing() -> AbstractContextManager[None]:
     """Who leaves a group removes its rows without asking whether anybody has them."""
 
-    def start(self: handoff._PageToGive, _after: bytes | None) -> None:
+    def start(self: handoff._PageHandoff, _after: bytes | None) -> None:
         self._peers = []
-        self._go_on()
+        self._finish_replica()
 
-    return patched((handoff._PageToGive, "start", start))
+    return patched((handoff._PageHandoff, "start", start))
 
 
 BUGS: dict[str, Bug] = {

@@ -1,16 +1,19 @@
-"""Changes of the layout: one member makes them, all make them durable, nobody stops serving.
+"""Serves requests to change the layout, such as creating a keyspace or adding a node.
 
-One member at a time makes layouts (`node/topology/meta_group.py`). Whoever is asked hands the
-change to it. It has the layout of the next epoch decided, makes it durable at its own disk, sends
-it to every member, and answers when all who are up have it in force, which each has only when its
-disk does. Members that are down hear of it later; those that are up must be a majority, also of the
-replicas of every group of a keyspace that is made. A keyspace is not dropped while enough of its
-replicas are away to go on answering for it by themselves. A keyspace that was made is known
-wherever it is asked for, since nobody says that there is none before a majority has said so
+Only the meta leader creates layouts (`node/topology/meta_group.py`), so any other node forwards the
+request to it. The meta leader commits the layout of the next epoch, persists it, and pushes it to
+every member. It responds when all members that are up have persisted and applied it. Members that
+are down fetch it later. The cluster serves clients throughout.
+
+A change requires that a majority of the members are up. Creating a keyspace also requires a
+majority of the replicas of each of its groups. A keyspace is not dropped while enough of its
+replicas are unreachable to keep serving it on their own. A new keyspace is visible through every
+node, because a node reports a keyspace as unknown only after a majority has confirmed that
 (`node/request/unknown_keyspace.py`).
 
-Whatever is interrupted finishes by itself (`node/topology/sync.py`): a layout once decided is never
-taken back. Who waits too long for the answer hears that the outcome is unknown.
+A committed layout is never revoked, and an interrupted change completes by itself
+(`node/topology/sync.py`). A request that times out after its change has started gets an unknown
+outcome.
 """
 
 from collections import deque
@@ -45,337 +48,361 @@ from dynakv.node.messages.topology import (
 )
 from dynakv.node.request.validation import check_restored_alone, check_timeout
 from dynakv.node.state.context import Context
-from dynakv.node.topology.meta_group import Deciding
-from dynakv.node.topology.sync import Layouts
+from dynakv.node.topology.meta_group import MetaGroup
+from dynakv.node.topology.sync import LayoutSync
 
-# What is left of a deadline goes along with a change that is handed on, less this: the answer of
-# the member that makes it says more than the silence that would end the wait here.
-_ON_THE_WAY_MS: Final = 2 * limits.api.DEADLINE_BUCKET_MS
+# A forwarded change gets the remaining time minus this margin. The meta leader then times out
+# first, and its error is more informative than a timeout on the forwarding node.
+_FORWARDING_MARGIN_MS: Final = 2 * limits.api.DEADLINE_BUCKET_MS
 
 
-class _Pending:
-    """A change at the member that makes it, until it is answered."""
+class _PendingChange:
+    """A request for a layout change that has not been responded to yet."""
 
-    __slots__ = ("answer", "before", "change", "deadline_ms", "epoch", "keyspace_id")
+    __slots__ = ("change", "deadline_ms", "epoch", "keyspace_id", "previous_layout", "respond")
 
     def __init__(
         self,
         change: LayoutChange,
         deadline_ms: int,
-        answer: Callable[[ProposeLayoutResponse], None],
+        respond: Callable[[ProposeLayoutResponse], None],
     ) -> None:
         self.change = change
         self.deadline_ms = deadline_ms
-        self.answer = answer
-        self.epoch = 0  # that the layout has with it; 0: not begun
-        self.before: Layout | None = None  # which it changes
+        self.respond = respond
+        self.epoch = 0  # The epoch of the new layout, or 0 if the change has not started.
+        self.previous_layout: Layout | None = None  # The layout before the change.
         self.keyspace_id = 0
 
 
-class Changes:
-    """Takes the changes of one node, and makes them where it is the member that does."""
+class LayoutChanges:
+    """Accepts layout changes, and either executes them as the meta leader or forwards them."""
 
-    def __init__(self, ctx: Context, layouts: Layouts, deciding: Deciding) -> None:
-        """Serve changes of the layout that `layouts` keeps."""
+    def __init__(self, ctx: Context, layouts: LayoutSync, meta_group: MetaGroup) -> None:
+        """Commit new layouts through `meta_group`, and apply them locally through `layouts`."""
         self._ctx = ctx
         self._layouts = layouts
-        self._deciding = deciding
-        self._undecided = False  # a layout was made here, and it is not known what became of it
-        layouts.progress = self._answer_if_all_have_it
-        deciding.ready = self._next
-        ctx.topology.subscribe(self._go_on)
-        self._waiting: deque[_Pending] = deque()
-        self._current: _Pending | None = None
+        self._meta_group = meta_group
+        self._committing = False  # A layout has been proposed, and the outcome is not known yet.
+        layouts.on_peer_progress = self._respond_if_confirmed
+        meta_group.on_ready = self._start_next
+        ctx.topology.subscribe(self._resume_queue)
+        self._queue: deque[_PendingChange] = deque()
+        self._current: _PendingChange | None = None
 
     @property
-    def idle(self) -> bool:
-        """Whether this node makes changes, and nobody waits for one."""
-        busy = self._current is not None or self._waiting or self._layouts.keeping
-        return self._deciding.here and not (busy or self._undecided)
+    def is_idle(self) -> bool:
+        """True if this node is ready to create layouts and no change is queued or in progress."""
+        busy = self._current is not None or self._queue or self._layouts.is_persisting
+        return self._meta_group.is_ready and not (busy or self._committing)
 
     def publish(self, layout: Layout) -> None:
-        """Put a layout in force that is the next step of a change under way; only when `idle`."""
-        self._decide(layout, self._ctx.runtime.deadline(0), lambda _: None)
+        """Commit and distribute the next step of a ring change. Call this only if `is_idle`."""
+        self._commit(layout, self._ctx.runtime.deadline(0), lambda _: None)
 
-    def _decide(self, layout: Layout, deadline_ms: int, failed: Callable[[Failure], None]) -> None:
-        """Have a layout decided; only then keep it and send it to the others."""
-        self._undecided = True
+    def _commit(
+        self, layout: Layout, deadline_ms: int, on_failure: Callable[[Failure], None]
+    ) -> None:
+        """Commit a layout in the meta group, and only then persist it and push it to the members."""
+        self._committing = True
         staying = {member.node_id for member in layout.members}
-        gone = [peer for peer in self._ctx.peers.ids if peer not in staying]
+        removed = [peer for peer in self._ctx.peers.ids if peer not in staying]
 
-        def ended(failure: Failure | None) -> None:
-            self._undecided = False
+        def on_outcome(failure: Failure | None) -> None:
+            self._committing = False
             if failure is None:
-                self._layouts.keep(layout, partial(self._send, layout, deadline_ms, gone))
+                self._layouts.install(layout, partial(self._push, layout, deadline_ms, removed))
             else:
-                failed(failure)
-                self._go_on()
+                on_failure(failure)
+                self._resume_queue()
 
-        self._deciding.decide(layout, ended)
+        self._meta_group.commit(layout, on_outcome)
 
-    def asked(
+    def handle(
         self,
         message: ProposeLayoutRequest | PushLayoutRequest | FetchLayoutRequest,
-        reply: Callable[[PeerResponse], None],
+        respond: Callable[[PeerResponse], None],
     ) -> None:
-        """Serve a peer."""
+        """Serve a peer's request to propose, push or fetch a layout."""
         match message:
             case ProposeLayoutRequest():
-                self._forwarded(message.change, reply)
+                self._handle_forwarded(message.change, respond)
             case PushLayoutRequest():
-                self._layouts.take(message.layout, reply)
+                self._layouts.receive(message.layout, respond)
             case FetchLayoutRequest():
-                reply(FetchLayoutResponse(encode(self._ctx.topology.layout)))
+                respond(FetchLayoutResponse(encode(self._ctx.topology.layout)))
 
-    # --- changing ----------------------------------------------------------------------------
+    # --- executing changes -------------------------------------------------------------------
 
-    def change(self, call: int, change: LayoutChange) -> None:
-        """Serve a client's change: here, or by the member that makes changes."""
+    def change(self, call_id: int, change: LayoutChange) -> None:
+        """Serve a client's request for a layout change, locally or through the meta leader."""
         ctx = self._ctx
 
-        def answer(reply: ProposeLayoutResponse) -> None:
-            if reply.failure is None:
-                ctx.runtime.send_response(call, ChangeResponse([0], reply.epoch, reply.keyspace_id))
+        def respond(response: ProposeLayoutResponse) -> None:
+            if response.failure is None:
+                ctx.runtime.send_response(
+                    call_id, ChangeResponse([0], response.epoch, response.keyspace_id)
+                )
             else:
                 ctx.metrics.failed_entries += 1
-                ctx.runtime.send_response(call, ErrorResponse([0], reply.failure))
+                ctx.runtime.send_response(call_id, ErrorResponse([0], response.failure))
 
         reason = check_timeout(change.timeout_ms)
         if reason is not None:
-            answer(_refused(ErrorKind.INVALID, reason))
+            respond(_failure_response(ErrorKind.INVALID, reason))
             return
-        alone = check_restored_alone(ctx.topology, ctx.peers, ctx.node_id)
-        if alone is not None:
-            answer(ProposeLayoutResponse(0, 0, alone))
+        failure = check_restored_alone(ctx.topology, ctx.peers, ctx.node_id)
+        if failure is not None:
+            respond(ProposeLayoutResponse(0, 0, failure))
             return
         deadline_ms = ctx.runtime.deadline(change.timeout_ms)
 
-        def not_found(why: str) -> None:
-            answer(_refused(ErrorKind.UNAVAILABLE, f"nothing was done: {why}"))
+        def on_no_leader(detail: str) -> None:
+            respond(_failure_response(ErrorKind.UNAVAILABLE, f"nothing was done: {detail}"))
 
-        found = partial(self._hand_on, _Pending(change, deadline_ms, answer))
-        self._deciding.find(deadline_ms, found, not_found)
+        on_leader = partial(self._dispatch, _PendingChange(change, deadline_ms, respond))
+        self._meta_group.find_leader(deadline_ms, on_leader, on_no_leader)
 
-    def _hand_on(self, pending: _Pending, maker: NodeId) -> None:
-        """Begin with a change here, or ask the member that makes layouts to."""
+    def _dispatch(self, pending: _PendingChange, leader: NodeId) -> None:
+        """Queue a change if this node is the meta leader, and otherwise forward it to the leader."""
         ctx, change = self._ctx, pending.change
-        if maker == ctx.node_id:
+        if leader == ctx.node_id:
             self._submit(pending)
             return
-        left_ms = max(pending.deadline_ms - ctx.runtime.now.mono_ms - _ON_THE_WAY_MS, 1)
+        remaining_ms = max(pending.deadline_ms - ctx.runtime.now.mono_ms - _FORWARDING_MARGIN_MS, 1)
         message = ProposeLayoutRequest(
-            replace(change, timeout_ms=min(left_ms, limits.api.DEADLINE_MS_MAX))
+            replace(change, timeout_ms=min(remaining_ms, limits.api.DEADLINE_MS_MAX))
         )
-        then = partial(self._handed_on, maker, change, pending.answer)
-        ctx.runtime.send_request(maker, message, pending.deadline_ms, then)
+        callback = partial(self._on_forward_response, leader, change, pending.respond)
+        ctx.runtime.send_request(leader, message, pending.deadline_ms, callback)
 
-    def _handed_on(
+    def _on_forward_response(
         self,
-        maker: NodeId,
+        leader: NodeId,
         change: LayoutChange,
-        answer: Callable[[ProposeLayoutResponse], None],
-        reply: object,
+        respond: Callable[[ProposeLayoutResponse], None],
+        response: object,
     ) -> None:
-        if isinstance(reply, ProposeLayoutResponse):
-            answer(reply)
+        if isinstance(response, ProposeLayoutResponse):
+            respond(response)
             return
-        assert isinstance(reply, PeerFailure)
-        if reply.reason in NOT_EXECUTED_REASONS:
-            why = f"nothing was done: member {maker}, which makes the layouts, is down"
-            if reply.reason is not FailureReason.UNREACHABLE:
-                why = f"nothing was done: member {maker} refused: {reply.reason.name.lower()}"
-            answer(_refused(ErrorKind.UNAVAILABLE, why))
+        assert isinstance(response, PeerFailure)
+        if response.reason in NOT_EXECUTED_REASONS:
+            detail = f"nothing was done: the meta leader, node {leader}, is down"
+            if response.reason is not FailureReason.UNREACHABLE:
+                detail = (
+                    f"nothing was done: node {leader} rejected the request: "
+                    f"{response.reason.name.lower()}"
+                )
+            respond(_failure_response(ErrorKind.UNAVAILABLE, detail))
         else:
-            why = f"member {maker}, which makes the layouts, did not answer in time"
-            answer(_refused(ErrorKind.UNKNOWN, _maybe(change, why)))
+            detail = f"the meta leader, node {leader}, did not respond in time"
+            respond(_failure_response(ErrorKind.UNKNOWN, _describe_unknown_outcome(change, detail)))
 
-    def _forwarded(self, change: LayoutChange, reply: Callable[[PeerResponse], None]) -> None:
-        """Serve a change that another member was asked for."""
+    def _handle_forwarded(
+        self, change: LayoutChange, respond: Callable[[PeerResponse], None]
+    ) -> None:
+        """Serve a change that another node has forwarded to this one."""
         ctx = self._ctx
-        if not self._deciding.leads:
-            why = f"nothing was done: member {ctx.node_id} does not change the layout; try again"
-            reply(_refused(ErrorKind.UNAVAILABLE, why))
+        if not self._meta_group.is_leader:
+            detail = f"nothing was done: node {ctx.node_id} is not the meta leader. Try again"
+            respond(_failure_response(ErrorKind.UNAVAILABLE, detail))
         else:
-            self._submit(_Pending(change, ctx.runtime.deadline(change.timeout_ms), reply))
+            self._submit(_PendingChange(change, ctx.runtime.deadline(change.timeout_ms), respond))
 
-    def _submit(self, pending: _Pending) -> None:
-        if len(self._waiting) >= limits.topology.QUEUED_CHANGES_MAX:
-            pending.answer(
-                _refused(
+    def _submit(self, pending: _PendingChange) -> None:
+        if len(self._queue) >= limits.topology.QUEUED_CHANGES_MAX:
+            pending.respond(
+                _failure_response(
                     ErrorKind.EXHAUSTED,
-                    f"nothing was done: {len(self._waiting)} changes of the layout wait already,"
-                    " the most that may; come back later",
+                    f"nothing was done: {len(self._queue)} layout changes are already queued,"
+                    " which is the limit. Try again later",
                 )
             )
             return
-        self._waiting.append(pending)
-        self._ctx.runtime.call_at(pending.deadline_ms, self._expire)
-        self._next()
+        self._queue.append(pending)
+        self._ctx.runtime.call_at(pending.deadline_ms, self._fail_expired)
+        self._start_next()
 
-    def _go_on(self) -> None:
-        """Take up a change that came while a step of the ring was on its way to the disk."""
-        if self._waiting:
-            self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms, self._next)
+    def _resume_queue(self) -> None:
+        """Resume the changes that were queued while another layout was being committed or stored."""
+        if self._queue:
+            self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms, self._start_next)
 
-    def _next(self) -> None:
-        while self._waiting and self._current is None and self._deciding.here:
-            if self._layouts.keeping or self._undecided:
-                return  # a step of the ring is being made, and wakes this
-            pending = self._waiting.popleft()
-            failure = self._begin(pending)
+    def _start_next(self) -> None:
+        while self._queue and self._current is None and self._meta_group.is_ready:
+            if self._layouts.is_persisting or self._committing:
+                return  # A rebalancing step is in progress. The queue is resumed when it ends.
+            pending = self._queue.popleft()
+            failure = self._start_change(pending)
             if failure is not None:
-                pending.answer(ProposeLayoutResponse(self._layouts.epoch, 0, failure))
+                pending.respond(ProposeLayoutResponse(self._layouts.epoch, 0, failure))
 
-    def _begin(self, pending: _Pending) -> Failure | None:
-        """Make the layout that a change asks for; return why not, if so."""
+    def _start_change(self, pending: _PendingChange) -> Failure | None:
+        """Build and propose the layout for a change. Return a failure if the change is rejected."""
         ctx, change = self._ctx, pending.change
-        failure = validate_layout_change(ctx.topology.layout, change) or self._not_ready(change)
+        failure = validate_layout_change(ctx.topology.layout, change) or self._check_cluster_ready(
+            change
+        )
         if failure is not None:
             return failure
-        keyspace_id = self._new_id()
+        keyspace_id = self._new_keyspace_id()
         layout = apply_layout_change(ctx.topology.layout, change, keyspace_id)
         if layout.change is not None and layout.change.start_epoch == layout.epoch:
             layout = replace(
                 layout, change=replace(layout.change, started_ms=ctx.runtime.now.wall_ms)
             )
         failure = check_layout_size(layout) or check_replicas_available(
-            layout, change, self._down()
+            layout, change, self._down_members()
         )
         if failure is not None:
             return failure
-        pending.epoch, pending.before = layout.epoch, ctx.topology.layout
+        pending.epoch, pending.previous_layout = layout.epoch, ctx.topology.layout
         if not isinstance(change, RingRequest):
-            known = ctx.topology.layout.keyspace(name_of(change))
-            pending.keyspace_id = int(keyspace_id if known is None else known.keyspace_id)
+            existing = ctx.topology.layout.keyspace(name_of(change))
+            pending.keyspace_id = int(keyspace_id if existing is None else existing.keyspace_id)
         self._current = pending
-        self._decide(layout, pending.deadline_ms, partial(self._not_decided, pending))
+        self._commit(layout, pending.deadline_ms, partial(self._on_commit_failed, pending))
         return None
 
-    def _not_decided(self, pending: _Pending, failure: Failure) -> None:
+    def _on_commit_failed(self, pending: _PendingChange, failure: Failure) -> None:
         if self._current is pending:
             self._current = None
-            pending.answer(ProposeLayoutResponse(self._layouts.epoch, 0, failure))
-            self._next()
+            pending.respond(ProposeLayoutResponse(self._layouts.epoch, 0, failure))
+            self._start_next()
 
-    def _not_ready(self, change: LayoutChange) -> Failure | None:
-        """Return why the members cannot follow a change now, or None."""
+    def _check_cluster_ready(self, change: LayoutChange) -> Failure | None:
+        """Return a failure if the cluster is not able to apply a change now, and otherwise None."""
         ctx = self._ctx
         if ctx.topology.restored:
             return _unavailable(
-                f"member {ctx.node_id} was restored, and has not heard yet from every member"
-                " which layout it has; try again"
+                f"node {ctx.node_id} was restored from a backup, and is still checking whether "
+                "other members have a newer layout. Try again"
             )
-        down = self._down()
+        down = self._down_members()
         if may_still_be_served(ctx.topology.layout, change, down):
             return _unavailable(
-                f"members are down that could go on answering for {describe_subject(change)}: "
-                f"{', '.join(down)}; start them, or if they are lost for good say so "
-                "('dynakv-admin keyspace drop --force')"
+                "these members are unreachable and could still be serving "
+                f"{describe_subject(change)}: {', '.join(down)}. Start them, or if they are "
+                "permanently lost, run 'dynakv-admin keyspace drop --force'"
             )
         if not ctx.topology.layout.has_majority_without(down):
             members = len(ctx.peers.ids) + 1
             return _unavailable(
-                f"{len(down)} of {members} members are down, and a majority has to know the layout:"
-                " start them, or if they are lost for good go on without them ('dynakv unsafe-recover')"
+                f"{len(down)} of {members} members are down, and a layout change needs a majority."
+                " Start them, or if they are permanently lost, run 'dynakv unsafe-recover'"
             )
-        for late in self._layouts.behind():
-            # Where the ring goes can be told at any time: its steps wait for those who are late.
-            if late not in down and not isinstance(change, RingRequest):
-                theirs = ctx.peers[late].epoch or "unknown"
+        for lagging in self._layouts.lagging_members():
+            # A ring change is accepted anyway, because each of its steps waits for lagging members.
+            if lagging not in down and not isinstance(change, RingRequest):
+                peer_epoch = ctx.peers[lagging].epoch or "unknown"
                 return _unavailable(
-                    f"member {late} has layout epoch {theirs}, not {self._layouts.epoch} yet;"
-                    " it will fetch it; try again"
+                    f"member {lagging} has layout epoch {peer_epoch} and has not fetched epoch"
+                    f" {self._layouts.epoch} yet. Try again"
                 )
         return None
 
-    def _down(self) -> list[NodeId]:
+    def _down_members(self) -> list[NodeId]:
         return [peer for peer in self._ctx.peers.ids if not self._ctx.peers.is_up(peer)]
 
-    def _new_id(self) -> KeyspaceId:
-        """Return an id that no keyspace has or had: 64 random bits do not come twice."""
+    def _new_keyspace_id(self) -> KeyspaceId:
+        """Return an unused keyspace ID. With 64 random bits, it will not match a dropped one
+        either.
+        """
         while True:
-            found = self._ctx.runtime.random.getrandbits(64)
-            if found and found not in self._ctx.topology.by_id:
-                return KeyspaceId(found)
+            candidate = self._ctx.runtime.random.getrandbits(64)
+            if candidate and candidate not in self._ctx.topology.by_id:
+                return KeyspaceId(candidate)
 
-    def _send(self, layout: Layout, deadline_ms: int, gone: Sequence[NodeId] = ()) -> None:
-        """Hand the layout, durable here, to all; who misses it fetches it when it can.
+    def _push(self, layout: Layout, deadline_ms: int, removed: Sequence[NodeId] = ()) -> None:
+        """Push a locally durable layout to all members. A member that misses it fetches it later.
 
-        `gone` are those that it has removed: they hear it, too, and stop.
+        `removed` lists the members that the layout removes. They also receive it, and then shut
+        down.
         """
         ctx = self._ctx
         message = PushLayoutRequest(encode(layout))
         until_ms = max(deadline_ms, ctx.runtime.now.mono_ms + ctx.config.request_timeout_ms)
-        for peer in (*ctx.peers.ids, *gone):
-            ctx.runtime.send_request(peer, message, until_ms, partial(self._adopted, peer))
-        self._answer_if_all_have_it()
+        for peer in (*ctx.peers.ids, *removed):
+            ctx.runtime.send_request(peer, message, until_ms, partial(self._on_push_response, peer))
+        self._respond_if_confirmed()
         if self._current is not None:
-            self._look_later()
+            self._schedule_poll()
 
-    def _look_later(self) -> None:
-        """See whether those who do not answer count as down meanwhile."""
+    def _schedule_poll(self) -> None:
+        """Check the current change periodically, because an unresponsive member may be marked down."""
         ctx = self._ctx
 
-        def look() -> None:
-            self._answer_if_all_have_it()
+        def poll() -> None:
+            self._respond_if_confirmed()
             if self._current is not None:
-                self._look_later()
+                self._schedule_poll()
 
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms, look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms, poll)
 
-    def _adopted(self, peer: NodeId, reply: object) -> None:
-        if isinstance(reply, PushLayoutResponse):
+    def _on_push_response(self, peer: NodeId, response: object) -> None:
+        if isinstance(response, PushLayoutResponse):
             peers = self._ctx.peers
-            peers.record_epoch(peer, peers[peer].incarnation, reply.epoch)
-            self._answer_if_all_have_it()
+            peers.record_epoch(peer, peers[peer].incarnation, response.epoch)
+            self._respond_if_confirmed()
 
-    def _answer_if_all_have_it(self) -> None:
+    def _respond_if_confirmed(self) -> None:
         current = self._current
         if current is None or self._layouts.epoch < current.epoch:
             return
-        if not self._missing(current):
+        if not self._unconfirmed_members(current):
             self._current = None
-            current.answer(ProposeLayoutResponse(current.epoch, current.keyspace_id))
-            self._next()
+            current.respond(ProposeLayoutResponse(current.epoch, current.keyspace_id))
+            self._start_next()
 
-    def _missing(self, current: _Pending) -> list[NodeId]:
-        """Return who has to have the layout of a change before it is answered, and has not yet."""
+    def _unconfirmed_members(self, current: _PendingChange) -> list[NodeId]:
+        """Return the members that must still confirm a change's layout before the change succeeds."""
         ctx = self._ctx
-        missing = [peer for peer in ctx.peers.ids if not self._layouts.has(peer, current.epoch)]
-        before = current.before
+        missing = [
+            peer for peer in ctx.peers.ids if not self._layouts.peer_has_epoch(peer, current.epoch)
+        ]
+        before = current.previous_layout
         assert before is not None
         enough = before.has_majority_without(missing)
         if not enough or may_still_be_served(before, current.change, missing):
             return missing
         return [peer for peer in missing if ctx.peers.is_up(peer)]
 
-    def _expire(self) -> None:
-        """Answer what waited until its deadline; a change that was begun goes on without us."""
+    def _fail_expired(self) -> None:
+        """Fail the requests whose deadline has passed. A change that has started still continues."""
         now_ms = self._ctx.runtime.now.mono_ms
-        late = [pending for pending in self._waiting if pending.deadline_ms <= now_ms]
-        for pending in late:
-            self._waiting.remove(pending)
-            why = "nothing was done: others, or what they left behind, took until the deadline"
-            pending.answer(_refused(ErrorKind.UNAVAILABLE, why))
+        expired = [pending for pending in self._queue if pending.deadline_ms <= now_ms]
+        for pending in expired:
+            self._queue.remove(pending)
+            detail = (
+                "nothing was done: the request timed out while it waited for earlier layout changes"
+            )
+            pending.respond(_failure_response(ErrorKind.UNAVAILABLE, detail))
         current = self._current
         if current is not None and current.deadline_ms <= now_ms:
             self._current = None
-            missing = ", ".join(self._missing(current))
-            why = f"layout epoch {current.epoch} is made, and not confirmed by {missing} yet"
-            current.answer(_refused(ErrorKind.UNKNOWN, _maybe(current.change, why)))
-            self._next()
+            missing = ", ".join(self._unconfirmed_members(current))
+            detail = (
+                f"layout epoch {current.epoch} was created, but is not confirmed by {missing} yet"
+            )
+            current.respond(
+                _failure_response(
+                    ErrorKind.UNKNOWN, _describe_unknown_outcome(current.change, detail)
+                )
+            )
+            self._start_next()
 
 
-def _maybe(change: LayoutChange, why: str) -> str:
+def _describe_unknown_outcome(change: LayoutChange, detail: str) -> str:
     return (
-        f"the change of {describe_subject(change)} may have happened or happen still: {why}; the "
-        "layout shows what became of it"
+        f"the change of {describe_subject(change)} may or may not be applied: {detail}. Check the "
+        "result with 'dynakv-admin ring' or 'dynakv-admin keyspace list'"
     )
 
 
-def _refused(kind: ErrorKind, why: str) -> ProposeLayoutResponse:
-    return ProposeLayoutResponse(0, 0, Failure(kind, why))
+def _failure_response(kind: ErrorKind, detail: str) -> ProposeLayoutResponse:
+    return ProposeLayoutResponse(0, 0, Failure(kind, detail))
 
 
-def _unavailable(why: str) -> Failure:
-    return Failure(ErrorKind.UNAVAILABLE, f"nothing was done: {why}")
+def _unavailable(detail: str) -> Failure:
+    return Failure(ErrorKind.UNAVAILABLE, f"nothing was done: {detail}")

@@ -1,9 +1,9 @@
-"""Removes what dropped keyspaces leave on this node's disk, a little at a time.
+"""Background deletion of the rows and metadata that dropped keyspaces leave on this node's disk.
 
-Which rows and facts those are follows from the layout and the tables, so a restart goes on where
-the last life ended, and nothing is remembered for it. Nobody reads or writes them any more: their
-id is in no layout and is never used again. Hints lie in hidden keyspaces, which stay as long as
-the keyspace they are for, and so do the rows of Raft groups.
+The orphaned rows are found by comparing the disk with the current layout. The cleanup therefore
+needs no state of its own, and continues after a restart. The rows are never read or written again,
+because their keyspace ID is in no layout and is never reused. Hints and the rows of Raft groups are
+stored in system keyspaces, which are kept as long as the keyspace that they belong to exists.
 """
 
 from collections.abc import Sequence
@@ -16,94 +16,119 @@ from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Task, TaskKind
 
-# of facts about groups
-_KINDS = (metadata.MERKLE_CHECKPOINT, metadata.GC_STATE, metadata.RECOVERING, metadata.FORMER_GROUP)
+# The kinds of metadata entry that exist per shard group.
+_GROUP_METADATA_KINDS = (
+    metadata.MERKLE_CHECKPOINT,
+    metadata.GC_STATE,
+    metadata.RECOVERING,
+    metadata.FORMER_GROUP,
+)
 
 
-class Sweeper:
-    """Looks for strays at the start and after every drop, one step under way at a time."""
+class KeyspaceCleanup:
+    """Deletes orphaned rows in small batches, at startup and after a keyspace is dropped."""
 
     def __init__(self, ctx: Context) -> None:
-        """Begin at the first tick."""
+        """Schedule the first scan, and delete the metadata of keyspaces that no longer exist."""
         self._ctx = ctx
         self._running = False
-        self._again = False
-        self._task: Task | None = None  # for operators; None: nothing was found yet
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._begin)
-        for kind in _KINDS:
-            known = metadata.group_entries(ctx.store.persisted.metadata, kind)
-            self._forget([(kind, k, group) for k, group, _ in known if k not in ctx.topology.by_id])
-
-    def clear(self, keyspace: int, groups: int) -> None:
-        """Remove a dropped keyspace: the facts about its groups now, its rows step by step."""
-        self._ctx.store.gc_watermarks.remove_keyspace(keyspace)
-        self._forget([(kind, keyspace, group) for group in range(groups) for kind in _KINDS])
-        self._begin()
-
-    def _forget(self, gone: Sequence[tuple[str, int, int]]) -> None:
-        most = limits.storage.TRANSACTION_ROWS_MAX
-        for start in range(0, len(gone), most):
-            names = [metadata.group_key(*which) for which in gone[start : start + most]]
-            self._ctx.runtime.send_request(
-                STORE, operations.PutMetadata(dict.fromkeys(names)), 0, _ignored
+        self._rescan_needed = False
+        # The task that operators see. It is None until orphaned rows are found.
+        self._task: Task | None = None
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._start_scan)
+        for kind in _GROUP_METADATA_KINDS:
+            entries = metadata.group_entries(ctx.store.persisted.metadata, kind)
+            self._delete_metadata(
+                [(kind, k, group) for k, group, _ in entries if k not in ctx.topology.by_id]
             )
 
-    def _begin(self) -> None:
-        """Look for rows of keyspaces that the layout in force does not have."""
+    def remove_keyspace(self, keyspace: int, groups: int) -> None:
+        """Delete a dropped keyspace's metadata now, and its rows in the background.
+
+        `groups` is the number of shard groups that the keyspace had.
+        """
+        self._ctx.store.gc_watermarks.remove_keyspace(keyspace)
+        self._delete_metadata(
+            [(kind, keyspace, group) for group in range(groups) for kind in _GROUP_METADATA_KINDS]
+        )
+        self._start_scan()
+
+    def _delete_metadata(self, entries: Sequence[tuple[str, int, int]]) -> None:
+        batch_size = limits.storage.TRANSACTION_ROWS_MAX
+        for start in range(0, len(entries), batch_size):
+            names = [metadata.group_key(*entry) for entry in entries[start : start + batch_size]]
+            self._ctx.runtime.send_request(
+                STORE, operations.PutMetadata(dict.fromkeys(names)), 0, _ignore_result
+            )
+
+    def _start_scan(self) -> None:
+        """Start to search for rows of keyspaces that are not in the current layout."""
         if self._running:
-            self._again = True
+            self._rescan_needed = True
             return
         self._running = True
-        self._again = False
-        # Writes that were taken before the drop may still wait for the disk. It does what it is
-        # told in order: when this empty removal is done, so are they, and the search sees them.
+        self._rescan_needed = False
+        # Writes that were accepted before the drop may still be queued for the disk. The store
+        # works in order, so this empty removal is a barrier, and the search that follows it sees
+        # them.
         self._ctx.runtime.send_request(
-            STORE, operations.RemoveRows(0, [], []), 0, lambda _: self._find()
+            STORE, operations.RemoveRows(0, [], []), 0, lambda _: self._find_orphans()
         )
 
-    def _find(self) -> None:
-        request = operations.FindOrphanedRows(self._kept(), limits.topology.CLEANUP_ROWS_MAX)
-        self._ctx.runtime.send_request(STORE, request, 0, self._found)
+    def _find_orphans(self) -> None:
+        request = operations.FindOrphanedRows(
+            self._live_keyspaces(), limits.topology.CLEANUP_ROWS_MAX
+        )
+        self._ctx.runtime.send_request(STORE, request, 0, self._on_orphans_found)
 
-    def _kept(self) -> list[int]:
+    def _live_keyspaces(self) -> list[int]:
         ctx = self._ctx
         hints = [
             hint_keyspace_id(peer, keyspace)
             for keyspace in ctx.topology.by_id
             for peer in ctx.peers.ids
         ]
-        rafts = [keyspace for keyspace, placement in ctx.topology.by_id.items() if placement.raft]
-        groups = [hidden for keyspace in rafts for hidden in system_keyspaces(keyspace)]
+        raft_keyspaces = [
+            keyspace for keyspace, placement in ctx.topology.by_id.items() if placement.raft
+        ]
+        groups = [
+            system_keyspace
+            for keyspace in raft_keyspaces
+            for system_keyspace in system_keyspaces(keyspace)
+        ]
         return [*ctx.topology.by_id, *hints, *groups]
 
-    def _found(self, reply: object) -> None:
-        assert isinstance(reply, operations.FindOrphanedRowsResult)
+    def _on_orphans_found(self, response: object) -> None:
+        assert isinstance(response, operations.FindOrphanedRowsResult)
         ctx = self._ctx
-        if reply.keyspace in self._kept():  # made while the disk looked
-            self._find()
+        # The keyspace was created during the search.
+        if response.keyspace in self._live_keyspaces():
+            self._find_orphans()
             return
         task = self._task
-        if reply.keys:
-            about, now_ms = "rows of dropped keyspaces", ctx.runtime.now.mono_ms
-            self._task = task = task or ctx.tasks.begin(TaskKind.CLEANUP, about, 0, now_ms)
-            task.done += len(reply.keys)
+        if response.keys:
+            subject, now_ms = "rows of dropped keyspaces", ctx.runtime.now.mono_ms
+            self._task = task = task or ctx.tasks.begin(TaskKind.CLEANUP, subject, 0, now_ms)
+            task.done += len(response.keys)
             task.total = task.done
-            step = operations.RemoveRows(reply.keyspace, reply.groups, reply.keys)
+            removal = operations.RemoveRows(response.keyspace, response.groups, response.keys)
             pause_ms = limits.topology.CLEANUP_PAUSE_MS
             ctx.runtime.send_request(
                 STORE,
-                step,
+                removal,
                 0,
-                lambda _: ctx.runtime.call_at(ctx.runtime.now.mono_ms + pause_ms, self._find),
+                lambda _: ctx.runtime.call_at(
+                    ctx.runtime.now.mono_ms + pause_ms, self._find_orphans
+                ),
             )
             return
         self._running = False
         if task is not None:
             self._task = None
             ctx.tasks.end(task, ctx.runtime.now.mono_ms)
-        if self._again:
-            self._begin()
+        if self._rescan_needed:
+            self._start_scan()
 
 
-def _ignored(_: object) -> None:
-    """The order of STORE's work is all that matters."""
+def _ignore_result(_: object) -> None:
+    """Ignore the result. The store works in order, so there is no need to wait for it."""

@@ -1,17 +1,24 @@
-"""What a node still holds of shard groups of which it is no replica any more goes to who is.
+"""Handoff of the rows of shard groups that this node no longer replicates to their replicas.
 
-The quorums of a group never need a replica that left it (`core/topology/transition.py`). What it
-alone may hold is a write at level one that reached nobody else, or what it took while the others
-were away. So before a row is removed here one of the present replicas is known to cover it; what it
-lacks is sent there first, under the floor under which it was read, or under none where this node
-had forgotten something of the group when it left. Who is on its way to the group itself is not
-asked: it stands under no floor yet, and would take what was deleted long ago. Where a group has
-just gone down to two replicas both have to cover the row: either may find its own damaged still,
-and then needs what this node has (`node/repair/corruption.py`).
+This is ownership handoff after a ring change, in leaderless keyspaces. For hinted handoff, see
+`node/hints/`.
 
-That a group is left is a fact that becomes durable with the layout that says so
-(`node/topology/sync.py`), and goes when no row is left and no fence or floor: who comes back to a
-group begins with nothing. Page by page, a page at a time, with pauses: requests go first.
+A group's quorums never need a former replica (`core/topology/transition.py`). However, that replica
+may hold the only copy of a write at consistency level one, or of a write that it accepted while the
+others were down. A row is therefore deleted here only after a current replica is known to *cover*
+it, which means that it has the same or a newer version, or that its GC watermark makes the row
+obsolete. Rows that the replica lacks are sent to it first, together with this node's GC watermark.
+The watermark is sent as 0 if this node was recovering from data loss when it left the group.
+
+A replica that is still joining is not used, because it has no GC watermark yet and would accept
+rows that were deleted long ago. If the group has just shrunk to two replicas, both must cover each
+row. Either one may still find that its own copy is corrupt, and then needs this node's copy
+(`node/repair/corruption.py`).
+
+A marker for each former group is persisted together with the layout that moves the group away
+(`node/topology/sync.py`). It is deleted with the group's GC fence and watermark once no rows are
+left, so a node that returns to the group starts empty. The handoff processes one page at a time,
+and pauses between pages so that client requests take priority.
 """
 
 from collections.abc import Callable
@@ -40,300 +47,326 @@ from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 from dynakv.node.state.tasks import Task, TaskKind
 
-_Where = tuple[int, int]  # keyspace id, group
+_GroupId = tuple[int, int]  # (keyspace ID, shard group number)
 _ALL_LEAVES = list(range(LEAVES))
 
 
-class Handover:
-    """Empties the groups that this node has left, one at a time."""
+class Handoff:
+    """Hands off and deletes the rows of this node's former shard groups, one page at a time."""
 
     def __init__(self, ctx: Context) -> None:
         """Create the handoff. It does nothing until `start` is called."""
         self._ctx = ctx
-        self._held = dict.fromkeys(ctx.topology.leaderless_groups())
-        self._busy = False
-        # The last key looked at of a group; absent: its look begins, and has found nothing yet.
-        self._after: dict[_Where, bytes] = {}
-        self._failures = 0  # so that another replica is asked after one that takes nothing
+        self._replicated = dict.fromkeys(ctx.topology.leaderless_groups())
+        self._running = False
+        # The last key that each group's current pass has scanned. A group has no entry until its
+        # pass has found a row.
+        self._after: dict[_GroupId, bytes] = {}
+        self._failures = 0  # Counts failed pages, so that the next attempt goes to another replica.
         self._task: Task | None = None
 
     def start(self) -> None:
         """Resume the handoffs that an earlier run did not finish, and watch for new layouts."""
         ctx = self._ctx
-        for keyspace, group, fact in metadata.group_entries(
+        for keyspace, group, marker in metadata.group_entries(
             ctx.store.persisted.metadata, metadata.FORMER_GROUP
         ):
             # Raft groups are cleaned up by `node/multiraft/membership.py`.
-            if self._is_no_replica(keyspace, group) and not ctx.topology.by_id[keyspace].raft:
-                ctx.store.former_groups.add((keyspace, group), fact)
-        ctx.topology.subscribe(self._follow)
-        self._next()
+            if self._is_former_group(keyspace, group) and not ctx.topology.by_id[keyspace].raft:
+                ctx.store.former_groups.add((keyspace, group), marker)
+        ctx.topology.subscribe(self._on_layout_change)
+        self._start_next_page()
 
-    def _follow(self) -> None:
-        """Take note of the groups that the layout in force has taken from this node."""
+    def _on_layout_change(self) -> None:
+        """Record the groups that the current layout has moved away from this node."""
         ctx = self._ctx
-        held, leaving = (
+        replicated, former_groups = (
             dict.fromkeys(ctx.topology.leaderless_groups()),
             ctx.store.former_groups.pending,
         )
-        for where in [where for where in leaving if not self._is_no_replica(*where)]:
-            ctx.store.former_groups.remove(where)
-        for where in self._held:
-            if where not in held and where[0] in ctx.topology.by_id:
-                ctx.store.former_groups.add(where, ctx.store.former_groups.initial_marker(where))
+        for group_id in [
+            group_id for group_id in former_groups if not self._is_former_group(*group_id)
+        ]:
+            ctx.store.former_groups.remove(group_id)
+        for group_id in self._replicated:
+            if group_id not in replicated and group_id[0] in ctx.topology.by_id:
+                ctx.store.former_groups.add(
+                    group_id, ctx.store.former_groups.initial_marker(group_id)
+                )
         ctx.store.former_groups.prune(ctx.topology.by_id)
-        self._held = held
-        if not self._busy:
-            self._next()
+        self._replicated = replicated
+        if not self._running:
+            self._start_next_page()
 
-    def _is_no_replica(self, keyspace: int, group: int) -> bool:
-        """Say whether a group is to be emptied still.
+    def _is_former_group(self, keyspace: int, group: int) -> bool:
+        """Return True if the keyspace exists and this node is not a replica of the group.
 
-        A directory that was set back may say that a group was left to which the node has come back.
+        A directory that was rolled back may mark a group as former although the node is a replica
+        again.
         """
         placement = self._ctx.topology.by_id.get(keyspace)
         return placement is not None and not placement.is_leaderless_replica[group]
 
-    def _next(self) -> None:
-        """Begin with the group that waits longest; who cannot be emptied now goes to the end."""
-        ctx, leaving = self._ctx, self._ctx.store.former_groups.pending
-        where = next(iter(leaving), None)
-        self._busy = where is not None
-        if where is None:
+    def _start_next_page(self) -> None:
+        """Start a page of the group that has waited longest, and move that group to the back."""
+        ctx, former_groups = self._ctx, self._ctx.store.former_groups.pending
+        group_id = next(iter(former_groups), None)
+        self._running = group_id is not None
+        if group_id is None:
             if self._task is not None:
                 ctx.tasks.end(self._task, ctx.runtime.now.mono_ms)
                 self._task = None
             return
         if self._task is None:
-            about = "groups that this node left"
-            self._task = ctx.tasks.begin(TaskKind.HANDOFF, about, 0, ctx.runtime.now.mono_ms)
-        self._task.total = self._task.done + len(leaving)
-        ctx.store.former_groups.postpone(where)
-        self._piece = ctx.runtime.throttle.begin(ctx.runtime.now.mono_ms)
-        # What was taken before the layout came in force may be on its way to the disk still.
-        after = self._after.get(where)
-        self._ctx.store.pending_writes.after_pending(partial(self._page, where, after))
+            subject = "shard groups that this node no longer replicates"
+            self._task = ctx.tasks.begin(TaskKind.HANDOFF, subject, 0, ctx.runtime.now.mono_ms)
+        self._task.total = self._task.done + len(former_groups)
+        ctx.store.former_groups.postpone(group_id)
+        self._work_unit = ctx.runtime.throttle.begin(ctx.runtime.now.mono_ms)
+        # Writes that were accepted under the previous layout may still be queued for the disk.
+        after = self._after.get(group_id)
+        self._ctx.store.pending_writes.after_pending(partial(self._scan_page, group_id, after))
 
-    def go_on(self, *, failed: bool = False) -> None:
-        """Go on after a page, or a while after one that nobody took."""
+    def schedule_next_page(self, *, failed: bool = False) -> None:
+        """Schedule the next page after a pause, which is longer if this page failed."""
         self._failures += failed
         config, now_ms = self._ctx.config, self._ctx.runtime.now.mono_ms
-        rest_ms = self._ctx.runtime.throttle.pause_ms(self._piece, now_ms)
+        throttle_ms = self._ctx.runtime.throttle.pause_ms(self._work_unit, now_ms)
         pause_ms = (
-            config.heartbeat_interval_ms if failed else max(config.repair_pause_ms, rest_ms, 1)
+            config.heartbeat_interval_ms if failed else max(config.repair_pause_ms, throttle_ms, 1)
         )
-        self._ctx.runtime.call_at(now_ms + pause_ms, self._next)
+        self._ctx.runtime.call_at(now_ms + pause_ms, self._start_next_page)
 
-    def _page(self, where: _Where, after: bytes | None) -> None:
-        """Look at what is left of a group behind a key."""
+    def _scan_page(self, group_id: _GroupId, after: bytes | None) -> None:
+        """Scan the next page of a group's remaining rows, starting after the key `after`."""
         rows_max = min(self._ctx.config.repair_page_rows, limits.storage.PAGE_ROWS_MAX)
-        scan = scan_for_purge(*where, after, rows_max)
-        self._ctx.runtime.send_request(STORE, scan, 0, partial(self._listed, where))
+        scan = scan_for_purge(*group_id, after, rows_max)
+        self._ctx.runtime.send_request(STORE, scan, 0, partial(self._on_page, group_id))
 
-    def _listed(self, where: _Where, page: object) -> None:
+    def _on_page(self, group_id: _GroupId, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
-        placement, leaving = (
-            self._ctx.topology.by_id.get(where[0]),
+        placement, former_groups = (
+            self._ctx.topology.by_id.get(group_id[0]),
             self._ctx.store.former_groups.pending,
         )
-        if placement is None or where not in leaving:
-            self._ctx.store.former_groups.remove(where)
-            self._after.pop(where, None)
-            self._next()
+        if placement is None or group_id not in former_groups:
+            self._ctx.store.former_groups.remove(group_id)
+            self._after.pop(group_id, None)
+            self._start_next_page()
             return
         if not page.keys:
-            # STORE may show nothing where rows were removed lately, and yet go on behind them.
+            # After recent deletions, the store can return an empty page that is not the last one.
             if page.next is not None:
-                self._page(where, page.next)
-            elif self._after.pop(where, None) is None:
-                self._end(where)
-            else:  # once more from the beginning: nobody may have taken some of the rows
-                self._page(where, None)
+                self._scan_page(group_id, page.next)
+            elif self._after.pop(group_id, None) is None:
+                self._finish_group(group_id)
+            else:  # Start another pass, because some rows may not have been accepted.
+                self._scan_page(group_id, None)
             return
-        before, self._after[where] = self._after.get(where), page.keys[-1]
-        replicas = placement.replicas[where[1]]
+        page_start, self._after[group_id] = self._after.get(group_id), page.keys[-1]
+        replicas = placement.replicas[group_id[1]]
         up = [
             r
             for r in replicas
-            if self._ctx.peers.is_up(r) and not placement.is_joining(where[1], r)
+            if self._ctx.peers.is_up(r) and not placement.is_joining(group_id[1], r)
         ]
-        both = placement.has_shrunk_to_two(where[1])
-        if len(up) < 1 + both:
-            self.go_on(failed=True)
+        needs_both = placement.has_shrunk_to_two(group_id[1])
+        if len(up) < 1 + needs_both:
+            self.schedule_next_page(failed=True)
             return
         first = (self._ctx.metrics.groups_handed_off + self._failures) % len(up)
-        peers = up if both else [up[first]]
-        _PageToGive(self, self._ctx, placement, where[1], peers, page).start(before)
+        peers = up if needs_both else [up[first]]
+        _PageHandoff(self, self._ctx, placement, group_id[1], peers, page).start(page_start)
 
-    def _end(self, where: _Where) -> None:
-        """Forget all about a group in which nothing is left; only then may it come back."""
+    def _finish_group(self, group_id: _GroupId) -> None:
+        """Delete the metadata of a group that has no rows left. Only then may the group move back."""
         ctx = self._ctx
-        ctx.store.gc_watermarks.remove_group(*where)
+        ctx.store.gc_watermarks.remove_group(*group_id)
         names = [
-            metadata.group_key(kind, *where) for kind in (metadata.FORMER_GROUP, metadata.GC_STATE)
+            metadata.group_key(kind, *group_id)
+            for kind in (metadata.FORMER_GROUP, metadata.GC_STATE)
         ]
 
-        def forgotten(_: object) -> None:
-            ctx.store.former_groups.mark_emptied(where)
+        def on_metadata_deleted(_: object) -> None:
+            ctx.store.former_groups.mark_emptied(group_id)
             ctx.metrics.groups_handed_off += 1
             if self._task is not None:
                 self._task.done += 1
-            self._next()
+            self._start_next_page()
 
-        ctx.runtime.send_request(STORE, PutMetadata(dict.fromkeys(names)), 0, forgotten)
+        ctx.runtime.send_request(STORE, PutMetadata(dict.fromkeys(names)), 0, on_metadata_deleted)
 
 
-class _PageToGive:
-    """One page of a group on its way to one replica after the other."""
+class _PageHandoff:
+    """Hands off one page of rows to each of the given replicas in sequence, and then deletes it."""
 
     def __init__(
         self,
-        handover: Handover,
+        handoff: Handoff,
         ctx: Context,
         placement: Placement,
         group: int,
         peers: list[NodeId],
         page: ScanRecordsResult,
     ) -> None:
-        self._handover = handover
+        self._handoff = handoff
         self._ctx = ctx
         self._placement = placement
         self._group = group
         self._peers = peers
-        self._keys_listed = len(page.keys)
-        self._last = page.keys[-1]
-        self._own = {r.key: r for r in page.rows if isinstance(r, Record)}
-        self._unreadable = [key for key in page.keys if key not in self._own]
-        self._kept: dict[bytes, None] = {}  # what somebody could not take now
+        self._key_count = len(page.keys)
+        self._last_key = page.keys[-1]
+        self._local_records = {r.key: r for r in page.rows if isinstance(r, Record)}
+        self._unreadable = [key for key in page.keys if key not in self._local_records]
+        # The keys that were not handed off and must be kept.
+        self._keys_to_keep: dict[bytes, None] = {}
 
     def start(self, after: bytes | None) -> None:
-        """Ask what the next replica holds of the page, whose keys are behind `after`."""
+        """Ask the next replica which versions it has of the page, whose keys follow `after`."""
         self._after = after
         self._peer, *self._peers = self._peers
-        self._theirs: dict[bytes, Record] = {}
-        self._floor = 0
-        self._ask(after)
+        self._peer_records: dict[bytes, Record] = {}
+        self._peer_watermark = 0
+        self._request_digests(after)
 
-    def _ask(self, after: bytes | None) -> None:
+    def _request_digests(self, after: bytes | None) -> None:
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-        # It holds about the same rows: what it lists behind the last one would be listed again.
-        rows_max = min(self._ctx.config.repair_page_rows, self._keys_listed * 5 // 4 + 1)
-        ask = KeyDigestsRequest(keyspace, epoch, self._group, _ALL_LEAVES, after, rows_max)
-        self._send(ask, self._scanned)
+        # The replica has about the same rows. Keys that it lists beyond this page would be listed
+        # again for the next one, so request only slightly more than the page has.
+        rows_max = min(self._ctx.config.repair_page_rows, self._key_count * 5 // 4 + 1)
+        request = KeyDigestsRequest(keyspace, epoch, self._group, _ALL_LEAVES, after, rows_max)
+        self._send(request, self._on_digests)
 
-    def _send(self, message: object, then: Callable[[object], None]) -> None:
+    def _send(self, message: object, callback: Callable[[object], None]) -> None:
         ctx = self._ctx
         deadline_ms = ctx.runtime.deadline(ctx.config.repair_timeout_ms)
-        ctx.runtime.send_request(self._peer, message, deadline_ms, then, timed=False)
+        ctx.runtime.send_request(self._peer, message, deadline_ms, callback, timed=False)
 
-    def _scanned(self, reply: object) -> None:
-        if isinstance(reply, PeerFailure):
-            self._handover.go_on(failed=True)
+    def _on_digests(self, response: object) -> None:
+        if isinstance(response, PeerFailure):
+            self._handoff.schedule_next_page(failed=True)
             return
-        assert isinstance(reply, KeyDigestsResponse)
-        self._floor = reply.watermark
-        self._theirs.update((record.key, record) for record in reply.records)
-        if reply.next is not None and reply.next < self._last:
-            self._ask(reply.next)
+        assert isinstance(response, KeyDigestsResponse)
+        self._peer_watermark = response.watermark
+        self._peer_records.update((record.key, record) for record in response.records)
+        if response.next is not None and response.next < self._last_key:
+            self._request_digests(response.next)
             return
         lacking = [
             key
-            for key, record in self._own.items()
-            if not replica_covers(self._theirs.get(key), self._floor, record)
+            for key, record in self._local_records.items()
+            if not replica_covers(self._peer_records.get(key), self._peer_watermark, record)
         ]
         if lacking:
             keyspace, groups = self._placement.keyspace_id, [self._group] * len(lacking)
             read = ReadRecords(keyspace, groups, lacking)
-            self._ctx.runtime.send_request(STORE, read, 0, partial(self._read, lacking))
+            self._ctx.runtime.send_request(
+                STORE, read, 0, partial(self._send_missing_rows, lacking)
+            )
         else:
-            self._go_on()
+            self._finish_replica()
 
-    def _read(self, lacking: list[bytes], reply: object) -> None:
-        assert isinstance(reply, ReadRecordsResult)
-        for key in lacking[len(reply.rows) :]:
-            self._kept[key] = None  # it did not fit, and comes with the next page
-        records = [row for row in reply.rows if isinstance(row, Record)]
+    def _send_missing_rows(self, lacking: list[bytes], response: object) -> None:
+        assert isinstance(response, ReadRecordsResult)
+        for key in lacking[len(response.rows) :]:
+            # The row did not fit in the response, and is retried later.
+            self._keys_to_keep[key] = None
+        records = [row for row in response.rows if isinstance(row, Record)]
         if not records:
-            self._go_on()
+            self._finish_replica()
             return
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-        forgetful = (
+        was_recovering = (
             self._ctx.store.former_groups.pending.get((keyspace, self._group))
             == metadata.WAS_RECOVERING
         )
-        floor = 0 if forgetful else self._ctx.store.gc_watermarks.watermark(keyspace, self._group)
-        save = ReplicaWriteRequest(
-            keyspace, epoch, records, watermarks=[floor] * len(records), from_former_replica=True
+        watermark = (
+            0 if was_recovering else self._ctx.store.gc_watermarks.watermark(keyspace, self._group)
         )
-        self._send(save, partial(self._saved, records))
+        request = ReplicaWriteRequest(
+            keyspace,
+            epoch,
+            records,
+            watermarks=[watermark] * len(records),
+            from_former_replica=True,
+        )
+        self._send(request, partial(self._on_write_response, records))
 
-    def _saved(self, records: list[Record], reply: object) -> None:
-        """Keep what the replica could not take now; what its fence refuses is void."""
-        if isinstance(reply, PeerFailure):
-            self._handover.go_on(failed=True)
+    def _on_write_response(self, records: list[Record], response: object) -> None:
+        """Keep the rows that the replica did not accept. Rows below its GC fence are obsolete."""
+        if isinstance(response, PeerFailure):
+            self._handoff.schedule_next_page(failed=True)
             return
-        assert isinstance(reply, ReplicaWriteResponse)
-        outcomes = reply.statuses or [KeyStatus.OK] * len(records)
+        assert isinstance(response, ReplicaWriteResponse)
+        outcomes = response.statuses or [KeyStatus.OK] * len(records)
         for record, outcome in zip(records, outcomes, strict=True):
             if outcome not in (KeyStatus.OK, KeyStatus.GC_FENCED):
-                self._kept[record.key] = None
-        self._go_on()
+                self._keys_to_keep[record.key] = None
+        self._finish_replica()
 
-    def _go_on(self) -> None:
-        """Ask the next replica, or remove the page here; what stays then is damaged."""
+    def _finish_replica(self) -> None:
+        """Continue with the next replica, or after the last one, delete the handed-off rows."""
         if self._peers:
             self.start(self._after)
             return
         if (self._placement.keyspace_id, self._group) not in self._ctx.store.former_groups.pending:
-            self._handover.go_on()  # it has come back meanwhile
+            self._handoff.schedule_next_page()  # The group has moved back to this node.
             return
-        own = [record for key, record in self._own.items() if key not in self._kept]
-        if not own and self._kept:
-            self._handover.go_on(failed=True)
+        handed_off = [
+            record for key, record in self._local_records.items() if key not in self._keys_to_keep
+        ]
+        if not handed_off and self._keys_to_keep:
+            self._handoff.schedule_next_page(failed=True)
             return
         purge_rows(
             self._ctx.store,
             self._ctx.metrics,
             self._placement.keyspace_id,
             self._group,
-            own,
-            partial(self._dropped, own),
+            handed_off,
+            partial(self._on_purged, handed_off),
         )
 
-    def _dropped(self, own: list[Record], rows: list[Record | None]) -> None:
-        """Look once more at what was not removed: a sweep may have been faster."""
-        stayed = [record.key for record, row in zip(own, rows, strict=True) if row is None]
-        stayed += self._unreadable
-        if stayed:
-            read = ReadRecords(self._placement.keyspace_id, [self._group] * len(stayed), stayed)
-            self._ctx.runtime.send_request(STORE, read, 0, partial(self._stayed, stayed))
+    def _on_purged(self, handed_off: list[Record], rows: list[Record | None]) -> None:
+        """Reread the rows that were not purged. They may be corrupt, or may already be gone."""
+        remaining = [
+            record.key for record, row in zip(handed_off, rows, strict=True) if row is None
+        ]
+        remaining += self._unreadable
+        if remaining:
+            read = ReadRecords(
+                self._placement.keyspace_id, [self._group] * len(remaining), remaining
+            )
+            self._ctx.runtime.send_request(
+                STORE, read, 0, partial(self._delete_corrupt_rows, remaining)
+            )
         else:
-            self._handover.go_on()
+            self._handoff.schedule_next_page()
 
-    def _stayed(self, keys: list[bytes], reply: object) -> None:
-        """Remove what is damaged; all else that is there comes with a later page."""
-        assert isinstance(reply, ReadRecordsResult)
-        ctx, keyspace, leaving = (
+    def _delete_corrupt_rows(self, keys: list[bytes], response: object) -> None:
+        """Delete the corrupt rows. Any other remaining row is handled in a later pass."""
+        assert isinstance(response, ReadRecordsResult)
+        ctx, keyspace, former_groups = (
             self._ctx,
             self._placement.keyspace_id,
             self._ctx.store.former_groups.pending,
         )
-        where = keyspace, self._group
-        damaged = [key for key, row in zip(keys, reply.rows, strict=False) if row is CORRUPT]
-        if damaged and where in leaving:
-            # Nobody can say what it was; the others hold what was acknowledged.
-            for key in damaged:
+        group_id = keyspace, self._group
+        corrupt = [key for key, row in zip(keys, response.rows, strict=False) if row is CORRUPT]
+        if corrupt and group_id in former_groups:
+            # These rows cannot be handed off. The current replicas have every acknowledged write.
+            for key in corrupt:
                 ctx.store.corrupt_rows.remove(keyspace, key)
                 ctx.store.cache.invalidate(keyspace, key)
-            ctx.store.trees.invalidate(*where)
-            if leaving[where] == b"":
-                ctx.store.former_groups.add(where, metadata.LOST_CORRUPT_ROW)
-                name = metadata.group_key(metadata.FORMER_GROUP, *where)
+            ctx.store.trees.invalidate(*group_id)
+            if former_groups[group_id] == b"":
+                ctx.store.former_groups.add(group_id, metadata.LOST_CORRUPT_ROW)
+                name = metadata.group_key(metadata.FORMER_GROUP, *group_id)
                 ctx.runtime.send_request(
                     STORE, PutMetadata({name: metadata.LOST_CORRUPT_ROW}), 0, lambda _: None
                 )
-            groups = [self._group] * len(damaged)
+            groups = [self._group] * len(corrupt)
             ctx.runtime.send_request(
-                STORE, RemoveRows(keyspace, groups, damaged), 0, lambda _: None
+                STORE, RemoveRows(keyspace, groups, corrupt), 0, lambda _: None
             )
-        self._handover.go_on()
+        self._handoff.schedule_next_page()

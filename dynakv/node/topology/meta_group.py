@@ -1,28 +1,16 @@
-"""Which node makes the next layout, and that what it makes is decided before anybody hears of it.
+"""The meta group on a node: committing layouts, finding the meta leader, and re-bootstrapping.
 
-That is the node whose member leads the meta group (`core/topology/meta_group.py`), once it has in
-force whatever the group decided before: a layout whose maker died at once is adopted here and, by
-the epoch that heads every frame, by everybody. Others find the leader as requests to Raft groups
-do. Without a majority of the group nothing is decided, and nothing else is affected.
+The meta group is the Raft group that stores the latest layout (`core/topology/meta_group.py`). Only
+its leader, the *meta leader*, creates layouts, and it commits each one before any other node sees
+it.
 
-A meta group most of whose members have forgotten is made anew: it can never decide again.
+A new meta leader first reads and applies the last committed layout. A layout whose author crashed
+right after the commit is therefore still applied, first on the new leader and then on all nodes,
+which see its epoch in the header of every frame. Other nodes find the meta leader in the same way
+as the leader of any Raft group. Without a majority of the meta group, the layout cannot change, but
+nothing else is affected.
 
-That is so in a cluster that was restored from snapshots as a whole, and in one of a single node. A
-member that forgot (`node/multiraft/membership.py`) never votes again as who it was, and nobody can
-admit it without a majority. So where too few are left, no layout is decided any more, and none can
-have been since; the layout in force on the members is all there is. Then the replica with the
-smallest id makes a layout with another meta group, of an epoch so high that none of those stands
-for it that the old group may have decided and nobody remembers.
-
-The members must have forgotten at one and the same time: one may have been admitted again before
-the next one forgot. So they are asked twice, and count if they say the same both times: who is
-admitted wants to come in under that id no more.
-
-And everybody must answer, also who is no part of the group: one that is away may be the only one
-that remembers a keyspace, and would delete it for the sake of a higher epoch. A change is
-acknowledged when a majority of all members has it, so in a large cluster of which few have
-forgotten somewhat fewer would do; that is not worth a rule of its own. Who is gone for good is
-started anew, with an empty directory.
+`MetaRebootstrap` replaces a meta group that has permanently lost its quorum.
 """
 
 from collections.abc import Callable
@@ -41,170 +29,192 @@ from dynakv.node.multiraft.router import AttemptCallback, LeaderRequest, Request
 from dynakv.node.multiraft.service import MultiRaft
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
-from dynakv.node.topology.sync import Layouts
+from dynakv.node.topology.sync import LayoutSync
 
-_Term = tuple[int, int]  # of a meta group: keyspace id, term
+_Term = tuple[int, int]  # (the meta group's keyspace ID, Raft term)
 
 
-class Deciding:
-    """Knows whether this node may make layouts, and has them decided."""
+class MetaGroup:
+    """Tracks whether this node may create layouts, and commits them in the meta group."""
 
-    def __init__(self, ctx: Context, raft: MultiRaft, layouts: Layouts) -> None:
-        """Look at what was decided whenever this node comes to lead the meta group."""
+    def __init__(self, ctx: Context, raft: MultiRaft, layouts: LayoutSync) -> None:
+        """Register for leader changes, to read the last committed layout when this node is elected."""
         self._ctx = ctx
         self._raft = raft
         self._layouts = layouts
         self._ids = RequestIds(ctx.runtime.run_id)
-        self._known: _Term = (0, 0)  # in which all that was decided before is in force here
-        self._decided = 0  # epoch of the last layout that was decided, as far as this node knows
+        # The term in which this node, as the leader, has applied the last committed layout.
+        self._caught_up_term: _Term = (0, 0)
+        self._committed_epoch = 0  # The epoch of the last committed layout that this node knows of.
         self._reading = False
-        self.ready: Callable[[], None] = _nobody_waits  # this node may make layouts from now on
-        raft.leader_listeners.append(self._leader_changed)
+        # Called when this node becomes ready to create layouts.
+        self.on_ready: Callable[[], None] = _no_listener
+        raft.leader_listeners.append(self._on_leader_change)
 
     @property
     def _placement(self) -> Placement:
         return self._ctx.topology.by_id[int(self._ctx.topology.layout.meta.keyspace_id)]
 
     @property
-    def _group(self) -> RaftGroup | None:
-        """The member of this node, if it leads."""
+    def _leading_member(self) -> RaftGroup | None:
+        """This node's member of the meta group if it is the leader, and otherwise None."""
         group = self._raft.host.groups.get((self._placement.keyspace_id, 0))
         return group if group is not None and group.is_leader else None
 
     @property
-    def here(self) -> bool:
-        """Whether this node may make the next layout now."""
-        group = self._group
-        return group is not None and _term_of(group) == self._known
+    def is_ready(self) -> bool:
+        """True if this node is the meta leader and has applied the last committed layout."""
+        group = self._leading_member
+        return group is not None and _term_of(group) == self._caught_up_term
 
     @property
-    def leads(self) -> bool:
-        """Whether this node makes layouts, or will as soon as it knows the last one."""
-        return self._group is not None
+    def is_leader(self) -> bool:
+        """True if this node is the meta leader, even if it has not read the last layout yet."""
+        return self._leading_member is not None
 
-    def find(
-        self, deadline_ms: int, found: Callable[[NodeId], None], failed: Callable[[str], None]
+    def find_leader(
+        self,
+        deadline_ms: int,
+        on_found: Callable[[NodeId], None],
+        on_failure: Callable[[str], None],
     ) -> None:
-        """Call `found` with the node that makes layouts, or `failed` with why it is not known."""
-        search = _Search(self._ctx.node_id, self._placement, deadline_ms, found, failed)
+        """Call `on_found` with the meta leader's node, or `on_failure` with a reason at the
+        deadline.
+        """
+        search = _FindLeaderRequest(
+            self._ctx.node_id, self._placement, deadline_ms, on_found, on_failure
+        )
         self._raft.router.submit(search)
 
-    # --- deciding ----------------------------------------------------------------------------
+    # --- committing layouts ------------------------------------------------------------------
 
-    def decide(self, layout: Layout, then: Callable[[Failure | None], None]) -> None:
-        """Have a layout decided, only where `here`: `then(None)`, else why it was not, or may be.
+    def commit(self, layout: Layout, callback: Callable[[Failure | None], None]) -> None:
+        """Commit a layout in the meta group. Call this only if `is_ready`.
 
-        It takes as long as this node leads. Whoever leads next finds out what became of it, so it
-        must not be handed on to another leader, who would not know of it.
+        `callback` gets None on success. Otherwise it gets a failure, which says whether the layout
+        may still have been committed.
+
+        There is no deadline, so the call stays open for as long as this node leads. The command
+        must not be forwarded to a new leader. That leader reads the last committed layout only
+        once, and would not learn of this one.
         """
-        ctx, group = self._ctx, self._group
+        ctx, group = self._ctx, self._leading_member
         assert group is not None
         client, sequence, settled_below = self._ids.allocate()
-        operations = meta_group.commit_operations(layout, self._decided)
+        operations = meta_group.commit_operations(layout, self._committed_epoch)
         issued_ms = self._raft.router.future_group_time_ms(group.id) or ctx.clock.wall_now_ms()
         command = RaftCommand(
             0, ctx.clock.writer, operations, client, sequence, settled_below, issued_ms, False
         )
 
-        def ended(outcome: tuple[OperationResult, ...] | RaftResult) -> None:
+        def on_outcome(outcome: tuple[OperationResult, ...] | RaftResult) -> None:
             self._ids.release(client, sequence)
-            if isinstance(outcome, tuple) and all(isinstance(one, Applied) for one in outcome):
-                self._decided = layout.epoch
-                then(None)
+            if isinstance(outcome, tuple) and all(
+                isinstance(result, Applied) for result in outcome
+            ):
+                self._committed_epoch = layout.epoch
+                callback(None)
                 return
-            self._known = (0, 0)  # what is decided has to be looked at before anything else is
-            self._look_later()
-            then(_failure(outcome))
+            # Read the committed layout again before proposing another one.
+            self._caught_up_term = (0, 0)
+            self._schedule_catch_up()
+            callback(_commit_failure(outcome))
 
-        group.propose(command, ended)
+        group.propose(command, on_outcome)
         self._raft.host.schedule(group.id)
 
-    # --- what was decided before -------------------------------------------------------------
+    # --- catching up after an election -------------------------------------------------------
 
-    def _leader_changed(self, where: GroupId) -> None:
-        if where == (self._placement.keyspace_id, 0):
-            self._look()
+    def _on_leader_change(self, group_id: GroupId) -> None:
+        if group_id == (self._placement.keyspace_id, 0):
+            self._catch_up()
 
-    def _look(self) -> None:
-        """Read what was decided before this node came to lead, if that is not known yet."""
+    def _catch_up(self) -> None:
+        """Read the last committed layout if this node is the leader and has not yet in this term."""
         group = self._raft.host.groups.get((self._placement.keyspace_id, 0))
         if group is None or group.raft.member.role is not Role.LEADER or self._reading:
             return
-        if not group.is_leader:  # it hands over to another member, which may come to nothing
-            self._look_later()
-        elif _term_of(group) != self._known:
+        if not group.is_leader:  # A leadership transfer is in progress, and it may fail.
+            self._schedule_catch_up()
+        elif _term_of(group) != self._caught_up_term:
             self._reading = True
-            then = partial(self._found, _term_of(group))
-            self._raft.reads.read(group, [meta_group.LAYOUT_KEY], then)
+            callback = partial(self._on_layout_read, _term_of(group))
+            self._raft.reads.read(group, [meta_group.LAYOUT_KEY], callback)
 
-    def _look_later(self) -> None:
+    def _schedule_catch_up(self) -> None:
         ctx = self._ctx
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms, self._look)
+        ctx.runtime.call_at(
+            ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms, self._catch_up
+        )
 
-    def _found(self, term: _Term, verdict: RaftResult, records: list[Record | None]) -> None:
-        if verdict is not RaftResult.OK:
+    def _on_layout_read(
+        self, term: _Term, status: RaftResult, records: list[Record | None]
+    ) -> None:
+        if status is not RaftResult.OK:
             self._reading = False
-            self._look_later()
+            self._schedule_catch_up()
             return
         (record,) = records
         raw = None if record is None else record.value
         if raw is None:
-            self._caught_up(term, 0)
+            self._on_layout_applied(term, 0)
         else:
             epoch = decode(raw).epoch
-            self._layouts.take(raw, lambda _: self._caught_up(term, epoch))
+            self._layouts.receive(raw, lambda _: self._on_layout_applied(term, epoch))
 
-    def _caught_up(self, term: _Term, epoch: int) -> None:
+    def _on_layout_applied(self, term: _Term, epoch: int) -> None:
         self._reading = False
         if self._ctx.topology.layout.epoch < epoch:
-            self._look_later()
+            self._schedule_catch_up()
             return
-        self._known, self._decided = term, epoch
-        self.ready()
-        self._look()  # it may have been elected again meanwhile
+        self._caught_up_term, self._committed_epoch = term, epoch
+        self.on_ready()
+        self._catch_up()  # This node may have been elected again, in a new term, in the meantime.
 
 
 def _term_of(group: RaftGroup) -> _Term:
     return group.id[0], group.raft.member.term
 
 
-def _failure(outcome: tuple[OperationResult, ...] | RaftResult) -> Failure:
+def _commit_failure(outcome: tuple[OperationResult, ...] | RaftResult) -> Failure:
     if outcome is RaftResult.UNKNOWN or outcome is RaftResult.CORRUPT:
-        why = (
-            "this node ceased to lead those who decide layouts; the layout shows what became of it"
+        detail = (
+            "this node lost leadership of the meta group during the request. Check the result "
+            "with 'dynakv-admin ring'"
         )
-        return Failure(ErrorKind.UNKNOWN, f"the change may have happened or happen still: {why}")
+        return Failure(ErrorKind.UNKNOWN, f"the change may or may not be applied: {detail}")
     return Failure(
-        ErrorKind.UNAVAILABLE, "nothing was done: somebody else decides layouts; try again"
+        ErrorKind.UNAVAILABLE,
+        "nothing was done: another node has become the meta leader. Try again",
     )
 
 
-class _Search(LeaderRequest):
-    """Looks for the leader of the meta group: whoever proves to lead it by a read."""
+class _FindLeaderRequest(LeaderRequest):
+    """Finds the meta leader with a linearizable read, which only the real leader can serve."""
 
-    __slots__ = ("_failed", "_found", "_node_id")
+    __slots__ = ("_node_id", "_on_failure", "_on_found")
 
     def __init__(
         self,
         node_id: NodeId,
         placement: Placement,
         deadline_ms: int,
-        found: Callable[[NodeId], None],
-        failed: Callable[[str], None],
+        on_found: Callable[[NodeId], None],
+        on_failure: Callable[[str], None],
     ) -> None:
         super().__init__(placement, 0, deadline_ms)
         self._node_id = node_id
-        self._found = found
-        self._failed = failed
+        self._on_found = on_found
+        self._on_failure = on_failure
 
     def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
-        def confirmed(verdict: RaftResult) -> None:
-            late = self.finished
-            on_done(verdict)
-            if verdict is RaftResult.OK and not late:
-                self._found(self._node_id)
+        def on_confirmed(status: RaftResult) -> None:
+            timed_out = self.finished
+            on_done(status)
+            if status is RaftResult.OK and not timed_out:
+                self._on_found(self._node_id)
 
-        group.confirm_read(confirmed)
+        group.confirm_read(on_confirmed)
 
     def build_message(self) -> ForwardReadRequest:
         keyspace, group = self.group_id
@@ -213,106 +223,132 @@ class _Search(LeaderRequest):
     def handle_response(self, response: object) -> tuple[RaftResult, str]:
         assert isinstance(response, ForwardReadResponse)
         if response.status is RaftResult.OK and not response.leader:
-            return RaftResult.NOT_LEADER, ""  # it ceased to lead while it read
+            return RaftResult.NOT_LEADER, ""  # The node lost leadership during the read.
         if response.status is RaftResult.OK and not self.finished:
-            self._found(NodeId(response.leader))
+            self._on_found(NodeId(response.leader))
         return response.status, response.leader
 
     def fail(self, leader: str) -> None:
         del leader
         nodes = ", ".join(self.placement.replicas[0])
-        self._failed(
-            f"no majority of the members that decide layouts answered: {nodes}; if most of them are"
-            " lost for good go on without them ('dynakv unsafe-recover')"
+        self._on_failure(
+            f"a majority of the meta group ({nodes}) did not respond. If most of these nodes are"
+            " permanently lost, run 'dynakv unsafe-recover'"
         )
 
 
-def _nobody_waits() -> None:
-    """Begin nothing, as long as nobody makes layouts."""
+def _no_listener() -> None:
+    """Do nothing. This is the default until `LayoutChanges` sets its callback."""
 
 
-class Refounding:
-    """Looks now and then whether the meta group is lost for good."""
+class MetaRebootstrap:
+    """Re-bootstraps the meta group after a majority of its members have lost their Raft state.
 
-    def __init__(self, ctx: Context, raft: MultiRaft, layouts: Layouts) -> None:
+    This happens when a whole cluster is restored from snapshots, and when a single-node cluster is.
+    A member that lost its state never votes under its old ID again, and it cannot rejoin without a
+    majority (`node/multiraft/membership.py`). The old group can therefore never commit again, and
+    has committed nothing since the loss, so the layouts on the members are the newest that exist.
+    The replica with the smallest node ID then creates a layout with a new meta group. Its epoch
+    jumps far ahead, so that it cannot equal an epoch that the old group committed and all nodes
+    have lost.
+
+    The members must have been without their state at the same time, because one could have rejoined
+    before the next one failed. They are therefore polled twice, and a member counts only if it
+    reports the same pending member ID both times. A member that has been admitted no longer reports
+    that ID.
+
+    Every member of the cluster must respond, including those outside the meta group. An unreachable
+    node may be the only one that knows a keyspace, and it would delete that keyspace when it
+    received a layout with a higher epoch. A change is acknowledged once a majority of all members
+    have it, so fewer responses would be enough in a large cluster in which few nodes lost data, but
+    that case does not justify a separate rule. A node that is permanently gone has to be started
+    with an empty directory.
+    """
+
+    def __init__(self, ctx: Context, raft: MultiRaft, layouts: LayoutSync) -> None:
         """Create the check. It does nothing until `start` is called."""
         self._ctx = ctx
         self._raft = raft
         self._layouts = layouts
-        self._before: dict[NodeId, int] = {}  # what was said the last time
-        self._said: dict[NodeId, int] = {}
-        self._out = 0
+        # The pending member ID that each node reported in the previous poll.
+        self._previous_reports: dict[NodeId, int] = {}
+        self._reports: dict[NodeId, int] = {}
+        self._outstanding = 0
 
     def start(self) -> None:
         """Start checking periodically whether the meta group must be re-bootstrapped."""
-        self._later()
+        self._schedule_poll()
 
-    def _later(self) -> None:
+    def _schedule_poll(self) -> None:
         self._ctx.runtime.call_at(
-            self._ctx.runtime.now.mono_ms + self._ctx.config.raft_balance_ms, self._look
+            self._ctx.runtime.now.mono_ms + self._ctx.config.raft_balance_ms, self._poll
         )
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         ctx = self._ctx
-        self._later()
+        self._schedule_poll()
         group = ctx.topology.layout.meta
-        if not self._is_due(group):
-            self._before = {}
+        if not self._may_rebootstrap(group):
+            self._previous_reports = {}
             return
-        self._said, self._out = (
+        self._reports, self._outstanding = (
             {ctx.node_id: self._raft.pending_meta_member_id()},
             len(ctx.peers.ids),
         )
         if not ctx.peers.ids:
-            self._judge(group)
+            self._evaluate_reports(group)
         deadline_ms = ctx.runtime.deadline(ctx.config.heartbeat_interval_ms)
         for node in ctx.peers.ids:
             ctx.runtime.send_request(
-                node, RebalanceStatusRequest(), deadline_ms, partial(self._heard, group, node)
+                node, RebalanceStatusRequest(), deadline_ms, partial(self._on_status, group, node)
             )
 
-    def _is_due(self, group: Keyspace) -> bool:
-        """Say whether this node would make the group anew, and nobody seems to lead it."""
+    def _may_rebootstrap(self, group: Keyspace) -> bool:
+        """Return True if this node is responsible for a re-bootstrap and the group has no leader.
+
+        The node must also have the newest layout that it knows of.
+        """
         ctx = self._ctx
         if min(group.placement[0]) != ctx.node_id:
             return False
         member = self._raft.host.groups.get((int(group.keyspace_id), 0))
-        led = member is not None and member.leader is not None
-        newest = (
+        has_leader = member is not None and member.leader is not None
+        has_newest_layout = (
             ctx.topology.newest_epoch == ctx.topology.layout.epoch and not ctx.topology.restored
         )
-        return newest and not led
+        return has_newest_layout and not has_leader
 
-    def _heard(self, group: Keyspace, node: NodeId, reply: object) -> None:
-        if isinstance(reply, RebalanceStatusResponse):
-            self._said[node] = reply.new_meta_member
-        self._out -= 1
-        if not self._out:
-            self._judge(group)
+    def _on_status(self, group: Keyspace, node: NodeId, response: object) -> None:
+        if isinstance(response, RebalanceStatusResponse):
+            self._reports[node] = response.new_meta_member
+        self._outstanding -= 1
+        if not self._outstanding:
+            self._evaluate_reports(group)
 
-    def _judge(self, group: Keyspace) -> None:
-        """Make the group anew if too few are left of it, and were the last time as well."""
-        ctx, before = self._ctx, self._before
-        self._before = {node: member for node, member in self._said.items() if member}
-        gone = [node for node, member in before.items() if member == self._said.get(node)]
-        if len(self._said) <= len(ctx.peers.ids) or ctx.topology.layout.meta != group:
+    def _evaluate_reports(self, group: Keyspace) -> None:
+        """Re-bootstrap the group if the last two polls both show that it has lost its majority."""
+        ctx, previous = self._ctx, self._previous_reports
+        self._previous_reports = {node: member for node, member in self._reports.items() if member}
+        lost = [node for node, member in previous.items() if member == self._reports.get(node)]
+        if len(self._reports) <= len(ctx.peers.ids) or ctx.topology.layout.meta != group:
             return
-        # While it moves, either its present or its former replicas may be who decides.
+        # During a replica transition, either the current or the previous replicas may be the
+        # voters.
         for members in (
             group.placement[0],
-            *(move.previous_replicas for move in group.transitions),
+            *(transition.previous_replicas for transition in group.transitions),
         ):
-            if sum(node not in gone for node in members) >= majority(len(members)):
+            if sum(node not in lost for node in members) >= majority(len(members)):
                 return
-        if self._is_due(group) and not self._layouts.keeping:
+        if self._may_rebootstrap(group) and not self._layouts.is_persisting:
             layout = meta_group.rebootstrap(
                 ctx.topology.layout, KeyspaceId(1 + ctx.runtime.random.getrandbits(63))
             )
             ctx.runtime.log_event(
-                "meta_group_made_anew", epoch=layout.epoch, forgot=", ".join(gone)
+                "meta_group_rebootstrapped", epoch=layout.epoch, lost_members=", ".join(lost)
             )
-            self._layouts.keep(layout, _nothing)
+            self._layouts.install(layout, _do_nothing)
 
 
-def _nothing() -> None:
-    """Who hears of the epoch fetches the layout."""
+def _do_nothing() -> None:
+    """Do nothing. The other nodes fetch the layout when they see its epoch."""

@@ -1,9 +1,9 @@
-"""Takes a change of the ring from layout to layout, on the node that makes the layouts.
+"""The rebalancer, which runs on the meta leader and advances a ring change layout by layout.
 
-It asks every member which groups are settled there and which it still has to give away; with that
-`core/topology/transition.py` says what the next layout is, if anything can go on. All that a change
-is at lies in the layout, so a conductor that begins in the middle needs nothing from the one
-before.
+It polls every member for the groups in which that member has caught up and the groups that it still
+has to hand off. From the responses, `core/topology/transition.py` computes the next layout, if any
+group can take a step. The whole state of a change is in the layout, so a new meta leader continues
+without any information from the previous one.
 """
 
 from functools import partial
@@ -17,150 +17,166 @@ from dynakv.node.multiraft.service import MultiRaft
 from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.state.context import Context
 from dynakv.node.state.throttle import WorkUnit
-from dynakv.node.topology.changes import Changes
-from dynakv.node.topology.streaming import Settling
+from dynakv.node.topology.changes import LayoutChanges
+from dynakv.node.topology.streaming import Streaming
 
-_Where = tuple[int, int]  # keyspace id, group
+_GroupId = tuple[int, int]  # (keyspace ID, shard group number)
 
 
-class Conductor:
-    """Conducts while a change is under way and this node makes the layouts."""
+class Rebalancer:
+    """Drives a ring change while this node is the meta leader, and reports local progress."""
 
     def __init__(
-        self, ctx: Context, changes: Changes, anti_entropy: AntiEntropy, raft: MultiRaft
+        self, ctx: Context, changes: LayoutChanges, anti_entropy: AntiEntropy, raft: MultiRaft
     ) -> None:
-        """Go on with a change that the layout has."""
+        """Watch for ring changes, and resume the one in the current layout, if any."""
         self._ctx = ctx
         self._changes = changes
-        self._settling = Settling(ctx, anti_entropy)
+        self._streaming = Streaming(ctx, anti_entropy)
         self._raft = raft
-        self._looking = False
-        self._told: dict[NodeId, RebalanceStatusResponse] = {}
-        self._late: set[NodeId] = set()  # who told that by an older layout
-        self._out = 0
-        self._published: WorkUnit | None = None  # the last layout, until all have it
-        self._waits_since_ms: int | None = None  # for members that have not the newest layout
-        ctx.topology.subscribe(self._follow)
-        self._follow()
+        self._polling = False
+        self._statuses: dict[NodeId, RebalanceStatusResponse] = {}
+        # The members whose status was based on an older layout.
+        self._outdated: set[NodeId] = set()
+        self._outstanding = 0
+        # Measures how long the last published layout takes to reach all members.
+        self._published: WorkUnit | None = None
+        # The time since which the rebalancer has been waiting for members to get the current
+        # layout.
+        self._waiting_since_ms: int | None = None
+        ctx.topology.subscribe(self._on_layout_change)
+        self._on_layout_change()
 
-    def tell(self) -> RebalanceStatusResponse:
-        """Return how far this node is with the groups that come and go."""
-        settled = [*self._settling.settled(), *self._raft.reconciled_groups()]
-        # Who doubts its clock can put up no fence, and so can come to no group. Who recovers needs
-        # the other replicas where they are.
+    def local_status(self) -> RebalanceStatusResponse:
+        """Return this node's progress with the groups that are moving to it and away from it."""
+        caught_up = [*self._streaming.caught_up_groups(), *self._raft.reconciled_groups()]
+        # Reporting epoch 0 means that no step relies on this node. A node whose clock is out of
+        # sync cannot set a GC fence, and so cannot join a group. A node that is recovering needs
+        # the other replicas to stay where they are.
         ctx = self._ctx
-        left = [*ctx.store.former_groups.pending, *self._raft.former_groups()]
-        damaged = ctx.store.corrupt_rows.groups(ctx.topology.by_id)
+        former = [*ctx.store.former_groups.pending, *self._raft.former_groups()]
+        corrupt = ctx.store.corrupt_rows.groups(ctx.topology.by_id)
         ready = ctx.clock.monitor.in_sync and not ctx.store.recovering
         epoch = ctx.topology.layout.epoch if ready else 0
         return RebalanceStatusResponse(
             epoch,
-            [keyspace for keyspace, _ in settled],
-            [group for _, group in settled],
-            [keyspace for keyspace, _ in left],
-            [group for _, group in left],
+            [keyspace for keyspace, _ in caught_up],
+            [group for _, group in caught_up],
+            [keyspace for keyspace, _ in former],
+            [group for _, group in former],
             self._raft.pending_meta_member_id(),
-            [keyspace for keyspace, _ in damaged],
-            [group for _, group in damaged],
+            [keyspace for keyspace, _ in corrupt],
+            [group for _, group in corrupt],
         )
 
-    def _follow(self) -> None:
-        if self._ctx.topology.layout.change is not None and not self._looking:
-            self._looking = True
-            self._later()
+    def _on_layout_change(self) -> None:
+        if self._ctx.topology.layout.change is not None and not self._polling:
+            self._polling = True
+            self._schedule_poll()
 
-    def _later(self) -> None:
+    def _schedule_poll(self) -> None:
         self._ctx.runtime.call_at(
-            self._ctx.runtime.now.mono_ms + limits.topology.REBALANCE_POLL_MS, self._look
+            self._ctx.runtime.now.mono_ms + limits.topology.REBALANCE_POLL_MS, self._poll
         )
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         ctx = self._ctx
         if ctx.topology.layout.change is None:
-            self._looking, self._published = False, None
+            self._polling, self._published = False, None
             return
-        if not self._changes.idle or not self._all_follow():
-            self._later()
+        if not self._changes.is_idle or not self._members_are_current():
+            self._schedule_poll()
             return
-        if self._published is not None:  # each layout costs every member something
-            rest_ms = ctx.runtime.throttle.pause_ms(self._published, ctx.runtime.now.mono_ms)
+        # Throttle the steps, because each layout causes work on every member.
+        if self._published is not None:
+            pause_ms = ctx.runtime.throttle.pause_ms(self._published, ctx.runtime.now.mono_ms)
             self._published = None
-            if rest_ms:
-                ctx.runtime.call_at(ctx.runtime.now.mono_ms + rest_ms, self._look)
+            if pause_ms:
+                ctx.runtime.call_at(ctx.runtime.now.mono_ms + pause_ms, self._poll)
                 return
-        self._told, self._late = {ctx.node_id: self.tell()}, set()
+        self._statuses, self._outdated = {ctx.node_id: self.local_status()}, set()
         up = [peer for peer in ctx.peers.ids if ctx.peers.is_up(peer)]
-        self._out = len(up)
+        self._outstanding = len(up)
         if not up:
-            self._go_on()
+            self._advance()
         deadline_ms = ctx.runtime.deadline(ctx.config.heartbeat_interval_ms)
         for peer in up:
             ctx.runtime.send_request(
-                peer, RebalanceStatusRequest(), deadline_ms, partial(self._heard, peer)
+                peer, RebalanceStatusRequest(), deadline_ms, partial(self._on_status, peer)
             )
 
-    def _all_follow(self) -> bool:
-        """Say whether everybody who is up has the layout; who takes too long counts as down."""
+    def _members_are_current(self) -> bool:
+        """Return True if all members that are up have the current layout, or the wait has timed
+        out.
+        """
         ctx = self._ctx
         now_ms = ctx.runtime.now.mono_ms
-        if not any(ctx.peers.is_up(peer) and self._behind(peer) for peer in ctx.peers.ids):
-            self._waits_since_ms = None
+        if not any(ctx.peers.is_up(peer) and self._is_behind(peer) for peer in ctx.peers.ids):
+            self._waiting_since_ms = None
             return True
-        if self._waits_since_ms is None:
-            self._waits_since_ms = now_ms
-        return now_ms - self._waits_since_ms > ctx.config.suspect_timeout_ms
+        if self._waiting_since_ms is None:
+            self._waiting_since_ms = now_ms
+        return now_ms - self._waiting_since_ms > ctx.config.suspect_timeout_ms
 
-    def _behind(self, peer: NodeId) -> bool:
-        """Say whether a member was not heard yet to have the present layout."""
+    def _is_behind(self, peer: NodeId) -> bool:
+        """Return True if a member has not been seen with the current layout yet."""
         return (self._ctx.peers[peer].epoch or 0) < self._ctx.topology.layout.epoch
 
-    def _heard(self, peer: NodeId, reply: object) -> None:
-        if isinstance(reply, RebalanceStatusResponse):
-            self._told[peer] = reply
-            if self._behind(peer):
-                self._late.add(peer)
-        self._out -= 1
-        if not self._out:
-            self._go_on()
+    def _on_status(self, peer: NodeId, response: object) -> None:
+        if isinstance(response, RebalanceStatusResponse):
+            self._statuses[peer] = response
+            if self._is_behind(peer):
+                self._outdated.add(peer)
+        self._outstanding -= 1
+        if not self._outstanding:
+            self._advance()
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
+        """Compute the next layout from the members' statuses, and publish it if there is one."""
         ctx, changes = self._ctx, self._changes
-        self._later()
+        self._schedule_poll()
         change = ctx.topology.layout.change
-        if change is None or not changes.idle:
+        if change is None or not changes.is_idle:
             return
         staying = {member.node_id for member in change.target_members}
         leaving = [peer for peer in ctx.peers.ids if peer not in staying and ctx.peers.is_up(peer)]
-        if any(peer not in self._told for peer in leaving):
-            return  # it may only be slow, and hold what nobody else has; else it is soon down
-        layout = transition.advance_change(ctx.topology.layout, self._seen())
-        if layout is not None and layout.change is None and self._late.intersection(leaving):
-            return  # by the layout that it has, it gives nothing away yet
+        if any(peer not in self._statuses for peer in leaving):
+            # A leaving member did not respond. It may just be slow, and hold the only copy of some
+            # rows. If it has failed, it will soon be marked as down.
+            return
+        layout = transition.advance_change(ctx.topology.layout, self._build_observation())
+        if layout is not None and layout.change is None and self._outdated.intersection(leaving):
+            return  # Under its older layout, a leaving member has not started its handoff yet.
         if layout is not None:
-            done = sum(there for there, _ in transition.change_progress(layout).values())
-            ctx.runtime.log_event("ring_step", epoch=layout.epoch, groups_arrived=done)
+            done = sum(arrived for arrived, _ in transition.change_progress(layout).values())
+            ctx.runtime.log_event("rebalance_progress", epoch=layout.epoch, groups_arrived=done)
             self._published = ctx.runtime.throttle.begin(ctx.runtime.now.mono_ms)
             changes.publish(layout)
 
-    def _seen(self) -> ClusterObservation:
-        ctx, told = self._ctx, self._told
+    def _build_observation(self) -> ClusterObservation:
+        ctx, statuses = self._ctx, self._statuses
         epoch = ctx.topology.layout.epoch
-        adopted = frozenset(node for node, one in told.items() if one.epoch == epoch)
+        up_to_date = frozenset(node for node, status in statuses.items() if status.epoch == epoch)
         if ctx.topology.layout.change is not None and ctx.topology.layout.change.forced:
-            adopted |= {member.node_id for member in ctx.topology.layout.members} - told.keys()
-        settled: dict[_Where, frozenset[NodeId]] = {}
-        holding: dict[_Where, frozenset[NodeId]] = {}
-        damaged: dict[_Where, frozenset[NodeId]] = {}
-        for node, one in told.items():
-            if one.epoch == epoch:
-                _add(settled, node, one.caught_up_keyspaces, one.caught_up_groups)
-            _add(holding, node, one.handoff_keyspaces, one.handoff_groups)
-            _add(damaged, node, one.corrupt_keyspaces, one.corrupt_groups)
-        return ClusterObservation(frozenset(told), adopted, settled, holding, damaged)
+            up_to_date |= {
+                member.node_id for member in ctx.topology.layout.members
+            } - statuses.keys()
+        caught_up: dict[_GroupId, frozenset[NodeId]] = {}
+        handing_off: dict[_GroupId, frozenset[NodeId]] = {}
+        corrupt: dict[_GroupId, frozenset[NodeId]] = {}
+        for node, status in statuses.items():
+            if status.epoch == epoch:
+                _add_node(caught_up, node, status.caught_up_keyspaces, status.caught_up_groups)
+            _add_node(handing_off, node, status.handoff_keyspaces, status.handoff_groups)
+            _add_node(corrupt, node, status.corrupt_keyspaces, status.corrupt_groups)
+        return ClusterObservation(frozenset(statuses), up_to_date, caught_up, handing_off, corrupt)
 
 
-def _add(
-    found: dict[_Where, frozenset[NodeId]], node: NodeId, keyspaces: list[int], groups: list[int]
+def _add_node(
+    nodes_by_group: dict[_GroupId, frozenset[NodeId]],
+    node: NodeId,
+    keyspaces: list[int],
+    groups: list[int],
 ) -> None:
-    for where in zip(keyspaces, groups, strict=True):
-        found[where] = found.get(where, frozenset()) | {node}
+    for group_id in zip(keyspaces, groups, strict=True):
+        nodes_by_group[group_id] = nodes_by_group.get(group_id, frozenset()) | {node}

@@ -1,19 +1,23 @@
-"""Groups on the move: their new replicas merge the others, and say when they have.
+"""Streaming: a new replica of a leaderless shard group copies the data from the other replicas.
 
-`core/topology/transition.py` says who has to be settled before a group takes its next step. A
-replica is settled when, itself included, a majority of the group is merged, or all of it where
-others were lost for good: it made itself equal with so many others (`node/repair/session.py`) since
-the group has these replicas, and since all of them refuse whoever knows only the former ones. The
-latter is so when the layout in force here accepts no older epoch, and the other has it as well,
-which its frames say.
+`core/topology/transition.py` determines which replicas must *catch up* before a group takes its
+next step. A replica has caught up when it has merged enough other replicas to form a majority with
+them, or all of them after an unsafe recovery. Each merge is a repair session
+(`node/repair/session.py`). A session counts only if it began after the group got its current
+replicas, and after they started to reject coordinators that know only the previous ones. That is
+the case when the local layout accepts no older epoch for the group, and the peer's frames show that
+it has this layout too.
 
-A new replica takes part from the first moment: it answers reads with what it has, which is right
-because a majority is asked. It has a fence from then on (`node/topology/sync.py`): what the others
-have deleted and forgotten must not come in by it. The floors that they stand under it adopts when
-it hears them (`node/state/gc_watermarks.py`): the proof behind them is older than the move, and
-what counts at or below them it can only have from who was part of that.
+A new replica serves requests from the start. It responds to reads with the rows that it has, which
+is safe because reads go to a majority. It also has a GC fence from the start
+(`node/topology/sync.py`), so that rows whose tombstones the others have purged cannot return
+through it. It adopts the GC watermarks of the other replicas when it sees them
+(`node/state/gc_watermarks.py`). That is safe because those watermarks were established before the
+transition, and any valid row at or below them can only have come from a replica that took part in
+establishing them.
 
-Nothing is remembered: who is started again compares again, which costs little where all is equal.
+No progress is persisted. A restarted node compares the replicas again, which is cheap if they are
+already equal.
 """
 
 from collections.abc import Iterable
@@ -27,137 +31,142 @@ from dynakv.node.repair.session import RepairOutcome, RepairResult
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Task, TaskKind
 
-_Where = tuple[int, int]  # keyspace id, group
+_GroupId = tuple[int, int]  # (keyspace ID, shard group number)
 
 
-class _Merging:
-    """What a group has merged since it has its present replicas."""
+class _CatchUpProgress:
+    """The peers that one group has merged since it got its current replicas."""
 
-    __slots__ = ("busy", "merged", "order", "settled", "since")
+    __slots__ = ("caught_up", "in_session", "merged", "order", "since_epoch")
 
-    def __init__(self, since: int, others: Iterable[NodeId]) -> None:
-        self.since = since
-        self.order = list(others)  # in which to try them; who could not be merged goes to the end
+    def __init__(self, since_epoch: int, others: Iterable[NodeId]) -> None:
+        self.since_epoch = since_epoch
+        # The order in which to try the peers. A peer whose session fails moves to the end.
+        self.order = list(others)
         self.merged: dict[NodeId, None] = {}
-        self.busy = False
-        self.settled = False
+        self.in_session = False
+        self.caught_up = False
 
 
-class Settling:
-    """Settles the groups of one node, a few at a time."""
+class Streaming:
+    """Catches up this node's replicas of the groups that are in transition, a few at a time."""
 
     def __init__(self, ctx: Context, anti_entropy: AntiEntropy) -> None:
-        """Begin with the groups that are on the move to this node."""
+        """Watch for new layouts, and start with the groups that are already moving to this node."""
         self._ctx = ctx
         self._anti_entropy = anti_entropy
-        self._groups: dict[_Where, _Merging] = {}
-        self._looking = False
+        self._groups: dict[_GroupId, _CatchUpProgress] = {}
+        self._polling = False
         self._task: Task | None = None
-        ctx.topology.subscribe(self._follow)
-        self._follow()
+        ctx.topology.subscribe(self._on_layout_change)
+        self._on_layout_change()
 
-    def settled(self) -> list[_Where]:
-        """Return the groups (keyspace id, group) in which this replica is settled.
+    def caught_up_groups(self) -> list[_GroupId]:
+        """Return the (keyspace ID, group) of each group in which this replica has caught up.
 
-        It has to stand under the floor of those whom it merged, or it would take from others what
-        is forgotten there.
+        A group counts only once the GC watermark of the merged peers is in effect here. Otherwise
+        this replica could accept rows whose tombstones those peers have purged.
         """
-        settled = [where for where, merging in self._groups.items() if merging.settled]
+        caught_up = [group_id for group_id, progress in self._groups.items() if progress.caught_up]
         return [
-            where
-            for where in settled
-            if not self._ctx.store.gc_watermarks.is_update_pending(*where)
+            group_id
+            for group_id in caught_up
+            if not self._ctx.store.gc_watermarks.is_update_pending(*group_id)
         ]
 
-    def _follow(self) -> None:
-        """Take up the groups of the layout in force; what was merged for a former step is void."""
-        wanted: dict[_Where, _Merging] = {}
-        for where, move in self._mine():
-            known = self._groups.get(where)
-            same = known is not None and known.since == move.since_epoch
-            if known is None or not same:
-                known = _Merging(
-                    move.since_epoch, self._ctx.topology.by_id[where[0]].replicas[where[1]]
+    def _on_layout_change(self) -> None:
+        """Track the transitions of the current layout. Merges for an earlier step no longer count."""
+        groups: dict[_GroupId, _CatchUpProgress] = {}
+        for group_id, transition in self._local_transitions():
+            progress = self._groups.get(group_id)
+            is_same_step = progress is not None and progress.since_epoch == transition.since_epoch
+            if progress is None or not is_same_step:
+                progress = _CatchUpProgress(
+                    transition.since_epoch,
+                    self._ctx.topology.by_id[group_id[0]].replicas[group_id[1]],
                 )
-            wanted[where] = known
-        self._groups = wanted
-        if wanted and not self._looking:
-            self._looking = True
-            self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms, self._look)
+            groups[group_id] = progress
+        self._groups = groups
+        if groups and not self._polling:
+            self._polling = True
+            self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms, self._poll)
 
-    def _mine(self) -> list[tuple[_Where, ReplicaTransition]]:
-        """Return the moves in which this node has to be settled, as far as that can begin."""
+    def _local_transitions(self) -> list[tuple[_GroupId, ReplicaTransition]]:
+        """Return the transitions in which this node must catch up and may already start to."""
         return [
-            ((keyspace, group), move)
+            ((keyspace, group), transition)
             for keyspace, placement in self._ctx.topology.by_id.items()
-            for group, move in placement.transitions.items()
+            for group, transition in placement.transitions.items()
             if placement.is_leaderless_replica[group]
-            and placement.oldest_accepted_epoch >= move.since_epoch
-            and self._ctx.node_id in replicas_to_catch_up(move, placement.keyspace.placement[group])
+            and placement.oldest_accepted_epoch >= transition.since_epoch
+            and self._ctx.node_id
+            in replicas_to_catch_up(transition, placement.keyspace.placement[group])
         ]
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         ctx = self._ctx
-        open_ones = {w: m for w, m in self._groups.items() if not m.settled}
-        self._show(len(open_ones))
-        if not open_ones:
-            self._looking = False
+        unfinished = {w: m for w, m in self._groups.items() if not m.caught_up}
+        self._update_task(len(unfinished))
+        if not unfinished:
+            self._polling = False
             return
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms + limits.topology.STREAMING_POLL_MS, self._look)
-        room = limits.topology.STREAMING_GROUPS_MAX - sum(
-            merging.busy for merging in open_ones.values()
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + limits.topology.STREAMING_POLL_MS, self._poll)
+        free_slots = limits.topology.STREAMING_GROUPS_MAX - sum(
+            progress.in_session for progress in unfinished.values()
         )
-        for where, merging in open_ones.items():
-            if room <= 0:
+        for group_id, progress in unfinished.items():
+            if free_slots <= 0:
                 return
-            if not merging.busy and self._begin(where, merging):
-                room -= 1
+            if not progress.in_session and self._start_session(group_id, progress):
+                free_slots -= 1
 
-    def _begin(self, where: _Where, merging: _Merging) -> bool:
-        """Merge the next replica of a group; False where none can be asked now."""
-        ctx, (keyspace, group) = self._ctx, where
-        if where in ctx.store.recovering or not ctx.store.trees.is_known(keyspace, group):
+    def _start_session(self, group_id: _GroupId, progress: _CatchUpProgress) -> bool:
+        """Start a repair session with the group's next peer. Return False if none can start now."""
+        ctx, (keyspace, group) = self._ctx, group_id
+        if group_id in ctx.store.recovering or not ctx.store.trees.is_known(keyspace, group):
             return False
-        for peer in merging.order:
+        for peer in progress.order:
             ready = (
                 ctx.peers.is_up(peer) and (ctx.peers[peer].epoch or 0) >= ctx.topology.layout.epoch
             )
-            if ready and peer not in merging.merged:
-                merging.busy = True
-                then = partial(self._synced, where, merging, peer)
-                self._anti_entropy.sync(keyspace, group, peer, then)
+            if ready and peer not in progress.merged:
+                progress.in_session = True
+                callback = partial(self._on_session_done, group_id, progress, peer)
+                self._anti_entropy.sync(keyspace, group, peer, callback)
                 return True
         return False
 
-    def _synced(self, where: _Where, merging: _Merging, peer: NodeId, synced: RepairResult) -> None:
-        merging.busy = False
+    def _on_session_done(
+        self, group_id: _GroupId, progress: _CatchUpProgress, peer: NodeId, result: RepairResult
+    ) -> None:
+        progress.in_session = False
         if self._task is not None:
-            self._task.bytes += synced.bytes_in
-        if synced.outcome is not RepairOutcome.DONE:
-            merging.order.remove(peer)
-            merging.order.append(peer)
+            self._task.bytes += result.bytes_in
+        if result.outcome is not RepairOutcome.DONE:
+            progress.order.remove(peer)
+            progress.order.append(peer)
             return
-        if self._groups.get(where) is not merging:
+        if self._groups.get(group_id) is not progress:
             return
-        merging.merged[peer] = None
-        placement = self._ctx.topology.by_id[where[0]]
-        size = len(placement.replicas[where[1]])
-        needed = majority(size) if placement.transitions[where[1]].previous_replicas else size
-        if len(merging.merged) + 1 >= needed:
-            merging.settled = True
+        progress.merged[peer] = None
+        placement = self._ctx.topology.by_id[group_id[0]]
+        size = len(placement.replicas[group_id[1]])
+        needed = majority(size) if placement.transitions[group_id[1]].previous_replicas else size
+        if len(progress.merged) + 1 >= needed:
+            progress.caught_up = True
             self._ctx.metrics.groups_streamed += 1
 
-    def _show(self, left: int) -> None:
-        """Show operators how far it is."""
+    def _update_task(self, remaining: int) -> None:
+        """Update the progress of the streaming task that operators see."""
         ctx, task = self._ctx, self._task
-        if left and task is None:
-            about = "groups that come to this node"
+        if remaining and task is None:
+            subject = "shard groups that are moving to this node"
             task = self._task = ctx.tasks.begin(
-                TaskKind.STREAMING, about, 0, ctx.runtime.now.mono_ms
+                TaskKind.STREAMING, subject, 0, ctx.runtime.now.mono_ms
             )
         if task is not None:
             task.total = max(task.total, len(self._groups))
-            task.done = task.total - left
-            if not left:
+            task.done = task.total - remaining
+            if not remaining:
                 ctx.tasks.end(task, ctx.runtime.now.mono_ms)
                 self._task = None

@@ -1,18 +1,22 @@
-"""The layout of one node: heard of, fetched, made durable, put in force.
+"""Keeps this node's layout up to date: detects newer layouts, and fetches, persists and applies
+them.
 
-A node has in force only what its disk has. The epoch stands at the head of every frame: who hears
-of a newer one fetches that layout, makes it durable and puts it in force, and so finishes what was
-interrupted elsewhere. Who makes new layouts is the business of `node/topology/changes.py`.
+A node applies a layout only after it is on its disk. The header of every frame carries the sender's
+epoch. A node that sees a newer epoch fetches that layout, which also completes any change whose
+distribution was interrupted. New layouts are created in `node/topology/changes.py`.
 
-A directory that was restored may have forgotten a layout. So until enough members have answered in
-this life, and none with a newer one, a keyspace that comes is not taken for a new one: its groups
-here recover (`node/repair/recovery.py`). One that is alone in its layout has nobody to hear: there
-an operator's word counts, that the groups here shall answer with what they hold.
+A restored data directory may have lost a newer layout. The node therefore stays marked as
+*restored* until enough members have responded in this run and none has a newer layout. While it is
+marked, it does not assume that a keyspace that is new to it is empty, and puts its groups of that
+keyspace into recovery (`node/repair/recovery.py`). A node that is the only member of its layout has
+no peer to ask. It stays marked until an operator confirms that its groups may serve the data that
+they have.
 
-Such a directory may also be older than all other members. They do not know it as a stranger, and
-bring it the layout (`node/membership/heartbeat.py`). Where it heard of nobody in time it has gone
-on without them, under another meta group (`node/topology/meta_group.py`): that layout is refused,
-however high its epoch, by everybody who knows of something that its makers had forgotten.
+A restored directory may also be older than all current members. They still recognize the node, and
+send it their layout (`node/membership/heartbeat.py`). If it reached no member in time, it may have
+continued on its own with a re-bootstrapped meta group (`node/topology/meta_group.py`). However high
+the epoch of such a layout is, it is rejected by every node that has a layout which its authors had
+lost.
 """
 
 from collections import deque
@@ -36,117 +40,135 @@ from dynakv.node.messages.topology import (
     PushLayoutResponse,
 )
 from dynakv.node.state.context import Context
-from dynakv.node.topology.cleanup import Sweeper
+from dynakv.node.topology.cleanup import KeyspaceCleanup
 
-_UNKNOWN: Final = "the node was restored, and perhaps knew this keyspace before"
+_RESTORED_REASON: Final = "the node was restored and may have held data of this keyspace before"
 
 
-class Layouts:
-    """Adopts layouts, and knows which one each peer has."""
+class LayoutSync:
+    """Persists and applies new layouts, and tracks the layout epoch of each peer."""
 
     def __init__(
         self,
         ctx: Context,
-        forget: Callable[[int], None],
-        distrust: Callable[[list[tuple[int, int]], str], None],
+        on_keyspace_dropped: Callable[[int], None],
+        mark_recovering: Callable[[list[tuple[int, int]], str], None],
         raft_loaded: Callable[[], bool],
     ) -> None:
-        """Begin with the layout in force.
+        """Start from the current layout.
 
-        `forget(keyspace id)` hears of each that is dropped, `distrust(groups, why)` of those of
-        which this node may have forgotten something: (keyspace id, group). `raft_loaded` says
-        whether it is settled what this node is in all Raft groups of the layout in force.
+        Args:
+            ctx: The node's context.
+            on_keyspace_dropped: Called with the ID of each keyspace that a new layout drops.
+            mark_recovering: Called with the (keyspace ID, group) pairs for which this node may have
+                lost data, and the reason.
+            raft_loaded: Returns True if every Raft group of the current layout is loaded or
+                stopped.
         """
         self._ctx = ctx
-        self.sweeper = Sweeper(ctx)
-        self._forget = forget
-        self._distrust = distrust
+        self.cleanup = KeyspaceCleanup(ctx)
+        self._on_keyspace_dropped = on_keyspace_dropped
+        self._mark_recovering = mark_recovering
         self._raft_loaded = raft_loaded
-        self.progress: Callable[[], None] = _nobody_waits  # a peer has a newer layout than before
-        # Layouts on their way to the disk, one at a time, and who waits for it.
-        self.keeping = False
-        self._to_keep: deque[tuple[Layout, Callable[[], None]]] = deque()
-        self._newest = ctx.topology.layout.epoch  # of these and of the layout in force
+        # Called when a peer is seen with a newer layout than before.
+        self.on_peer_progress: Callable[[], None] = _no_listener
+        # Layouts are persisted one at a time. The others are queued with their callbacks.
+        self.is_persisting = False
+        self._persist_queue: deque[tuple[Layout, Callable[[], None]]] = deque()
+        # The highest epoch of the current layout and the queued ones.
+        self._newest_epoch = ctx.topology.layout.epoch
         self._fetching = False
-        self._astray: dict[str, int] = {}  # peers with a layout that is refused: their incarnations
+        # The incarnation of each peer whose layout conflicts with this node's.
+        self._conflicting_peers: dict[str, int] = {}
         if ctx.topology.restored:
-            ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._trust_if_alone)
+            ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._poll_restored_single_node)
 
-    def distrust(self) -> None:
-        """Take nothing for new before all members were heard: the directory has forgotten."""
+    def mark_restored(self) -> None:
+        """Mark the node as restored, because its peers show that its data directory has lost data."""
         if self._ctx.peers.ids and not self._ctx.topology.restored:
             self._ctx.topology.set_restored(restored=True)
-            mark = operations.PutMetadata({metadata.RESTORED: b"found out by peers"})
+            mark = operations.PutMetadata({metadata.RESTORED: b"detected by peers"})
             self._ctx.runtime.send_request(STORE, mark, 0, lambda _: None)
 
-    # --- what peers have ---------------------------------------------------------------------
+    # --- the layouts of peers ----------------------------------------------------------------
 
-    def heard(self, header: Header) -> None:
-        """Take note of the layout that a peer has; fetch it where it is newer."""
+    def handle_header(self, header: Header) -> None:
+        """Record the epoch in a peer's frame header, and fetch the peer's layout if it is newer."""
         ctx = self._ctx
-        if self._is_astray(header):
+        if self._has_conflicting_layout(header):
             return
         if header.epoch > ctx.topology.layout.epoch:
             ctx.topology.observe_epoch(header.epoch)
-            if header.epoch > self._newest:
+            if header.epoch > self._newest_epoch:
                 self._fetch_from(header.node_id)
         if ctx.peers.record_epoch(header.node_id, header.incarnation, header.epoch):
-            self.progress()
+            self.on_peer_progress()
         if ctx.topology.restored:
-            self._trust_if_enough_are_heard()
+            self._clear_restored_if_confirmed()
 
-    def heard_stranger(self, header: Header) -> None:
-        """Make nothing on a layout that has no such member while there is a newer one.
+    def handle_unknown_peer(self, header: Header) -> None:
+        """Record the epoch of a node in this cluster that the current layout does not list.
 
-        It is none that was refused here, and whose maker was removed since.
+        If that epoch is newer, this node's layout is outdated and no new layout may be based on it.
+        The epoch is ignored if it belongs to a rejected layout whose author has since been removed.
         """
-        if header.cluster_id == self._ctx.topology.layout.cluster_id and not self._is_astray(
-            header
+        if (
+            header.cluster_id == self._ctx.topology.layout.cluster_id
+            and not self._has_conflicting_layout(header)
         ):
             self._ctx.topology.observe_epoch(header.epoch)
 
-    def _is_astray(self, header: Header) -> bool:
-        return self._astray.get(header.node_id) == header.incarnation
+    def _has_conflicting_layout(self, header: Header) -> bool:
+        return self._conflicting_peers.get(header.node_id) == header.incarnation
 
-    def behind(self) -> list[str]:
-        """Return the members that were not heard to have the layout in force here, sorted."""
-        return sorted(peer for peer in self._ctx.peers.ids if not self.has(peer, self.epoch))
+    def lagging_members(self) -> list[str]:
+        """Return the sorted IDs of the members that have not been seen with the current layout."""
+        return sorted(
+            peer for peer in self._ctx.peers.ids if not self.peer_has_epoch(peer, self.epoch)
+        )
 
-    def _trust_if_enough_are_heard(self) -> None:
-        """Take a keyspace that comes from now on for a new one: no member has a newer layout.
+    def _clear_restored_if_confirmed(self) -> None:
+        """Clear the restored mark if enough members have responded and none has a newer layout.
 
-        A layout that a meta group decided counts for nobody before a majority has it, so one that
-        is away for good holds nothing up; this node itself may be who has forgotten. Only answers
-        to heartbeats of this life count; a frame may be older than that. Raft groups that are still
-        being loaded came before.
+        From then on, a keyspace that is new to this node is really new. A committed layout is not
+        acknowledged until a majority of the members have it, so a majority of responses is enough,
+        and a permanently lost member does not block this. This node does not count towards that
+        majority, because it may have lost the layout itself.
+
+        Only responses to heartbeats of this run count, because other frames may be older. Raft
+        groups that are still being loaded must be treated as restored, so the mark stays until they
+        are loaded.
         """
         ctx = self._ctx
-        away = ctx.peers.without_heartbeat()
-        enough = not away or ctx.topology.layout.has_majority_without([*away, NodeId(ctx.node_id)])
-        newest = ctx.topology.newest_epoch == self.epoch and not self.keeping
-        if enough and newest and self._raft_loaded():
+        silent = ctx.peers.without_heartbeat()
+        enough = not silent or ctx.topology.layout.has_majority_without(
+            [*silent, NodeId(ctx.node_id)]
+        )
+        has_newest_layout = ctx.topology.newest_epoch == self.epoch and not self.is_persisting
+        if enough and has_newest_layout and self._raft_loaded():
             ctx.topology.set_restored(restored=False)
             ctx.runtime.send_request(
                 STORE, operations.PutMetadata({metadata.RESTORED: None}), 0, lambda _: None
             )
 
-    def _trust_if_alone(self) -> None:
+    def _poll_restored_single_node(self) -> None:
         ctx = self._ctx
         if not ctx.topology.restored:
             return
         ctx.runtime.call_at(
-            ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms, self._trust_if_alone
+            ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms,
+            self._poll_restored_single_node,
         )
         if not ctx.peers.ids and not ctx.store.recovering:
-            self._trust_if_enough_are_heard()
+            self._clear_restored_if_confirmed()
 
     @property
     def epoch(self) -> int:
-        """Of the layout in force."""
+        """The epoch of the current layout."""
         return self._ctx.topology.layout.epoch
 
-    def has(self, peer: str, epoch: int) -> bool:
-        """Say whether a peer was heard to have a layout of that epoch or a newer one."""
+    def peer_has_epoch(self, peer: str, epoch: int) -> bool:
+        """Return True if a peer has been seen with a layout of this epoch or a newer one."""
         return (self._ctx.peers[peer].epoch or 0) >= epoch
 
     def _fetch_from(self, peer: str) -> None:
@@ -155,90 +177,94 @@ class Layouts:
             return
         self._fetching = True
 
-        def fetched(reply: object) -> None:
+        def on_response(response: object) -> None:
             self._fetching = False
-            if isinstance(reply, FetchLayoutResponse):
-                self.take(reply.layout, partial(self._taken, peer))
+            if isinstance(response, FetchLayoutResponse):
+                self.receive(response.layout, partial(self._check_for_conflict, peer))
 
         ctx.runtime.send_request(
             peer,
             FetchLayoutRequest(),
             ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms,
-            fetched,
+            on_response,
         )
 
-    def _taken(self, peer: str, reply: PeerResponse) -> None:
-        """Listen to no epoch of a peer whose layout was refused, as long as it is the same one."""
+    def _check_for_conflict(self, peer: str, response: PeerResponse) -> None:
+        """If a peer's layout was rejected, ignore that peer's epochs until its incarnation changes."""
         ctx = self._ctx
-        if reply != PeerFailure(FailureReason.CLUSTER_MISMATCH) or ctx.peers[peer].epoch is None:
+        if response != PeerFailure(FailureReason.CLUSTER_MISMATCH) or ctx.peers[peer].epoch is None:
             return
-        self._astray[peer] = ctx.peers[peer].incarnation
+        self._conflicting_peers[peer] = ctx.peers[peer].incarnation
         ctx.peers.clear_epoch(peer)
         ctx.topology.reset_newest_epoch(ctx.peers.newest_epoch())
         ctx.runtime.log_event(
-            "layout_refused",
+            "layout_conflict",
             peer=peer,
-            why=f"it was made where layout {self.epoch} had been forgotten",
-            what_to_do="one of the two sides has to begin anew: see docs/backup.md",
+            reason=f"the peer's layout was created by nodes that had lost layout {self.epoch}",
+            what_to_do="one of the two sets of nodes must be reset; see docs/backup.md",
         )
 
-    # --- adopting ----------------------------------------------------------------------------
+    # --- applying layouts --------------------------------------------------------------------
 
-    def take(self, raw: bytes, reply: Callable[[PeerResponse], None]) -> None:
-        """Make a layout durable, put it in force, and only then say so."""
+    def receive(self, raw: bytes, respond: Callable[[PeerResponse], None]) -> None:
+        """Validate an encoded layout, and respond after it has been persisted and applied."""
         ctx = self._ctx
         try:
             layout = topology_layout.decode(raw)
         except msgspec.DecodeError:
-            reply(PeerFailure(FailureReason.UNSUPPORTED))
+            respond(PeerFailure(FailureReason.UNSUPPORTED))
             return
-        same = layout.cluster_id == ctx.topology.layout.cluster_id
-        if same and layout.epoch == self.epoch:
-            same = layout.digest() == ctx.topology.layout_digest
-        if not same or (
+        compatible = layout.cluster_id == ctx.topology.layout.cluster_id
+        if compatible and layout.epoch == self.epoch:
+            compatible = layout.digest() == ctx.topology.layout_digest
+        if not compatible or (
             layout.epoch > self.epoch and meta_group.conflicts_with(layout, ctx.topology.layout)
         ):
-            reply(PeerFailure(FailureReason.CLUSTER_MISMATCH))
+            respond(PeerFailure(FailureReason.CLUSTER_MISMATCH))
         elif layout.epoch <= self.epoch:
-            reply(PushLayoutResponse(self.epoch))
-        elif len(self._to_keep) >= limits.topology.QUEUED_CHANGES_MAX:
-            reply(PeerFailure(FailureReason.OVERLOADED))
+            respond(PushLayoutResponse(self.epoch))
+        elif len(self._persist_queue) >= limits.topology.QUEUED_CHANGES_MAX:
+            respond(PeerFailure(FailureReason.OVERLOADED))
         else:
-            self.keep(layout, lambda: reply(PushLayoutResponse(self.epoch)))
+            self.install(layout, lambda: respond(PushLayoutResponse(self.epoch)))
 
-    def keep(self, layout: Layout, kept: Callable[[], None]) -> None:
-        """Make a layout durable and put it in force, unless a newer one is by then."""
-        self._newest = max(self._newest, layout.epoch)
-        self._to_keep.append((layout, kept))
-        if not self.keeping:
-            self._keep_next()
+    def install(self, layout: Layout, callback: Callable[[], None]) -> None:
+        """Persist and apply a layout, unless a newer one is applied first. Then call `callback`."""
+        self._newest_epoch = max(self._newest_epoch, layout.epoch)
+        self._persist_queue.append((layout, callback))
+        if not self.is_persisting:
+            self._persist_next()
 
-    def _keep_next(self) -> None:
-        while self._to_keep:
-            layout, kept = self._to_keep.popleft()
+    def _persist_next(self) -> None:
+        while self._persist_queue:
+            layout, callback = self._persist_queue.popleft()
             if layout.epoch <= self.epoch:
-                kept()
+                callback()
                 continue
-            self.keeping = True
+            self.is_persisting = True
             self._ctx.topology.prepare_layout(layout)
-            unknown = self._unknown_groups(layout)
+            suspect_groups = self._suspect_groups(layout)
             message = operations.PutMetadata(
                 {
                     metadata.LAYOUT: topology_layout.encode(layout),
-                    **dict.fromkeys(_names(metadata.RECOVERING, unknown), _UNKNOWN.encode()),
-                    **self._left(layout),
-                    **self._fences(layout),
+                    **dict.fromkeys(
+                        _metadata_keys(metadata.RECOVERING, suspect_groups),
+                        _RESTORED_REASON.encode(),
+                    ),
+                    **self._former_group_markers(layout),
+                    **self._raise_gc_fences(layout),
                 }
             )
             self._ctx.runtime.send_request(
-                STORE, message, 0, partial(self._durable, layout, unknown, kept)
+                STORE, message, 0, partial(self._on_persisted, layout, suspect_groups, callback)
             )
             return
 
-    def _unknown_groups(self, layout: Layout) -> list[tuple[int, int]]:
-        """Return the groups (keyspace id, group) of which this node may have known more once.
+    def _suspect_groups(self, layout: Layout) -> list[tuple[int, int]]:
+        """Return the (keyspace ID, group) pairs for which this restored node may have lost data.
 
-        Also one that it seems to come to: it may have held it since a layout that it has forgotten.
+        They are its groups in keyspaces that it does not know, and the groups that appear to be
+        moving to it, because it may have held those under a layout that it has lost.
         """
         if not self._ctx.topology.restored:
             return []
@@ -254,29 +280,39 @@ class Layouts:
             )
         ]
 
-    def _fences(self, layout: Layout) -> dict[str, bytes | None]:
-        """Put up the fences of the groups that come to this node; return the facts.
+    def _raise_gc_fences(self, layout: Layout) -> dict[str, bytes | None]:
+        """Set the GC fence of each group that is moving to this node, and return the metadata
+        entries.
 
-        Its peers may have deleted and forgotten what a late request brings. They refuse that, and a
-        new replica has to from its first moment. As young as any fence of theirs can be.
+        A delayed request may carry a row whose tombstone the other replicas have already purged.
+        They reject such a row, and a new replica must do the same from the start. The fence is set
+        as late as any of their fences can be.
         """
         ctx = self._ctx
         fence = make_timestamp(ctx.clock.wall_now_ms() - ctx.config.gc_grace_ms * 3 // 4)
-        found: dict[str, bytes | None] = {}
+        entries: dict[str, bytes | None] = {}
         for keyspace in layout.keyspaces:
-            where = int(keyspace.keyspace_id)
-            known = ctx.topology.by_id.get(where)
-            for move in keyspace.transitions:
-                new = ctx.node_id in keyspace.placement[move.group]
-                if new and known is not None and known.is_replicated_elsewhere(move.group):
-                    fact = ctx.store.gc_watermarks.raise_fence(where, move.group, fence)
-                    if fact is not None:
-                        found[metadata.group_key(metadata.GC_STATE, where, move.group)] = fact
-        return found
+            keyspace_id = int(keyspace.keyspace_id)
+            known = ctx.topology.by_id.get(keyspace_id)
+            for transition in keyspace.transitions:
+                is_replica = ctx.node_id in keyspace.placement[transition.group]
+                if (
+                    is_replica
+                    and known is not None
+                    and known.is_replicated_elsewhere(transition.group)
+                ):
+                    entry = ctx.store.gc_watermarks.raise_fence(
+                        keyspace_id, transition.group, fence
+                    )
+                    if entry is not None:
+                        entries[
+                            metadata.group_key(metadata.GC_STATE, keyspace_id, transition.group)
+                        ] = entry
+        return entries
 
-    def _left(self, layout: Layout) -> dict[str, bytes | None]:
-        """Return the facts about the groups of which this node is no replica any more."""
-        lost = [
+    def _former_group_markers(self, layout: Layout) -> dict[str, bytes | None]:
+        """Return the metadata entries that mark the groups that `layout` moves away from this node."""
+        former = [
             (int(keyspace.keyspace_id), group)
             for keyspace in layout.all_keyspaces
             if (known := self._ctx.topology.by_id.get(int(keyspace.keyspace_id))) is not None
@@ -285,44 +321,47 @@ class Layouts:
         ]
         return {
             metadata.group_key(
-                metadata.FORMER_GROUP, *where
-            ): self._ctx.store.former_groups.initial_marker(where)
-            for where in lost
+                metadata.FORMER_GROUP, *group_id
+            ): self._ctx.store.former_groups.initial_marker(group_id)
+            for group_id in former
         }
 
-    def _durable(
+    def _on_persisted(
         self,
         layout: Layout,
-        unknown: list[tuple[int, int]],
-        kept: Callable[[], None],
-        reply: object,
+        suspect_groups: list[tuple[int, int]],
+        callback: Callable[[], None],
+        response: object,
     ) -> None:
-        """Wait for what was taken under older layouts: it may need several transactions."""
-        assert isinstance(reply, operations.PutMetadataResult)
+        """Wait for the writes that were accepted under older layouts, and then apply the layout.
+
+        Those writes may need several transactions.
+        """
+        assert isinstance(response, operations.PutMetadataResult)
         self._ctx.store.pending_writes.after_pending(
-            partial(self._put_in_force, layout, unknown, kept)
+            partial(self._apply, layout, suspect_groups, callback)
         )
 
-    def _put_in_force(
-        self, layout: Layout, unknown: list[tuple[int, int]], kept: Callable[[], None]
+    def _apply(
+        self, layout: Layout, suspect_groups: list[tuple[int, int]], callback: Callable[[], None]
     ) -> None:
         ctx = self._ctx
         before = ctx.topology.by_id
         ctx.apply_layout(layout)
-        self._distrust(unknown, _UNKNOWN)
-        ctx.runtime.log_event("layout_adopted", epoch=layout.epoch, keyspaces=len(layout.keyspaces))
+        self._mark_recovering(suspect_groups, _RESTORED_REASON)
+        ctx.runtime.log_event("layout_applied", epoch=layout.epoch, keyspaces=len(layout.keyspaces))
         for keyspace, placement in before.items():
             if keyspace not in ctx.topology.by_id:
-                self._forget(keyspace)
-                self.sweeper.clear(keyspace, len(placement.replicas))
-        self.keeping = False
-        kept()
-        self._keep_next()
+                self._on_keyspace_dropped(keyspace)
+                self.cleanup.remove_keyspace(keyspace, len(placement.replicas))
+        self.is_persisting = False
+        callback()
+        self._persist_next()
 
 
-def _names(kind: str, groups: list[tuple[int, int]]) -> list[str]:
-    return [metadata.group_key(kind, *where) for where in groups]
+def _metadata_keys(kind: str, groups: list[tuple[int, int]]) -> list[str]:
+    return [metadata.group_key(kind, *group_id) for group_id in groups]
 
 
-def _nobody_waits() -> None:
-    """Hear of progress, as long as nobody changes keyspaces."""
+def _no_listener() -> None:
+    """Do nothing. This is the default until `LayoutChanges` sets its callback."""

@@ -171,28 +171,28 @@ def test_a_leader_that_could_not_hand_over_decides_again() -> None:
     cluster = cluster_of()
     name = leader(cluster)
     other = next(n for n in cluster.nodes if n != name)
-    deciding = cluster.nodes[name]._layout_changes._deciding
+    deciding = cluster.nodes[name]._layout_changes._meta_group
     group = members(cluster)[name]
     cluster.unreachable.add(other)
     to = next(member for member, node in group.nodes.items() if node == other)
     cluster.nodes[name].raft.host.schedule(group.id)
     group.raft.transfer_leader(to)
     assert not group.is_leader
-    deciding._known = (0, 0)  # as after a decision that was refused meanwhile
-    deciding._look()
+    deciding._caught_up_term = (0, 0)  # as after a decision that was refused meanwhile
+    deciding._catch_up()
     cluster.pass_ms(5_000)
     assert leader(cluster) == name
-    assert deciding.here
+    assert deciding.is_ready
 
 
 def test_a_leader_that_was_elected_again_while_it_read_reads_again() -> None:
     cluster = cluster_of()
-    deciding = cluster.nodes[leader(cluster)]._layout_changes._deciding
-    keyspace, term = deciding._known
+    deciding = cluster.nodes[leader(cluster)]._layout_changes._meta_group
+    keyspace, term = deciding._caught_up_term
     deciding._reading = True
-    deciding._caught_up((keyspace, term - 1), 0)
+    deciding._on_layout_applied((keyspace, term - 1), 0)
     cluster.pass_ms(1_000)
-    assert deciding.here
+    assert deciding.is_ready
 
 
 def test_of_two_members_one_alone_is_told_how_to_go_on() -> None:

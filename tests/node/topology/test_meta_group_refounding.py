@@ -241,7 +241,7 @@ def refused_after_going_on_alone() -> Cluster:
 def test_what_a_node_decides_that_was_told_to_go_on_alone_is_refused_by_the_others() -> None:
     cluster = refused_after_going_on_alone()
     assert value_of(cluster.request(GetRequest("x", [b"k"]), "n2")) == b"v"
-    refused = [note.fields["peer"] for note in cluster.events if note.event == "layout_refused"]
+    refused = [note.fields["peer"] for note in cluster.events if note.event == "layout_conflict"]
     assert refused == ["n1", "n1"]  # said once by each
     created(cluster, "y", "n3")  # they go on without it
     cluster.disks["n1"] = Disk()
@@ -274,7 +274,7 @@ def test_a_snapshot_of_two_meta_groups_ago_comes_back_to_its_cluster() -> None:
     forget(cluster, "n2")
     cluster.pass_ms(LONG_MS)
     assert len(epochs(cluster)) == 1
-    assert not [note for note in cluster.events if note.event == "layout_refused"]
+    assert not [note for note in cluster.events if note.event == "layout_conflict"]
     created(cluster, "x", "n2")
 
 

@@ -99,7 +99,7 @@ def test_each_change_begins_at_once_also_beside_requests() -> None:
         apply(cluster, Leave(NodeId(gone)))
         cluster.nodes["n1"].context.runtime.throttle.requests += 1_000_000
         cluster.pass_ms(1_000)
-        assert [note for note in cluster.events if note.event == "ring_step"]
+        assert [note for note in cluster.events if note.event == "rebalance_progress"]
         finish(cluster)
         cluster.pass_ms(20_000)
         GONE.add(gone)
@@ -309,9 +309,9 @@ def test_more_can_be_changed_and_all_be_reverted_while_groups_move() -> None:
 def test_a_node_that_recovers_does_not_count_as_having_the_layout() -> None:
     cluster = filled()
     node = cluster.nodes["n2"]
-    assert node._rebalancer.tell().epoch == 1
+    assert node._rebalancer.local_status().epoch == 1
     node.recovery.mark_recovering([(cluster.keyspace_id, 0)], "a test says so")
-    assert node._rebalancer.tell().epoch == 0
+    assert node._rebalancer.local_status().epoch == 0
 
 
 def test_a_leaver_that_is_slow_to_answer_is_not_taken_for_gone() -> None:

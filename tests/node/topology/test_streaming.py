@@ -44,12 +44,12 @@ def lose_others(cluster: Cluster) -> None:
         layout, epoch=epoch, keyspaces=(replace(keyspace, oldest_accepted_epoch=epoch),)
     )
     for node in cluster.nodes.values():
-        node._layout_sync.take(encode(layout), lambda _: None)
+        node._layout_sync.receive(encode(layout), lambda _: None)
 
 
 def test_a_new_replica_settles_with_a_majority_and_says_so() -> None:
     cluster = joining()
-    while not (told := cluster.nodes["n4"]._rebalancer.tell()).caught_up_groups:
+    while not (told := cluster.nodes["n4"]._rebalancer.local_status()).caught_up_groups:
         cluster.pass_ms(10)
     assert told.epoch == cluster.nodes["n4"].layout.epoch
     rows = {where for where in cluster.data_rows("n4") if where[1] in told.caught_up_groups}
