@@ -22,7 +22,16 @@ EXIT_SOFTWARE: Final = 70
 
 
 class DynaKVError(Exception):
-    """Base class of all DynaKV errors. Only its subclasses are raised."""
+    """Base class of all DynaKV errors. Only its subclasses are raised.
+
+    Attributes:
+        node_message: If a client raises the error because a node reported it, the node's message
+            without the context that the client adds. Otherwise empty.
+        endpoint: The address of that node, or empty.
+    """
+
+    node_message: str = ""
+    endpoint: str = ""
 
 
 class UsageError(DynaKVError):

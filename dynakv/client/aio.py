@@ -1,283 +1,41 @@
-"""What all calls of an `AsyncClient` have in common: terms, deadlines, and an open session.
+"""`AsyncClient`, the DynaKV client for asyncio. See docs/clients.md for examples.
 
-The calls of `AsyncClient` that only keyspaces in Raft mode serve.
-
-Each is done exactly once, however often it had to be tried: retries carry the id of the first
-attempt. Elsewhere they raise UsageError.
-
-`AsyncClient`: DynaKV for asyncio.
-
-Concurrent calls share messages by themselves, so plain `await client.get(key)` in many tasks is
-fast; `get_many` and `pipeline` save the tasks. All methods may be called by any number of tasks of
-one event loop.
-
-Keys are bytes or str (as UTF-8) of 1 to 4,096 bytes, values bytes or str of up to 1 MiB unless the
-cluster allows other sizes. `level` is a `Level` or its name (`one`, `quorum`, `all`); `r` and `w`
-are explicit numbers of replicas and override it. `timeout` is seconds or a timedelta for the whole
-call with all its attempts.
-
-Errors say what to do next (`dynakv.errors`): UsageError, the call can never succeed; RefusedError,
-nothing was done and a later call may succeed; UnknownOutcomeError, a write may have happened.
-Retries where they are safe have been made by then.
+Each method validates its arguments and passes operations to `client/dispatcher.py`, which batches
+concurrent calls and retries failed attempts whenever that is safe.
 """
 
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from random import Random
-from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from dynakv import limits
 from dynakv.client import arguments, bulk, codec, settings
 from dynakv.client.arguments import Key, Timeout
+from dynakv.client.cluster.clock import mono_ms
 from dynakv.client.dispatcher import Dispatcher
 from dynakv.client.keyspaces import AsyncKeyspaces
 from dynakv.client.operation import Operation, OperationKind, RequestOptions
-from dynakv.client.pipeline import AsyncPipeline, AsyncTransaction
-from dynakv.client.results import CasResult, Entry, Ring, Stamp, WriteResult
-from dynakv.client.session import mono_ms
+from dynakv.client.pipeline import AsyncPipeline
+from dynakv.client.results import AnyValue, CasResult, Entry, Ring, Stamp, WriteResult
 from dynakv.client.settings import ClientSettings
+from dynakv.client.transaction import AsyncTransaction
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.v1 import kvstore_pb2 as pb
 
-# The timeouts here are deadlines of retried requests, not of waiting alone.
+# `timeout` is the deadline of a request and its retries, which `asyncio.timeout` cannot replace.
 # ruff: noqa: ASYNC109
 
 
-class Calls:
-    """The part of a client that makes requests out of arguments."""
-
-    def __init__(self, settings: ClientSettings, dispatcher: Dispatcher) -> None:
-        """Make requests for `dispatcher`, with the defaults of `settings`."""
-        self._settings = settings
-        self._dispatcher = dispatcher
-        self._default_options = RequestOptions(settings.keyspace, settings.level)
-
-    def _options(
-        self,
-        keyspace: str | None,
-        level: ConsistencyLevel | str | None,
-        *,
-        r: int | None = None,
-        w: int | None = None,
-        previous: bool = False,
-        max_age: Timeout | None = None,
-    ) -> RequestOptions:
-        if (keyspace, level, r, w, previous, max_age) == _NO_OVERRIDES:
-            return self._default_options
-        return RequestOptions(
-            self._default_options.keyspace if keyspace is None else arguments.keyspace(keyspace),
-            self._default_options.level if level is None else arguments.level(level),
-            arguments.replicas(r, "r"),
-            arguments.replicas(w, "w"),
-            bool(previous),
-            arguments.max_age_ms(max_age),
-        )
-
-    def _timeouts_ms(self, timeout: Timeout | None) -> tuple[int, int]:
-        """Return the ms of the whole call and of one attempt."""
-        if timeout is None:
-            return self._settings.timeout_ms, self._settings.attempt_ms
-        return arguments.duration_ms(timeout, "timeout"), self._settings.attempt_ms
-
-    async def _prepare(
-        self,
-        kind: OperationKind,
-        key: Key,
-        options: RequestOptions,
-        timeout: Timeout | None,
-        value: bytes = b"",
-    ) -> Operation:
-        """Return a request that can be submitted: its session is open."""
-        raw = arguments.key(key)
-        timeout_ms, attempt_ms = self._timeouts_ms(timeout)
-        dispatcher = self._dispatcher
-        loop = dispatcher.attach()
-        deadline_ms = mono_ms() + timeout_ms
-        if not dispatcher.cluster.is_ready(options.keyspace):
-            await dispatcher.cluster.wait_ready(options.keyspace, deadline_ms)
-        return Operation(
-            kind, raw, options, loop.create_future(), deadline_ms, attempt_ms, value=value
-        )
-
+T = TypeVar("T")
 
 _NO_OVERRIDES = (None, None, None, None, False, None)
 
 
-# The timeouts here are deadlines of retried requests, not of waiting alone.
-# ruff: noqa: ASYNC109
-
-
-class AtomicCalls(Calls):
-    """Read-modify-write in one step."""
-
-    async def append(
-        self,
-        key: Key,
-        suffix: bytes | str,
-        *,
-        keyspace: str | None = None,
-        timeout: Timeout | None = None,
-    ) -> int:
-        """Put bytes behind a value and return its new length; an absent key counts as empty."""
-        operation = pb.Operation(append=arguments.value(suffix, "suffix"))
-        length: int = await self._execute_one(
-            key, operation, codec.decode_number, keyspace, timeout
-        )
-        return length
-
-    async def increment(
-        self,
-        key: Key,
-        amount: int = 1,
-        *,
-        keyspace: str | None = None,
-        timeout: Timeout | None = None,
-    ) -> int:
-        """Add to a number in decimal digits and return what it came to; an absent key counts as 0.
-
-        Raises UsageError where the value is no 64-bit integer, or would become none.
-        """
-        operation = pb.Operation(increment=arguments.amount(amount))
-        result: int = await self._execute_one(
-            key, operation, codec.decode_number, keyspace, timeout
-        )
-        return result
-
-    async def compare_and_set(
-        self,
-        key: Key,
-        expected: bytes | str | Stamp | None,
-        value: bytes | str | None,
-        *,
-        ttl: timedelta | None = None,
-        expires_at: datetime | None = None,
-        keep_ttl: bool = False,
-        keyspace: str | None = None,
-        timeout: Timeout | None = None,
-    ) -> CasResult:
-        """Write a key, or with value None delete it, only where it is as expected.
-
-        `expected` is its value, or its stamp (as of `get_entry`), or None: it has none. The result
-        is true where the write was done, and shows what was there in any case.
-        """
-        operation = _written(value, ttl, expires_at, keep_ttl=keep_ttl)
-        operation.condition.CopyFrom(codec.encode_condition(arguments.expected(expected)))
-        return await self._execute_cas(key, operation, keyspace, timeout)
-
-    async def put_if_absent(
-        self,
-        key: Key,
-        value: bytes | str,
-        *,
-        ttl: timedelta | None = None,
-        expires_at: datetime | None = None,
-        keyspace: str | None = None,
-        timeout: Timeout | None = None,
-    ) -> CasResult:
-        """Write a key only where it has no value; see `compare_and_set`."""
-        operation = _written(value, ttl, expires_at)
-        operation.condition.CopyFrom(codec.encode_condition(None))
-        return await self._execute_cas(key, operation, keyspace, timeout)
-
-    async def get_and_delete(
-        self, key: Key, *, keyspace: str | None = None, timeout: Timeout | None = None
-    ) -> bytes | None:
-        """Delete a key and return the value that it had, None where there was none."""
-        operation = pb.Operation(delete=pb.DeleteOperation())
-        value: bytes | None = await self._execute_one(
-            key, operation, codec.decode_value, keyspace, timeout, previous=True
-        )
-        return value
-
-    def transaction(
-        self, *, keyspace: str | None = None, timeout: Timeout | None = None
-    ) -> AsyncTransaction:
-        """Return a transaction: operations that take place together, or not at all.
-
-            async with client.transaction(keyspace="accounts") as change:
-                change.check("{7}paid", None)
-                change.put("{7}paid", "yes")
-                balance = change.increment("{7}balance", -10)
-            print(balance.result())
-
-        All keys belong to one shard group; in a keyspace with hash tags those with the same tag
-        do. Raises ConditionError where a check does not hold; nothing was done then.
-        """
-        options = self._options(keyspace, None, previous=True)
-        return AsyncTransaction(self._execute, options.keyspace, timeout)
-
-    async def _execute_cas(
-        self, key: Key, operation: pb.Operation, keyspace: str | None, timeout: Timeout | None
-    ) -> CasResult:
-        decode = partial(codec.decode_cas, arguments.key(key))
-        result: CasResult = await self._execute_one(
-            key, operation, decode, keyspace, timeout, previous=True
-        )
-        return result
-
-    async def _execute_one(
-        self,
-        key: Key,
-        operation: pb.Operation,
-        decode: Callable[[pb.OperationResult], Any],
-        keyspace: str | None,
-        timeout: Timeout | None,
-        *,
-        previous: bool = False,
-    ) -> Any:
-        operation.key = arguments.key(key)
-        return await self._execute(
-            [operation], codec.single_decoder(decode), keyspace, timeout, previous=previous
-        )
-
-    async def _execute(
-        self,
-        operations: Sequence[pb.Operation],
-        decode: codec.BatchDecoder,
-        keyspace: str | None,
-        timeout: Timeout | None,
-        *,
-        previous: bool,
-    ) -> Any:
-        """Run a batch and return what its shape makes of the results."""
-        options = self._options(keyspace, None, previous=previous)
-        op = await self._prepare(OperationKind.EXECUTE, operations[0].key, options, timeout)
-        op.operations = operations
-        op.decode = decode
-        op.size_bytes += sum(operation.ByteSize() for operation in operations)
-        self._dispatcher.submit(op)
-        return await op.done
-
-
-def _written(
-    value: bytes | str | None,
-    ttl: timedelta | None,
-    expires_at: datetime | None,
-    *,
-    keep_ttl: bool = False,
-) -> pb.Operation:
-    """Return a put, or with value None a delete, without its key."""
-    ttl_ms, expires_at_ms = arguments.expiry(ttl, expires_at, keep_ttl=keep_ttl)
-    if value is None:
-        return pb.Operation(delete=pb.DeleteOperation())
-    put = pb.PutOperation(
-        value=arguments.value(value),
-        ttl_ms=ttl_ms,
-        expires_at_ms=expires_at_ms,
-        keep_ttl=keep_ttl,
-    )
-    return pb.Operation(put=put)
-
-
-# The timeouts here are deadlines of retried requests, not of waiting alone.
-# ruff: noqa: ASYNC109
-
-
-class AsyncClient(AtomicCalls):
-    """A client of one cluster for one event loop. Use it with `async with`, or close it."""
+class AsyncClient:
+    """A client for any number of tasks in one event loop. Close it, or use `async with`."""
 
     def __init__(
         self,
@@ -289,16 +47,24 @@ class AsyncClient(AtomicCalls):
         attempt_timeout: Timeout = limits.defaults.REQUEST_TIMEOUT_MS / 1000,
         coalesce: bool = True,
         learn_endpoints: bool = True,
+        fail_fast: bool = False,
     ) -> None:
-        """Prepare a client; it connects with its first call.
+        """Create a client. It connects on its first call.
 
-        `endpoints` are the client addresses of nodes, as `host:port,host:port` or a list; without
-        them DYNAKV_ENDPOINTS, else 127.0.0.1:50051. One that answers is enough: it names the
-        others, which are used where they can be reached from here, unless `learn_endpoints=False`,
-        as for tunnels. `keyspace` and `level` are the defaults of
-        all calls; without a level the keyspace's own counts. `timeout` is the deadline of a call,
-        `attempt_timeout` that of one attempt; both 1 ms to 60 s. With `coalesce=False` every call
-        is a message of its own. Raises UsageError.
+        Args:
+            endpoints: Client addresses of nodes, as a list or as `host:port,host:port`. Default:
+                DYNAKV_ENDPOINTS, or else 127.0.0.1:50051.
+            keyspace: The default keyspace of all calls.
+            level: The default consistency level. Default: the keyspace's.
+            timeout: Seconds or a timedelta for a call and its retries, 1 ms to 60 s.
+            attempt_timeout: Timeout of one attempt on one node, 1 ms to 60 s.
+            coalesce: Batch concurrent calls into shared requests.
+            learn_endpoints: Also use the addresses that the nodes advertise.
+            fail_fast: Try only the given endpoints, in order and once each, instead of retrying
+                until `timeout`. This suits command-line tools.
+
+        Raises:
+            UsageError: An argument is invalid.
         """
         client_settings = ClientSettings(
             endpoints=arguments.endpoints(endpoints),
@@ -307,28 +73,31 @@ class AsyncClient(AtomicCalls):
             timeout_ms=arguments.duration_ms(timeout, "timeout"),
             attempt_ms=arguments.duration_ms(attempt_timeout, "attempt_timeout"),
             coalesce=coalesce,
-            learn_endpoints=learn_endpoints,
+            learn_endpoints=learn_endpoints and not fail_fast,
+            fail_fast=fail_fast,
         )
-        random = Random(secrets.randbits(64))  # noqa: S311 - spreads load, hides nothing
-        super().__init__(client_settings, Dispatcher(client_settings, random))
+        random = Random(secrets.randbits(64))  # noqa: S311 - not used for security
+        self._settings = client_settings
+        self._dispatcher = Dispatcher(client_settings, random)
+        self._default_options = RequestOptions(client_settings.keyspace, client_settings.level)
         self.keyspaces = AsyncKeyspaces(self._dispatcher, self._timeouts_ms)
 
     async def __aenter__(self) -> Self:
-        """Return the client; it connects with its first call."""
+        """Return the client. It connects on its first call."""
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *exc_info: object) -> None:
         """Close the client."""
         await self.close()
 
     async def close(self) -> None:
-        """End what is under way and close all connections; a closed client refuses calls."""
+        """Close all connections. Calls in progress fail, and later calls raise UsageError."""
         await self._dispatcher.close()
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """The endpoints in use, in the order in which a request without a key tries them."""
+        return self._dispatcher.cluster.router.preference_order
 
     # --- one key -----------------------------------------------------------------------------
 
@@ -342,10 +111,22 @@ class AsyncClient(AtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> bytes | None:
-        """Return the value of a key, None where there is none.
+        """Read the value of a key.
 
-        In a keyspace in Raft mode the answer may be `max_age` old, and any replica can give it;
-        without, it is as fresh as there is (linearizable).
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            max_age: Accept data this many seconds old from any replica. Raft keyspaces only.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The value, or None if the key does not exist.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
         """
         options = self._options(keyspace, level, r=r, max_age=max_age)
         op = await self._prepare(OperationKind.GET, key, options, timeout)
@@ -363,7 +144,23 @@ class AsyncClient(AtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> Entry:
-        """Return value, stamp and deadline of a key; the value is None where there is none."""
+        """Read the value of a key together with its stamp and expiry.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            max_age: Accept data this many seconds old from any replica. Raft keyspaces only.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The entry. Its `value` is None if the key does not exist.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
         options = self._options(keyspace, level, r=r, max_age=max_age)
         op = await self._prepare(OperationKind.GET, key, options, timeout)
         op.wants_entry = True
@@ -385,11 +182,27 @@ class AsyncClient(AtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> WriteResult:
-        """Write a key and return the stamp of the write.
+        """Write a value and wait until enough replicas have it on disk.
 
-        At most one of `ttl` (1 ms to a century), `expires_at` (with a time zone) and `keep_ttl`
-        (keep the deadline the key has); none of them: the keyspace's default TTL. With `previous`
-        the result says what was seen under the key before; exactly, in a keyspace in Raft mode.
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            value: Up to 1 MiB, unless the cluster sets another limit.
+            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            expires_at: Absolute expiry with a time zone, instead of `ttl`.
+            keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            previous: Also return the previous entry. Atomic only in Raft keyspaces.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The stamp of the write, and the previous entry if it was requested.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
         """
         raw = arguments.value(value)
         options = self._options(keyspace, level, w=w, previous=previous)
@@ -413,7 +226,24 @@ class AsyncClient(AtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> WriteResult:
-        """Delete a key, whether it exists or not, and return the stamp of the delete."""
+        """Delete a key. It is not an error if the key does not exist.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            previous: Also return the previous entry. Atomic only in Raft keyspaces.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The stamp of the delete, and the previous entry if it was requested.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
         options = self._options(keyspace, level, w=w, previous=previous)
         op = await self._prepare(OperationKind.DELETE, key, options, timeout)
         self._dispatcher.submit(op)
@@ -431,10 +261,24 @@ class AsyncClient(AtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> bool:
-        """Set the deadline of an existing key by exactly one of the two; False where it is absent.
+        """Set the expiry of an existing key. Give either `ttl` or `expires_at`.
 
-        It carries no stamp of this client, so it is not repeated once it may have happened, except
-        in keyspaces in Raft mode.
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            ttl: Time until the key expires, 1 ms to 100 years.
+            expires_at: Absolute expiry with a time zone, instead of `ttl`.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            True if the expiry was set, False if the key does not exist.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
         """
         expiry = arguments.required_expiry(ttl, expires_at)
         op = await self._prepare(
@@ -454,13 +298,195 @@ class AsyncClient(AtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> bool:
-        """Take the deadline off an existing key; False where the key is absent. See `expire`."""
+        """Remove the expiry of an existing key.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            False if the key does not exist or, in a Raft keyspace, had no expiry. Otherwise True.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
         op = await self._prepare(
             OperationKind.PERSIST, key, self._options(keyspace, level, w=w), timeout
         )
         self._dispatcher.submit(op)
         applied: bool = await op.done
         return applied
+
+    # --- atomic operations (Raft keyspaces only) ---------------------------------------------
+
+    async def append(
+        self,
+        key: Key,
+        suffix: bytes | str,
+        *,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> int:
+        """Atomically append to a value. A missing key counts as empty.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            suffix: The bytes to append. A str is encoded as UTF-8.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The new length of the value in bytes.
+
+        Raises:
+            UsageError: The request is invalid, or the keyspace is not in Raft mode.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        operation = pb.Operation(append=arguments.value(suffix, "suffix"))
+        return await self._execute_one(key, operation, codec.decode_number, keyspace, timeout)
+
+    async def increment(
+        self,
+        key: Key,
+        amount: int = 1,
+        *,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> int:
+        """Atomically add to a value that is a decimal integer. A missing key counts as 0.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            amount: A signed 64-bit integer.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The new number.
+
+        Raises:
+            UsageError: The keyspace is not in Raft mode, or the old or new value is not an int64.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        operation = pb.Operation(increment=arguments.amount(amount))
+        return await self._execute_one(key, operation, codec.decode_number, keyspace, timeout)
+
+    async def compare_and_set(
+        self,
+        key: Key,
+        expected: bytes | str | Stamp | AnyValue | None,
+        value: bytes | str | None,
+        *,
+        ttl: timedelta | None = None,
+        expires_at: datetime | None = None,
+        keep_ttl: bool = False,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> CasResult:
+        """Atomically write or delete a key if it is in the expected state.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            expected: A value, a stamp, `ANY_VALUE` (the key exists) or None (it is absent).
+            value: The new value, or None to delete the key.
+            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            expires_at: Absolute expiry with a time zone, instead of `ttl`.
+            keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            A result that is truthy if the write was applied, and holds the entry that was found.
+
+        Raises:
+            UsageError: The request is invalid, or the keyspace is not in Raft mode.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        operation = codec.encode_write(value, ttl, expires_at, keep_ttl=keep_ttl)
+        operation.condition.CopyFrom(codec.encode_condition(arguments.expected(expected)))
+        decode = partial(codec.decode_cas, arguments.key(key))
+        return await self._execute_one(key, operation, decode, keyspace, timeout, previous=True)
+
+    async def put_if_absent(
+        self,
+        key: Key,
+        value: bytes | str,
+        *,
+        ttl: timedelta | None = None,
+        expires_at: datetime | None = None,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> CasResult:
+        """Atomically write a key if it does not exist.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            value: Up to 1 MiB, unless the cluster sets another limit.
+            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            expires_at: Absolute expiry with a time zone, instead of `ttl`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            A result that is truthy if the write was applied, and holds the entry that was found.
+
+        Raises:
+            UsageError: The request is invalid, or the keyspace is not in Raft mode.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        return await self.compare_and_set(
+            key, None, value, ttl=ttl, expires_at=expires_at, keyspace=keyspace, timeout=timeout
+        )
+
+    async def get_and_delete(
+        self, key: Key, *, keyspace: str | None = None, timeout: Timeout | None = None
+    ) -> bytes | None:
+        """Atomically delete a key and return its value.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The deleted value, or None if the key did not exist.
+
+        Raises:
+            UsageError: The request is invalid, or the keyspace is not in Raft mode.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        operation = pb.Operation(delete=pb.DeleteOperation())
+        return await self._execute_one(
+            key, operation, codec.decode_value, keyspace, timeout, previous=True
+        )
+
+    def transaction(
+        self, *, keyspace: str | None = None, timeout: Timeout | None = None
+    ) -> AsyncTransaction:
+        """Create a transaction: an atomic batch of operations on keys of one shard group.
+
+        Args:
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            An empty transaction, which commits on `execute` or when its `async with` block ends.
+
+        Raises:
+            UsageError: An argument is invalid.
+        """
+        options = self._options(keyspace, None, previous=True)
+        return AsyncTransaction(self._execute, options.keyspace, timeout)
 
     # --- many keys ---------------------------------------------------------------------------
 
@@ -474,7 +500,24 @@ class AsyncClient(AtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> list[bytes | None]:
-        """Return the values of keys, in their order. Raises BatchError where some failed."""
+        """Read many keys. Each key is read independently, so the result is not a snapshot.
+
+        Args:
+            keys: Keys of 1 to 4,096 bytes each. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            max_age: Accept data this many seconds old from any replica. Raft keyspaces only.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The values in the order of the keys, with None for each missing key.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: No node could be reached, so nothing was sent.
+            BatchError: Some keys failed. It holds the result or error of every key.
+        """
         options = self._options(keyspace, level, r=r, max_age=max_age)
         batch = bulk.BulkRequest(OperationKind.GET, arguments.keys(keys), options)
         return await batch.run(self._dispatcher, *self._timeouts_ms(timeout))
@@ -491,10 +534,25 @@ class AsyncClient(AtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> list[WriteResult]:
-        """Write pairs of key and value and return their stamps, in order.
+        """Write many keys. Each write is independent, so some may fail while others succeed.
 
-        Not atomic: each key is a write of its own. Of a key that occurs twice the later value wins.
-        Raises BatchError where some failed; the others are written then.
+        Args:
+            items: A mapping or pairs of key and value. For a repeated key, the last value wins.
+            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            expires_at: Absolute expiry with a time zone, instead of `ttl`.
+            keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            One result with a stamp per item, in order.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: No node could be reached, so nothing was sent.
+            BatchError: Some keys failed. It holds the result or error of every key.
         """
         expiry = arguments.expiry(ttl, expires_at, keep_ttl=keep_ttl)
         keys, values = arguments.pairs(items)
@@ -511,7 +569,23 @@ class AsyncClient(AtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> list[WriteResult]:
-        """Delete keys and return the stamps, in order. Raises BatchError where some failed."""
+        """Delete many keys. Each delete is independent, so some may fail while others succeed.
+
+        Args:
+            keys: Keys of 1 to 4,096 bytes each. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            One result with a stamp per key, in order.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: No node could be reached, so nothing was sent.
+            BatchError: Some keys failed. It holds the result or error of every key.
+        """
         options = self._options(keyspace, level, w=w)
         batch = bulk.BulkRequest(OperationKind.DELETE, arguments.keys(keys), options)
         return await batch.run(self._dispatcher, *self._timeouts_ms(timeout))
@@ -525,14 +599,20 @@ class AsyncClient(AtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> AsyncPipeline:
-        """Return a pipeline: up to 1,000 requests of any kind, run in order in one message.
+        """Create a pipeline: up to 1,000 operations that run in order, but not atomically.
 
-            async with client.pipeline() as pipe:
-                pipe.put("a", "1")
-                a = pipe.get("a")
-            print(a.result())
+        Args:
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            w: Number of replicas to wait for. Overrides `level`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
 
-        No transaction: others may see part of it, and part of it may fail.
+        Returns:
+            An empty pipeline, which runs on `execute` or when its `async with` block ends.
+
+        Raises:
+            UsageError: An argument is invalid.
         """
         options = self._options(keyspace, level, r=r, w=w)
         return AsyncPipeline(self._dispatcher, options, *self._timeouts_ms(timeout))
@@ -549,16 +629,28 @@ class AsyncClient(AtomicCalls):
         page_keys: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> AsyncIterator[Entry]:
-        """Yield the entries of a range in the order of their keys.
+    ) -> bulk.AsyncEntryIterator:
+        """Iterate over a range of keys in byte order. The listing is not a snapshot.
 
-        `prefix`, or `start` (included) and `end` (excluded); without them the whole keyspace. With
-        `keys_only` the values are left out (None). Pages of up to `page_keys` keys (1 to 1,000) are
-        fetched as the loop goes on, each within `timeout`. No snapshot: each key is as at the
-        moment its page was read.
+        Args:
+            prefix: Only keys with this prefix. Cannot be combined with `start` or `end`.
+            start: The first key, inclusive. Default: the start of the keyspace.
+            end: The end of the range, exclusive. Default: the end of the keyspace.
+            keys_only: Do not fetch the values; `Entry.value` is then None.
+            page_keys: Maximum number of keys per request, 1 to 1,000.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta for each page. Default: the client's.
+
+        Returns:
+            An iterator of entries, which fetches one page at a time.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: A page could not be read. Advancing the iterator again retries it.
         """
-        pages = self.pages(prefix, start, end, keyspace, timeout, keys_only, page_keys)
-        return bulk.entries(pages)
+        request = bulk.build_list_request(prefix, start, end, keys_only, page_keys)
+        request.keyspace = self._options(keyspace, None).keyspace
+        return bulk.AsyncEntryIterator(self._dispatcher, request, *self._timeouts_ms(timeout))
 
     async def count(
         self,
@@ -569,32 +661,42 @@ class AsyncClient(AtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> int:
-        """Return how many keys a range has, by listing them: the cost is that of a listing."""
-        pages = self.pages(prefix, start, end, keyspace, timeout, True, None)
-        count = 0
-        while not pages.is_over:
-            count += len(await pages.next())
-        return count
+        """Count the keys in a range. This costs as much as listing them without values.
 
-    def pages(
-        self,
-        prefix: Key | None,
-        start: Key | None,
-        end: Key | None,
-        keyspace: str | None,
-        timeout: Timeout | None,
-        keys_only: bool,
-        page_keys: int | None,
-    ) -> bulk.Pages:
-        """Return a listing page by page, for those who make an iterator of it."""
-        request = bulk.build_list_request(prefix, start, end, keys_only, page_keys)
-        request.keyspace = self._options(keyspace, None).keyspace
-        return bulk.Pages(self._dispatcher, request, *self._timeouts_ms(timeout))
+        Args:
+            prefix: Only keys with this prefix. Cannot be combined with `start` or `end`.
+            start: The first key, inclusive. Default: the start of the keyspace.
+            end: The end of the range, exclusive. Default: the end of the keyspace.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta for each page. Default: the client's.
+
+        Returns:
+            The number of keys.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
+        entries = self.list(
+            prefix=prefix, start=start, end=end, keys_only=True, keyspace=keyspace, timeout=timeout
+        )
+        return await entries.count()
 
     # --- the cluster -------------------------------------------------------------------------
 
     async def ring(self, *, timeout: Timeout | None = None) -> Ring:
-        """Return the layout as one of the nodes sees it now."""
+        """Fetch the layout of the cluster from one of its nodes.
+
+        Args:
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The nodes, the keyspaces and the replicas of every shard group.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
         timeout_ms, attempt_ms = self._timeouts_ms(timeout)
         self._dispatcher.attach()
         cluster = self._dispatcher.cluster
@@ -603,3 +705,85 @@ class AsyncClient(AtomicCalls):
         )
         cluster.update_layout(state)
         return codec.decode_ring(state, cluster.router.endpoints_by_node())
+
+    # --- internals ---------------------------------------------------------------------------
+
+    def _options(
+        self,
+        keyspace: str | None,
+        level: ConsistencyLevel | str | None,
+        *,
+        r: int | None = None,
+        w: int | None = None,
+        previous: bool = False,
+        max_age: Timeout | None = None,
+    ) -> RequestOptions:
+        if (keyspace, level, r, w, previous, max_age) == _NO_OVERRIDES:
+            return self._default_options
+        return RequestOptions(
+            self._default_options.keyspace if keyspace is None else arguments.keyspace(keyspace),
+            self._default_options.level if level is None else arguments.level(level),
+            arguments.replicas(r, "r"),
+            arguments.replicas(w, "w"),
+            bool(previous),
+            arguments.max_age_ms(max_age),
+        )
+
+    def _timeouts_ms(self, timeout: Timeout | None) -> tuple[int, int]:
+        """Return the timeout of the whole call and that of one attempt."""
+        if timeout is None:
+            return self._settings.timeout_ms, self._settings.attempt_ms
+        return arguments.duration_ms(timeout, "timeout"), self._settings.attempt_ms
+
+    async def _prepare(
+        self,
+        kind: OperationKind,
+        key: Key,
+        options: RequestOptions,
+        timeout: Timeout | None,
+        value: bytes = b"",
+    ) -> Operation:
+        """Connect to the cluster if necessary, and return an operation that is ready to submit."""
+        raw = arguments.key(key)
+        timeout_ms, attempt_ms = self._timeouts_ms(timeout)
+        dispatcher = self._dispatcher
+        loop = dispatcher.attach()
+        deadline_ms = mono_ms() + timeout_ms
+        if not dispatcher.cluster.is_ready(options.keyspace):
+            await dispatcher.cluster.wait_ready(options.keyspace, deadline_ms)
+        return Operation(
+            kind, raw, options, loop.create_future(), deadline_ms, attempt_ms, value=value
+        )
+
+    async def _execute_one(
+        self,
+        key: Key,
+        operation: pb.Operation,
+        decode: Callable[[pb.OperationResult], T],
+        keyspace: str | None,
+        timeout: Timeout | None,
+        *,
+        previous: bool = False,
+    ) -> T:
+        operation.key = arguments.key(key)
+        decoder = codec.single_decoder(decode)
+        result: T = await self._execute([operation], decoder, keyspace, timeout, previous=previous)
+        return result
+
+    async def _execute(
+        self,
+        operations: Sequence[pb.Operation],
+        decode: codec.BatchDecoder,
+        keyspace: str | None,
+        timeout: Timeout | None,
+        *,
+        previous: bool,
+    ) -> Any:
+        """Execute an atomic batch and return its decoded results."""
+        options = self._options(keyspace, None, previous=previous)
+        op = await self._prepare(OperationKind.EXECUTE, operations[0].key, options, timeout)
+        op.operations = operations
+        op.decode = decode
+        op.size_bytes += sum(operation.ByteSize() for operation in operations)
+        self._dispatcher.submit(op)
+        return await op.done

@@ -11,12 +11,15 @@ from typing import Any, Final
 
 from dynakv import limits
 from dynakv.client import settings
-from dynakv.client.results import Stamp
+from dynakv.client.results import AnyValue, Stamp
 from dynakv.client.settings import endpoints as default_endpoints
 from dynakv.core import address
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
+
+Key = bytes | str
+Timeout = float | timedelta
 
 _LEVELS: Final = {
     ConsistencyLevel.ONE: int(ring_pb2.LEVEL_ONE),
@@ -107,7 +110,7 @@ def required_expiry(ttl: object, expires_at: object) -> tuple[int, int]:
     """Return `(ttl_ms, expires_at_ms)`, checking that exactly one of the two is given."""
     expiry_ms = expiry(ttl, expires_at)
     if not any(expiry_ms):
-        raise UsageError("expire needs ttl or expires_at; to take a deadline off use persist")
+        raise UsageError("expire needs ttl or expires_at; to remove an expiry, use persist")
     return expiry_ms
 
 
@@ -223,9 +226,9 @@ def amount(given: object) -> int:
     return given
 
 
-def expected(given: object) -> bytes | Stamp | None:
+def expected(given: object) -> bytes | Stamp | AnyValue | None:
     """Validate the expected state of a key in a compare-and-set or a transaction check."""
-    if given is None or isinstance(given, Stamp):
+    if given is None or isinstance(given, (Stamp, AnyValue)):
         return given
     return value(given, "expected")
 
@@ -264,15 +267,11 @@ def _to_bytes(given: object, name: str) -> bytes:
         return given.encode()
     except UnicodeEncodeError as error:
         raise UsageError(
-            f"{name} = {_short_repr(given)}: has no UTF-8 form: {error.reason} at {error.start}; "
-            "give bytes"
+            f"{name} = {_short_repr(given)}: cannot be encoded as UTF-8: "
+            f"{error.reason} at {error.start}; give bytes"
         ) from None
 
 
 def _short_repr(given: object) -> str:
     text = repr(given)
     return text if len(text) <= _REPR_CHARACTERS_MAX else f"{text[:_REPR_CHARACTERS_MAX]}..."
-
-
-Key = bytes | str
-Timeout = float | timedelta

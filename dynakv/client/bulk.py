@@ -6,15 +6,15 @@ each page may come from a different node.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
-from functools import partial
-from typing import Any, NamedTuple
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, NamedTuple, Self
 
 from dynakv.client import arguments, codec, settings
+from dynakv.client.cluster.clock import mono_ms
 from dynakv.client.dispatcher import Dispatcher
 from dynakv.client.operation import Operation, OperationKind, RequestOptions
 from dynakv.client.results import BatchError, Entry
-from dynakv.client.session import mono_ms
 from dynakv.errors import DynaKVError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 
@@ -121,44 +121,78 @@ def build_list_request(
     )
 
 
-class Pages:
-    """Fetches the pages of a listing in order."""
+class AsyncEntryIterator:
+    """An async iterator over the entries of a listing, which fetches pages on demand.
+
+    Unlike a generator, it survives an error: the next step requests the same page again.
+    """
 
     def __init__(
         self, dispatcher: Dispatcher, request: pb.ListRequest, timeout_ms: int, attempt_ms: int
     ) -> None:
-        """Begin before the first page; each may take `timeout_ms`."""
-        self._core = dispatcher
+        """Start before the first page. `timeout_ms` applies to each page."""
+        self._dispatcher = dispatcher
         self._request = request
         self._timeout_ms = timeout_ms
         self._attempt_ms = attempt_ms
-        self.is_over = False
+        self._has_more_pages = True
+        self.buffer: deque[Entry] = deque()  # Fetched entries that have not been returned yet.
 
-    async def next(self) -> list[Entry]:
-        """Return the next page, which may be empty; afterwards `is_over` says if it was the last.
+    def __aiter__(self) -> Self:
+        return self
 
-        Raises UsageError, and RefusedError where no node answers in time: the page can then be
-        asked for again.
-        """
-        assert not self.is_over
-        self._core.attach()
-        session = self._core.cluster
-        ask: Any = partial(_asked, session.channels.list, self._request)
-        reply: pb.ListResponse = await session.read_from_any_node(
-            ask, mono_ms() + self._timeout_ms, self._attempt_ms
-        )
-        self._request.cursor = reply.next_cursor
-        self.is_over = not reply.next_cursor
-        keys_only = self._request.keys_only
-        return [codec.decode_listed(entry, keys_only=keys_only) for entry in reply.entries]
+    async def __anext__(self) -> Entry:
+        if not self.buffer and not await self.fill():
+            raise StopAsyncIteration
+        return self.buffer.popleft()
+
+    async def count(self) -> int:
+        """Consume the listing and return the number of its entries."""
+        total = 0
+        while await self.fill():
+            total += len(self.buffer)
+            self.buffer.clear()
+        return total
+
+    async def fill(self) -> bool:
+        """Fetch pages until the buffer has an entry. Return False at the end of the listing."""
+        cluster, request = self._dispatcher.cluster, self._request
+        while not self.buffer and self._has_more_pages:  # Any page may be empty.
+            self._dispatcher.attach()
+            response: pb.ListResponse = await cluster.read_from_any_node(
+                lambda endpoint, timeout_ms: cluster.channels.list(endpoint, request, timeout_ms),
+                mono_ms() + self._timeout_ms,
+                self._attempt_ms,
+            )
+            request.cursor = response.next_cursor
+            self._has_more_pages = bool(response.next_cursor)
+            self.buffer.extend(
+                codec.decode_listed(entry, keys_only=request.keys_only)
+                for entry in response.entries
+            )
+        return bool(self.buffer)
+
+    @property
+    def is_exhausted(self) -> bool:
+        """True if all entries have been fetched and returned."""
+        return not self.buffer and not self._has_more_pages
 
 
-async def _asked(call: Any, request: pb.ListRequest, endpoint: str, attempt_ms: int) -> Any:
-    return await call(endpoint, request, attempt_ms)
+class EntryIterator:
+    """The blocking counterpart of `AsyncEntryIterator`. It switches threads once per page."""
 
+    def __init__(
+        self, entries: AsyncEntryIterator, wait: Callable[[Coroutine[Any, Any, bool]], bool]
+    ) -> None:
+        """Wrap `entries`. `wait` runs a coroutine in the client's event loop."""
+        self._entries = entries
+        self._wait = wait
 
-async def entries(pages: Pages) -> AsyncIterator[Entry]:
-    """Yield the entries of all pages."""
-    while not pages.is_over:
-        for entry in await pages.next():
-            yield entry
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Entry:
+        entries = self._entries
+        if entries.is_exhausted or not (entries.buffer or self._wait(entries.fill())):
+            raise StopIteration
+        return entries.buffer.popleft()

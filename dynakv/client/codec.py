@@ -9,6 +9,7 @@ exactly once.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import datetime, timedelta
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
@@ -17,8 +18,10 @@ from typing import Any, Final, NoReturn
 import grpc
 import grpc.aio
 
+from dynakv.client import arguments
 from dynakv.client.operation import Operation, OperationKind
 from dynakv.client.results import (
+    AnyValue,
     CasResult,
     ConditionError,
     Entry,
@@ -39,7 +42,7 @@ Result = pb.OperationResult
 BatchDecoder = Callable[[Sequence[Result]], Any]
 
 _SESSION_EXPIRED: Final = (
-    "the cluster does not remember this request any more: it may have happened, and was not"
+    "the cluster no longer has the result of this request: it may have happened, and was not"
     " repeated"
 )
 
@@ -81,10 +84,32 @@ def from_raft_batch(op: Operation) -> None:
         op.operations, op.decode = (), None
 
 
-def encode_condition(expected: bytes | Stamp | None) -> pb.Condition:
+def encode_write(
+    value: bytes | str | None,
+    ttl: timedelta | None,
+    expires_at: datetime | None,
+    *,
+    keep_ttl: bool = False,
+) -> pb.Operation:
+    """Validate and encode a put, or a delete if `value` is None. The caller sets the key."""
+    ttl_ms, expires_at_ms = arguments.expiry(ttl, expires_at, keep_ttl=keep_ttl)
+    if value is None:
+        return pb.Operation(delete=pb.DeleteOperation())
+    put = pb.PutOperation(
+        value=arguments.value(value),
+        ttl_ms=ttl_ms,
+        expires_at_ms=expires_at_ms,
+        keep_ttl=keep_ttl,
+    )
+    return pb.Operation(put=put)
+
+
+def encode_condition(expected: bytes | Stamp | AnyValue | None) -> pb.Condition:
     """Encode the condition that a key has the expected value or stamp, or (for None) is absent."""
     if expected is None:
         return pb.Condition(present=False)
+    if isinstance(expected, AnyValue):
+        return pb.Condition(present=True)
     if isinstance(expected, Stamp):
         return pb.Condition(stamp=pb.Stamp(time=expected.time, writer=expected.writer))
     return pb.Condition(value=expected)
@@ -232,7 +257,9 @@ def retry_advice(error: grpc.aio.AioRpcError) -> str | None:
     return None
 
 
-_RESPONSE_MISMATCH: Final = "the answer does not fit the question; is this a node of DynaKV?"
+_RESPONSE_MISMATCH: Final = (
+    "the response does not match the request; check that this is a DynaKV node"
+)
 # Prefixes of the node's errors for an unacceptable stamp, and for an atomic batch in a leaderless
 # keyspace. tests/client/test_retry.py checks that they match the node's messages.
 _STAMP_ERROR_PREFIX: Final = "stamp "
@@ -353,7 +380,9 @@ def decode_step_failures(result: pb.StepResult, node: str) -> dict[int, AttemptF
     """Return the failures in the result of a step, by index of the operation."""
     failures: dict[int, AttemptFailure] = {}
     for error in result.errors:
-        failure = AttemptFailure(_entry_cause(error), f"{node}: {error.message}")
+        failure = AttemptFailure(
+            _entry_cause(error), f"{node}: {error.message}", node, error.message
+        )
         for entry in error.entries:
             failures[entry] = failure
     return failures
@@ -554,7 +583,9 @@ def classify_status(error: grpc.aio.AioRpcError, node: str) -> AttemptFailure:
     advice = retry_advice(error)
     if advice is not None:
         cause = _CAUSES.get(advice, FailureCause.SAME_STAMP)
-        return AttemptFailure(_refine_cause(cause, code.value[0], message), f"{node}: {message}")
+        return AttemptFailure(
+            _refine_cause(cause, code.value[0], message), f"{node}: {message}", node, message
+        )
     text = describe_transport_error(node, code.name, message)
     if code in _USAGE_CODES:
         return AttemptFailure(FailureCause.USAGE, text)

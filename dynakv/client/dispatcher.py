@@ -24,16 +24,13 @@ from functools import partial
 from random import Random
 from typing import Any, Final, NamedTuple
 
-from dynakv.client import channels, codec, retry, settings
-from dynakv.client.operation import (
-    Operation,
-    OperationKind,
-    RequestIds,
-    RequestOptions,
-    window_full_error,
-)
+from dynakv.client import codec, retry, settings
+from dynakv.client.cluster import fork
+from dynakv.client.cluster.clock import mono_ms
+from dynakv.client.cluster.state import ClusterState
+from dynakv.client.operation import Operation, OperationKind, RequestOptions
+from dynakv.client.request_ids import RequestIds, window_full_error
 from dynakv.client.retry import AttemptFailure, FailureCause, RetryDecision
-from dynakv.client.session import ClusterState, mono_ms
 from dynakv.client.settings import ClientSettings
 from dynakv.errors import DynaKVError, RefusedError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
@@ -162,7 +159,7 @@ class ResponseSizeEstimator:
         self._value_bytes = settings.RESPONSE_BYTES_MAX / first_keys
 
     def record_response(self, response_bytes: int, keys: int) -> None:
-        """Record the size of a response. The estimated value size rises at once and decays slowly."""
+        """Record a response's size. The estimated value size rises at once and decays slowly."""
         mean = response_bytes / max(keys, 1)
         if mean >= self._value_bytes:
             self._value_bytes = mean
@@ -170,7 +167,7 @@ class ResponseSizeEstimator:
             self._value_bytes += (mean - self._value_bytes) / 16
 
     def record_too_large(self, keys: int) -> None:
-        """Record that the response to a request with `keys` keys exceeded the message size limit."""
+        """Record that the response for `keys` keys exceeded the message size limit."""
         self.record_response(2 * settings.RESPONSE_BYTES_MAX, keys)
 
     def keys_max(self) -> int:
@@ -182,7 +179,7 @@ STAMPED_KINDS: Final = (OperationKind.PUT, OperationKind.DELETE)
 
 
 class Dispatcher:
-    """The dispatcher of one client's operations. It is bound to the first event loop that uses it."""
+    """The dispatcher of one client's operations, bound to the first event loop that uses it."""
 
     def __init__(self, client_settings: ClientSettings, random: Random) -> None:
         """Create a dispatcher. It connects to the cluster when the first call is made."""
@@ -216,7 +213,7 @@ class Dispatcher:
         """
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
-            channels.check_process(self._owner_pid)
+            fork.check_process(self._owner_pid)
             if self._loop is not None:
                 raise UsageError(
                     "this client belongs to another event loop: make one client per loop, "
@@ -250,7 +247,7 @@ class Dispatcher:
         retry.check_deadline(op, mono_ms())
         if self.unfinished >= self.unfinished_max:
             raise RefusedError(
-                f"this client has {self.unfinished} unfinished requests, the most it holds; "
+                f"this client has {self.unfinished} unfinished requests, which is its limit; "
                 "nothing was sent"
             )
         if self._router.is_raft(op.options.keyspace):
@@ -290,7 +287,7 @@ class Dispatcher:
         time = self.cluster.clock.issue(mono_ms())
         if time is None:
             raise RefusedError(
-                "the clock of the cluster stands behind stamps that this client issued; "
+                "the cluster's clock is behind the stamps that this client has already issued; "
                 "nothing was changed, try again later"
             )
         op.time = time
@@ -324,7 +321,7 @@ class Dispatcher:
         return True
 
     def _on_window_space(self, op: Operation) -> None:
-        """Queue an operation that waited for a request ID, unless it has finished in the meantime."""
+        """Queue an operation that waited for a request ID, unless it has already finished."""
         if op.done.done():
             self._release(op)
         elif self.is_closed:
@@ -341,7 +338,7 @@ class Dispatcher:
     # --- finishing operations ----------------------------------------------------------------
 
     def succeed(self, op: Operation, result: Any) -> None:
-        """Finish an operation with its result. The result of an EXECUTE may be an error to raise."""
+        """Finish an operation with its result. The result of an EXECUTE may be an error."""
         if op.kind is OperationKind.EXECUTE and isinstance(result, DynaKVError):
             self.fail(op, result)
             return
@@ -378,7 +375,7 @@ class Dispatcher:
         A write that may have reached a node fails with UnknownOutcomeError. All other operations
         fail with RefusedError.
         """
-        if self.is_closed or channels.is_other_process(self._owner_pid):
+        if self.is_closed or fork.is_other_process(self._owner_pid):
             return
         self.is_closed = True
         for call in self._request_ids.take_waiting():
@@ -467,7 +464,7 @@ class Dispatcher:
     def _on_send_done(
         self, queue: BatchQueue, batch: list[Operation], task: "asyncio.Task[None]"
     ) -> None:
-        """Fail the batch's operations if its task was cancelled or crashed, then flush the queue."""
+        """Fail the batch if its task was cancelled or crashed, then flush the queue."""
         queue.finish_request()
         if task.cancelled():
             for op in batch:
@@ -577,7 +574,7 @@ class Dispatcher:
         if wait_ms is None:
             wait_ms = self._random.randint(least_ms, most_ms)
         has_time = now_ms + wait_ms < op.deadline_ms and not self.is_closed
-        return wait_ms if has_time else None
+        return wait_ms if has_time and self.cluster.allows_retry(op.tried, failure.cause) else None
 
     def _reroute_queued(self, endpoint: str) -> None:
         """Reroute the operations that are queued for an unreachable node."""
@@ -594,7 +591,7 @@ class Dispatcher:
         self._reroute(refused)
 
     def restamp(self, op: Operation) -> None:
-        """Assign a new stamp to a write that was certainly not applied, or fail it if that fails."""
+        """Give a new stamp to a write that was certainly not applied, or else fail the write."""
         try:
             retry.check_deadline(op, mono_ms())
             self.stamp(op)

@@ -7,28 +7,26 @@ outcome, the caller lists the keyspaces to see if the change was applied.
 `dynakv-admin keyspace` also uses the request builders in this module.
 """
 
-# The timeouts here are deadlines of requests, not of waiting alone.
+# `timeout` is the deadline of a request and its retries, which `asyncio.timeout` cannot replace.
 # ruff: noqa: ASYNC109
 
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from google.protobuf.message import Message
 from msgspec import Struct
 
 from dynakv import limits
 from dynakv.client import arguments, codec
+from dynakv.client.arguments import Timeout
+from dynakv.client.cluster.clock import mono_ms
 from dynakv.client.dispatcher import Dispatcher
 from dynakv.client.retry import AttemptFailure, FailureCause
-from dynakv.client.session import mono_ms
 from dynakv.core.topology.layout import ConsistencyLevel, Mode
 from dynakv.errors import RefusedError, UnknownOutcomeError, UsageError
 from dynakv.v1 import keyspaces_pb2 as pb
 from dynakv.v1 import ring_pb2
-
-if TYPE_CHECKING:
-    from dynakv.client.arguments import Timeout
 
 _MODES = {mode: int(getattr(ring_pb2, f"MODE_{mode.name}")) for mode in Mode}
 _UINT64_MAX = (1 << 64) - 1
@@ -186,14 +184,25 @@ class AsyncKeyspaces:
     """Keyspace administration for asyncio, available as `AsyncClient.keyspaces`."""
 
     def __init__(
-        self, dispatcher: Dispatcher, timeouts_ms: "Callable[[Timeout | None], tuple[int, int]]"
+        self, dispatcher: Dispatcher, timeouts_ms: Callable[[Timeout | None], tuple[int, int]]
     ) -> None:
         """Bind to the dispatcher of an `AsyncClient`. Applications do not call this."""
         self._dispatcher = dispatcher
         self._timeouts_ms = timeouts_ms
 
-    async def list(self, *, timeout: "Timeout | None" = None) -> KeyspaceList:
-        """Return the keyspaces as one of the nodes sees them now."""
+    async def list(self, *, timeout: Timeout | None = None) -> KeyspaceList:
+        """List the keyspaces and their settings, as one of the nodes sees them.
+
+        Args:
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The keyspaces sorted by name, and the epoch of the layout.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
         timeout_ms, attempt_ms = self._timeouts_ms(timeout)
         self._dispatcher.attach()
         cluster = self._dispatcher.cluster
@@ -218,13 +227,33 @@ class AsyncKeyspaces:
         default_ttl: timedelta | None = None,
         redis_db: int | None = None,
         if_epoch: int | None = None,
-        timeout: "Timeout | None" = None,
+        timeout: Timeout | None = None,
     ) -> KeyspaceChanged:
-        """Make a keyspace, empty; returns when every member that is up has it.
+        """Create an empty keyspace, and wait until every reachable node has it.
 
-        `replicas` (default 3), `groups` (256, in Raft mode 16), `hash_tags` and `mode` (leaderless)
-        are fixed for its life. With `if_epoch` only while the layout has that epoch. Raises
-        RefusedError, with nothing done, while no majority of the members can decide it.
+        `replicas`, `groups`, `hash_tags` and `mode` cannot be changed later.
+
+        Args:
+            name: The name of the keyspace, 1 to 64 bytes.
+            replicas: The replication factor. Default: 3.
+            groups: The number of shard groups, a power of two up to 4,096. Default: 256, or 16 in
+                Raft mode.
+            hash_tags: Place keys with the same `{tag}` in the same shard group.
+            mode: "leaderless" (the default) or "raft".
+            default_level: The consistency level of requests that do not specify one: "one",
+                "quorum" or "all".
+            default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
+            redis_db: The database number for the Redis SELECT command, 1 to 63.
+            if_epoch: Apply the change only if the layout still has this epoch.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The keyspace's ID and the new layout epoch.
+
+        Raises:
+            UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
+            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
         """
         request = build_create_request(
             name,
@@ -248,9 +277,28 @@ class AsyncKeyspaces:
         redis_db: int | None = None,
         no_redis_db: bool = False,
         if_epoch: int | None = None,
-        timeout: "Timeout | None" = None,
+        timeout: Timeout | None = None,
     ) -> KeyspaceChanged:
-        """Change what may change; what is not given stays. A `timedelta(0)` removes the TTL."""
+        """Change the settings of a keyspace. Settings that are not given remain unchanged.
+
+        Args:
+            name: The name of the keyspace, 1 to 64 bytes.
+            default_level: The consistency level of requests that do not specify one: "one",
+                "quorum" or "all".
+            default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
+            redis_db: The database number for the Redis SELECT command, 1 to 63.
+            no_redis_db: Remove the keyspace's Redis database number.
+            if_epoch: Apply the change only if the layout still has this epoch.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The keyspace's ID and the new layout epoch.
+
+        Raises:
+            UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
+            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
+        """
         request = build_alter_request(
             name,
             default_level=default_level,
@@ -267,18 +315,30 @@ class AsyncKeyspaces:
         *,
         if_epoch: int | None = None,
         force: bool = False,
-        timeout: "Timeout | None" = None,
+        timeout: Timeout | None = None,
     ) -> KeyspaceChanged:
-        """Remove a keyspace with all it holds; it cannot be undone.
+        """Delete a keyspace and all of its data on all nodes. This cannot be undone.
 
-        Refused while nodes are down that could go on answering for it; `force` says that these are
-        lost for good.
+        Args:
+            name: The name of the keyspace, 1 to 64 bytes.
+            if_epoch: Apply the change only if the layout still has this epoch.
+            force: Drop the keyspace even while nodes that could still serve it are down. Use this
+                only if those nodes are permanently lost.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The keyspace's ID and the new layout epoch.
+
+        Raises:
+            UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
+            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
         """
         request = build_drop_request(name, if_epoch=if_epoch, force=force)
         return await self._change("DropKeyspace", request, timeout)
 
     async def _change(
-        self, method: str, request: Message, timeout: "Timeout | None"
+        self, method: str, request: Message, timeout: Timeout | None
     ) -> KeyspaceChanged:
         timeout_ms, _ = self._timeouts_ms(timeout)
         self._dispatcher.attach()
@@ -317,19 +377,118 @@ class Keyspaces:
         self._keyspaces = keyspaces
         self._wait = wait
 
-    def list(self, *, timeout: "Timeout | None" = None) -> KeyspaceList:
-        """Return the keyspaces as one of the nodes sees them now."""
+    def list(self, *, timeout: Timeout | None = None) -> KeyspaceList:
+        """List the keyspaces and their settings, as one of the nodes sees them.
+
+        Args:
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The keyspaces sorted by name, and the epoch of the layout.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
         found: KeyspaceList = self._wait(self._keyspaces.list(timeout=timeout))
         return found
 
-    def create(self, name: str, **settings: Any) -> KeyspaceChanged:
-        """Make a keyspace; see `AsyncKeyspaces.create`."""
-        changed: KeyspaceChanged = self._wait(self._keyspaces.create(name, **settings))
+    def create(
+        self,
+        name: str,
+        *,
+        replicas: int | None = None,
+        groups: int | None = None,
+        hash_tags: bool = False,
+        mode: Mode | str | None = None,
+        default_level: ConsistencyLevel | str | None = None,
+        default_ttl: timedelta | None = None,
+        redis_db: int | None = None,
+        if_epoch: int | None = None,
+        timeout: Timeout | None = None,
+    ) -> KeyspaceChanged:
+        """Create an empty keyspace, and wait until every reachable node has it.
+
+        `replicas`, `groups`, `hash_tags` and `mode` cannot be changed later.
+
+        Args:
+            name: The name of the keyspace, 1 to 64 bytes.
+            replicas: The replication factor. Default: 3.
+            groups: The number of shard groups, a power of two up to 4,096. Default: 256, or 16 in
+                Raft mode.
+            hash_tags: Place keys with the same `{tag}` in the same shard group.
+            mode: "leaderless" (the default) or "raft".
+            default_level: The consistency level of requests that do not specify one: "one",
+                "quorum" or "all".
+            default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
+            redis_db: The database number for the Redis SELECT command, 1 to 63.
+            if_epoch: Apply the change only if the layout still has this epoch.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The keyspace's ID and the new layout epoch.
+
+        Raises:
+            UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
+            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
+        """
+        call = self._keyspaces.create(
+            name,
+            replicas=replicas,
+            groups=groups,
+            hash_tags=hash_tags,
+            mode=mode,
+            default_level=default_level,
+            default_ttl=default_ttl,
+            redis_db=redis_db,
+            if_epoch=if_epoch,
+            timeout=timeout,
+        )
+        changed: KeyspaceChanged = self._wait(call)
         return changed
 
-    def alter(self, name: str, **settings: Any) -> KeyspaceChanged:
-        """Change what may change; see `AsyncKeyspaces.alter`."""
-        changed: KeyspaceChanged = self._wait(self._keyspaces.alter(name, **settings))
+    def alter(
+        self,
+        name: str,
+        *,
+        default_level: ConsistencyLevel | str | None = None,
+        default_ttl: timedelta | None = None,
+        redis_db: int | None = None,
+        no_redis_db: bool = False,
+        if_epoch: int | None = None,
+        timeout: Timeout | None = None,
+    ) -> KeyspaceChanged:
+        """Change the settings of a keyspace. Settings that are not given remain unchanged.
+
+        Args:
+            name: The name of the keyspace, 1 to 64 bytes.
+            default_level: The consistency level of requests that do not specify one: "one",
+                "quorum" or "all".
+            default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
+            redis_db: The database number for the Redis SELECT command, 1 to 63.
+            no_redis_db: Remove the keyspace's Redis database number.
+            if_epoch: Apply the change only if the layout still has this epoch.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The keyspace's ID and the new layout epoch.
+
+        Raises:
+            UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
+            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
+        """
+        call = self._keyspaces.alter(
+            name,
+            default_level=default_level,
+            default_ttl=default_ttl,
+            redis_db=redis_db,
+            no_redis_db=no_redis_db,
+            if_epoch=if_epoch,
+            timeout=timeout,
+        )
+        changed: KeyspaceChanged = self._wait(call)
         return changed
 
     def drop(
@@ -338,9 +497,25 @@ class Keyspaces:
         *,
         if_epoch: int | None = None,
         force: bool = False,
-        timeout: "Timeout | None" = None,
+        timeout: Timeout | None = None,
     ) -> KeyspaceChanged:
-        """Remove a keyspace with all it holds; see `AsyncKeyspaces.drop`."""
+        """Delete a keyspace and all of its data on all nodes. This cannot be undone.
+
+        Args:
+            name: The name of the keyspace, 1 to 64 bytes.
+            if_epoch: Apply the change only if the layout still has this epoch.
+            force: Drop the keyspace even while nodes that could still serve it are down. Use this
+                only if those nodes are permanently lost.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The keyspace's ID and the new layout epoch.
+
+        Raises:
+            UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
+            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
+        """
         changed: KeyspaceChanged = self._wait(
             self._keyspaces.drop(name, if_epoch=if_epoch, force=force, timeout=timeout)
         )
@@ -361,7 +536,7 @@ def _change_error(failure: AttemptFailure) -> Exception:
             return RefusedError(f"{failure.text}; nothing was done")
         case _:
             return UnknownOutcomeError(
-                f"{failure.text}; the change may have happened: list the keyspaces to see"
+                f"{failure.text}; the change may have happened: list the keyspaces to check"
             )
 
 

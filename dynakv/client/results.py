@@ -2,6 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from enum import Enum
+from typing import Final
 
 from msgspec import Struct
 
@@ -32,6 +34,16 @@ class Stamp(Struct, frozen=True, gc=False, order=True):
     def __str__(self) -> str:
         """Format the stamp as `wall_ms+counter@writer`."""
         return f"{self.wall_ms}+{self.time & COUNTER_MAX}@{self.writer:016x}"
+
+
+class AnyValue(Enum):
+    """The type of `ANY_VALUE`."""
+
+    ANY_VALUE = "any value"
+
+
+# As the `expected` argument of a compare-and-set or a check: the key must exist, with any value.
+ANY_VALUE: Final = AnyValue.ANY_VALUE
 
 
 class Entry(Struct, frozen=True, gc=False):

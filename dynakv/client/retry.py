@@ -54,6 +54,15 @@ class AttemptFailure(Struct, frozen=True):
 
     cause: FailureCause
     text: str
+    # If a node reported the failure: its endpoint, and its message without any additions.
+    endpoint: str = ""
+    node_message: str = ""
+
+    def to_error(self, error_type: type[DynaKVError], text: str) -> DynaKVError:
+        """Return an exception with the message `text` that also carries the node's own message."""
+        error = error_type(text)
+        error.endpoint, error.node_message = self.endpoint, self.node_message
+        return error
 
 
 class RetryDecision(Enum):
@@ -111,12 +120,16 @@ def final_error(op: Operation, failure: AttemptFailure) -> DynaKVError:
     """Return the error to raise for an operation whose last attempt failed."""
     text = describe_attempts(failure, op.attempts, op.tried)
     if op.may_be_applied:
-        return UnknownOutcomeError(f"{text}; the write may have happened")
+        text += "; the write may have happened"
+        if failure.cause is FailureCause.SAME_STAMP:
+            return failure.to_error(UnknownOutcomeError, text)
+        # The node's message would describe only the last attempt, not the outcome of the write.
+        return UnknownOutcomeError(text)
     if failure.cause is FailureCause.TOO_LARGE:
         return UsageError(f"{text}; read fewer large values together")
     if failure.cause in (FailureCause.USAGE, FailureCause.STAMP):
-        return UsageError(text)
-    return RefusedError(f"{text}; nothing was changed")
+        return failure.to_error(UsageError, text)
+    return failure.to_error(RefusedError, f"{text}; nothing was changed")
 
 
 def describe_attempts(failure: AttemptFailure, attempts: int, tried: Iterable[str]) -> str:
@@ -143,7 +156,9 @@ def check_deadline(op: Operation, now_ms: int) -> None:
     An attempt with no time left would time out and make a healthy node look unresponsive.
     """
     if now_ms >= op.deadline_ms:
-        raise RefusedError("time is up for another attempt; nothing was changed")
+        raise RefusedError(
+            "the timeout expired before another attempt could start; nothing was changed"
+        )
 
 
 def backoff_ms(attempts: int, cause: FailureCause, *, has_untried: bool) -> tuple[int, int]:

@@ -42,7 +42,7 @@ def endpoints(given: str | None) -> list[str]:
 
 def describe_transport_error(endpoint: str, code: str, text: str) -> str:
     """Describe a gRPC error that came from the transport or from a server other than DynaKV."""
-    hint = " (perhaps a node's port for its peers: clients have another one)"
+    hint = " (this may be a node's peer port; use its client port)"
     return f"{endpoint}: {code}: {text}{hint if code == 'UNIMPLEMENTED' else ''}"
 
 
@@ -59,6 +59,9 @@ def _parse_endpoint(text: str, origin: str) -> str:
 # --- time ------------------------------------------------------------------------------------
 DEADLINE_MS: Final = 10_000  # Default timeout of a call, including its retries.
 GRACE_MS: Final = 250  # Wait this long past an attempt's timeout before treating the node as hung.
+# The grace period with `fail_fast`. It is longer, because the node will not get a second attempt.
+FAIL_FAST_GRACE_MS: Final = 5_000
+FAIL_FAST_CONNECT_ROUNDS: Final = 2  # Rounds of handshakes before a `fail_fast` client gives up.
 CONNECT_MS: Final = 1_000  # Timeout for connecting, and for one handshake.
 REFRESH_MS: Final = 10_000  # Interval between refreshes of the clock and the layout epoch.
 PROBE_MS: Final = 500  # Interval between handshakes with a node that is down.
@@ -105,3 +108,4 @@ class ClientSettings(Struct, frozen=True):
     refresh_ms: int = REFRESH_MS
     probe_ms: int = PROBE_MS
     learn_endpoints: bool = True
+    fail_fast: bool = False

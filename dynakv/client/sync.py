@@ -1,259 +1,24 @@
-"""The calls of `Client` that only keyspaces in Raft mode serve; see `dynakv.client.aio`.
+"""`Client`, the blocking DynaKV client. It runs an `AsyncClient` in `client/loop_thread.py`."""
 
-The event loop of a `Client`: in a thread of its own, where threads hand in calls and wait.
-
-It ends when it is closed, or when nobody has it any more: so a client that was forgotten keeps no
-thread and no connections. Whatever may still make calls refers to it.
-
-`Client`: DynaKV for threads.
-
-It runs an `AsyncClient` in an event loop of its own, in a background thread; so calls of many
-threads share messages as those of many tasks do. Keys, values, levels, timeouts and errors are as
-described in `dynakv.client.aio`, and so is each method. What a fork does to clients is said in
-`dynakv.client.channels`.
-"""
-
-import asyncio
-import os
-import threading
-import warnings
-import weakref
-from abc import abstractmethod
-from collections.abc import Coroutine, Iterable, Iterator, Mapping
-from concurrent.futures import CancelledError
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
-from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Self
 
 from dynakv import limits
-from dynakv.client import channels, settings
-from dynakv.client.aio import AsyncClient, AtomicCalls
+from dynakv.client import settings
+from dynakv.client.aio import AsyncClient
 from dynakv.client.arguments import Key, Timeout
-from dynakv.client.bulk import Pages
+from dynakv.client.bulk import EntryIterator
 from dynakv.client.keyspaces import Keyspaces
-from dynakv.client.pipeline import Pipeline, Transaction
-from dynakv.client.results import CasResult, Entry, Ring, Stamp, WriteResult
+from dynakv.client.loop_thread import LoopThread
+from dynakv.client.pipeline import Pipeline
+from dynakv.client.results import AnyValue, CasResult, Entry, Ring, Stamp, WriteResult
+from dynakv.client.transaction import Transaction
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
-from dynakv.errors import DynaKVError, UnknownOutcomeError, UsageError
-
-T = TypeVar("T")
 
 
-class SyncAtomicCalls:
-    """Read-modify-write in one step, for threads."""
-
-    @property
-    @abstractmethod
-    def _atomic(self) -> AtomicCalls:
-        """Return the client that does the work."""
-
-    @abstractmethod
-    def _wait(self, call: Coroutine[Any, Any, T]) -> T:
-        """Run a call in the background loop and wait for it."""
-
-    def append(
-        self,
-        key: Key,
-        suffix: bytes | str,
-        *,
-        keyspace: str | None = None,
-        timeout: Timeout | None = None,
-    ) -> int:
-        """Put bytes behind a value and return its new length; an absent key counts as empty."""
-        return self._wait(self._atomic.append(key, suffix, keyspace=keyspace, timeout=timeout))
-
-    def increment(
-        self,
-        key: Key,
-        amount: int = 1,
-        *,
-        keyspace: str | None = None,
-        timeout: Timeout | None = None,
-    ) -> int:
-        """Add to a number and return what it came to; see `AsyncClient.increment`."""
-        return self._wait(self._atomic.increment(key, amount, keyspace=keyspace, timeout=timeout))
-
-    def compare_and_set(
-        self,
-        key: Key,
-        expected: bytes | str | Stamp | None,
-        value: bytes | str | None,
-        *,
-        ttl: timedelta | None = None,
-        expires_at: datetime | None = None,
-        keep_ttl: bool = False,
-        keyspace: str | None = None,
-        timeout: Timeout | None = None,
-    ) -> CasResult:
-        """Write a key only where it is as expected; see `AsyncClient.compare_and_set`."""
-        return self._wait(
-            self._atomic.compare_and_set(
-                key,
-                expected,
-                value,
-                ttl=ttl,
-                expires_at=expires_at,
-                keep_ttl=keep_ttl,
-                keyspace=keyspace,
-                timeout=timeout,
-            )
-        )
-
-    def put_if_absent(
-        self,
-        key: Key,
-        value: bytes | str,
-        *,
-        ttl: timedelta | None = None,
-        expires_at: datetime | None = None,
-        keyspace: str | None = None,
-        timeout: Timeout | None = None,
-    ) -> CasResult:
-        """Write a key only where it has no value; see `AsyncClient.compare_and_set`."""
-        return self._wait(
-            self._atomic.put_if_absent(
-                key, value, ttl=ttl, expires_at=expires_at, keyspace=keyspace, timeout=timeout
-            )
-        )
-
-    def get_and_delete(
-        self, key: Key, *, keyspace: str | None = None, timeout: Timeout | None = None
-    ) -> bytes | None:
-        """Delete a key and return the value that it had, None where there was none."""
-        return self._wait(self._atomic.get_and_delete(key, keyspace=keyspace, timeout=timeout))
-
-    def transaction(
-        self, *, keyspace: str | None = None, timeout: Timeout | None = None
-    ) -> Transaction:
-        """Return a transaction: operations that take place together, or not at all.
-
-        with client.transaction(keyspace="accounts") as change:
-            change.check("{7}paid", None)
-            change.put("{7}paid", "yes")
-            balance = change.increment("{7}balance", -10)
-        print(balance.result())
-        """
-        return Transaction(self._atomic.transaction(keyspace=keyspace, timeout=timeout), self._wait)
-
-
-class LoopThread:
-    """A background thread with an event loop, which runs the calls of one `AsyncClient`."""
-
-    def __init__(self, client: AsyncClient) -> None:
-        """Store the client to run and eventually close. The thread starts with the first call."""
-        self._client = client
-        # Reentrant, because a signal handler may use the client while its thread holds the lock.
-        self._lock = threading.RLock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
-        self._finalizer: weakref.finalize[..., LoopThread] | None = None
-        self._is_closed = False
-        self._owner_pid = os.getpid()
-
-    def wait(self, call: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the background loop, block until it finishes, and return its result."""
-        try:
-            channels.check_process(self._owner_pid)
-            if threading.current_thread() is self._thread:
-                raise UsageError(
-                    "a __del__ that the garbage collector runs in the thread of this client would "
-                    "wait for itself; nothing was sent"
-                )
-            with self._lock:  # The lock ensures that no call is scheduled after the shutdown.
-                loop = self._ensure_loop()
-                future = asyncio.run_coroutine_threadsafe(call, loop)
-        except (DynaKVError, RuntimeError) as error:  # The call was not started.
-            call.close()
-            if self._is_closed:  # A signal handler may have closed the client just now.
-                raise _closed_error() from error
-            raise
-        if loop.is_closed():
-            future.cancel()
-        try:
-            return future.result()
-        except CancelledError:
-            raise UnknownOutcomeError(
-                "the client was closed; a write of this call may have happened"
-            ) from None
-        except BaseException:
-            future.cancel()  # An interrupt such as Ctrl-C also cancels the call.
-            raise
-
-    def close(self) -> None:
-        """Close the client, which fails the calls in progress, and stop the thread."""
-        if channels.is_other_process(self._owner_pid):
-            return  # After a fork, the thread and the connections belong to the parent.
-        with self._lock:
-            if self._is_closed:
-                return
-            self._is_closed = True
-        if self._loop is None or self._thread is None or self._finalizer is None:
-            return
-        self._finalizer.detach()
-        ended = asyncio.run_coroutine_threadsafe(_shut_down(self._client), self._loop)
-        # The loop thread cannot wait for itself.
-        if threading.current_thread() is not self._thread:
-            ended.result()
-            self._thread.join()
-
-    def _ensure_loop(self) -> asyncio.AbstractEventLoop:
-        """Return the event loop, starting its thread on first use. Raise UsageError if closed."""
-        if self._is_closed:
-            raise _closed_error()
-        if self._loop is None:
-            loop = asyncio.new_event_loop()
-            thread = threading.Thread(
-                target=_run_loop, args=(loop,), name="dynakv-client", daemon=True
-            )
-            try:
-                thread.start()
-            except RuntimeError:  # The system cannot start a thread now. The next call tries again.
-                loop.close()
-                raise
-            self._loop, self._thread = loop, thread
-            self._finalizer = weakref.finalize(self, _finalize, self._client, loop, self._owner_pid)
-            self._finalizer.atexit = False  # The daemon thread ends with the process.
-        return self._loop
-
-
-def _closed_error() -> UsageError:
-    return UsageError("this client is closed; nothing was sent")
-
-
-def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
-    asyncio.set_event_loop(loop)
-    try:
-        loop.run_forever()
-    finally:
-        loop.close()
-
-
-async def _shut_down(client: AsyncClient) -> None:
-    """Close the client, wait for the remaining calls, and stop the loop."""
-    await client.close()
-    if calls := asyncio.all_tasks() - {asyncio.current_task()}:
-        # Give the calls time to notice the shutdown and raise a precise error of their own.
-        _, stuck = await asyncio.wait(calls, timeout=settings.GRACE_MS / 1000)
-        for call in stuck:
-            call.cancel()
-        await asyncio.gather(*stuck, return_exceptions=True)
-    loop = asyncio.get_running_loop()
-    loop.call_soon(loop.stop)  # Stop after the callbacks that wake the waiting threads.
-
-
-def _finalize(client: AsyncClient, loop: asyncio.AbstractEventLoop, owner_pid: int) -> None:
-    """Shut down a client that was garbage collected without being closed.
-
-    This can run in any thread, including the loop's own, so it must not wait.
-    """
-    if channels.is_other_process(owner_pid):
-        return
-    asyncio.run_coroutine_threadsafe(_shut_down(client), loop)
-    warnings.warn("a dynakv.Client was not closed", ResourceWarning, stacklevel=2)
-
-
-class Client(SyncAtomicCalls):
-    """A client of one cluster, for any number of threads. Use it with `with`, or close it."""
+class Client:
+    """A thread-safe client of one cluster. Close it, or use it in a `with` block."""
 
     def __init__(
         self,
@@ -265,8 +30,25 @@ class Client(SyncAtomicCalls):
         attempt_timeout: Timeout = limits.defaults.REQUEST_TIMEOUT_MS / 1000,
         coalesce: bool = True,
         learn_endpoints: bool = True,
+        fail_fast: bool = False,
     ) -> None:
-        """Prepare a client, as `AsyncClient` does; it connects with its first call."""
+        """Create a client. It connects on its first call.
+
+        Args:
+            endpoints: Client addresses of nodes, as a list or as `host:port,host:port`. Default:
+                DYNAKV_ENDPOINTS, or else 127.0.0.1:50051.
+            keyspace: The default keyspace of all calls.
+            level: The default consistency level. Default: the keyspace's.
+            timeout: Seconds or a timedelta for a call and its retries, 1 ms to 60 s.
+            attempt_timeout: Timeout of one attempt on one node, 1 ms to 60 s.
+            coalesce: Batch concurrent calls into shared requests.
+            learn_endpoints: Also use the addresses that the nodes advertise.
+            fail_fast: Try only the given endpoints, in order and once each, instead of retrying
+                until `timeout`. This suits command-line tools.
+
+        Raises:
+            UsageError: An argument is invalid.
+        """
         self._client = AsyncClient(
             endpoints,
             keyspace=keyspace,
@@ -275,26 +57,28 @@ class Client(SyncAtomicCalls):
             attempt_timeout=attempt_timeout,
             coalesce=coalesce,
             learn_endpoints=learn_endpoints,
+            fail_fast=fail_fast,
         )
         self._loop_thread = LoopThread(self._client)
-        self.keyspaces = Keyspaces(self._client.keyspaces, self._loop_thread.wait)
+        self._wait = self._loop_thread.wait
+        self.keyspaces = Keyspaces(self._client.keyspaces, self._wait)
 
     def __enter__(self) -> Self:
-        """Return the client; it connects with its first call."""
+        """Return the client. It connects on its first call."""
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         """Close the client."""
         self.close()
 
     def close(self) -> None:
-        """End what is under way and close all connections; a closed client refuses calls."""
+        """Close all connections. Calls in progress fail, and later calls raise UsageError."""
         self._loop_thread.close()
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """The endpoints in use, in the order in which a request without a key tries them."""
+        return self._client.endpoints
 
     # --- one key -----------------------------------------------------------------------------
 
@@ -308,12 +92,27 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> bytes | None:
-        """Return the value of a key, None where there is none; see `AsyncClient.get`."""
-        return self._wait(
-            self._client.get(
-                key, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
-            )
+        """Read the value of a key.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            max_age: Accept data this many seconds old from any replica. Raft keyspaces only.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The value, or None if the key does not exist.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
+        call = self._client.get(
+            key, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
         )
+        return self._wait(call)
 
     def get_entry(
         self,
@@ -325,12 +124,27 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> Entry:
-        """Return value, stamp and deadline of a key; the value is None where there is none."""
-        return self._wait(
-            self._client.get_entry(
-                key, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
-            )
+        """Read the value of a key together with its stamp and expiry.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            max_age: Accept data this many seconds old from any replica. Raft keyspaces only.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The entry. Its `value` is None if the key does not exist.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
+        call = self._client.get_entry(
+            key, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
         )
+        return self._wait(call)
 
     def put(
         self,
@@ -346,21 +160,41 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> WriteResult:
-        """Write a key and return the stamp of the write; see `AsyncClient.put`."""
-        return self._wait(
-            self._client.put(
-                key,
-                value,
-                ttl=ttl,
-                expires_at=expires_at,
-                keep_ttl=keep_ttl,
-                level=level,
-                w=w,
-                previous=previous,
-                keyspace=keyspace,
-                timeout=timeout,
-            )
+        """Write a value and wait until enough replicas have it on disk.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            value: Up to 1 MiB, unless the cluster sets another limit.
+            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            expires_at: Absolute expiry with a time zone, instead of `ttl`.
+            keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            previous: Also return the previous entry. Atomic only in Raft keyspaces.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The stamp of the write, and the previous entry if it was requested.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        call = self._client.put(
+            key,
+            value,
+            ttl=ttl,
+            expires_at=expires_at,
+            keep_ttl=keep_ttl,
+            level=level,
+            w=w,
+            previous=previous,
+            keyspace=keyspace,
+            timeout=timeout,
         )
+        return self._wait(call)
 
     def delete(
         self,
@@ -372,12 +206,28 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> WriteResult:
-        """Delete a key, whether it exists or not, and return the stamp of the delete."""
-        return self._wait(
-            self._client.delete(
-                key, level=level, w=w, previous=previous, keyspace=keyspace, timeout=timeout
-            )
+        """Delete a key. It is not an error if the key does not exist.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            previous: Also return the previous entry. Atomic only in Raft keyspaces.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The stamp of the delete, and the previous entry if it was requested.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        call = self._client.delete(
+            key, level=level, w=w, previous=previous, keyspace=keyspace, timeout=timeout
         )
+        return self._wait(call)
 
     def expire(
         self,
@@ -390,18 +240,35 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> bool:
-        """Set the deadline of an existing key; False where it is absent."""
-        return self._wait(
-            self._client.expire(
-                key,
-                ttl,
-                expires_at=expires_at,
-                level=level,
-                w=w,
-                keyspace=keyspace,
-                timeout=timeout,
-            )
+        """Set the expiry of an existing key. Give either `ttl` or `expires_at`.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            ttl: Time until the key expires, 1 ms to 100 years.
+            expires_at: Absolute expiry with a time zone, instead of `ttl`.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            True if the expiry was set, False if the key does not exist.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        call = self._client.expire(
+            key,
+            ttl,
+            expires_at=expires_at,
+            level=level,
+            w=w,
+            keyspace=keyspace,
+            timeout=timeout,
         )
+        return self._wait(call)
 
     def persist(
         self,
@@ -412,10 +279,193 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> bool:
-        """Take the deadline off an existing key; False where the key is absent."""
-        return self._wait(
-            self._client.persist(key, level=level, w=w, keyspace=keyspace, timeout=timeout)
+        """Remove the expiry of an existing key.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            False if the key does not exist or, in a Raft keyspace, had no expiry. Otherwise True.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        call = self._client.persist(key, level=level, w=w, keyspace=keyspace, timeout=timeout)
+        return self._wait(call)
+
+    # --- atomic operations (Raft keyspaces only) ---------------------------------------------
+
+    def append(
+        self,
+        key: Key,
+        suffix: bytes | str,
+        *,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> int:
+        """Atomically append to a value. A missing key counts as empty.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            suffix: The bytes to append. A str is encoded as UTF-8.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The new length of the value in bytes.
+
+        Raises:
+            UsageError: The request is invalid, or the keyspace is not in Raft mode.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        return self._wait(self._client.append(key, suffix, keyspace=keyspace, timeout=timeout))
+
+    def increment(
+        self,
+        key: Key,
+        amount: int = 1,
+        *,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> int:
+        """Atomically add to a value that is a decimal integer. A missing key counts as 0.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            amount: A signed 64-bit integer.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The new number.
+
+        Raises:
+            UsageError: The keyspace is not in Raft mode, or the old or new value is not an int64.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        return self._wait(self._client.increment(key, amount, keyspace=keyspace, timeout=timeout))
+
+    def compare_and_set(
+        self,
+        key: Key,
+        expected: bytes | str | Stamp | AnyValue | None,
+        value: bytes | str | None,
+        *,
+        ttl: timedelta | None = None,
+        expires_at: datetime | None = None,
+        keep_ttl: bool = False,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> CasResult:
+        """Atomically write or delete a key if it is in the expected state.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            expected: A value, a stamp, `ANY_VALUE` (the key exists) or None (it is absent).
+            value: The new value, or None to delete the key.
+            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            expires_at: Absolute expiry with a time zone, instead of `ttl`.
+            keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            A result that is truthy if the write was applied, and holds the entry that was found.
+
+        Raises:
+            UsageError: The request is invalid, or the keyspace is not in Raft mode.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        call = self._client.compare_and_set(
+            key,
+            expected,
+            value,
+            ttl=ttl,
+            expires_at=expires_at,
+            keep_ttl=keep_ttl,
+            keyspace=keyspace,
+            timeout=timeout,
         )
+        return self._wait(call)
+
+    def put_if_absent(
+        self,
+        key: Key,
+        value: bytes | str,
+        *,
+        ttl: timedelta | None = None,
+        expires_at: datetime | None = None,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> CasResult:
+        """Atomically write a key if it does not exist.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            value: Up to 1 MiB, unless the cluster sets another limit.
+            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            expires_at: Absolute expiry with a time zone, instead of `ttl`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            A result that is truthy if the write was applied, and holds the entry that was found.
+
+        Raises:
+            UsageError: The request is invalid, or the keyspace is not in Raft mode.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        call = self._client.put_if_absent(
+            key, value, ttl=ttl, expires_at=expires_at, keyspace=keyspace, timeout=timeout
+        )
+        return self._wait(call)
+
+    def get_and_delete(
+        self, key: Key, *, keyspace: str | None = None, timeout: Timeout | None = None
+    ) -> bytes | None:
+        """Atomically delete a key and return its value.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The deleted value, or None if the key did not exist.
+
+        Raises:
+            UsageError: The request is invalid, or the keyspace is not in Raft mode.
+            RefusedError: Nothing was written. It is safe to retry.
+            UnknownOutcomeError: The write may or may not have been applied.
+        """
+        return self._wait(self._client.get_and_delete(key, keyspace=keyspace, timeout=timeout))
+
+    def transaction(
+        self, *, keyspace: str | None = None, timeout: Timeout | None = None
+    ) -> Transaction:
+        """Create a transaction: an atomic batch of operations on keys of one shard group.
+
+        Args:
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            An empty transaction, which commits on `execute` or when its `with` block ends.
+
+        Raises:
+            UsageError: An argument is invalid.
+        """
+        return Transaction(self._client.transaction(keyspace=keyspace, timeout=timeout), self._wait)
 
     # --- many keys ---------------------------------------------------------------------------
 
@@ -429,12 +479,28 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> list[bytes | None]:
-        """Return the values of keys, in their order. Raises BatchError where some failed."""
-        return self._wait(
-            self._client.get_many(
-                keys, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
-            )
+        """Read many keys. Each key is read independently, so the result is not a snapshot.
+
+        Args:
+            keys: Keys of 1 to 4,096 bytes each. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            max_age: Accept data this many seconds old from any replica. Raft keyspaces only.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The values in the order of the keys, with None for each missing key.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: No node could be reached, so nothing was sent.
+            BatchError: Some keys failed. It holds the result or error of every key.
+        """
+        call = self._client.get_many(
+            keys, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
         )
+        return self._wait(call)
 
     def put_many(
         self,
@@ -448,19 +514,37 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> list[WriteResult]:
-        """Write pairs of key and value; see `AsyncClient.put_many`."""
-        return self._wait(
-            self._client.put_many(
-                items,
-                ttl=ttl,
-                expires_at=expires_at,
-                keep_ttl=keep_ttl,
-                level=level,
-                w=w,
-                keyspace=keyspace,
-                timeout=timeout,
-            )
+        """Write many keys. Each write is independent, so some may fail while others succeed.
+
+        Args:
+            items: A mapping or pairs of key and value. For a repeated key, the last value wins.
+            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            expires_at: Absolute expiry with a time zone, instead of `ttl`.
+            keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            One result with a stamp per item, in order.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: No node could be reached, so nothing was sent.
+            BatchError: Some keys failed. It holds the result or error of every key.
+        """
+        call = self._client.put_many(
+            items,
+            ttl=ttl,
+            expires_at=expires_at,
+            keep_ttl=keep_ttl,
+            level=level,
+            w=w,
+            keyspace=keyspace,
+            timeout=timeout,
         )
+        return self._wait(call)
 
     def delete_many(
         self,
@@ -471,10 +555,25 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> list[WriteResult]:
-        """Delete keys and return the stamps, in order. Raises BatchError where some failed."""
-        return self._wait(
-            self._client.delete_many(keys, level=level, w=w, keyspace=keyspace, timeout=timeout)
-        )
+        """Delete many keys. Each delete is independent, so some may fail while others succeed.
+
+        Args:
+            keys: Keys of 1 to 4,096 bytes each. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            w: Number of replicas to wait for. Overrides `level`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            One result with a stamp per key, in order.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: No node could be reached, so nothing was sent.
+            BatchError: Some keys failed. It holds the result or error of every key.
+        """
+        call = self._client.delete_many(keys, level=level, w=w, keyspace=keyspace, timeout=timeout)
+        return self._wait(call)
 
     def pipeline(
         self,
@@ -485,12 +584,20 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> Pipeline:
-        """Return a pipeline: requests of any kind, run in order in one message.
+        """Create a pipeline: up to 1,000 operations that run in order, but not atomically.
 
-        with client.pipeline() as pipe:
-            pipe.put("a", "1")
-            a = pipe.get("a")
-        print(a.result())
+        Args:
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            w: Number of replicas to wait for. Overrides `level`.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            An empty pipeline, which runs on `execute` or when its `with` block ends.
+
+        Raises:
+            UsageError: An argument is invalid.
         """
         pipeline = self._client.pipeline(level=level, r=r, w=w, keyspace=keyspace, timeout=timeout)
         return Pipeline(pipeline, self._wait)
@@ -508,13 +615,34 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> Iterator[Entry]:
-        """Yield the entries of a range in the order of their keys; see `AsyncClient.list`."""
-        pages = self._client.pages(prefix, start, end, keyspace, timeout, keys_only, page_keys)
-        return self._entries(pages)
+        """Iterate over a range of keys in byte order. The listing is not a snapshot.
 
-    def _entries(self, pages: Pages) -> Iterator[Entry]:
-        while not pages.is_over:
-            yield from self._wait(pages.next())
+        Args:
+            prefix: Only keys with this prefix. Cannot be combined with `start` or `end`.
+            start: The first key, inclusive. Default: the start of the keyspace.
+            end: The end of the range, exclusive. Default: the end of the keyspace.
+            keys_only: Do not fetch the values; `Entry.value` is then None.
+            page_keys: Maximum number of keys per request, 1 to 1,000.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta for each page. Default: the client's.
+
+        Returns:
+            An iterator of entries, which fetches one page at a time.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: A page could not be read. Advancing the iterator again retries it.
+        """
+        entries = self._client.list(
+            prefix=prefix,
+            start=start,
+            end=end,
+            keys_only=keys_only,
+            page_keys=page_keys,
+            keyspace=keyspace,
+            timeout=timeout,
+        )
+        return EntryIterator(entries, self._wait)
 
     def count(
         self,
@@ -525,24 +653,40 @@ class Client(SyncAtomicCalls):
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> int:
-        """Return how many keys a range has, by listing them: the cost is that of a listing."""
-        return self._wait(
-            self._client.count(
-                prefix=prefix, start=start, end=end, keyspace=keyspace, timeout=timeout
-            )
+        """Count the keys in a range. This costs as much as listing them without values.
+
+        Args:
+            prefix: Only keys with this prefix. Cannot be combined with `start` or `end`.
+            start: The first key, inclusive. Default: the start of the keyspace.
+            end: The end of the range, exclusive. Default: the end of the keyspace.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta for each page. Default: the client's.
+
+        Returns:
+            The number of keys.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
+        call = self._client.count(
+            prefix=prefix, start=start, end=end, keyspace=keyspace, timeout=timeout
         )
+        return self._wait(call)
 
     # --- the cluster -------------------------------------------------------------------------
 
     def ring(self, *, timeout: Timeout | None = None) -> Ring:
-        """Return the layout as one of the nodes sees it now."""
+        """Fetch the layout of the cluster from one of its nodes.
+
+        Args:
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The nodes, the keyspaces and the replicas of every shard group.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
         return self._wait(self._client.ring(timeout=timeout))
-
-    # --- inside ------------------------------------------------------------------------------
-
-    @property
-    def _atomic(self) -> AtomicCalls:
-        return self._client
-
-    def _wait(self, call: Coroutine[Any, Any, T]) -> T:
-        return self._loop_thread.wait(call)

@@ -599,7 +599,7 @@ def test_a_batch_sends_nothing_after_its_deadline(monkeypatch: pytest.MonkeyPatc
                 await client.put_many({"a": "1", "b": "2", "c": "3"}, timeout=0.1)
             first, *others = error.value.results
             assert isinstance(first, UnknownOutcomeError)
-            assert all("time is up" in str(other) for other in others)
+            assert all("the timeout expired" in str(other) for other in others)
         assert len(world.requests) == 2
 
     run(scenario)
@@ -766,7 +766,7 @@ def test_a_pipeline_with_failures_raises_and_keeps_the_other_results() -> None:
             for later in (b, expired):
                 with pytest.raises(UnknownOutcomeError):
                     later.result()
-            with pytest.raises(UsageError, match="has been run: begin a new one"):
+            with pytest.raises(UsageError, match="has been run; create a new one"):
                 pipe.get("a")
 
     run(scenario)
@@ -811,7 +811,7 @@ def test_what_a_cancelled_pipeline_came_to_is_unknown() -> None:
             running.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await running
-            with pytest.raises(UnknownOutcomeError, match="the pipeline was not brought to its"):
+            with pytest.raises(UnknownOutcomeError, match="the pipeline did not finish"):
                 put.result()
 
     run(scenario)

@@ -46,7 +46,7 @@ NO_RAFT = "conditions, appends, ... need a keyspace in Raft mode, default is lea
 @pytest.fixture
 def few_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
     """Groups remember what four requests of a client came to."""
-    monkeypatch.setattr("dynakv.client.operation.SEQUENCES_MAX", 4)
+    monkeypatch.setattr("dynakv.client.request_ids.SEQUENCES_MAX", 4)
 
 
 # --- what they do ----------------------------------------------------------------------------
@@ -493,7 +493,7 @@ def test_calls_that_began_before_their_group_was_known_find_room_in_it() -> None
 
 
 def test_a_closed_client_leaves_nobody_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dynakv.client.operation.SEQUENCES_MAX", 1)
+    monkeypatch.setattr("dynakv.client.request_ids.SEQUENCES_MAX", 1)
 
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.get("n")

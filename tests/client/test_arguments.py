@@ -36,7 +36,10 @@ KEYS: list[tuple[Any, str]] = [
     ("ü" * 2049, "key has 4098 bytes: must have 1 to 4096"),
     (5, "key = 5: must be bytes or str"),
     (None, "key = None: must be bytes or str"),
-    ("\ud800", r"key = '\ud800': has no UTF-8 form: surrogates not allowed at 0; give bytes"),
+    (
+        "\ud800",
+        r"key = '\ud800': cannot be encoded as UTF-8: surrogates not allowed at 0; give bytes",
+    ),
 ]
 
 CALLS: list[tuple[Call, str]] = [
@@ -89,7 +92,7 @@ CALLS: list[tuple[Call, str]] = [
     ),
     (
         lambda c: c.expire("k"),
-        "expire needs ttl or expires_at; to take a deadline off use persist",
+        "expire needs ttl or expires_at; to remove an expiry, use persist",
     ),
     (lambda c: c.put("k", "v", w=0), "w = 0: must be an int between 1 and 16"),
     (lambda c: c.put("k", "v", w=17), "w = 17: must be an int between 1 and 16"),
@@ -155,7 +158,7 @@ def test_a_call_with_bad_input_names_argument_value_and_limit(call: Call, text: 
         (lambda c: c.pipeline().put("k", 1), "value = 1: must be bytes or str"),
         (
             lambda c: c.pipeline().expire("k"),
-            "expire needs ttl or expires_at; to take a deadline off use persist",
+            "expire needs ttl or expires_at; to remove an expiry, use persist",
         ),
     ],
 )

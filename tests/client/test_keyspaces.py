@@ -116,7 +116,7 @@ def test_a_change_without_an_answer_in_time_may_have_happened() -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.keyspaces.list()
             world.script(is_silent())
-            with pytest.raises(UnknownOutcomeError, match="list the keyspaces to see"):
+            with pytest.raises(UnknownOutcomeError, match="list the keyspaces to check"):
                 await client.keyspaces.drop("k", timeout=timedelta(milliseconds=100))
         assert len(world.changes) == 1
 

@@ -8,11 +8,11 @@ from random import Random
 import pytest
 
 from dynakv import AsyncClient
-from dynakv.client.channels import Channels
+from dynakv.client.cluster.channels import Channels
+from dynakv.client.cluster.clock import mono_ms
+from dynakv.client.cluster.routing import Router
 from dynakv.client.dispatcher import Dispatcher
 from dynakv.client.operation import Operation, OperationKind, RequestOptions
-from dynakv.client.routing import Router
-from dynakv.client.session import mono_ms
 from dynakv.client.settings import ClientSettings
 from dynakv.errors import RefusedError
 from dynakv.v1 import kvstore_pb2 as pb
@@ -256,11 +256,11 @@ def test_a_node_that_moved_away_from_a_given_endpoint_is_found_at_its_new_addres
     assert not made.lacks_addresses
     made.mark_down(A)
     assert made.lacks_addresses
-    made.learn(ring(na=B))
+    made.update_layout(ring(na=B))
     assert made.unconfirmed == (B,)
     made.identify(B, "na")
     assert (made.choose("default", b"k", (), 0), made.lacks_addresses) == (B, False)
-    made.answered(A)  # it is back where it was
+    made.mark_up(A)  # it is back where it was
     assert (made.endpoints, made.unconfirmed, made.take_dropped()) == ((A,), (), [B])
 
 

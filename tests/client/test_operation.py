@@ -3,7 +3,7 @@
 from random import Random
 
 from dynakv import limits
-from dynakv.client.operation import SEQUENCES_MAX, RequestIds, SequenceWindow
+from dynakv.client.request_ids import SEQUENCES_MAX, RequestIds, SequenceWindow
 
 
 def test_a_client_awaits_no_more_than_a_group_remembers() -> None:

@@ -4,7 +4,7 @@ from collections import Counter
 from random import Random
 
 from dynakv.client import settings
-from dynakv.client.routing import Router
+from dynakv.client.cluster.routing import Router
 from dynakv.core.topology.layout import token_of
 from dynakv.v1 import ring_pb2
 

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from dynakv.client.channels import Channels
+from dynakv.client.cluster.channels import Channels
+from dynakv.client.cluster.clock import mono_ms
 from dynakv.client.dispatcher import Dispatcher
 from dynakv.client.operation import Operation, OperationKind, RequestOptions
 from dynakv.client.retry import AttemptFailure, FailureCause
-from dynakv.client.session import mono_ms
 from dynakv.client.settings import ClientSettings
 from dynakv.errors import RefusedError
 from dynakv.v1 import kvstore_pb2 as pb
@@ -108,7 +108,7 @@ def test_unfinished_calls_are_bounded_and_leave_their_places() -> None:
         first = submit(core)
         await world.until(lambda: world.requests)
         core.unfinished_max = 1
-        with pytest.raises(RefusedError, match="has 1 unfinished requests, the most it holds"):
+        with pytest.raises(RefusedError, match="has 1 unfinished requests, which is its limit"):
             submit(core)
         done.set()
         await first
@@ -123,9 +123,12 @@ def test_what_begins_after_its_deadline_is_not_sent() -> None:
         core = await core_of(world)
         done = core.attach().create_future()
         late = Operation(OperationKind.PUT, b"k", TERMS, done, mono_ms(), 2_000)
-        with pytest.raises(RefusedError, match="time is up for another attempt; nothing was"):
+        with pytest.raises(
+            RefusedError,
+            match="the timeout expired before another attempt could start; nothing was",
+        ):
             core.submit(late)
-        with pytest.raises(RefusedError, match="time is up"):
+        with pytest.raises(RefusedError, match="the timeout expired"):
             core.admit_all([late])
         assert not core.unfinished
         assert not world.requests
@@ -180,9 +183,7 @@ def test_a_node_that_cannot_be_reached_was_sent_nothing() -> None:
     async def scenario() -> None:
         channels = Channels()
         reply = await channels.pipeline("127.0.0.1:1", pb.PipelineRequest(), 2_000)
-        assert reply == AttemptFailure(
-            FailureCause.UNREACHABLE, "127.0.0.1:1: cannot be connected to"
-        )
+        assert reply == AttemptFailure(FailureCause.UNREACHABLE, "127.0.0.1:1: could not connect")
         await channels.close()
 
     asyncio.run(scenario())

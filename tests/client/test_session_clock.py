@@ -1,6 +1,6 @@
 """The client's clock: it follows the servers, whatever the time is here."""
 
-from dynakv.client.session import ClientClock
+from dynakv.client.cluster.clock import ClientClock
 
 NOW_MS = 1_700_000_000_000
 

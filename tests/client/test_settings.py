@@ -50,7 +50,7 @@ def test_what_is_no_list_of_endpoints_is_a_usage_error(given: str, sentence: str
 def test_who_does_not_know_the_call_may_be_a_port_for_peers() -> None:
     assert describe_transport_error("a:1", "INTERNAL", "oh") == "a:1: INTERNAL: oh"
     assert describe_transport_error("a:1", "UNIMPLEMENTED", "Method not found!").endswith(
-        "clients have another one)"
+        "use its client port)"
     )
 
 

@@ -19,8 +19,8 @@ import pytest
 import dynakv
 from dynakv import Client
 from dynakv.client.aio import AsyncClient
+from dynakv.client.loop_thread import LoopThread
 from dynakv.client.results import BatchError
-from dynakv.client.sync import LoopThread
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 from tests.support.fake_servers import CODES, World, aborts
 
@@ -263,12 +263,12 @@ def test_a_fork_waits_until_grpc_has_shut_down(world: World) -> None:
     script = f"""
 import os
 from dynakv import Client
-from dynakv.client import channels
+from dynakv.client.cluster import fork
 with Client({world.endpoints}, timeout=5) as client:
     client.get("k")
 answers = [True, True, False]
-channels._grpc_threads_exist = lambda: answers.pop(0)
-channels._shutdown_deadline_s[0] *= 2
+fork._grpc_threads_exist = lambda: answers.pop(0)
+fork._shutdown_deadline_s[0] *= 2
 if child := os.fork():
     os.waitpid(child, 0)
     print(answers)
@@ -336,4 +336,4 @@ def test_importing_the_package_imports_no_client() -> None:
 
 def test_the_package_has_no_other_names() -> None:
     with pytest.raises(AttributeError, match="module 'dynakv' has no attribute 'Klient'"):
-        dynakv.Klient  # noqa: B018
+        getattr(dynakv, "Klient")  # noqa: B009

@@ -16,8 +16,8 @@ import grpc.aio
 from google.protobuf.any_pb2 import Any as AnyMessage
 from google.rpc import error_details_pb2, status_pb2
 
+from dynakv.client.cluster.clock import mono_ms
 from dynakv.client.dispatcher import Dispatcher
-from dynakv.client.session import mono_ms
 from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.support.stubs import ClientPortServicer, serve_client_port

@@ -273,7 +273,7 @@ def _nothing(found: Survey) -> Status:
     if strange:  # every version knows its ring
         verdict = (
             f"UNKNOWN - {', '.join(strange)} answered, but serves no clients (perhaps a node's port"
-            " for its peers: clients have another one)"
+            " for its peers: use its client port)"
         )
     return Status(State.UNKNOWN, verdict, "", "", 0, [], [], [])
 

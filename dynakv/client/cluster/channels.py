@@ -8,13 +8,8 @@ Every request therefore carries the cluster ID, and nodes reject requests for ot
 """
 
 import asyncio
-import os
-import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from pathlib import Path
 from typing import Any, Final, cast
-from weakref import WeakSet, finalize
 
 import grpc
 import grpc.aio
@@ -22,75 +17,10 @@ from google.protobuf.message import Message
 
 from dynakv import limits
 from dynakv.client import codec, settings
+from dynakv.client.cluster import fork
 from dynakv.client.retry import AttemptFailure, FailureCause
-from dynakv.errors import UsageError
 from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
-
-_open_channels: Final[WeakSet[object]] = WeakSet()  # The gRPC channels that exist in this process.
-# Channels inherited through a fork. They are never freed, because gRPC cannot destroy a channel
-# without its background thread.
-_inherited_channels: Final[list[object]] = []
-_SHUTDOWN_WAIT_S: Final = 2.0
-_shutdown_deadline_s: Final = [0.0]  # A fork waits for gRPC's shutdown until this monotonic time.
-
-
-def register_channel(channel: object) -> None:
-    """Track a gRPC channel until it is garbage collected, so that a fork can detect it."""
-    _open_channels.add(channel)
-    finalize(channel, _start_shutdown_period).atexit = False
-
-
-def _start_shutdown_period() -> None:
-    _shutdown_deadline_s[0] = time.monotonic() + _SHUTDOWN_WAIT_S
-
-
-def _wait_for_grpc_shutdown() -> None:
-    """Delay a fork until gRPC has stopped its threads, if the last channel was just closed.
-
-    gRPC shuts down in the background. A child that is forked in the middle of that inherits a
-    thread pool without threads, and cannot connect to anything. The wait is bounded because the
-    application may use gRPC for something else, in which case the threads never stop.
-    """
-    while (
-        not _open_channels and time.monotonic() < _shutdown_deadline_s[0] and _grpc_threads_exist()
-    ):
-        time.sleep(0.002)
-
-
-def _grpc_threads_exist() -> bool:
-    """Return True if gRPC's native threads are running. Only Linux makes them visible."""
-    for name_file in Path("/proc/self/task").glob("*/comm"):
-        with suppress(OSError):  # The thread has ended in the meantime.
-            if name_file.read_bytes().startswith((b"event_engine", b"grpc", b"lifeguard")):
-                return True
-    return False
-
-
-def is_other_process(owner_pid: int) -> bool:
-    """Return True if the current process is not the one with the given process ID."""
-    return os.getpid() != owner_pid
-
-
-def check_process(owner_pid: int) -> None:
-    """Raise UsageError unless a client that was created in `owner_pid` can work in this process."""
-    if is_other_process(owner_pid):
-        raise UsageError(
-            f"this client was made in process {owner_pid}, and this is process {os.getpid()}: "
-            "make a client after the fork; nothing was sent"
-        )
-    if _inherited_channels:
-        raise UsageError(
-            f"process {os.getpid()} was forked while a client was open, and gRPC does not work in "
-            "it: close all clients before the fork, or spawn the process; nothing was sent"
-        )
-
-
-os.register_at_fork(
-    before=_wait_for_grpc_shutdown,
-    after_in_child=lambda: _inherited_channels.extend(_open_channels),
-)
-
 
 Call = Callable[..., Awaitable[Any]]
 
@@ -145,7 +75,7 @@ class _NodeChannel:
 
     def __init__(self, endpoint: str) -> None:
         self.channel = grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
-        register_channel(self.channel)
+        fork.register_channel(self.channel)
         self.calls: dict[str, Call] = {
             name: cast(
                 "Call",
@@ -263,7 +193,7 @@ class Channels:
             async with asyncio.timeout(wait_ms / 1000):
                 if not await connect(node.channel):
                     return AttemptFailure(
-                        FailureCause.UNREACHABLE, f"{endpoint}: cannot be connected to"
+                        FailureCause.UNREACHABLE, f"{endpoint}: could not connect"
                     )
                 is_sent = True
                 return await node.calls[name](request, timeout=timeout_s)
@@ -281,7 +211,7 @@ class Channels:
             return failure
 
     def _closed_channel_failure(self, endpoint: str, *, is_sent: bool) -> AttemptFailure | None:
-        """Return the failure of a call whose channel was closed, or None if its task was cancelled."""
+        """Return the failure for a closed channel, or None if the calling task was cancelled."""
         task = asyncio.current_task()
         if task is None or task.cancelling():
             return None

@@ -11,88 +11,21 @@ a separate task, so that an unreachable one delays neither calls nor the configu
 
 import asyncio
 import contextlib
-import time
+import itertools
 from collections.abc import Coroutine, Sequence
 from random import Random
-from statistics import median_low
 from typing import Any, Final
 
 from dynakv.client import retry, settings
-from dynakv.client.channels import Channels
+from dynakv.client.cluster.channels import Channels
+from dynakv.client.cluster.clock import ClientClock, mono_ms
+from dynakv.client.cluster.routing import Router
 from dynakv.client.retry import AttemptFailure, FailureCause
-from dynakv.client.routing import Router
 from dynakv.client.settings import ClientSettings
-from dynakv.core.hlc import COUNTER_BITS, HybridClock
-from dynakv.errors import DynaKVError, RefusedError, UsageError
+from dynakv.errors import DynaKVError, RefusedError, UnreachableError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 
-# A writer ID is never reused after a restart, so the client's HLC needs no persisted upper bound.
-_NO_UPPER_BOUND_MS: Final = 1 << (64 - COUNTER_BITS)
-
-
-class ClientClock:
-    """A hybrid logical clock that follows the nodes' time. It needs a handshake before use."""
-
-    def __init__(self, writer: int) -> None:
-        """Create a clock for `writer`, a random 64-bit ID that is unique to this client."""
-        self.writer = writer
-        self._clock = HybridClock(0)
-        self._clock.raise_upper_bound(_NO_UPPER_BOUND_MS)
-        # By endpoint: the node's wall clock minus the local monotonic clock.
-        self._offsets_ms: dict[str, int] = {}
-        self._offset_ms: int | None = None
-
-    @property
-    def is_set(self) -> bool:
-        """True once a handshake has provided the time."""
-        return self._offset_ms is not None
-
-    def record_handshake(
-        self, endpoint: str, wall_ms: int, hlc: int, sent_ms: int, received_ms: int
-    ) -> None:
-        """Record a node's clocks. `sent_ms` and `received_ms` are local monotonic times."""
-        self._offsets_ms[endpoint] = wall_ms - (sent_ms + received_ms) // 2
-        self._offset_ms = median_low(self._offsets_ms.values())
-        self.observe(hlc, received_ms)
-
-    def remove_endpoint(self, endpoint: str) -> None:
-        """Discard the clock offset of an endpoint, unless it is the only one known."""
-        if len(self._offsets_ms) > 1 and self._offsets_ms.pop(endpoint, None) is not None:
-            self._offset_ms = median_low(self._offsets_ms.values())
-
-    def observe(self, hlc: int, mono_ms: int) -> bool:
-        """Advance the clock past the HLC timestamp of a response.
-
-        Return False, without advancing, if the time is unknown or the timestamp is more than the
-        maximum clock offset ahead. The caller should then resynchronize with a handshake.
-        """
-        if self._offset_ms is None:
-            return False
-        return self._clock.observe(hlc, mono_ms + self._offset_ms)
-
-    def wall_ms(self, mono_ms: int) -> int:
-        """Return the estimated cluster time in Unix milliseconds, or 0 if it is unknown."""
-        return 0 if self._offset_ms is None else mono_ms + self._offset_ms
-
-    def issue(self, mono_ms: int) -> int | None:
-        """Return a new HLC timestamp that is higher than all issued or observed before.
-
-        Return None if the time is unknown, or if the timestamp would be so far ahead of the
-        cluster's time that nodes would reject it.
-        """
-        if self._offset_ms is None:
-            return None
-        return self._clock.issue(mono_ms + self._offset_ms, 1)
-
-
-# CLOCK_BOOTTIME keeps running during suspend. Otherwise stamps would be too old after a resume.
-_CLOCK_ID: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 REFRESH_NODES_MAX: Final = 5  # Nodes contacted per refresh. That is enough for a median.
-
-
-def mono_ms() -> int:
-    """Return the local monotonic clock in milliseconds."""
-    return time.clock_gettime_ns(_CLOCK_ID) // 1_000_000
 
 
 class ClusterState:
@@ -101,16 +34,24 @@ class ClusterState:
     def __init__(self, client_settings: ClientSettings, random: Random) -> None:
         """Create the state without connecting. `random` picks the writer ID and spreads load."""
         self._settings = client_settings
-        self.channels = Channels()
+        fail_fast = client_settings.fail_fast
+        self.channels = Channels(
+            grace_ms=settings.FAIL_FAST_GRACE_MS if fail_fast else settings.GRACE_MS
+        )
         self.clock = ClientClock(random.getrandbits(64))
         self.router = Router(
-            client_settings.endpoints, random, learns=client_settings.learn_endpoints
+            client_settings.endpoints,
+            random,
+            learns=client_settings.learn_endpoints,
+            in_order=fail_fast,
         )
         self.is_open = False  # True once a node has responded to a handshake.
         self._random = random
         self._mixed_clusters_error: UsageError | None = None
         self._open_task: asyncio.Task[None] | None = None
-        self._last_failure = "none of them was asked yet"
+        self._last_failure = "none has been contacted yet"
+        # The last handshake that reached a server and was rejected by it.
+        self._handshake_rejection: AttemptFailure | None = None
         self._closing = asyncio.Event()
         # Wakes the refresh task before its next scheduled run.
         self._wake_refresh = asyncio.Event()
@@ -129,11 +70,11 @@ class ClusterState:
         """Wait until a node has responded to a handshake, connecting if necessary.
 
         Raises:
-            RefusedError: No endpoint responded before the deadline.
+            UnreachableError: No endpoint responded before the deadline.
             UsageError: The endpoints belong to different clusters.
         """
         if not self.is_open:
-            if self._open_task is None:
+            if self._open_task is None or (self._open_task.done() and self._settings.fail_fast):
                 self._open_task = self.spawn(self._open())
             remaining_s = max(deadline_ms - mono_ms(), 0) / 1000
             done, _ = await asyncio.wait({self._open_task}, timeout=remaining_s)
@@ -144,9 +85,11 @@ class ClusterState:
         if self._mixed_clusters_error is not None:
             raise self._mixed_clusters_error
         if not self.is_open:
-            raise RefusedError(
+            if self._settings.fail_fast and self._handshake_rejection is not None:
+                raise _read_error(self._handshake_rejection, ())
+            raise UnreachableError(
                 f"no endpoint answered in time; tried {', '.join(self.router.configured)}; "
-                f"the last said: {self._last_failure}; nothing was sent"
+                f"last error: {self._last_failure}; nothing was sent"
             )
 
     def is_ready(self, keyspace: str) -> bool:
@@ -214,9 +157,9 @@ class ClusterState:
         return task
 
     async def _open(self) -> None:
-        """Handshake with all configured endpoints until one responds. The others may finish later."""
+        """Handshake with all configured endpoints until the first one responds."""
         wait_ms = settings.BACKOFF_MS
-        while True:
+        for rounds in itertools.count(1):
             handshakes = [
                 self.spawn(self.handshake(endpoint)) for endpoint in self.router.configured
             ]
@@ -225,6 +168,8 @@ class ClusterState:
                 if self.is_open or self._mixed_clusters_error is not None:
                     self.spawn(self._refresh_forever())
                     return
+            if self._settings.fail_fast and rounds == settings.FAIL_FAST_CONNECT_ROUNDS:
+                return
             await asyncio.sleep(wait_ms / 1000)
             wait_ms = min(2 * wait_ms, settings.BACKOFF_MS_MAX)
 
@@ -240,6 +185,8 @@ class ClusterState:
         response = await self.channels.handshake(endpoint, settings.CONNECT_MS)
         if isinstance(response, AttemptFailure):
             self._last_failure = response.text
+            if not response.cause.is_node_down:
+                self._handshake_rejection = response
             self._mark_down(endpoint)
             return
         if not self._check_identity(endpoint, response):
@@ -317,11 +264,12 @@ class ClusterState:
 
     def _mark_down(self, endpoint: str) -> None:
         self.router.mark_down(endpoint)
+        self.router.demote(endpoint)
         if endpoint not in self.router.configured:
             self.clock.remove_endpoint(endpoint)
 
     def observe_clock(self, hlc: int, now_ms: int) -> None:
-        """Pass a response's HLC timestamp to the clock, and resynchronize if it is too far ahead."""
+        """Pass a response's timestamp to the clock, and resynchronize if it is far ahead."""
         if not self.clock.observe(hlc, now_ms):
             self._needs_clock_sync = True
             self._wake_refresh.set()
@@ -362,8 +310,7 @@ class ClusterState:
     # --- reads without a routing key ----------------------------------------------------------
 
     async def read_from_any_node(self, call: Any, deadline_ms: int, attempt_ms: int) -> Any:
-        """Run the read `call(endpoint, timeout_ms)` on any node, with retries, and return its
-        response.
+        """Run the read `call(endpoint, timeout_ms)` on any node, with retries.
 
         Raises:
             UsageError: A node rejected the request as invalid.
@@ -389,7 +336,8 @@ class ClusterState:
             wait_ms = self._random.randint(
                 *retry.backoff_ms(len(tried), response.cause, has_untried=has_untried)
             )
-            if now_ms + wait_ms >= deadline_ms or self._closing.is_set():
+            is_too_late = now_ms + wait_ms >= deadline_ms or self._closing.is_set()
+            if is_too_late or not self.allows_retry(tried, response.cause):
                 raise error
             await self.pause(wait_ms)
 
@@ -399,10 +347,24 @@ class ClusterState:
             self._on_endpoint_failure(endpoint)
         elif failure.cause in (FailureCause.REFUSED, FailureCause.BUSY):
             self.router.mark_refused(endpoint, now_ms)
+            self.router.demote(endpoint)
+        elif failure.cause is FailureCause.SAME_STAMP:
+            self.router.demote(endpoint)
+
+    def allows_retry(self, tried: Sequence[str], cause: FailureCause) -> bool:
+        """Return False if the client is `fail_fast` and has tried every endpoint that is up.
+
+        Renewing a stamp and fetching a result that a node holds are always allowed, because they
+        continue an attempt on a working node.
+        """
+        if not self._settings.fail_fast or cause in (
+            FailureCause.STAMP,
+            FailureCause.RESULT_ON_NODE,
+        ):
+            return True
+        return not {*tried, *self.router.down}.issuperset(self.router.endpoints)
 
 
 def _read_error(failure: AttemptFailure, tried: Sequence[str]) -> DynaKVError:
-    text = retry.describe_attempts(failure, len(tried), tried)
-    if failure.cause is FailureCause.USAGE:
-        return UsageError(text)
-    return RefusedError(text)
+    error_type = UsageError if failure.cause is FailureCause.USAGE else RefusedError
+    return failure.to_error(error_type, retry.describe_attempts(failure, len(tried), tried))

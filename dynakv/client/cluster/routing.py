@@ -72,11 +72,20 @@ class _KeyspaceRoutes:
 class Router:
     """The known endpoints with their health and replicas, and the choice among them."""
 
-    def __init__(self, endpoints: Sequence[str], random: Random, *, learns: bool = True) -> None:
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        random: Random,
+        *,
+        learns: bool = True,
+        in_order: bool = False,
+    ) -> None:
         """Route among `endpoints`, in a random order that is fixed for this client.
 
         The order is random because otherwise the first endpoint would coordinate the requests of
-        all clients. With `learns`, addresses from the layout are added once they respond.
+        all clients. With `learns`, addresses from the layout are added once they respond. With
+        `in_order`, the endpoints are tried in the given order regardless of the key, and an
+        endpoint that fails moves to the end.
         """
         assert endpoints
         self.configured = tuple(endpoints)
@@ -89,7 +98,12 @@ class Router:
         self._lost: dict[str, None] = {}  # Learned addresses that were in use and then failed.
         self._dropped: list[str] = []
         self.ring: ring_pb2.GetRingStateResponse | None = None
-        self._shuffled = tuple(random.sample(self.endpoints, len(self.endpoints)))
+        self._in_order = in_order
+        self._shuffled = (
+            self.endpoints
+            if in_order
+            else tuple(random.sample(self.endpoints, len(self.endpoints)))
+        )
         self._nodes: dict[str, str] = {}  # Endpoint -> node ID, from handshakes.
         self._routes: dict[str, _KeyspaceRoutes] = {}
         self._modes: dict[str, int] = {}  # Keyspace name -> replication mode.
@@ -274,6 +288,11 @@ class Router:
         if endpoint in self.endpoints:
             self._avoided_until_ms[endpoint] = now_ms + settings.AVOID_MS
 
+    def demote(self, endpoint: str) -> None:
+        """Move an endpoint to the end of the order, if the router was created with `in_order`."""
+        if self._in_order and endpoint in self._shuffled:
+            self._shuffled = (*(e for e in self._shuffled if e != endpoint), endpoint)
+
     def mark_up(self, endpoint: str) -> None:
         """Record that an endpoint responded to a handshake."""
         if endpoint in self._down:
@@ -282,6 +301,11 @@ class Router:
             self._rebuild_routes()
 
     # --- choosing an endpoint ----------------------------------------------------------------
+
+    @property
+    def preference_order(self) -> tuple[str, ...]:
+        """The endpoints in the order that applies to requests without a routing key."""
+        return self._shuffled
 
     def choose(
         self,
@@ -297,7 +321,10 @@ class Router:
         With `any_replica`, the Raft leader of the key's group is not preferred to its followers.
         """
         routes = self._routes.get(keyspace)
-        order = self._shuffled if routes is None else routes.order(key, any_replica=any_replica)
+        if routes is None or self._in_order:
+            order = self._shuffled
+        else:
+            order = routes.order(key, any_replica=any_replica)
         if not tried and not self._down and not self._avoided_until_ms:
             return order[0]
         return self._best(order, tried, now_ms)
