@@ -25,6 +25,7 @@ from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, first_
 from dynakv.node.messages.effects import SendRequest
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.node import Node, NodeConfig
+from dynakv.server.admin import AdminService
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.storage.store import Store
 
@@ -115,13 +116,15 @@ async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, direct
     while not all(t.is_known(keyspace_id, g) for t in trees for g in range(256)):  # noqa: ASYNC110
         await asyncio.sleep(0.05)
     rebuilt_s = time.perf_counter() - started
+    first = NodeId("n1")
+    admin = AdminService(nodes[first], stores[first], network.drivers[first])
     network.bytes = 0
     started, cpu = time.perf_counter(), time.process_time()
-    network.drivers["n1"].repair(None, None)
-    while any(t.state == "running" for t in network.drivers["n1"].tasks()[0]):  # noqa: ASYNC110
+    admin.start_repair(None, None)
+    while any(t.state == "running" for t in admin.tasks()[0]):  # noqa: ASYNC110
         await asyncio.sleep(0.005)
     duration_s, cpu_s = time.perf_counter() - started, time.process_time() - cpu
-    (task,) = [t for t in network.drivers["n1"].tasks()[0] if t.kind == "repair"]
+    (task,) = [t for t in admin.tasks()[0] if t.kind == "repair"]
     counters = nodes[NodeId("n1")].context.metrics
     print(
         f"{keys} keys of {value_bytes} bytes, {differing} missing, pause {pause_ms} ms:"

@@ -134,10 +134,10 @@ class FakeNode:
     def handle_response(self, call: int, reply: object, now: Now) -> None:
         self.told.append((f"reply to {call}", reply))
 
-    def set_disk_backlogged(self, *, behind: bool) -> None:
-        if behind != self.behind:
-            self.behind = behind
-            self.told.append(("disk behind", behind))
+    def set_disk_backlogged(self, *, backlogged: bool) -> None:
+        if backlogged != self.behind:
+            self.behind = backlogged
+            self.told.append(("disk behind", backlogged))
 
     def set_disk_usage(self, fullness: DiskUsage) -> None:
         if fullness != self.fullness:

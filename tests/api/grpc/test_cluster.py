@@ -27,7 +27,7 @@ class Context:
 
 def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any) -> None:
     inbox.client_reply = lambda message: [ChangeResponse([0], 5, 99)]
-    methods = Cluster(inbox)
+    methods = Cluster(inbox, inbox)
 
     async def scenario() -> None:
         context: Any = Context()
@@ -54,7 +54,7 @@ def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any)
 def test_a_refusal_is_handed_on_and_so_is_a_full_queue(inbox: Any, run: Any) -> None:
     failure = Failure(ErrorKind.UNAVAILABLE, "n3 is down")
     inbox.client_reply = lambda message: [ErrorResponse([0], failure)]
-    methods = Cluster(inbox)
+    methods = Cluster(inbox, inbox)
 
     async def scenario() -> None:
         context: Any = Context()
@@ -74,7 +74,7 @@ def test_the_list_says_who_is_behind_and_leaves_the_groups_out(inbox: Any, run: 
 
     async def scenario() -> None:
         context: Any = Context()
-        found = await Cluster(inbox).list(pb.ListKeyspacesRequest(), context)
+        found = await Cluster(inbox, inbox).list(pb.ListKeyspacesRequest(), context)
         assert (found.answered_by, found.epoch, found.newest_epoch) == ("n1", 1, 2)
         assert list(found.behind) == ["n3"]
         (keyspace,) = found.keyspaces

@@ -14,7 +14,7 @@ from tests.codec.test_topology_ring_codec import CHANGES
 
 def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any) -> None:
     inbox.client_reply = lambda message: [ChangeResponse([0], 5, 0)]
-    methods = Cluster(inbox)
+    methods = Cluster(inbox, inbox)
 
     async def scenario() -> None:
         context: Any = Context()
@@ -41,6 +41,6 @@ def test_a_refusal_comes_back_as_it_is(inbox: Any, run: Any) -> None:
 
     async def scenario() -> None:
         context: Any = Context()
-        assert await Cluster(inbox).change_ring(pb.ChangeRingRequest(), context) == failure
+        assert await Cluster(inbox, inbox).change_ring(pb.ChangeRingRequest(), context) == failure
 
     run(scenario())

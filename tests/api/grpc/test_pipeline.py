@@ -356,7 +356,7 @@ def test_a_command_is_not_run_before_the_repetition_of_an_earlier_one_of_its_key
 def test_a_command_that_found_the_inbox_full_holds_back_later_ones_too(
     inbox: Any, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    take = inbox.client
+    take = inbox.submit
 
     def submit(message: Any, answer: Callable[[ClientResponse], None]) -> bool:
         return message.sequences != [2] and take(message, answer)
