@@ -21,18 +21,18 @@ from typing import Final
 
 import structlog
 
-from dynakv.cli.admin.ring.staging import change_now
 from dynakv.core.topology.layout import Layout, SetAddress
-from dynakv.errors import DynaKVError, RefusedError
+from dynakv.errors import RefusedError
 from dynakv.interfaces import NodeView
 from dynakv.node.node import Node
 from dynakv.server.config.load import Config
 from dynakv.transport.connection import start_task
-from dynakv.transport.join_client import fetch_run_id
+from dynakv.transport.join_client import fetch_run_id, request_ring_change
 from dynakv.transport.peers import PeerTransport
 
 PROPOSE_S: Final = 1.0  # between two proposals of an address, or two looks at the old one
 LOOK_S: Final = 1.0  # for whoever may listen at the old address
+CHANGE_TIMEOUT_S: Final = 5.0  # Timeout of one request to change the address.
 TURN_S: Final = 3.0  # at one of two addresses
 
 log = structlog.get_logger()
@@ -180,11 +180,7 @@ class Membership:
         known = [view.client_address for view in views.values() if view.client_address]
         if views and not known:
             return "no other member was heard from"
-        try:
-            await change_now(known or [own], move)
-        except DynaKVError as error:
-            return str(error)
-        return ""
+        return await request_ring_change(known or [own], move, CHANGE_TIMEOUT_S)
 
     def _address(self) -> str | None:
         members = self._node.layout.members

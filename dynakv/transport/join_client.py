@@ -1,5 +1,7 @@
 """What a node asks members of a cluster that it does not belong to yet, or not at this address."""
 
+import asyncio
+from collections.abc import Sequence
 from typing import Final
 
 import grpc.aio
@@ -7,17 +9,19 @@ import msgspec
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.topology.layout import Layout, Member, decode
+from dynakv.codec.topology import encode_member_changes
+from dynakv.core.topology.layout import Layout, Member, MemberChange, decode
 from dynakv.errors import PeerError, RefusedError
 from dynakv.node.messages.peer import PROTOCOL_VERSION
+from dynakv.v1 import cluster_pb2_grpc, node_internal_pb2_grpc, ring_changes_pb2, ring_pb2
 from dynakv.v1 import node_internal_pb2 as pb
-from dynakv.v1 import node_internal_pb2_grpc, ring_pb2
 
 _OPTIONS: Final = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.enable_retries", 0),
     ("grpc.max_receive_message_length", limits.transport.MESSAGE_BYTES_MAX),
 )
+_RETRY_INTERVAL_S: Final = 0.1
 _PERMANENT_ERRORS: Final = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.FAILED_PRECONDITION)
 
 
@@ -80,6 +84,45 @@ async def fetch_run_id(address: str, node_id: str, cluster_id: int, within_s: fl
             return None
     same = (found.node_id, found.cluster_id) == (node_id, cluster_id)
     return int(found.life) if same else None
+
+
+async def request_ring_change(
+    addresses: Sequence[str], change: MemberChange, within_s: float
+) -> str:
+    """Ask the cluster to apply one membership change now, regardless of any staged changes.
+
+    The addresses are tried in turn. Failures are retried, because during a rebalance a member
+    briefly rejects changes whenever it is about to receive the next layout. The change must
+    therefore be safe to send twice.
+
+    Args:
+        addresses: Client addresses of members; at least one.
+        change: The change to apply.
+        within_s: Timeout of each call. No new pass over the addresses starts after this time.
+
+    Returns:
+        An empty string if the change was applied, otherwise the last error.
+    """
+    request = ring_changes_pb2.ChangeRingRequest(
+        changes=encode_member_changes([change]), apply=True, alone=True
+    )
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + within_s
+    reason = ""
+    while loop.time() < deadline_s:
+        for address in addresses:
+            async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
+                stub = cluster_pb2_grpc.ClusterStub(channel)  # type: ignore[no-untyped-call]
+                try:
+                    await stub.ChangeRing(request, timeout=within_s)
+                except grpc.aio.AioRpcError as error:
+                    reason = f"{address}: {error.details()}"
+                    if error.code() in _PERMANENT_ERRORS:
+                        return reason
+                else:
+                    return ""
+        await asyncio.sleep(_RETRY_INTERVAL_S)
+    return reason
 
 
 def _describe_error(address: str, error: grpc.aio.AioRpcError) -> str:

@@ -31,11 +31,11 @@ class Moved:
         self.ended = False
         self.node: Any = SimpleNamespace(
             layout=self.layout(config.layout(), THERE),
-            lives=SimpleNamespace(life=OWN_LIFE),
-            context=SimpleNamespace(on_layout=[]),
+            rollback_detector=SimpleNamespace(run_id=OWN_LIFE),
+            context=SimpleNamespace(topology=SimpleNamespace(subscribe=lambda callback: None)),
         )
         monkeypatch.setattr(membership, "fetch_run_id", self.life_at)
-        monkeypatch.setattr(membership, "change_now", self.change_now)
+        monkeypatch.setattr(membership, "request_ring_change", self.request_ring_change)
         inbox: Any = SimpleNamespace(member_views=lambda: {"a": MemberView(True, "a:1", 0)})
         self.membership = Membership(config, self.node, inbox, self.end)
 
@@ -50,15 +50,18 @@ class Moved:
         assert (node_id, cluster_id) == ("a", self.node.layout.cluster_id)
         return self.lives.get("there") if address == THERE else OWN_LIFE
 
-    async def change_now(self, known: Sequence[str], change: SetAddress) -> None:
+    async def request_ring_change(
+        self, known: Sequence[str], change: SetAddress, within_s: float
+    ) -> str:
         self.proposed.append(change)
         self.node.layout = self.layout(self.node.layout, change.address)
+        return ""
 
     def end(self) -> None:
         self.ended = True
 
     async def follow(self) -> None:
-        peers: Any = SimpleNamespace(follow=lambda addresses: None)
+        peers: Any = SimpleNamespace(set_peers=lambda addresses: None)
         self.membership.follow(peers)
         await asyncio.sleep(10)
         await self.membership.stop()
@@ -68,7 +71,7 @@ def test_a_node_whose_place_a_copy_took_while_it_was_paused_ends(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def test() -> None:
-        moved = Moved(monkeypatch, remote=77)
+        moved = Moved(monkeypatch, there=77)
         await moved.follow()
         assert moved.ended
         assert moved.proposed == []
@@ -80,7 +83,7 @@ def test_a_node_outlives_a_copy_that_saw_it_and_is_about_to_end(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def test() -> None:
-        moved = Moved(monkeypatch, remote=77)
+        moved = Moved(monkeypatch, there=77)
         asyncio.get_running_loop().call_later(0.5, moved.lives.clear)
         await moved.follow()
         assert not moved.ended
