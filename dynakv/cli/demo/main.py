@@ -22,12 +22,15 @@ from msgspec import Struct
 
 from dynakv.cli.common import formats, terminal
 from dynakv.cli.common.connection import Connection, Reach, Value, Version
-from dynakv.cli.demo import cluster, repl
+from dynakv.cli.demo import attach, cluster, repl
 from dynakv.cli.demo import load as demo_load
-from dynakv.cli.demo.cluster import Child, ChildDiedError, Growth, Plan, forget_who_left
-from dynakv.cli.demo.control import Control, Reply, replicas_of
-from dynakv.cli.demo.load import Screen
+from dynakv.cli.demo.cluster import Plan
+from dynakv.cli.demo.control import Control, Reply
+from dynakv.cli.demo.membership import Growth, forget_who_left
 from dynakv.cli.demo.network import Links
+from dynakv.cli.demo.process import Child, ChildDiedError
+from dynakv.cli.demo.status import replicas_of
+from dynakv.cli.demo.status_line import Screen
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 
 READY_MS: Final = 20_000  # until the sample is written; a loaded machine may be slow to start
@@ -115,7 +118,7 @@ class _Demo:
             await self._unless_stopped(self._show(control))
             self._is_serving = True
             if not self._options.once and not self._stop.is_set():
-                await ending.enter_async_context(repl.listening(control, self._plan))
+                await ending.enter_async_context(attach.listening(control, self._plan))
                 await ending.enter_async_context(self._load())
                 await ending.enter_async_context(self._prompt(control))
                 await self._unless_stopped(self._stop.wait())

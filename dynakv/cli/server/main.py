@@ -203,7 +203,7 @@ def restore(
 
     if discard_old and not yes:
         raise UsageError("--discard-old cannot be undone: say --yes to do it")
-    from dynakv.cli.server.recovery import run_restore
+    from dynakv.cli.server.restore import run_restore
 
     run_restore(data_dir, snapshot, discard=discard_old)
 
@@ -234,7 +234,7 @@ def unsafe_recover(
     use `dynakv-admin remove` instead.
     """
 
-    from dynakv.cli.server.recovery import run_recover
+    from dynakv.cli.server.unsafe_recovery import run_recover
 
     run_recover(data_dir, lost, layout, accept_loss=accept_loss)
 
@@ -298,7 +298,7 @@ def demo_attach(
     ] = None,
 ) -> None:
     """Open the prompt of a running demo in this terminal."""
-    from dynakv.cli.demo.repl import attach
+    from dynakv.cli.demo.attach import attach
 
     if directory is not None and base_port is not None:
         raise UsageError("DIR and --base-port exclude each other")

@@ -6,8 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from dynakv.cli.server import recovery
-from dynakv.cli.server.recovery import run_recover
+from dynakv.cli.server.unsafe_recovery import run_recover
 from dynakv.core.topology.layout import (
     KeyspaceSettings,
     Layout,
@@ -117,7 +116,7 @@ def test_who_answers_is_not_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         return ("n4", LAYOUT.cluster_id) if address == MEMBERS[3].address else ("", 0)
 
     first = node(tmp_path, "n1")
-    monkeypatch.setattr(recovery, "fetch_identity", answers)
+    monkeypatch.setattr("dynakv.cli.server.unsafe_recovery.fetch_identity", answers)
     with pytest.raises(UsageError, match="n4 answered: who runs is not lost"):
         run_recover(first, "n3,n4,n5", None, accept_loss=True)
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.cli.server.recovery import run_restore
+from dynakv.cli.server.restore import run_restore
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.store import Store
