@@ -20,7 +20,7 @@ import structlog
 from dynakv import limits
 from dynakv.core.topology.layout import Layout, Member
 from dynakv.errors import RefusedError
-from dynakv.server.config.load import Config
+from dynakv.server.config.schema import Config
 from dynakv.transport.join_client import JoinResponse, fetch_identity, request_join
 
 REPEAT_S: Final = 10.0  # a log says again what is waited for

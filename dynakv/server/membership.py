@@ -25,7 +25,7 @@ from dynakv.core.topology.layout import Layout, SetAddress
 from dynakv.errors import RefusedError
 from dynakv.interfaces import NodeView
 from dynakv.node.node import Node
-from dynakv.server.config.load import Config
+from dynakv.server.config.schema import Config
 from dynakv.transport.connection import start_task
 from dynakv.transport.join_client import fetch_run_id, request_ring_change
 from dynakv.transport.peers import PeerTransport

@@ -15,7 +15,8 @@ import pytest
 from dynakv import limits
 from dynakv.cli.demo import cluster
 from dynakv.server import process
-from dynakv.server.config.load import Config, load
+from dynakv.server.config.load import load
+from dynakv.server.config.schema import Config
 from tests.deploy.files import DEPLOY, compose, image_environment, instructions
 
 SERVICES = ("n1", "n2", "n3")

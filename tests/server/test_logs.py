@@ -6,7 +6,7 @@ import orjson
 
 SCRIPT = """
 import logging, structlog
-from dynakv.server.process import configure_logs
+from dynakv.server.logs import configure_logs
 configure_logs()
 structlog.get_logger().info("peer_up", peer="n2", odd={1, })
 structlog.get_logger().debug("never")
@@ -28,7 +28,7 @@ def test_logs_are_json_lines_on_stderr_with_when_and_what_first() -> None:
 
 UNHEARD = """
 import logging, sys, structlog
-from dynakv.server.process import configure_logs
+from dynakv.server.logs import configure_logs
 configure_logs()
 for _ in range(2):
     structlog.get_logger().info("lost")

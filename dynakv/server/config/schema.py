@@ -1,176 +1,40 @@
-"""The rules that values of a configuration must keep, one small function each.
+"""x"""
 
-Those for one value run before pydantic's own types and raise ValueError with a sentence that names
-the limit; those for values together yield field, value and sentence. `config_report` turns either
-into a complaint.
-
-The tables of a node's configuration, with the limits and defaults of each value.
-
-`server/config/load.py` says where the values come from and what follows from them; rules that need
-a sentence of their own are in `server/config/schema.py`.
-"""
-
-import json
-import re
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
-from pydantic_settings import NoDecode
+from pydantic_settings import (
+    BaseSettings,
+    NoDecode,
+    PydanticBaseSettingsSource,
+    SettingsConfigDict,
+)
 
 from dynakv import limits
-from dynakv.core import address as addresses
-from dynakv.core.topology.keyspace_changes import UNSUPPORTED_MODES
-from dynakv.core.topology.layout import ConsistencyLevel, Mode
-
-Wrong = tuple[str, object, str]  # dotted name, value (None: not given), sentence
-
-_BEYOND_LOOPBACK = (
-    "listens beyond this machine, where nothing is authenticated or encrypted yet; "
-    "say insecure = true (--insecure) if the network is trusted"
+from dynakv.core.address import parse_address, prefer_listed_address
+from dynakv.core.topology.layout import (
+    ConsistencyLevel,
+    KeyspaceSettings,
+    Layout,
+    Member,
+    Mode,
+    NodeId,
+    default_groups,
+    first_layout,
 )
-_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+from dynakv.server.config import validators
 
-
-def no_boolean(value: object) -> object:
-    """Refuse true and false where a number belongs: pydantic would read them as 1 and 0."""
-    if isinstance(value, bool):
-        raise ValueError("must be an integer")  # noqa: TRY004 - pydantic collects only ValueError
-    return value
-
-
-def node_id(value: object) -> object:
-    """Refuse an id that does not fit file names, environment variables and member lists."""
-    if isinstance(value, str):
-        if len(value) > limits.topology.NODE_ID_BYTES_MAX:
-            raise ValueError(
-                f"must be at most {limits.topology.NODE_ID_BYTES_MAX} bytes, not {len(value)}"
-            )
-        if not _ID.fullmatch(value):
-            raise ValueError(
-                "must be letters, digits, '.', '_' and '-', the first a letter or digit"
-            )
-    return value
-
-
-def keyspace_name(value: object) -> object:
-    """Refuse a name that breaks the rules of ids or the limit of keyspace names."""
-    if isinstance(value, str) and len(value.encode()) > limits.topology.KEYSPACE_NAME_BYTES_MAX:
-        raise ValueError(f"must be at most {limits.topology.KEYSPACE_NAME_BYTES_MAX} bytes")
-    return node_id(value)
-
-
-def place(value: object) -> object:
-    """Refuse a zone or region that is too long or would not survive a member list."""
-    if isinstance(value, str):
-        size = len(value.encode())
-        if size > limits.topology.ZONE_BYTES_MAX:
-            raise ValueError(f"must be at most {limits.topology.ZONE_BYTES_MAX} bytes, not {size}")
-        if not value.isprintable() or any(c in ",=" or c.isspace() for c in value):
-            raise ValueError("must have no spaces, commas or equal signs")
-    return value
-
-
-def address(value: object) -> object:
-    """Return `host:port` in its one spelling; refuse port 0: peers and clients dial it."""
-    if not isinstance(value, str):
-        return value
-    host, port = addresses.parse_address(value)
-    if port == 0:
-        raise ValueError("must have a port between 1 and 65535: others have to know it")
-    return addresses.format_address(host, port)
-
-
-def parse_groups(value: object) -> object:
-    """Refuse a number of shard groups that is no power of two, or too large."""
-    if isinstance(value, int) and not isinstance(value, bool):
-        in_range = 1 <= value <= limits.topology.GROUPS_MAX
-        if not in_range or value & (value - 1):
-            raise ValueError(f"must be a power of two between 1 and {limits.topology.GROUPS_MAX}")
-    return value
-
-
-def parse_mode(value: object) -> object:
-    """Refuse by name the modes that this version does not have."""
-    for later, what in UNSUPPORTED_MODES.items():
-        if value in (later, later.value):
-            raise ValueError(f"this version has no {what} yet; there are 'leaderless' and 'raft'")
-    return value
-
-
-def member(value: object) -> object:
-    """Return the table of a member written as `n1=host:port` or `n1=host:port,zone`."""
-    if not isinstance(value, str):
-        return value
-    name, equals, rest = value.partition("=")
-    if not equals:
-        raise ValueError("must be id=host:port or id=host:port,zone")
-    where, comma, zone = rest.partition(",")
-    entry = {"id": name.strip(), "address": where.strip()}
-    return {**entry, "zone": zone.strip()} if comma else entry
-
-
-def member_list(value: object) -> object:
-    """Return the list of `n1=host:port,zone,n2=host:port` or of JSON; lists pass through.
-
-    A part without an equal sign is the zone of the member before it.
-    """
-    if not isinstance(value, str) or value.lstrip().startswith("["):
-        return json_list(value)
-    entries: list[str] = []
-    for part in filter(None, (p.strip() for p in value.split(","))):
-        if "=" in part or not entries:
-            entries.append(part)
-        else:
-            entries[-1] += "," + part
-    return entries
-
-
-def peers_via(value: object) -> object:
-    """Return the table of `n2=host:port,n3=host:port` or of JSON; tables pass through."""
-    if not isinstance(value, str):
-        return value
-    if value.lstrip().startswith("{"):
-        try:
-            return json.loads(value)
-        except ValueError as error:
-            raise ValueError(f"must be a JSON object: {error}") from None
-    table: dict[str, str] = {}
-    for part in filter(None, (p.strip() for p in value.split(","))):
-        name, equals, where = part.partition("=")
-        if not equals:
-            raise ValueError("must be id=host:port,id=host:port")
-        if name.strip() in table:
-            raise ValueError(f"names {name.strip()} twice")
-        table[name.strip()] = where.strip()
-    return table
-
-
-def address_list(value: object) -> object:
-    """Return the list of `host:port,host:port` or of JSON; lists pass through."""
-    if not isinstance(value, str) or value.lstrip().startswith("["):
-        return json_list(value)
-    return [part.strip() for part in value.split(",") if part.strip()]
-
-
-def json_list(value: object) -> object:
-    """Return the list that a JSON text (from the environment) holds; others pass through."""
-    if not isinstance(value, str):
-        return value
-    try:
-        decoded: Any = json.loads(value)
-    except ValueError as error:
-        raise ValueError(f"must be a JSON list: {error}") from None
-    return decoded
-
-
+ENVIRONMENT_PREFIX = "DYNAKV__"
+DEFAULT_NODE_ID = "n1"
+DEFAULT_PEER_ADDRESS = "127.0.0.1:50151"
 DEFAULT_CLIENT_ADDRESS = "127.0.0.1:50051"
 
-Int = Annotated[int, BeforeValidator(no_boolean)]
-NodeIdText = Annotated[str, BeforeValidator(node_id)]
-PlaceText = Annotated[str, BeforeValidator(place)]  # a zone or a region
-KeyspaceName = Annotated[str, BeforeValidator(keyspace_name)]
-AddressText = Annotated[str, BeforeValidator(address)]
+Int = Annotated[int, BeforeValidator(validators.no_boolean)]
+NodeIdText = Annotated[str, BeforeValidator(validators.node_id)]
+PlaceText = Annotated[str, BeforeValidator(validators.place)]  # a zone or a region
+KeyspaceName = Annotated[str, BeforeValidator(validators.keyspace_name)]
+AddressText = Annotated[str, BeforeValidator(validators.address)]
 Weight = Annotated[Int, Field(ge=0, le=limits.topology.WEIGHT_MAX)]
 WalBytes = Annotated[Int, Field(ge=1 << 20, le=limits.storage.SNAPSHOT_WAL_BYTES_HARD_MAX)]
 
@@ -205,12 +69,14 @@ class ClusterSection(Section):
     """Whom a new cluster begins with, the same list on every node; or whom this node joins."""
 
     members: Annotated[
-        tuple[Annotated[MemberEntry, BeforeValidator(member)], ...],
+        tuple[Annotated[MemberEntry, BeforeValidator(validators.member)], ...],
         NoDecode,
-        BeforeValidator(member_list),
+        BeforeValidator(validators.member_list),
     ] = ()
     # Peer addresses of members of a running cluster, of which this node wants to become one.
-    join: Annotated[tuple[AddressText, ...], NoDecode, BeforeValidator(address_list)] = ()
+    join: Annotated[
+        tuple[AddressText, ...], NoDecode, BeforeValidator(validators.address_list)
+    ] = ()
     auto: bool = False  # without waiting for an operator
     # Tells a new cluster from another one that began with the same list: alike on every node.
     name: NodeIdText | None = None
@@ -232,7 +98,9 @@ class PeersSection(Section):
 
     # Dialed instead of the address in the member list, which is alike on every node: the near end
     # of a tunnel, say. The peer must still answer with its own id.
-    via: Annotated[dict[NodeIdText, AddressText], NoDecode, BeforeValidator(peers_via)] = {}
+    via: Annotated[
+        dict[NodeIdText, AddressText], NoDecode, BeforeValidator(validators.peers_via)
+    ] = {}
 
 
 class LimitsSection(Section):
@@ -324,10 +192,136 @@ class KeyspaceEntry(Section):
     """One `[[keyspaces]]` table: a keyspace that a new cluster begins with."""
 
     name: KeyspaceName
-    mode: Annotated[Mode, BeforeValidator(parse_mode)] = Mode.LEADERLESS
+    mode: Annotated[Mode, BeforeValidator(validators.parse_mode)] = Mode.LEADERLESS
     replicas: Annotated[Int, Field(ge=1, le=limits.topology.REPLICAS_MAX)] = 3
-    groups: Annotated[Int, BeforeValidator(parse_groups)] = 256  # in Raft mode 16
+    groups: Annotated[Int, BeforeValidator(validators.parse_groups)] = 256  # in Raft mode 16
     hash_tags: bool = False
     default_level: ConsistencyLevel = ConsistencyLevel.QUORUM
     default_ttl_ms: Annotated[Int, Field(ge=0, le=limits.api.TTL_MS_MAX)] = 0
     redis_db: Annotated[Int, Field(ge=0, le=limits.topology.REDIS_DB_MAX)] | None = None
+
+
+class Config(BaseSettings):
+    """All of it, validated and complete: made by `load` only."""
+
+    model_config = SettingsConfigDict(
+        env_prefix=ENVIRONMENT_PREFIX, env_nested_delimiter="__", extra="forbid", frozen=True
+    )
+
+    node: NodeSection = NodeSection()
+    cluster: ClusterSection = ClusterSection()
+    listen: ListenSection = ListenSection()
+    peers: PeersSection = PeersSection()
+    insecure: bool = False  # allow binds beyond loopback: nothing is authenticated yet
+    limits: LimitsSection = LimitsSection()
+    storage: StorageSection = StorageSection()
+    timing: TimingSection = TimingSection()
+    hints: HintsSection = HintsSection()
+    gc: GCSection = GCSection()
+    repair: RepairSection = RepairSection()
+    keyspaces: Annotated[
+        tuple[KeyspaceEntry, ...], NoDecode, BeforeValidator(validators.json_list)
+    ] = ()
+
+    @classmethod
+    def settings_customise_sources(
+        cls,
+        settings_cls: type[BaseSettings],  # noqa: ARG003 - the signature is pydantic's
+        init_settings: PydanticBaseSettingsSource,
+        env_settings: PydanticBaseSettingsSource,  # noqa: ARG003
+        dotenv_settings: PydanticBaseSettingsSource,  # noqa: ARG003
+        file_secret_settings: PydanticBaseSettingsSource,  # noqa: ARG003
+    ) -> tuple[PydanticBaseSettingsSource, ...]:
+        """Take only what `load` has put together, so that it knows where each value came from."""
+        return (init_settings,)
+
+    @property
+    def node_id(self) -> NodeId:
+        """Return this node's id."""
+        assert self.node.id is not None
+        return NodeId(self.node.id)
+
+    @property
+    def peer_address(self) -> str:
+        """Return where NodeInternal listens."""
+        return self.listen.peer or DEFAULT_PEER_ADDRESS
+
+    @property
+    def advertised(self) -> str | None:
+        """Return where peers reach this node, None where the configuration cannot know that."""
+        (mine,) = [m for m in self.cluster.members if m.id == self.node.id]
+        said = [self.listen.advertise, self.listen.peer, mine.address]
+        if self.listen.peer and prefer_listed_address(mine.address, self.listen.peer):
+            said[1:] = [mine.address, self.listen.peer]
+        everywhere = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
+        return next((a for a in said if a and parse_address(a)[0] not in everywhere), None)
+
+    @property
+    def snapshots(self) -> Path | None:
+        """Return the folder of this node's snapshots, None where it is in the data directory.
+
+        No other node of the cluster has the same. Nor is it a data directory, whose database could
+        be removed as a snapshot: such a one may be `snapshots_dir`, or lie in it by the node's id.
+        """
+        shared = self.storage.snapshots_dir
+        return None if shared is None else shared / self.node_id / "snapshots"
+
+    def members(self) -> list[Member]:
+        """Return the members of the first layout, this node among them."""
+        return [
+            Member(NodeId(m.id), m.address, m.zone, m.region, m.weight)
+            for m in self.cluster.members
+        ]
+
+    def keyspace_settings(self) -> list[KeyspaceSettings]:
+        """Return what the file says of keyspaces; `default` is added by the layout."""
+        return [
+            KeyspaceSettings(
+                k.name,
+                k.mode,
+                k.replicas,
+                k.groups if "groups" in k.model_fields_set else default_groups(k.mode),
+                k.hash_tags,
+                k.default_level,
+                k.default_ttl_ms,
+                k.redis_db or None,  # 0 is always that of `default`
+            )
+            for k in self.keyspaces
+        ]
+
+    def layout(self) -> Layout:
+        """Return the layout of epoch 1 that every member derives from the same lists."""
+        settings = self.keyspace_settings()
+        return first_layout(self.members(), settings, self.cluster.name or "")
+
+    def completed(self) -> Self:
+        """Return the same with what follows from it written out: id, members, peer address.
+
+        Without any word on its address `listen.peer` stays None (`resumed`).
+        """
+        node_id = self.node.id
+        entries = self.cluster.members
+        if node_id is None:
+            node_id = DEFAULT_NODE_ID
+        mine = next((m for m in entries if m.id == node_id), None)
+        address = mine.address if mine else self.listen.advertise or self.listen.peer
+        if mine is None:
+            mine = MemberEntry(
+                id=node_id,
+                address=address or DEFAULT_PEER_ADDRESS,
+                zone=self.node.zone or "",
+                region=self.node.region or "",
+                weight=1 if self.node.weight is None else self.node.weight,
+            )
+            entries = (*entries, mine)
+        node = self.node.model_copy(
+            update={
+                "id": node_id,
+                "zone": mine.zone,
+                "region": mine.region,
+                "weight": mine.weight,
+            }
+        )
+        listen = self.listen.model_copy(update={"peer": self.listen.peer or address})
+        cluster = self.cluster.model_copy(update={"members": entries})
+        return self.model_copy(update={"node": node, "listen": listen, "cluster": cluster})

@@ -6,7 +6,7 @@ import pytest
 
 from dynakv.core.topology.layout import ConsistencyLevel, Member, NodeId
 from dynakv.errors import UsageError
-from dynakv.server.config.load import FLAGS, Loaded, load
+from dynakv.server.config.load import FLAGS, Loaded, load, resume_at_stored_address
 
 THREE = '[cluster]\nmembers = ["n1=localhost:1", "n2=localhost:2,west", "n3=localhost:3"]\n'
 
@@ -135,13 +135,13 @@ def test_a_node_listens_for_peers_where_the_member_list_says(config_file: Path) 
 def test_without_an_address_a_node_listens_where_its_directory_has_it(config_file: Path) -> None:
     flags: dict[str, object] = {"node.id": "n2"}
     known = loaded(config_file, THREE, flags).config.layout()
-    resumed = load(None, flags).config.resumed(known)
+    resumed = resume_at_stored_address(load(None, flags).config, known)
     assert (resumed.peer_address, resumed.advertised) == ("localhost:2", "localhost:2")
     for said in ("listen.peer", "listen.advertise"):
         moved = load(None, {**flags, said: "localhost:9"}).config
-        assert moved.resumed(known) is moved
+        assert resume_at_stored_address(moved, known) is moved
     listed = loaded(config_file, THREE.replace("localhost:2", "localhost:9"), flags).config
-    assert listed.resumed(known) is listed
+    assert resume_at_stored_address(listed, known) is listed
 
 
 def test_peers_reach_a_node_where_it_listens_whatever_the_member_list_says(
@@ -178,8 +178,13 @@ def test_an_address_of_the_directory_is_held_to_loopback_too() -> None:
     flags: dict[str, object] = {"node.id": "n2", "node.data_dir": "data"}
     remote = load(None, {**flags, "listen.peer": "db2:1", "insecure": True}).config.layout()
     with pytest.raises(UsageError, match=r'^listen.peer = "db2:1" \(data\): listens beyond'):
-        load(None, flags).config.resumed(remote)
-    assert load(None, {**flags, "insecure": True}).config.resumed(remote).peer_address == "db2:1"
+        resume_at_stored_address(load(None, flags).config, remote)
+    assert (
+        resume_at_stored_address(
+            load(None, {**flags, "insecure": True}).config, remote
+        ).peer_address
+        == "db2:1"
+    )
 
 
 def test_all_nodes_of_a_list_derive_the_same_layout(config_file: Path) -> None:
