@@ -1,250 +1,227 @@
-"""Heartbeats as bytes; the frames they travel in are of `codec/frame.py`.
+"""The wire format of heartbeats (`node/messages/membership.py`) and gossip messages.
 
-The messages of `core/gossip/messages.py` as parts of a frame; a part of `codec/frame.py`.
-
-Rumours and claims travel as columns. A state that is newer than this node ends the stream, as every
-frame does that is not understood.
+The gossip messages are defined in `core/gossip/messages.py`. Member states travel as parallel
+columns. A liveness value that this node does not know is malformed input, which closes the stream.
 """
 
 from collections.abc import Iterable
-from typing import Final, assert_never
+from typing import Final
 
-from dynakv.core.gossip.messages import (
-    Ack,
-    GossipRequest,
-    NodeMeta,
-    Ping,
-    PingReq,
-    PingReqAck,
-    PushPull,
-)
+from dynakv.codec.message_codec import Converter, MessageCodec
+from dynakv.core.gossip.messages import Ack, NodeMeta, Ping, PingReq, PingReqAck, PushPull
 from dynakv.core.gossip.rumors import Rumor
 from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
-from dynakv.node.messages.membership import (
-    GossipResponse,
-    PeerHeartbeatRequest,
-    PeerHeartbeatResponse,
-)
+from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
 from dynakv.v1 import node_internal_pb2 as pb
 from dynakv.v1 import ring_pb2
 
+LIVENESS_TO_PROTO: Final[dict[Liveness, ring_pb2.GossipState]] = {
+    liveness: getattr(ring_pb2, f"GOSSIP_STATE_{liveness.name}") for liveness in Liveness
+}
+_LIVENESS_FROM_PROTO: Final = {int(wire): liveness for liveness, wire in LIVENESS_TO_PROTO.items()}
 
-def fill_heartbeat_request(out: pb.Beat, beat: PeerHeartbeatRequest) -> None:
-    """Write a Beat into its wire form."""
-    out.cluster_id = beat.cluster_id
-    out.layout_digest = beat.layout_digest
-    out.wall_ms = beat.wall_ms
-    out.client_address = beat.client_address
-    out.epoch = beat.epoch
-    out.known_life = beat.known_run_id
-    out.known_sequence = beat.known_sequence
-    out.alike.update(beat.shared_settings)
-    out.SetInParent()
+_WALL_MS_MAX: Final = (1 << 48) - 1  # An HLC timestamp has 48 bits for the wall clock.
 
 
-def decode_heartbeat_request(beat: pb.Beat) -> PeerHeartbeatRequest:
-    """Return a Beat. Raises PeerError where its clock is none."""
-    _check_clock(beat.wall_ms)
+# --- Heartbeats ------------------------------------------------------------------------------
+
+
+def fill_heartbeat_request(out: pb.PeerHeartbeatRequest, request: PeerHeartbeatRequest) -> None:
+    """Write a heartbeat into its protobuf form."""
+    out.cluster_id = request.cluster_id
+    out.layout_digest = request.layout_digest
+    out.wall_ms = request.wall_ms
+    out.client_address = request.client_address
+    out.epoch = request.epoch
+    out.known_run_id = request.known_run_id
+    out.known_sequence = request.known_sequence
+    out.shared_settings.update(request.shared_settings)
+
+
+def decode_heartbeat_request(wire: pb.PeerHeartbeatRequest) -> PeerHeartbeatRequest:
+    """Decode a heartbeat, or raise `PeerError` if its wall clock is out of range."""
+    _check_clock(wire.wall_ms)
     return PeerHeartbeatRequest(
-        beat.cluster_id,
-        beat.layout_digest,
-        beat.wall_ms,
-        beat.client_address,
-        beat.epoch,
-        beat.known_life,
-        beat.known_sequence,
-        dict(beat.alike),
+        wire.cluster_id,
+        wire.layout_digest,
+        wire.wall_ms,
+        wire.client_address,
+        wire.epoch,
+        wire.known_run_id,
+        wire.known_sequence,
+        dict(wire.shared_settings),
     )
 
 
-def fill_heartbeat_response(out: pb.Beaten, beaten: PeerHeartbeatResponse) -> None:
-    """Write a reply to a Beat into its wire form."""
-    out.cluster_id = beaten.cluster_id
-    out.layout_digest = beaten.layout_digest
-    out.wall_ms = beaten.wall_ms
-    out.client_address = beaten.client_address
-    out.was_alive_ms = beaten.last_alive_ms
-    out.up_ms = beaten.uptime_ms
-    out.epoch = beaten.epoch
-    out.life = beaten.run_id
-    out.known_life = beaten.known_run_id
-    out.known_sequence = beaten.known_sequence
-    out.fullness = beaten.disk_usage
-    out.SetInParent()
+def fill_heartbeat_response(out: pb.PeerHeartbeatResponse, response: PeerHeartbeatResponse) -> None:
+    """Write the response to a heartbeat into its protobuf form."""
+    out.cluster_id = response.cluster_id
+    out.layout_digest = response.layout_digest
+    out.wall_ms = response.wall_ms
+    out.client_address = response.client_address
+    out.last_alive_ms = response.last_alive_ms
+    out.uptime_ms = response.uptime_ms
+    out.epoch = response.epoch
+    out.run_id = response.run_id
+    out.known_run_id = response.known_run_id
+    out.known_sequence = response.known_sequence
+    out.disk_usage = response.disk_usage
 
 
-def decode_heartbeat_response(beaten: pb.Beaten) -> PeerHeartbeatResponse:
-    """Return a reply to a Beat. Raises PeerError where its clock is none."""
-    _check_clock(beaten.wall_ms)
+def decode_heartbeat_response(wire: pb.PeerHeartbeatResponse) -> PeerHeartbeatResponse:
+    """Decode a heartbeat response, or raise `PeerError` if its wall clock is out of range."""
+    _check_clock(wire.wall_ms)
     return PeerHeartbeatResponse(
-        beaten.cluster_id,
-        beaten.layout_digest,
-        beaten.wall_ms,
-        beaten.client_address,
-        beaten.was_alive_ms,
-        beaten.up_ms,
-        beaten.epoch,
-        beaten.life,
-        beaten.known_life,
-        beaten.known_sequence,
-        DiskUsage(min(beaten.fullness, DiskUsage.FULL)),
+        wire.cluster_id,
+        wire.layout_digest,
+        wire.wall_ms,
+        wire.client_address,
+        wire.last_alive_ms,
+        wire.uptime_ms,
+        wire.epoch,
+        wire.run_id,
+        wire.known_run_id,
+        wire.known_sequence,
+        DiskUsage(min(wire.disk_usage, DiskUsage.FULL)),
     )
 
 
 def _check_clock(wall_ms: int) -> None:
-    if wall_ms >> 48:  # as many bits as a stamp has for it
-        raise PeerError(f"a peer's clock says {wall_ms} ms: at most {(1 << 48) - 1} is possible")
+    if wall_ms > _WALL_MS_MAX:
+        raise PeerError(f"a peer's clock is at {wall_ms} ms, but the maximum is {_WALL_MS_MAX}")
 
 
-LIVENESS_TO_PROTO: Final[dict[Liveness, ring_pb2.GossipState]] = {
-    state: getattr(ring_pb2, f"GOSSIP_STATE_{state.name}") for state in Liveness
-}
-_STATES_IN: Final = {int(wire): state for state, wire in LIVENESS_TO_PROTO.items()}
+# --- Gossip ----------------------------------------------------------------------------------
 
 
-def fill_gossip_ask(ask: pb.Ask, question: GossipRequest) -> None:
-    """Write a question into an ask."""
-    match question:
-        case Ping():
-            ask.probe.cluster_id = question.cluster_id
-            _fill_vitals(ask.probe.vitals, question.meta)
-            _fill_rumors(ask.probe.rumors, question.rumors)
-        case PingReq():
-            ask.probe_for.cluster_id = question.cluster_id
-            ask.probe_for.target = question.target
-            _fill_rumors(ask.probe_for.rumors, question.rumors)
-        case PushPull():
-            _fill_sync(ask.sync, question)
-        case _:
-            assert_never(question)
+def _fill_probe(out: pb.Ping | pb.Ack, message: Ping | Ack) -> None:
+    out.cluster_id = message.cluster_id
+    _fill_meta(out.meta, message.meta)
+    _fill_rumors(out.rumors, message.rumors)
 
 
-def fill_gossip_reply(out: pb.Reply, reply: GossipResponse) -> None:
-    """Write an answer into a reply."""
-    match reply:
-        case Ack():
-            out.probed.cluster_id = reply.cluster_id
-            _fill_vitals(out.probed.vitals, reply.meta)
-            _fill_rumors(out.probed.rumors, reply.rumors)
-        case PingReqAck():
-            out.probed_for.cluster_id = reply.cluster_id
-            out.probed_for.reached = reply.reached
-            _fill_rumors(out.probed_for.rumors, reply.rumors)
-        case PushPull():
-            _fill_sync(out.synced, reply)
-        case _:
-            assert_never(reply)
+def _decode_ping(wire: pb.Ping) -> Ping:
+    return Ping(wire.cluster_id, _decode_meta(wire.meta), _decode_rumors(wire.rumors))
 
 
-def gossip_message_of(kind: str | None, ask: pb.Ask) -> GossipRequest | None:
-    """Return the question of an ask of this kind; None if it is none of gossip.
-
-    Raises PeerError where its columns do not fit together.
-    """
-    match kind:
-        case "probe":
-            probe = ask.probe
-            return Ping(probe.cluster_id, _vitals_of(probe.vitals), _rumors_of(probe.rumors))
-        case "probe_for":
-            wanted = ask.probe_for
-            return PingReq(wanted.cluster_id, wanted.target, _rumors_of(wanted.rumors))
-        case "sync":
-            return _sync_of(ask.sync)
-        case _:
-            return None
+def _decode_ack(wire: pb.Ack) -> Ack:
+    return Ack(wire.cluster_id, _decode_meta(wire.meta), _decode_rumors(wire.rumors))
 
 
-def gossip_reply_of(kind: str | None, reply: pb.Reply) -> GossipResponse | None:
-    """Return the answer in a reply of this kind; None if it is none of gossip."""
-    match kind:
-        case "probed":
-            probed = reply.probed
-            return Ack(probed.cluster_id, _vitals_of(probed.vitals), _rumors_of(probed.rumors))
-        case "probed_for":
-            tried = reply.probed_for
-            return PingReqAck(tried.cluster_id, tried.reached, _rumors_of(tried.rumors))
-        case "synced":
-            return _sync_of(reply.synced)
-        case _:
-            return None
+def _fill_ping_req(out: pb.PingReq, request: PingReq) -> None:
+    out.cluster_id = request.cluster_id
+    out.target = request.target
+    _fill_rumors(out.rumors, request.rumors)
 
 
-def fits_gossip(question: object, reply: object) -> bool:
-    """Say whether a reply is of the question's kind."""
-    match question, reply:
-        case (Ping(), Ack()) | (PingReq(), PingReqAck()) | (PushPull(), PushPull()):
-            return True
-        case _:
-            return False
+def _decode_ping_req(wire: pb.PingReq) -> PingReq:
+    return PingReq(wire.cluster_id, wire.target, _decode_rumors(wire.rumors))
 
 
-def _fill_vitals(out: pb.Vitals, vitals: NodeMeta) -> None:
-    out.beat = vitals.sequence
-    out.version = vitals.version
-    out.load = vitals.load
-    out.clock_offset_ms = vitals.clock_offset_ms
-    out.disk_used_bytes = vitals.disk_used_bytes
-    out.disk_free_bytes = vitals.disk_free_bytes
-    out.SetInParent()
+def _fill_ping_req_ack(out: pb.PingReqAck, response: PingReqAck) -> None:
+    out.cluster_id = response.cluster_id
+    out.reached = response.reached
+    _fill_rumors(out.rumors, response.rumors)
 
 
-def _vitals_of(vitals: pb.Vitals) -> NodeMeta:
-    return NodeMeta(
-        vitals.beat,
-        vitals.version,
-        vitals.load,
-        vitals.clock_offset_ms,
-        vitals.disk_used_bytes,
-        vitals.disk_free_bytes,
-    )
+def _decode_ping_req_ack(wire: pb.PingReqAck) -> PingReqAck:
+    return PingReqAck(wire.cluster_id, wire.reached, _decode_rumors(wire.rumors))
 
 
-def _fill_rumors(out: pb.Claims, rumors: Iterable[Rumor]) -> None:
-    for rumor in rumors:
-        _add_claim(out, rumor.node_id, rumor.state)
-        out.accusers.append(rumor.reporter)
+def _fill_push_pull(out: pb.PushPull, message: PushPull) -> None:
+    out.cluster_id = message.cluster_id
+    for node_id, state, meta in message.members:
+        _append_state(out.members, node_id, state)
+        _fill_meta(out.metas.add(), meta)
 
 
-def _rumors_of(claims: pb.Claims) -> tuple[Rumor, ...]:
-    found = _claims_of(claims)
-    if len(claims.accusers) != len(found):
-        raise PeerError(f"a peer sent {len(found)} rumours of {len(claims.accusers)} accusers")
-    pairs = zip(found, claims.accusers, strict=True)
-    return tuple(Rumor(node_id, claim, accuser) for (node_id, claim), accuser in pairs)
-
-
-def _add_claim(out: pb.Claims, node_id: str, claim: MemberState) -> None:
-    out.node_ids.append(node_id)
-    out.states.append(LIVENESS_TO_PROTO[claim.liveness])
-    out.counters.append(claim.counter)
-
-
-def _claims_of(claims: pb.Claims) -> list[tuple[str, MemberState]]:
-    try:
-        columns = zip(claims.node_ids, claims.states, claims.counters, strict=True)
-        return [(name, MemberState(_STATES_IN[state], counter)) for name, state, counter in columns]
-    except ValueError as error:
-        raise PeerError("a peer sent claims whose columns differ in length") from error
-    except KeyError as error:
-        raise PeerError(f"a peer claims state {error}, which this node does not know") from error
-
-
-def _fill_sync(out: pb.Sync, sync: PushPull) -> None:
-    out.cluster_id = sync.cluster_id
-    for node_id, claim, vitals in sync.members:
-        _add_claim(out.claims, node_id, claim)
-        _fill_vitals(out.vitals.add(), vitals)
-    out.SetInParent()
-
-
-def _sync_of(sync: pb.Sync) -> PushPull:
-    found = _claims_of(sync.claims)
-    if len(sync.vitals) != len(found):
-        raise PeerError(f"a peer sent {len(found)} claims and {len(sync.vitals)} vitals")
-    pairs = zip(found, sync.vitals, strict=True)
+def _decode_push_pull(wire: pb.PushPull) -> PushPull:
+    states = _decode_states(wire.members)
+    if len(wire.metas) != len(states):
+        raise PeerError(
+            f"a peer sent {len(states)} member states with {len(wire.metas)} metadata entries"
+        )
+    pairs = zip(states, wire.metas, strict=True)
     return PushPull(
-        sync.cluster_id,
-        tuple((node_id, claim, _vitals_of(vitals)) for (node_id, claim), vitals in pairs),
+        wire.cluster_id,
+        tuple((node_id, state, _decode_meta(meta)) for (node_id, state), meta in pairs),
     )
+
+
+def _fill_meta(out: pb.NodeMeta, meta: NodeMeta) -> None:
+    out.sequence = meta.sequence
+    out.version = meta.version
+    out.load = meta.load
+    out.clock_offset_ms = meta.clock_offset_ms
+    out.disk_used_bytes = meta.disk_used_bytes
+    out.disk_free_bytes = meta.disk_free_bytes
+
+
+def _decode_meta(wire: pb.NodeMeta) -> NodeMeta:
+    return NodeMeta(
+        wire.sequence,
+        wire.version,
+        wire.load,
+        wire.clock_offset_ms,
+        wire.disk_used_bytes,
+        wire.disk_free_bytes,
+    )
+
+
+def _fill_rumors(out: pb.GossipEntries, rumors: Iterable[Rumor]) -> None:
+    for rumor in rumors:
+        _append_state(out, rumor.node_id, rumor.state)
+        out.reporters.append(rumor.reporter)
+
+
+def _decode_rumors(wire: pb.GossipEntries) -> tuple[Rumor, ...]:
+    states = _decode_states(wire)
+    if len(wire.reporters) != len(states):
+        raise PeerError(f"a peer sent {len(states)} rumors with {len(wire.reporters)} reporters")
+    pairs = zip(states, wire.reporters, strict=True)
+    return tuple(Rumor(node_id, state, reporter) for (node_id, state), reporter in pairs)
+
+
+def _append_state(out: pb.GossipEntries, node_id: str, state: MemberState) -> None:
+    out.node_ids.append(node_id)
+    out.states.append(LIVENESS_TO_PROTO[state.liveness])
+    out.counters.append(state.counter)
+
+
+def _decode_states(wire: pb.GossipEntries) -> list[tuple[str, MemberState]]:
+    try:
+        rows = zip(wire.node_ids, wire.states, wire.counters, strict=True)
+        return [
+            (node_id, MemberState(_LIVENESS_FROM_PROTO[liveness], counter))
+            for node_id, liveness, counter in rows
+        ]
+    except ValueError as error:
+        raise PeerError("a peer sent member states whose columns differ in length") from error
+    except KeyError as error:
+        raise PeerError(f"a peer sent the unknown gossip state {error}") from error
+
+
+CODECS: Final = (
+    MessageCodec(
+        "heartbeat",
+        Converter(PeerHeartbeatRequest, fill_heartbeat_request, decode_heartbeat_request),
+        Converter(PeerHeartbeatResponse, fill_heartbeat_response, decode_heartbeat_response),
+    ),
+    MessageCodec(
+        "ping",
+        Converter(Ping, _fill_probe, _decode_ping),
+        Converter(Ack, _fill_probe, _decode_ack),
+    ),
+    MessageCodec(
+        "ping_req",
+        Converter(PingReq, _fill_ping_req, _decode_ping_req),
+        Converter(PingReqAck, _fill_ping_req_ack, _decode_ping_req_ack),
+    ),
+    MessageCodec(
+        "push_pull",
+        Converter(PushPull, _fill_push_pull, _decode_push_pull),
+        Converter(PushPull, _fill_push_pull, _decode_push_pull),
+    ),
+)

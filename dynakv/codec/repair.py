@@ -1,7 +1,8 @@
-"""The messages of `node/messages/repair.py` as parts of a frame; a part of `codec/frame.py`."""
+"""The wire format of anti-entropy, tombstone GC and key counts (`node/messages/repair.py`)."""
 
-from typing import Final, assert_never
+from typing import Final
 
+from dynakv.codec.message_codec import Converter, MessageCodec
 from dynakv.codec.records import decode_present_records, fill_records
 from dynakv.core.store.merkle import LEAVES
 from dynakv.core.store.operations import CountLiveResult
@@ -20,170 +21,181 @@ from dynakv.node.messages.repair import (
 )
 from dynakv.v1 import node_internal_pb2 as pb
 
-RepairMessage = (
-    MerkleCompareRequest
-    | KeyDigestsRequest
-    | GCFenceRequest
-    | GCWatermarkRequest
-    | ReplicaCountRequest
-)
-RepairReply = (
-    MerkleCompareResponse
-    | KeyDigestsResponse
-    | GCFenceResponse
-    | GCWatermarkResponse
-    | CountLiveResult
-)
-
-_LIKENESSES_OUT: Final[dict[TreeComparison, pb.Likeness]] = {
-    likeness: getattr(pb, f"LIKENESS_{likeness.name}") for likeness in TreeComparison
+_COMPARISON_TO_PROTO: Final[dict[TreeComparison, pb.TreeComparison]] = {
+    comparison: getattr(pb, f"TREE_COMPARISON_{comparison.name}") for comparison in TreeComparison
 }
-_LIKENESSES_IN: Final = {int(wire): likeness for likeness, wire in _LIKENESSES_OUT.items()}
+_COMPARISON_FROM_PROTO: Final = {
+    int(wire): comparison for comparison, wire in _COMPARISON_TO_PROTO.items()
+}
 
 
-def fill_repair_ask(ask: pb.Ask, message: RepairMessage) -> None:
-    """Write a message into an ask."""
-    match message:
-        case MerkleCompareRequest():
-            ask.compare.keyspace = message.keyspace
-            ask.compare.epoch = message.epoch
-            ask.compare.groups.extend(message.groups)
-            ask.compare.roots.extend(message.roots)
-            ask.compare.SetInParent()
-        case KeyDigestsRequest():
-            scan = ask.scan_leaves
-            scan.keyspace = message.keyspace
-            scan.epoch = message.epoch
-            scan.group = message.group
-            scan.leaves.extend(message.leaves)
-            if message.after is not None:
-                scan.after = message.after
-            scan.rows_max = message.rows_max
-            scan.SetInParent()
-        case GCFenceRequest():
-            ask.fence.keyspace = message.keyspace
-            ask.fence.epoch = message.epoch
-            ask.fence.groups.extend(message.groups)
-            ask.fence.cut = message.cutoff
-            ask.fence.SetInParent()
-        case GCWatermarkRequest():
-            ask.raise_floor.keyspace = message.keyspace
-            ask.raise_floor.epoch = message.epoch
-            ask.raise_floor.groups.extend(message.groups)
-            ask.raise_floor.floor = message.watermark
-            ask.raise_floor.SetInParent()
-        case ReplicaCountRequest():
-            ask.count_groups.keyspace = message.keyspace
-            ask.count_groups.epoch = message.epoch
-            ask.count_groups.groups.extend(message.groups)
-            ask.count_groups.now_ms = message.now_ms
-            ask.count_groups.SetInParent()
-        case _:
-            assert_never(message)
+# --- Anti-entropy ----------------------------------------------------------------------------
 
 
-def fill_repair_reply(out: pb.Reply, reply: RepairReply) -> None:
-    """Write a reply."""
-    match reply:
-        case MerkleCompareResponse():
-            out.compared.SetInParent()
-            out.compared.likenesses.extend([_LIKENESSES_OUT[like] for like in reply.comparisons])
-            out.compared.floors.extend(reply.watermarks)
-            out.compared.leaves.extend(reply.leaves)
-        case KeyDigestsResponse():
-            out.leaves_scanned.SetInParent()
-            fill_records(out.leaves_scanned.records, reply.records)
-            if reply.next is not None:
-                out.leaves_scanned.next = reply.next
-            out.leaves_scanned.floor = reply.watermark
-        case GCFenceResponse():
-            out.fenced.SetInParent()
-            out.fenced.taken.extend(reply.accepted)
-        case GCWatermarkResponse():
-            out.floor_raised.SetInParent()
-            out.floor_raised.taken.extend(reply.accepted)
-        case CountLiveResult():
-            out.live_counted.SetInParent()
-            out.live_counted.counts.extend(reply.counts)
-            out.live_counted.sums.extend(reply.sums)
-        case _:
-            assert_never(reply)
+def _fill_compare_request(out: pb.MerkleCompareRequest, request: MerkleCompareRequest) -> None:
+    out.keyspace = request.keyspace
+    out.epoch = request.epoch
+    out.groups.extend(request.groups)
+    out.roots.extend(request.roots)
 
 
-def repair_message_of(kind: str | None, ask: pb.Ask) -> RepairMessage | None:
-    """Return the message of an ask of this kind; None: not one of repair, or newer than this."""
-    match kind:
-        case "compare":
-            compare = ask.compare
-            if len(compare.roots) != len(compare.groups):
-                raise PeerError(
-                    f"a peer sent {len(compare.roots)} roots for {len(compare.groups)} groups"
-                )
-            return MerkleCompareRequest(
-                compare.keyspace, compare.epoch, compare.groups[:], compare.roots[:]
-            )
-        case "scan_leaves":
-            scan = ask.scan_leaves
-            after = scan.after if scan.HasField("after") else None
-            return KeyDigestsRequest(
-                scan.keyspace, scan.epoch, scan.group, scan.leaves[:], after, scan.rows_max
-            )
-        case "fence":
-            fence = ask.fence
-            return GCFenceRequest(fence.keyspace, fence.epoch, fence.groups[:], fence.cut)
-        case "raise_floor":
-            raised = ask.raise_floor
-            return GCWatermarkRequest(raised.keyspace, raised.epoch, raised.groups[:], raised.floor)
-        case "count_groups":
-            count = ask.count_groups
-            return ReplicaCountRequest(count.keyspace, count.epoch, count.groups[:], count.now_ms)
-        case _:
-            return None
+def _decode_compare_request(wire: pb.MerkleCompareRequest) -> MerkleCompareRequest:
+    if len(wire.roots) != len(wire.groups):
+        raise PeerError(f"a peer sent {len(wire.roots)} Merkle roots for {len(wire.groups)} groups")
+    return MerkleCompareRequest(wire.keyspace, wire.epoch, wire.groups[:], wire.roots[:])
 
 
-def repair_reply_of(kind: str | None, reply: pb.Reply) -> RepairReply | None:
-    """Return the reply of this kind; None: not one of repair, or newer than this node."""
-    match kind:
-        case "compared":
-            compared = reply.compared
-            likenesses = [
-                _LIKENESSES_IN.get(likeness, TreeComparison.UNKNOWN)
-                for likeness in compared.likenesses
-            ]
-            return MerkleCompareResponse(likenesses, compared.floors[:], compared.leaves[:])
-        case "leaves_scanned":
-            scanned = reply.leaves_scanned
-            further = scanned.next if scanned.HasField("next") else None
-            return KeyDigestsResponse(
-                decode_present_records(scanned.records), further, scanned.floor
-            )
-        case "fenced":
-            return GCFenceResponse(reply.fenced.taken[:])
-        case "floor_raised":
-            return GCWatermarkResponse(reply.floor_raised.taken[:])
-        case "live_counted":
-            return CountLiveResult(reply.live_counted.counts[:], reply.live_counted.sums[:])
-        case _:
-            return None
+def _fill_compare_response(out: pb.MerkleCompareResponse, response: MerkleCompareResponse) -> None:
+    out.comparisons.extend([_COMPARISON_TO_PROTO[result] for result in response.comparisons])
+    out.watermarks.extend(response.watermarks)
+    out.leaves.extend(response.leaves)
 
 
-def fits_repair(message: object, reply: object) -> bool:
-    """Say whether the reply is of the ask's kind and has as many entries as it."""
-    match message, reply:
-        case MerkleCompareRequest(), MerkleCompareResponse():
-            count = len(message.groups)
-            differing = sum(likeness is TreeComparison.DIFFERS for likeness in reply.comparisons)
-            return (
-                len(reply.comparisons) == len(reply.watermarks) == count
-                and len(reply.leaves) == differing * LEAVES
-            )
-        case GCFenceRequest(), GCFenceResponse():
-            return len(reply.accepted) == len(message.groups)
-        case GCWatermarkRequest(), GCWatermarkResponse():
-            return len(reply.accepted) == len(message.groups)
-        case ReplicaCountRequest(), CountLiveResult():
-            return len(reply.counts) == len(reply.sums) == len(message.groups)
-        case KeyDigestsRequest(), KeyDigestsResponse():
-            return True
-        case _:
-            return False
+def _decode_compare_response(wire: pb.MerkleCompareResponse) -> MerkleCompareResponse:
+    comparisons = [
+        _COMPARISON_FROM_PROTO.get(result, TreeComparison.UNKNOWN) for result in wire.comparisons
+    ]
+    return MerkleCompareResponse(comparisons, wire.watermarks[:], wire.leaves[:])
+
+
+def _compare_shape_matches(request: MerkleCompareRequest, response: MerkleCompareResponse) -> bool:
+    differing = sum(result is TreeComparison.DIFFERS for result in response.comparisons)
+    return (
+        len(response.comparisons) == len(response.watermarks) == len(request.groups)
+        and len(response.leaves) == differing * LEAVES
+    )
+
+
+def _fill_digests_request(out: pb.KeyDigestsRequest, request: KeyDigestsRequest) -> None:
+    out.keyspace = request.keyspace
+    out.epoch = request.epoch
+    out.group = request.group
+    out.leaves.extend(request.leaves)
+    if request.after is not None:
+        out.after = request.after
+    out.rows_max = request.rows_max
+
+
+def _decode_digests_request(wire: pb.KeyDigestsRequest) -> KeyDigestsRequest:
+    after = wire.after if wire.HasField("after") else None
+    return KeyDigestsRequest(
+        wire.keyspace, wire.epoch, wire.group, wire.leaves[:], after, wire.rows_max
+    )
+
+
+def _fill_digests_response(out: pb.KeyDigestsResponse, response: KeyDigestsResponse) -> None:
+    fill_records(out.records, response.records)
+    if response.next is not None:
+        out.next = response.next
+    out.watermark = response.watermark
+
+
+def _decode_digests_response(wire: pb.KeyDigestsResponse) -> KeyDigestsResponse:
+    next_key = wire.next if wire.HasField("next") else None
+    return KeyDigestsResponse(decode_present_records(wire.records), next_key, wire.watermark)
+
+
+# --- Tombstone GC ----------------------------------------------------------------------------
+
+
+def _fill_fence_request(out: pb.GCFenceRequest, request: GCFenceRequest) -> None:
+    out.keyspace = request.keyspace
+    out.epoch = request.epoch
+    out.groups.extend(request.groups)
+    out.cutoff = request.cutoff
+
+
+def _decode_fence_request(wire: pb.GCFenceRequest) -> GCFenceRequest:
+    return GCFenceRequest(wire.keyspace, wire.epoch, wire.groups[:], wire.cutoff)
+
+
+def _decode_fence_response(wire: pb.GCFenceResponse) -> GCFenceResponse:
+    return GCFenceResponse(wire.accepted[:])
+
+
+def _fill_watermark_request(out: pb.GCWatermarkRequest, request: GCWatermarkRequest) -> None:
+    out.keyspace = request.keyspace
+    out.epoch = request.epoch
+    out.groups.extend(request.groups)
+    out.watermark = request.watermark
+
+
+def _decode_watermark_request(wire: pb.GCWatermarkRequest) -> GCWatermarkRequest:
+    return GCWatermarkRequest(wire.keyspace, wire.epoch, wire.groups[:], wire.watermark)
+
+
+def _decode_watermark_response(wire: pb.GCWatermarkResponse) -> GCWatermarkResponse:
+    return GCWatermarkResponse(wire.accepted[:])
+
+
+def _fill_gc_response(
+    out: pb.GCFenceResponse | pb.GCWatermarkResponse,
+    response: GCFenceResponse | GCWatermarkResponse,
+) -> None:
+    out.accepted.extend(response.accepted)
+
+
+def _gc_shape_matches(
+    request: GCFenceRequest | GCWatermarkRequest, response: GCFenceResponse | GCWatermarkResponse
+) -> bool:
+    return len(response.accepted) == len(request.groups)
+
+
+# --- Key counts ------------------------------------------------------------------------------
+
+
+def _fill_count_request(out: pb.ReplicaCountRequest, request: ReplicaCountRequest) -> None:
+    out.keyspace = request.keyspace
+    out.epoch = request.epoch
+    out.groups.extend(request.groups)
+    out.now_ms = request.now_ms
+
+
+def _decode_count_request(wire: pb.ReplicaCountRequest) -> ReplicaCountRequest:
+    return ReplicaCountRequest(wire.keyspace, wire.epoch, wire.groups[:], wire.now_ms)
+
+
+def _fill_count_response(out: pb.ReplicaCountResponse, response: CountLiveResult) -> None:
+    out.counts.extend(response.counts)
+    out.sums.extend(response.sums)
+
+
+def _decode_count_response(wire: pb.ReplicaCountResponse) -> CountLiveResult:
+    return CountLiveResult(wire.counts[:], wire.sums[:])
+
+
+def _count_shape_matches(request: ReplicaCountRequest, response: CountLiveResult) -> bool:
+    return len(response.counts) == len(response.sums) == len(request.groups)
+
+
+CODECS: Final = (
+    MessageCodec(
+        "merkle_compare",
+        Converter(MerkleCompareRequest, _fill_compare_request, _decode_compare_request),
+        Converter(MerkleCompareResponse, _fill_compare_response, _decode_compare_response),
+        _compare_shape_matches,
+    ),
+    MessageCodec(
+        "key_digests",
+        Converter(KeyDigestsRequest, _fill_digests_request, _decode_digests_request),
+        Converter(KeyDigestsResponse, _fill_digests_response, _decode_digests_response),
+    ),
+    MessageCodec(
+        "gc_fence",
+        Converter(GCFenceRequest, _fill_fence_request, _decode_fence_request),
+        Converter(GCFenceResponse, _fill_gc_response, _decode_fence_response),
+        _gc_shape_matches,
+    ),
+    MessageCodec(
+        "gc_watermark",
+        Converter(GCWatermarkRequest, _fill_watermark_request, _decode_watermark_request),
+        Converter(GCWatermarkResponse, _fill_gc_response, _decode_watermark_response),
+        _gc_shape_matches,
+    ),
+    MessageCodec(
+        "replica_count",
+        Converter(ReplicaCountRequest, _fill_count_request, _decode_count_request),
+        Converter(CountLiveResult, _fill_count_response, _decode_count_response),
+        _count_shape_matches,
+    ),
+)

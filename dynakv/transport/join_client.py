@@ -83,7 +83,7 @@ async def fetch_run_id(address: str, node_id: str, cluster_id: int, within_s: fl
         except grpc.aio.AioRpcError:
             return None
     same = (found.node_id, found.cluster_id) == (node_id, cluster_id)
-    return int(found.life) if same else None
+    return int(found.run_id) if same else None
 
 
 async def request_ring_change(

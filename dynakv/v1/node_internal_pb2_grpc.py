@@ -27,7 +27,8 @@ if _version_not_supported:
 
 
 class NodeInternalStub(object):
-    """Missing associated documentation comment in .proto file."""
+    """Replication, repair, membership and Raft traffic between nodes.
+    """
 
     def __init__(self, channel):
         """Constructor.
@@ -63,40 +64,43 @@ class NodeInternalStub(object):
 
 
 class NodeInternalServicer(object):
-    """Missing associated documentation comment in .proto file."""
+    """Replication, repair, membership and Raft traffic between nodes.
+    """
 
     def Replicate(self, request, context):
-        """Merges records into the receiver's and answers when they are on its disk.
+        """Merges records into the receiver's data, and responds once they are durable.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddNode(self, request, context):
-        """Says that a node wants to join; answered with the layout. Operators see it while it says so.
-        FAILED_PRECONDITION where its id or address is another member's.
+        """Announces a node that wants to join, and returns the layout. Operators see the join request for
+        as long as the node keeps repeating it. Fails with FAILED_PRECONDITION if another member has the
+        node's ID or address, or if the protocol versions differ.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Heartbeat(self, request, context):
-        """Says that the sender lives, and asks the same of the receiver.
+        """Exchanges one heartbeat with the receiver.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetRingState(self, request, context):
-        """Returns the ring as the answering node sees it.
+        """Returns the receiver's view of the ring.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Exchange(self, request_iterator, context):
-        """Carries asks one way and their replies the other. The receiver opens with a frame that has
-        only a header. Replies come in any order; each ask has exactly one.
+        """A long-lived stream that carries the caller's requests and the receiver's responses. The
+        receiver first sends a frame that has only a header. Responses arrive in any order, and each
+        request gets at most one. The receiver drops a response that would arrive too late.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -139,7 +143,8 @@ def add_NodeInternalServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class NodeInternal(object):
-    """Missing associated documentation comment in .proto file."""
+    """Replication, repair, membership and Raft traffic between nodes.
+    """
 
     @staticmethod
     def Replicate(request,

@@ -4,6 +4,8 @@ Only a reply of the ask's kind and size is taken.
 """
 
 import contextlib
+from collections import Counter
+from typing import get_args
 
 import pytest
 from hypothesis import given, settings
@@ -146,8 +148,8 @@ def damaged_save(**columns: list[object]) -> bytes:
     raw = save(make_record(b"a", b"1", 5, 6, 7), make_value_record(b"b", b"2", 8, 9))
     whole = pb.Frame.FromString(raw)
     for name, column in columns.items():
-        whole.asks[0].save.records.ClearField(name)
-        getattr(whole.asks[0].save.records, name).extend(column)
+        whole.requests[0].replica_write.records.ClearField(name)
+        getattr(whole.requests[0].replica_write.records, name).extend(column)
     return whole.SerializeToString()
 
 
@@ -189,14 +191,22 @@ def test_an_empty_value_is_not_a_tombstone() -> None:
 
 
 def test_expiry_columns_are_left_out_where_they_say_nothing() -> None:
-    columns = pb.Frame.FromString(save(make_record(b"a", b"1", 0, 6, 7))).asks[0].save.records
+    columns = (
+        pb.Frame.FromString(save(make_record(b"a", b"1", 0, 6, 7)))
+        .requests[0]
+        .replica_write.records
+    )
     assert not columns.expiries_ms
     assert not columns.expiry_times
     assert not columns.expiry_writers
 
 
 def test_expiry_stamps_are_left_out_where_they_equal_the_values() -> None:
-    columns = pb.Frame.FromString(save(make_record(b"a", b"1", 99, 6, 7))).asks[0].save.records
+    columns = (
+        pb.Frame.FromString(save(make_record(b"a", b"1", 99, 6, 7)))
+        .requests[0]
+        .replica_write.records
+    )
     assert columns.expiries_ms == [99]
     assert not columns.expiry_times
     assert not columns.expiry_writers
@@ -204,7 +214,7 @@ def test_expiry_stamps_are_left_out_where_they_equal_the_values() -> None:
 
 def test_one_differing_expiry_stamp_brings_its_whole_columns() -> None:
     sent = [make_record(b"a", b"1", 99, 6, 7), make_expiry_record(b"b", 5, 8, 9)]
-    columns = pb.Frame.FromString(save(*sent)).asks[0].save.records
+    columns = pb.Frame.FromString(save(*sent)).requests[0].replica_write.records
     assert columns.expiry_times == [6, 8]
     assert columns.expiry_writers == [7, 9]
 
@@ -241,7 +251,7 @@ def test_absent_entries_that_do_not_rise_or_fit_are_refused(absent: list[int]) -
         [frame.encode_response(1, ReplicaReadResponse(None, [make_record(b"a", b"", 0, 1, 2)]))],
     )
     whole = pb.Frame.FromString(raw)
-    whole.replies[0].loaded.records.absent.extend(absent)
+    whole.responses[0].replica_read.records.absent.extend(absent)
     with pytest.raises(PeerError, match="absent entry"):
         frame.decode_frame(whole.SerializeToString())
 
@@ -260,13 +270,13 @@ def test_an_outcome_of_a_newer_node_is_refused() -> None:
     whole = pb.Frame.FromString(
         frame.encode_frame(HEADER, [frame.encode_response(1, ReplicaWriteResponse(None, None))])
     )
-    whole.replies[0].saved.outcomes.append(99)
+    whole.responses[0].replica_write.statuses.append(99)
     with pytest.raises(PeerError, match="99"):
         frame.decode_frame(whole.SerializeToString())
 
 
 def test_an_ask_of_an_unknown_kind_has_no_message() -> None:
-    unknown = pb.Frame(asks=[pb.Ask(call=5, timeout_ms=1)]).SerializeToString()
+    unknown = pb.Frame(requests=[pb.PeerRequest(call_id=5, timeout_ms=1)]).SerializeToString()
     assert frame.decode_frame(frame.encode_frame(HEADER, [unknown])).requests == [(5, None)]
 
 
@@ -277,15 +287,19 @@ def test_asks_of_another_version_have_no_message(version: int) -> None:
     assert frame.decode_frame(raw).requests == [(5, None)]
 
 
-@pytest.mark.parametrize("reply", [pb.Reply(call=5), pb.Reply(call=5, failed=pb.Failed())])
-def test_a_reply_that_is_not_understood_promises_nothing(reply: pb.Reply) -> None:
-    raw = frame.encode_frame(HEADER, [pb.Frame(replies=[reply]).SerializeToString()])
+@pytest.mark.parametrize(
+    "reply", [pb.PeerResponse(call_id=5), pb.PeerResponse(call_id=5, failure=pb.PeerFailure())]
+)
+def test_a_reply_that_is_not_understood_promises_nothing(reply: pb.PeerResponse) -> None:
+    raw = frame.encode_frame(HEADER, [pb.Frame(responses=[reply]).SerializeToString()])
     assert frame.decode_frame(raw).responses == [(5, PeerFailure(FailureReason.CONNECTION_LOST))]
 
 
 def test_wire_enums_have_the_names_of_ours() -> None:
-    assert pb.Outcome.keys()[1:] == [f"OUTCOME_{outcome.name}" for outcome in KeyStatus]
-    assert pb.Reason.keys()[1:] == [f"REASON_{reason.name}" for reason in FailureReason]
+    assert pb.KeyStatus.keys()[1:] == [f"KEY_STATUS_{outcome.name}" for outcome in KeyStatus]
+    assert pb.FailureReason.keys()[1:] == [
+        f"FAILURE_REASON_{reason.name}" for reason in FailureReason
+    ]
 
 
 @pytest.mark.parametrize(
@@ -303,3 +317,16 @@ def test_a_reply_fits_an_ask_of_its_kind(
     message: object, reply: PeerResponse, fitting: bool
 ) -> None:
     assert response_matches(message, reply) is fitting
+
+
+def test_every_peer_message_has_exactly_one_codec() -> None:
+    def fields(envelope: type[pb.PeerRequest | pb.PeerResponse]) -> list[str]:
+        return sorted(field.name for field in envelope.DESCRIPTOR.oneofs_by_name["kind"].fields)
+
+    declared = [codec.field for codec in frame.CODECS]
+    assert sorted(declared) == fields(pb.PeerRequest)
+    assert sorted([*declared, "failure"]) == fields(pb.PeerResponse)
+    requests = [codec.request.message_type for codec in frame.CODECS]
+    responses = [codec.response.message_type for codec in frame.CODECS]
+    assert Counter(requests) == Counter(get_args(PeerRequest))
+    assert Counter([*responses, PeerFailure]) == Counter(get_args(PeerResponse))

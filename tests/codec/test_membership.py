@@ -7,9 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynakv.codec import frame as codec_frame
 from dynakv.codec import membership
-from dynakv.codec.membership import fits_gossip, gossip_message_of
+from dynakv.codec.frame import response_matches
 from dynakv.core.gossip.messages import (
     Ack,
     GossipRequest,
@@ -24,8 +23,13 @@ from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
 from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
-from dynakv.node.messages.peer import PROTOCOL_VERSION, Header, PeerResponse
+from dynakv.node.messages.peer import PeerResponse
 from dynakv.v1 import node_internal_pb2 as pb
+from tests.support.frames import (
+    decode_request,
+    round_trip_request,
+    round_trip_response,
+)
 
 uint64s = st.integers(0, (1 << 64) - 1)
 clocks = st.integers(0, (1 << 48) - 1)
@@ -40,31 +44,36 @@ fullnesses = st.sampled_from(DiskUsage)
     )
 )
 def test_a_beat_survives(beat: PeerHeartbeatRequest) -> None:
-    wire = pb.Beat()
+    wire = pb.PeerHeartbeatRequest()
     membership.fill_heartbeat_request(wire, beat)
-    assert membership.decode_heartbeat_request(pb.Beat.FromString(wire.SerializeToString())) == beat
+    assert (
+        membership.decode_heartbeat_request(
+            pb.PeerHeartbeatRequest.FromString(wire.SerializeToString())
+        )
+        == beat
+    )
 
 
 @given(
     st.builds(PeerHeartbeatResponse, uint64s, uint64s, clocks, texts, *[uint64s] * 6, fullnesses)
 )
 def test_its_answer_survives(beaten: PeerHeartbeatResponse) -> None:
-    wire = pb.Beaten()
+    wire = pb.PeerHeartbeatResponse()
     membership.fill_heartbeat_response(wire, beaten)
     assert (
-        membership.decode_heartbeat_response(pb.Beaten.FromString(wire.SerializeToString()))
+        membership.decode_heartbeat_response(
+            pb.PeerHeartbeatResponse.FromString(wire.SerializeToString())
+        )
         == beaten
     )
 
 
 def test_a_clock_beyond_the_bits_of_a_stamp_is_refused() -> None:
-    with pytest.raises(PeerError, match=r"281474976710656 ms: at most 281474976710655"):
-        membership.decode_heartbeat_request(pb.Beat(wall_ms=1 << 48))
+    with pytest.raises(PeerError, match=r"281474976710656 ms, but the maximum is 281474976710655"):
+        membership.decode_heartbeat_request(pb.PeerHeartbeatRequest(wall_ms=1 << 48))
     with pytest.raises(PeerError, match="clock"):
-        membership.decode_heartbeat_response(pb.Beaten(wall_ms=(1 << 64) - 1))
+        membership.decode_heartbeat_response(pb.PeerHeartbeatResponse(wall_ms=(1 << 64) - 1))
 
-
-HEADER = Header(PROTOCOL_VERSION, "n1", 7, 2, 3, 4, 5)
 
 counters = st.integers(0, 2**64 - 1)
 names = st.text(min_size=1, max_size=8)
@@ -97,29 +106,27 @@ replies = st.one_of(
 def test_messages_come_out_of_a_frame_as_they_went_in(
     question: GossipRequest, reply: PeerResponse
 ) -> None:
-    parts = [codec_frame.encode_request(1, 500, question), codec_frame.encode_response(2, reply)]
-    frame = codec_frame.decode_frame(codec_frame.encode_frame(HEADER, parts))
-    assert frame.requests == [(1, question)]
-    assert frame.responses == [(2, reply)]
+    assert round_trip_request(question) == question
+    assert round_trip_response(reply) == reply
 
 
 def test_columns_that_do_not_fit_together_and_unknown_states_are_refused() -> None:
-    good = pb.Claims(node_ids=["a"], states=[1], counters=[1], accusers=["b"])
-    short, shorter, newer = pb.Claims(), pb.Claims(), pb.Claims()
+    good = pb.GossipEntries(node_ids=["a"], states=[1], counters=[1], reporters=["b"])
+    short, shorter, newer = pb.GossipEntries(), pb.GossipEntries(), pb.GossipEntries()
     for wrong in (short, shorter, newer):
         wrong.CopyFrom(good)
-    del short.accusers[:]
+    del short.reporters[:]
     del shorter.counters[:]
     newer.states[0] = 9  # type: ignore[call-overload]
     for wrong, why in (
-        (short, "1 rumours of 0 accusers"),
+        (short, "1 rumors with 0 reporters"),
         (shorter, "columns differ in length"),
-        (newer, "claims state 9"),
+        (newer, "unknown gossip state 9"),
     ):
         with pytest.raises(PeerError, match=why):
-            gossip_message_of("probe", pb.Ask(probe=pb.Probe(rumors=wrong)))
-    with pytest.raises(PeerError, match="1 claims and 0 vitals"):
-        gossip_message_of("sync", pb.Ask(sync=pb.Sync(claims=good)))
+            decode_request(ping=pb.Ping(rumors=wrong))
+    with pytest.raises(PeerError, match="1 member states with 0 metadata entries"):
+        decode_request(push_pull=pb.PushPull(members=good))
 
 
 def test_a_reply_fits_only_the_question_of_its_kind() -> None:
@@ -128,4 +135,4 @@ def test_a_reply_fits_only_the_question_of_its_kind() -> None:
     fitting = [(probe, probed), (wanted, tried), (sync, sync)]
     for question in (probe, wanted, sync):
         for reply in (probed, tried, sync):
-            assert fits_gossip(question, reply) is ((question, reply) in fitting)
+            assert response_matches(question, reply) is ((question, reply) in fitting)

@@ -9,8 +9,6 @@ from hypothesis import strategies as st
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from dynakv.codec import frame as codec_frame
-from dynakv.codec.raft import fill_join, fill_joined, fill_stepped, join_of, joined_of, stepped_of
 from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType, encode_change
 from dynakv.core.raft.messages import (
     APPLY_THREAD,
@@ -34,7 +32,12 @@ from dynakv.node.messages.raft import (
     RaftJoinResult,
 )
 from dynakv.v1 import node_internal_pb2 as pb
-from tests.codec.test_raft_codec import HEAD, through
+from tests.support.frames import (
+    decode_request,
+    decode_response,
+    round_trip_request,
+    round_trip_response,
+)
 
 JOIN = RaftJoinRequest([7, 8], [0, 3], [MemberId(1 << 63), MemberId(5)], 77)
 KNOWN = (ReplacementMember(MemberId(9), "n2", 1 << 63), ReplacementMember(MemberId(10), "n3", 4))
@@ -42,36 +45,31 @@ ASKED = RaftJoinRequest([7], [0], [MemberId(5)], 77, [1_000])
 JOINED = RaftJoinResponse([RaftJoinResult(True, KNOWN), RaftJoinResult(False, (), removed=True)])
 
 
-def test_both_arrive_as_they_were_sent() -> None:
-    for sent in (JOIN, ASKED):
-        join = pb.RaftJoin()
-        fill_join(join, sent)
-        assert join_of(pb.RaftJoin.FromString(join.SerializeToString())) == sent
-    joined = pb.RaftJoined()
-    fill_joined(joined, JOINED)
-    assert joined_of(pb.RaftJoined.FromString(joined.SerializeToString())) == JOINED
+def test_join_requests_and_responses_round_trip() -> None:
+    for request in (JOIN, ASKED):
+        assert round_trip_request(request) == request
+    assert round_trip_response(JOINED) == JOINED
 
 
-def test_members_that_are_no_more_arrive_as_they_were_told() -> None:
-    for stepped in (
+def test_stale_members_round_trip() -> None:
+    for response in (
         RaftBatchResponse(),
         RaftBatchResponse([(7, 0, MemberId(5)), (8, 2, MemberId(6))]),
     ):
-        wire = pb.RaftStepped()
-        fill_stepped(wire, stepped)
-        assert stepped_of(pb.RaftStepped.FromString(wire.SerializeToString())) == stepped
-    with pytest.raises(PeerError, match="2 keyspaces, 1 groups and 0 members"):
-        stepped_of(pb.RaftStepped(keyspaces=[1, 2], groups=[1]))
+        assert round_trip_response(response) == response
+    with pytest.raises(PeerError, match="1 groups, but 2 were expected"):
+        decode_response(raft_batch=pb.RaftBatchResponse(keyspaces=[1, 2], groups=[1]))
 
 
-def test_columns_that_do_not_fit_are_the_peers_fault() -> None:
-    with pytest.raises(PeerError, match="2 keyspaces, 1 groups and 1 members"):
-        join_of(pb.RaftJoin(keyspaces=[1, 2], groups=[1], members=[1]))
-    with pytest.raises(PeerError, match="1 groups and 2 indexes"):
-        join_of(pb.RaftJoin(keyspaces=[1], groups=[1], members=[1], applied=[1, 2]))
-    outcome = pb.RaftJoinOutcome(members=[1], nodes=["n1"], incarnations=[])
-    with pytest.raises(PeerError, match="1 members, 1 nodes and 0 incarnations"):
-        joined_of(pb.RaftJoined(outcomes=[outcome]))
+def test_join_columns_of_unequal_length_are_rejected() -> None:
+    with pytest.raises(PeerError, match="1 groups, but 2 were expected"):
+        decode_request(raft_join=pb.RaftJoinRequest(keyspaces=[1, 2], groups=[1], members=[1]))
+    join = pb.RaftJoinRequest(keyspaces=[1], groups=[1], members=[1], applied=[1, 2])
+    with pytest.raises(PeerError, match="2 applied indexes, but 1 were expected"):
+        decode_request(raft_join=join)
+    result = pb.RaftJoinResult(members=[1], nodes=["n1"], incarnations=[])
+    with pytest.raises(PeerError, match="0 incarnations, but 1 were expected"):
+        decode_response(raft_join=pb.RaftJoinResponse(results=[result]))
 
 
 ids = st.integers(1, APPLY_THREAD - 1).map(MemberId)
@@ -144,10 +142,11 @@ def test_messages_of_many_groups_arrive_as_they_were_sent(
         [(1, 2, 3)] if asleep else [],
         1 << 63,
     )
-    assert through(step) == step
+    assert round_trip_request(step) == step
 
 
-def broken(**columns: object) -> bytes:
+def decode_batch(**columns: object) -> object:
+    """Decode a batch with one heartbeat, after replacing the given columns."""
     step = {
         "keyspaces": [1],
         "groups": [1],
@@ -159,33 +158,31 @@ def broken(**columns: object) -> bytes:
         "indexes": [1],
         "commits": [1],
     } | columns
-    frame = pb.Frame()
-    frame.asks.add(call=1).raft_step.MergeFrom(pb.RaftStep(**step))  # type: ignore[arg-type]
-    return codec_frame.encode_frame(HEAD, [frame.SerializeToString()])
+    return decode_request(raft_batch=step)
 
 
 @pytest.mark.parametrize(
     ("columns", "words"),
     [
-        ({"terms": []}, "a peer sent 0 terms where 1 belong"),
-        ({"hints": [1, 2]}, "a peer sent 2 hints where 1 belong"),
-        ({"entry_counts": [2]}, "a peer sent 0 entry_terms where 2 belong"),
-        ({"kinds": [int(MessageType.CAMPAIGN)]}, "a Raft message of kind 0, which this node"),
-        ({"kinds": [int(MessageType.PROPOSE)]}, "a Raft message of kind 2, which this node"),
+        ({"terms": []}, "a peer sent 0 terms, but 1 were expected"),
+        ({"reject_hints": [1, 2]}, "a peer sent 2 reject_hints, but 1 were expected"),
+        ({"entry_counts": [2]}, "a peer sent 0 entry_terms, but 2 were expected"),
+        ({"kinds": [int(MessageType.CAMPAIGN)]}, "a Raft message of the unsupported type 0"),
+        ({"kinds": [int(MessageType.PROPOSE)]}, "a Raft message of the unsupported type 2"),
         (
             {"kinds": [int(MessageType.SNAPSHOT)]},
             "a Raft message of type SNAPSHOT without a snapshot",
         ),
         ({"senders": [0]}, "a Raft message from member 0 to 1"),
-        ({"snapshot_places": [0]}, "a peer sent 0 snapshots where 1 belong"),
-        ({"snapshot_places": [5], "snapshots": [pb.RaftSnapshot()]}, "belongs to no message"),
-        ({"sleeping_keyspaces": [1]}, "a peer sent 0 sleeping_groups where 1 belong"),
+        ({"snapshot_positions": [0]}, "a peer sent 0 snapshots, but 1 were expected"),
+        ({"snapshot_positions": [5], "snapshots": [pb.RaftSnapshot()]}, "not in the batch"),
+        ({"quiesced_keyspaces": [1]}, "a peer sent 0 quiesced_groups, but 1 were expected"),
     ],
 )
 def test_columns_that_do_not_fit_end_the_stream(columns: dict[str, object], words: str) -> None:
-    assert codec_frame.decode_frame(broken()).requests
+    assert decode_batch()
     with pytest.raises(PeerError, match=words):
-        codec_frame.decode_frame(broken(**columns))
+        decode_batch(**columns)
 
 
 @pytest.mark.parametrize(
@@ -203,12 +200,12 @@ def test_an_entry_that_nobody_could_apply_ends_the_stream(kind: EntryType, conte
     message = Message(
         MessageType.APPEND, MemberId(1), MemberId(2), 1, 1, 1, (Entry(1, 2, kind, content),)
     )
-    with pytest.raises(PeerError, match="neither commands nor a change of members"):
-        through(RaftBatchRequest([1], [1], [message]))
+    with pytest.raises(PeerError, match="neither valid commands nor a membership change"):
+        round_trip_request(RaftBatchRequest([1], [1], [message]))
 
 
 def test_a_snapshot_without_its_time_ends_the_stream() -> None:
     snapshot = Snapshot(1, 1, ConfState((MemberId(1),)), b"\xc1")
     message = Message(MessageType.SNAPSHOT, MemberId(1), MemberId(2), 1, snapshot=snapshot)
-    with pytest.raises(PeerError, match="does not say its time"):
-        through(RaftBatchRequest([1], [1], [message]))
+    with pytest.raises(PeerError, match="metadata cannot be decoded"):
+        round_trip_request(RaftBatchRequest([1], [1], [message]))

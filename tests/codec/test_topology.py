@@ -3,11 +3,10 @@
 import pytest
 
 from dynakv.codec import frame
-from dynakv.codec.topology import decode_alter_keyspace, decode_create_keyspace
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Mode
-from dynakv.errors import ErrorKind, Failure, UsageError
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
     FailureReason,
@@ -26,9 +25,8 @@ from dynakv.node.messages.topology import (
     RebalanceStatusRequest,
     RebalanceStatusResponse,
 )
-from dynakv.v1 import keyspaces_pb2
 from dynakv.v1 import node_internal_pb2 as pb
-from tests.codec.test_topology_ring_codec import CHANGES
+from tests.codec.test_layout import CHANGES
 
 HEADER = Header(PROTOCOL_VERSION, "n1", 1, 2, 3, 4, 5)
 EVERYTHING = KeyspaceSettings(
@@ -87,30 +85,15 @@ def test_a_reply_survives_the_way(reply: PeerResponse) -> None:
 
 def test_a_change_that_only_a_newer_node_understands_is_no_message() -> None:
     whole = pb.Frame(header=frame.encode_header(HEADER))
-    whole.asks.add(call=1).change_layout.create.mode = 9  # type: ignore[assignment]
-    whole.asks.add(call=2).change_layout.timeout_ms = 5
+    whole.requests.add(call_id=1).propose_layout.create.mode = 9  # type: ignore[assignment]
+    whole.requests.add(call_id=2).propose_layout.timeout_ms = 5
     assert frame.decode_frame(whole.SerializeToString()).requests == [(1, None), (2, None)]
 
 
 def test_a_failure_of_a_kind_that_only_a_newer_node_knows_promises_nothing() -> None:
     whole = pb.Frame(header=frame.encode_header(HEADER))
-    whole.replies.add(call=1).layout_changed.kind = "NEWER"
+    whole.responses.add(call_id=1).propose_layout.kind = "NEWER"
     ((_, reply),) = frame.decode_frame(whole.SerializeToString()).responses
     assert reply == ProposeLayoutResponse(0, 0, Failure(ErrorKind.UNKNOWN, ""))
     assert not isinstance(reply, PeerFailure)
     assert FailureReason.CONNECTION_LOST is not None
-
-
-def test_fields_left_out_are_the_defaults() -> None:
-    request = keyspaces_pb2.CreateKeyspaceRequest(name="k")
-    assert decode_create_keyspace(request, 0) == CreateKeyspace(KeyspaceSettings("k"))
-
-
-def test_values_that_this_node_does_not_know_are_refused_with_a_sentence() -> None:
-    with pytest.raises(UsageError, match="mode is 9, which this node does not know"):
-        decode_create_keyspace(keyspaces_pb2.CreateKeyspaceRequest(name="k", mode=9), 0)  # type: ignore[arg-type]
-    with pytest.raises(UsageError, match="level is 9"):
-        decode_alter_keyspace(keyspaces_pb2.AlterKeyspaceRequest(name="k", default_level=9), 0)  # type: ignore[arg-type]
-    both = keyspaces_pb2.AlterKeyspaceRequest(name="k", redis_db=1, no_redis_db=True)
-    with pytest.raises(UsageError, match="exclude each other"):
-        decode_alter_keyspace(both, 0)

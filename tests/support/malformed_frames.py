@@ -60,7 +60,7 @@ class Meddler(Cluster):
         if dice is None or dice.random() >= self.share:
             super()._deliver(sender, request)
             return
-        body = pb.Ask.FromString(frame.encode_request_body(request.message))  # type: ignore[arg-type]
+        body = pb.PeerRequest.FromString(frame.encode_request_body(request.message))  # type: ignore[arg-type]
         self._note(
             f"{sender} to {request.to}: {type(request.message).__name__}", change(dice, body)
         )
@@ -79,7 +79,9 @@ class Meddler(Cluster):
         if dice is not None and dice.random() < self.share:
             asked = next((a.message for n, a in self.sent[::-1] if (n, a.call_id) == peer), None)
             whole = pb.Frame.FromString(frame.encode_frame(HEAD, [frame.encode_response(1, reply)]))  # type: ignore[arg-type]
-            self._note(f"{node_id} replies {type(reply).__name__}", change(dice, whole.replies[0]))
+            self._note(
+                f"{node_id} replies {type(reply).__name__}", change(dice, whole.responses[0])
+            )
             try:
                 ((_, found),) = frame.decode_frame(whole.SerializeToString()).responses
             except PeerError:

@@ -15,7 +15,7 @@ from dynakv.api.grpc.handler import (
     timeout_ms,
     unary,
 )
-from dynakv.codec.topology import (
+from dynakv.codec.layout import (
     decode_alter_keyspace,
     decode_change_ring,
     decode_create_keyspace,

@@ -32,7 +32,7 @@ from dynakv.api.grpc.handler import (
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.api.grpc.pipeline import OverflowCache
 from dynakv.api.grpc.ring_state import RingState
-from dynakv.codec.topology import decode_level
+from dynakv.codec.layout import decode_level
 from dynakv.core.record import Record
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError

@@ -22,7 +22,7 @@ from dynakv.api.grpc.handler import Context, Method, unary
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.api.grpc.ring_state import RingState
 from dynakv.codec import frame as codec_frame
-from dynakv.codec import membership
+from dynakv.codec import membership, replica
 from dynakv.errors import ErrorKind, Failure, PeerError
 from dynakv.interfaces import NodeHandle
 from dynakv.node.messages.membership import PeerHeartbeatResponse
@@ -65,15 +65,15 @@ class NodeInternal:
         """Merge records into this node's."""
         del context
         reply = await self._submit(
-            codec_frame.decode_header(request.header), codec_frame.save_of(request.save)
+            codec_frame.decode_header(request.header), replica.decode_write_request(request.write)
         )
         response = pb.ReplicateResponse(header=codec_frame.encode_header(self._inbox.header()))
         if isinstance(reply, PeerFailure):
-            response.failed.reason = codec_frame.to_reason(reply)
+            codec_frame.fill_failure(response.failure, reply)
         else:
             assert isinstance(reply, ReplicaWriteResponse)
-            response.saved.SetInParent()
-            codec_frame.fill_saved(response.saved, reply)
+            response.write.SetInParent()
+            replica.fill_write_response(response.write, reply)
         return response
 
     async def heartbeat(
@@ -83,15 +83,15 @@ class NodeInternal:
         del context
         reply = await self._submit(
             codec_frame.decode_header(request.header),
-            membership.decode_heartbeat_request(request.beat),
+            membership.decode_heartbeat_request(request.heartbeat),
         )
         response = pb.HeartbeatResponse(header=codec_frame.encode_header(self._inbox.header()))
         if isinstance(reply, PeerFailure):
-            response.failed.reason = codec_frame.to_reason(reply)
+            codec_frame.fill_failure(response.failure, reply)
         else:
             assert isinstance(reply, PeerHeartbeatResponse)
-            response.beaten.SetInParent()
-            membership.fill_heartbeat_response(response.beaten, reply)
+            response.heartbeat.SetInParent()
+            membership.fill_heartbeat_response(response.heartbeat, reply)
         return response
 
     async def exchange(self, frames: AsyncIterable[bytes], context: Context) -> None:

@@ -33,7 +33,7 @@ from dynakv import limits
 from dynakv.api.grpc import convert, handler
 from dynakv.api.grpc.convert import check_times, effective_expiry_ms, encode_previous
 from dynakv.api.grpc.handler import QUEUE_FULL, ResponseCollector, submit
-from dynakv.codec.topology import decode_level
+from dynakv.codec.layout import decode_level
 from dynakv.core.record import Record
 from dynakv.core.statemachine.overflow import OverflowResults
 from dynakv.core.statemachine.sessions import returned_value_bytes

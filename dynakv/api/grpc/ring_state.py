@@ -4,8 +4,8 @@ import time
 from collections.abc import Callable
 
 from dynakv.api.grpc.join import JoinRequests
+from dynakv.codec.layout import encode_keyspace, encode_member, encode_member_changes
 from dynakv.codec.membership import LIVENESS_TO_PROTO
-from dynakv.codec.topology import encode_keyspace, encode_member, encode_member_changes
 from dynakv.core.topology.layout import Keyspace, Layout, NodeId
 from dynakv.core.topology.transition import change_progress, final_layout
 from dynakv.interfaces import NodeView

@@ -3,13 +3,13 @@
 from typing import Any
 
 from dynakv.api.grpc.cluster import CHANGE_TIMEOUT_MS, Cluster
-from dynakv.codec.topology import encode_member_changes
+from dynakv.codec.layout import encode_member_changes
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.v1 import ring_changes_pb2 as pb
 from tests.api.grpc.test_cluster import Context
-from tests.codec.test_topology_ring_codec import CHANGES
+from tests.codec.test_layout import CHANGES
 
 
 def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any) -> None:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from dynakv import limits
 from dynakv.api.grpc import convert
-from dynakv.codec.topology import decode_level
+from dynakv.codec.layout import decode_level
 from dynakv.core.record import make_record, make_value_record
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,

@@ -103,7 +103,7 @@ def test_replies_of_one_turn_leave_in_one_frame(inbox: Any, run: Run) -> None:
 
 def test_a_kind_this_node_does_not_know_is_unsupported(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        unknown = pb.Frame(asks=[pb.Ask(call=7)]).SerializeToString()
+        unknown = pb.Frame(requests=[pb.PeerRequest(call_id=7)]).SerializeToString()
         async with door(inbox) as (_, exchange):
             await exchange.write(codec_frame.encode_frame(HEADER, [unknown]))
             assert await replies(exchange, 1) == {7: PeerFailure(FailureReason.UNSUPPORTED)}
@@ -163,7 +163,7 @@ def test_a_full_inbox_is_overloaded(inbox: Any, run: Run) -> None:
 @pytest.mark.parametrize(
     ("raw", "names"),
     [
-        (b"\xff\xff", "no frame"),
+        (b"\xff\xff", "not a valid frame"),
         (b"", "header"),
         (
             codec_frame.encode_frame(
@@ -285,17 +285,21 @@ def test_replicate_saves_one_message(inbox: Any, run: Run) -> None:
         inbox.peer_reply = lambda message: ReplicaWriteResponse(
             [KeyStatus.TIMESTAMP_IN_FUTURE], [None]
         )
-        ask = pb.Frame.FromString(codec_frame.encode_request(1, 2, SAVE)).asks[0]
-        request = pb.ReplicateRequest(header=codec_frame.encode_header(HEADER), save=ask.save)
+        ask = pb.Frame.FromString(codec_frame.encode_request(1, 2, SAVE)).requests[0]
+        request = pb.ReplicateRequest(
+            header=codec_frame.encode_header(HEADER), write=ask.replica_write
+        )
         async with door(inbox) as (stub, _):
             reply = await stub.Replicate(request)
-            assert list(reply.saved.outcomes) == [pb.OUTCOME_TIMESTAMP_IN_FUTURE]
-            assert list(reply.saved.before.absent) == [0]
+            assert list(reply.write.statuses) == [pb.KEY_STATUS_TIMESTAMP_IN_FUTURE]
+            assert list(reply.write.before.absent) == [0]
             assert reply.header.node_id == "n1"
             inbox.known = False
-            assert (await stub.Replicate(request)).failed.reason == pb.REASON_CLUSTER_MISMATCH
+            assert (
+                await stub.Replicate(request)
+            ).failure.reason == pb.FAILURE_REASON_CLUSTER_MISMATCH
             inbox.known, inbox.full = True, True
-            assert (await stub.Replicate(request)).failed.reason == pb.REASON_OVERLOADED
+            assert (await stub.Replicate(request)).failure.reason == pb.FAILURE_REASON_OVERLOADED
 
     run(scenario())
     assert inbox.peer_asked == [("n2", SAVE)]
@@ -304,11 +308,13 @@ def test_replicate_saves_one_message(inbox: Any, run: Run) -> None:
 def test_heartbeat_answers_with_the_node_s_own_view(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.peer_reply = lambda message: PeerHeartbeatResponse(4, 5, 6, epoch=8)
-        beat = pb.Beat(cluster_id=1, layout_digest=2, wall_ms=3, epoch=7)
+        beat = pb.PeerHeartbeatRequest(cluster_id=1, layout_digest=2, wall_ms=3, epoch=7)
         async with door(inbox) as (stub, _):
-            request = pb.HeartbeatRequest(header=codec_frame.encode_header(HEADER), beat=beat)
+            request = pb.HeartbeatRequest(header=codec_frame.encode_header(HEADER), heartbeat=beat)
             reply = await stub.Heartbeat(request)
-        assert reply.beaten == pb.Beaten(cluster_id=4, layout_digest=5, wall_ms=6, epoch=8)
+        assert reply.heartbeat == pb.PeerHeartbeatResponse(
+            cluster_id=4, layout_digest=5, wall_ms=6, epoch=8
+        )
 
     run(scenario())
     assert inbox.peer_asked == [("n2", PeerHeartbeatRequest(1, 2, 3, epoch=7))]

@@ -6,7 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from dynakv.api.grpc.ring_state import RingState
-from dynakv.codec.topology import LEVEL_TO_PROTO
+from dynakv.codec.layout import LEVEL_TO_PROTO
 from dynakv.core.topology.layout import (
     ConsistencyLevel,
     KeyspaceSettings,

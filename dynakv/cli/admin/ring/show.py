@@ -26,7 +26,7 @@ from dynakv.cli.admin.ring.progress import Progress, describe, progress_of
 from dynakv.cli.common.connection import Connection
 from dynakv.cli.common.tables import CLEAR, GREEN, RED, columns, painted, repeated
 from dynakv.client.codec import enum_name
-from dynakv.codec.topology import decode_member_changes
+from dynakv.codec.layout import decode_member_changes
 from dynakv.core.topology import ring
 from dynakv.core.topology.shares import NodeCapacity, shares_of
 from dynakv.errors import UsageError

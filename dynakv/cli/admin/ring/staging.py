@@ -13,7 +13,7 @@ from dynakv.cli.admin.ring import plan as ring_plan
 from dynakv.cli.admin.ring.progress import describe, progress_of
 from dynakv.cli.common import fanout, formats, terminal
 from dynakv.cli.common.connection import Connection
-from dynakv.codec.topology import (
+from dynakv.codec.layout import (
     decode_member,
     decode_member_changes,
     encode_member_changes,

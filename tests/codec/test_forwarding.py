@@ -2,8 +2,7 @@
 
 import pytest
 
-from dynakv.codec import frame as codec_frame
-from dynakv.codec.raft import fits_raft
+from dynakv.codec.frame import response_matches
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.record import make_record
 from dynakv.core.statemachine.commands import (
@@ -17,7 +16,7 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.core.statemachine.sessions import ClientSession, encode_session
 from dynakv.errors import PeerError
-from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
+from dynakv.node.messages.peer import PeerRequest, PeerResponse
 from dynakv.node.messages.raft import (
     ForwardProposeRequest,
     ForwardProposeResponse,
@@ -33,22 +32,13 @@ from dynakv.node.messages.raft import (
     TermAck,
 )
 from dynakv.v1 import node_internal_pb2 as pb
+from tests.support.frames import (
+    decode_request,
+    round_trip_request,
+    round_trip_response,
+)
 
-HEAD = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
 RECORD = make_record(b"k", b"v", 0, 1, 1)
-
-
-def through(message: object) -> object:
-    part = codec_frame.encode_request(7, 100, message)  # type: ignore[arg-type]
-    ((call, out),) = codec_frame.decode_frame(codec_frame.encode_frame(HEAD, [part])).requests
-    assert call == 7
-    return out
-
-
-def back(reply: object) -> object:
-    part = codec_frame.encode_response(7, reply)  # type: ignore[arg-type]
-    ((_, out),) = codec_frame.decode_frame(codec_frame.encode_frame(HEAD, [part])).responses
-    return out
 
 
 COMMANDS = [
@@ -58,7 +48,7 @@ COMMANDS = [
 
 
 def test_requests_and_replies_arrive_as_they_were_sent() -> None:
-    asks = [
+    asks: list[PeerRequest] = [
         ForwardProposeRequest(1, 2, 3, COMMANDS),
         ForwardReadRequest(1, 2, 3, [b"k"]),
         ForwardReadRequest(1, 2, 3, [b"k"], TermAck(MemberId(4), 5, 6)),
@@ -66,7 +56,7 @@ def test_requests_and_replies_arrive_as_they_were_sent() -> None:
         ForwardScanRequest(1, 2, 3, b"a", None, b"c", 10, False),
         SnapshotChunkRequest(1, 2, 3, 4),
     ]
-    replies = [
+    replies: list[PeerResponse] = [
         ForwardProposeResponse(
             [RaftResult.OK, RaftResult.UNKNOWN], [(Applied(True, 1, 2, RECORD, 3),), ()], "n1", 9
         ),
@@ -80,15 +70,15 @@ def test_requests_and_replies_arrive_as_they_were_sent() -> None:
         ForwardProposeResponse([RaftResult.OK], [(ConditionFailed(None), SessionExpired())], ""),
     ]
     for ask in asks:
-        assert through(ask) == ask
+        assert round_trip_request(ask) == ask
     for reply in replies:
-        assert back(reply) == reply
+        assert round_trip_response(reply) == reply
 
 
 def test_every_verdict_arrives_as_what_it_was() -> None:
     verdicts = list(RaftResult)
     reply = ForwardProposeResponse(verdicts, [()] * len(verdicts))
-    out = back(reply)
+    out = round_trip_response(reply)
     assert isinstance(out, ForwardProposeResponse)
     assert out.statuses == verdicts
     assert all(mine is sent for mine, sent in zip(out.statuses, verdicts, strict=True))
@@ -97,32 +87,34 @@ def test_every_verdict_arrives_as_what_it_was() -> None:
 def test_a_reply_fits_only_its_own_ask() -> None:
     forward = ForwardProposeRequest(1, 2, 3, COMMANDS)
     done = Applied(True, 1, 2)
-    assert fits_raft(forward, ForwardProposeResponse([RaftResult.OK] * 2, [(done, done), ()]))
-    assert fits_raft(
+    assert response_matches(
+        forward, ForwardProposeResponse([RaftResult.OK] * 2, [(done, done), ()])
+    )
+    assert response_matches(
         forward, ForwardProposeResponse([RaftResult.RESULT_TOO_LARGE, RaftResult.OK], [(), ()])
     )
-    assert not fits_raft(forward, ForwardProposeResponse([RaftResult.OK] * 2, [(done,), ()]))
-    assert not fits_raft(forward, ForwardProposeResponse([RaftResult.OK], [()]))
-    assert not fits_raft(forward, RaftBatchResponse())
+    assert not response_matches(forward, ForwardProposeResponse([RaftResult.OK] * 2, [(done,), ()]))
+    assert not response_matches(forward, ForwardProposeResponse([RaftResult.OK], [()]))
+    assert not response_matches(forward, RaftBatchResponse())
     read = ForwardReadRequest(1, 2, 3, [b"k"])
-    assert fits_raft(read, ForwardReadResponse(RaftResult.NOT_LEADER, []))
-    assert not fits_raft(read, ForwardReadResponse(RaftResult.OK, []))
-    assert fits_raft(RaftBatchRequest([], [], []), RaftBatchResponse())
-    assert fits_raft(SnapshotChunkRequest(1, 2, 3, 4), SnapshotChunkResponse(True, [], [], False))
+    assert response_matches(read, ForwardReadResponse(RaftResult.NOT_LEADER, []))
+    assert not response_matches(read, ForwardReadResponse(RaftResult.OK, []))
+    assert response_matches(RaftBatchRequest([], [], []), RaftBatchResponse())
+    assert response_matches(
+        SnapshotChunkRequest(1, 2, 3, 4), SnapshotChunkResponse(True, [], [], False)
+    )
 
 
 def test_bytes_that_are_no_command_end_the_stream() -> None:
-    frame = pb.Frame()
-    frame.asks.add(call=1).raft_forward.commands.append(b"\xc1")
-    with pytest.raises(PeerError, match="no command"):
-        codec_frame.decode_frame(codec_frame.encode_frame(HEAD, [frame.SerializeToString()]))
+    with pytest.raises(PeerError, match="not a valid command"):
+        decode_request(forward_propose=pb.ForwardProposeRequest(commands=[b"\xc1"]))
 
 
 def test_a_command_without_a_client_is_not_passed_on() -> None:
     with pytest.raises(PeerError, match="without a client"):
-        through(ForwardProposeRequest(1, 2, 3, [RaftCommand(1, 0, ())]))
+        round_trip_request(ForwardProposeRequest(1, 2, 3, [RaftCommand(1, 0, ())]))
 
 
 def test_a_page_with_bytes_that_are_no_session_ends_the_stream() -> None:
-    with pytest.raises(PeerError, match="no session"):
-        back(SnapshotChunkResponse(False, [], [(5, b"\xc1")], True))
+    with pytest.raises(PeerError, match="not a valid client session"):
+        round_trip_response(SnapshotChunkResponse(False, [], [(5, b"\xc1")], True))
