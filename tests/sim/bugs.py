@@ -22,7 +22,7 @@ from dynakv.node.messages import repair
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteResponse
-from dynakv.node.repair import corruption, recovery, responder, scheduler, session, tombstone_gc
+from dynakv.node.repair import corruption, exchange, recovery, responder, session, tombstone_gc
 from dynakv.node.replica import gc_fence, purge, replica
 from dynakv.node.request import timestamps
 from dynakv.node.state import context, corrupt_rows, gc_watermarks, pending_writes
@@ -468,7 +468,7 @@ def anti_entropy_skips_last_leaf() -> Any:
     def unlike(ours: list[int], theirs: list[int]) -> dict[int, None]:
         return responder.differing_leaves(ours[:-1], theirs[:-1])
 
-    return patched((session, "differing_leaves", unlike), (scheduler, "differing_leaves", unlike))
+    return patched((session, "differing_leaves", unlike), (exchange, "differing_leaves", unlike))
 
 
 def anti_entropy_writes_older() -> Any:

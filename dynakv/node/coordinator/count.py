@@ -17,13 +17,13 @@ from dynakv.core.topology.layout import NodeId
 from dynakv.node.coordinator.replica_selection import by_preference
 from dynakv.node.messages.client import CountRequest, CountResponse
 from dynakv.node.messages.effects import STORE
-from dynakv.node.messages.peer import FailureReason, PeerFailure
+from dynakv.node.messages.peer import FailureReason, PeerFailure, Respond
 from dynakv.node.messages.repair import ReplicaCountRequest
-from dynakv.node.replica.replica import Reply, placement_for
+from dynakv.node.replica.replica import placement_for
 from dynakv.node.state.context import Context
 
 
-def count_groups(ctx: Context, message: ReplicaCountRequest, respond: Reply) -> None:
+def count_groups(ctx: Context, message: ReplicaCountRequest, respond: Respond) -> None:
     """Serve a `ReplicaCountRequest` by counting the live records on this node's disk."""
     placement = placement_for(ctx.topology, message.keyspace, message.epoch, respond)
     if placement is None:

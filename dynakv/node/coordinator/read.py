@@ -18,9 +18,10 @@ from functools import partial
 from itertools import repeat
 
 from dynakv.core.gc_watermark import merge_with_watermarks
-from dynakv.core.record import Record, covers, is_intact, make_digest, merge
+from dynakv.core.record import Record, is_intact, merge
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
+from dynakv.node.coordinator.digests import resolve_digests, select_entries
 from dynakv.node.coordinator.read_repair import ReadRepair, ReadResolver
 from dynakv.node.coordinator.replica_selection import by_preference, forced_hedge_at_ms
 from dynakv.node.messages.peer import FailureReason, PeerFailure
@@ -30,77 +31,6 @@ from dynakv.node.request.response_router import expect_no_entries
 from dynakv.node.state.context import Context
 from dynakv.node.state.corrupt_rows import format_corruption_hint
 from dynakv.node.state.placement import Placement
-
-
-def resolve_digests(
-    entries: list[int], response: ReplicaReadResponse, resolver: ReadResolver
-) -> tuple[ReplicaReadResponse, list[int], list[int]]:
-    """Replace the digests in a response with records that the read already has, where possible.
-
-    Args:
-        entries: The entries that the response covers.
-        response: A replica's response in which some keys have the status DIGEST.
-        resolver: The merged responses that the read has received so far.
-
-    Returns:
-        The updated response, the positions of the digests that arrived before any other response
-        for their key, and the positions of the digests whose records must be fetched. The keys in
-        both lists keep the status DIGEST.
-    """
-    assert response.statuses is not None
-    statuses, records, watermarks = (
-        list(response.statuses),
-        list(response.records),
-        response.watermarks,
-    )
-    early: list[int] = []
-    unknown: list[int] = []
-    for position, i in enumerate(entries):
-        if statuses[position] is not KeyStatus.DIGEST:
-            continue
-        if not resolver.response_counts[i]:
-            early.append(position)
-            continue
-        digest, known = records[position], resolver.winners[i]
-        same_watermark = resolver.watermarks[i] == (
-            0 if watermarks is None else watermarks[position]
-        )
-        if digest is None or known is None:
-            unknown.append(position)
-        elif digest == make_digest(known):
-            records[position], statuses[position] = known, KeyStatus.OK
-        elif same_watermark and _is_superseded(digest, known):
-            statuses[position] = KeyStatus.OK
-        else:
-            unknown.append(position)
-    return ReplicaReadResponse(statuses, records, watermarks), early, unknown
-
-
-def select_entries(
-    entries: list[int], response: ReplicaReadResponse, positions: list[int]
-) -> tuple[list[int], ReplicaReadResponse]:
-    """Return the entries at `positions`, and the response reduced to those entries."""
-    statuses, watermarks = response.statuses, response.watermarks
-    kept = None if statuses is None else [statuses[position] for position in positions]
-    selected = ReplicaReadResponse(
-        None if kept is None or kept.count(KeyStatus.OK) == len(kept) else kept,
-        [response.records[position] for position in positions],
-        None if watermarks is None else [watermarks[position] for position in positions],
-    )
-    return [entries[position] for position in positions], selected
-
-
-def _is_superseded(digest: Record, known: Record) -> bool:
-    """Return True if merging the digest's record into `known` would change nothing.
-
-    The full record is then not needed, because the digest's stamps are enough to show that its
-    replica is stale. The value stamp must be strictly older: with equal stamps, the merge would
-    compare the values themselves.
-    """
-    return (digest.value_time, digest.value_writer) < (
-        known.value_time,
-        known.value_writer,
-    ) and covers(known, digest)
 
 
 class QuorumRead:

@@ -17,8 +17,8 @@ from dynakv.core.record import Record, make_value_record
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
-from dynakv.node.replica.apply import count_fitting
 from dynakv.node.replica.replica import Replica
+from dynakv.node.replica.responses import count_fitting
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 

@@ -29,8 +29,8 @@ from dynakv.node.messages.replica import (
     ReplicaScanResponse,
     ReplicaWriteRequest,
 )
-from dynakv.node.replica.apply import make_page
 from dynakv.node.replica.replica import Replica
+from dynakv.node.replica.responses import make_page
 from dynakv.node.request.timestamps import describe_clock_problem
 from dynakv.node.state.context import Context
 from dynakv.node.state.corrupt_rows import format_corruption_hint

@@ -26,15 +26,9 @@ from dynakv.core.store.operations import (
     MergeRecordsResult,
 )
 from dynakv.core.topology.layout import NodeId
+from dynakv.node.hints.cleanup import HintCleanup
 from dynakv.node.hints.delivery import HintDelivery
-from dynakv.node.hints.store import (
-    HintCleanup,
-    HintStats,
-    HintStore,
-    HintTarget,
-    hint_bytes,
-    newest_stamp_ms,
-)
+from dynakv.node.hints.store import HintStats, HintStore, HintTarget, hint_bytes, newest_stamp_ms
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.replica import KeyStatus
 from dynakv.node.replica.apply import split_merge

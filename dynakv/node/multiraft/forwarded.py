@@ -25,7 +25,7 @@ from dynakv.node.multiraft.flow_control import propose_all
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
-from dynakv.node.replica.apply import count_fitting
+from dynakv.node.replica.responses import count_fitting
 from dynakv.node.state.context import Context
 
 Respond = Callable[[PeerResponse], None]

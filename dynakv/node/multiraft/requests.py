@@ -61,7 +61,7 @@ from dynakv.node.multiraft.router import (
     Router,
     ScanRequest,
 )
-from dynakv.node.replica.apply import make_page
+from dynakv.node.replica.responses import make_page
 from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.node.request.response_router import ResponseRouter
 from dynakv.node.request.timestamps import describe_clock_problem

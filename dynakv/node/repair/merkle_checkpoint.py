@@ -1,5 +1,4 @@
-"""Merkle checkpoints: saves the trees of idle shard groups, so that a restart need not rebuild
-them.
+"""Saves the Merkle trees of idle shard groups, so that a restart need not rebuild them.
 
 Merkle trees are kept in memory. When a group has not been written for a while, its leaves are saved
 as a metadata entry (`MERKLE_CHECKPOINT` in `core/store/metadata.py`). A clean shutdown saves all

@@ -9,7 +9,7 @@ from dynakv.core.record import Record
 from dynakv.core.store.merkle import LEAVES, leaf_of
 from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
 from dynakv.node.messages.effects import STORE
-from dynakv.node.messages.peer import FailureReason, PeerFailure
+from dynakv.node.messages.peer import FailureReason, PeerFailure, Respond
 from dynakv.node.messages.repair import (
     KeyDigestsRequest,
     KeyDigestsResponse,
@@ -18,7 +18,7 @@ from dynakv.node.messages.repair import (
     TreeComparison,
 )
 from dynakv.node.replica.purge import purge_and_filter
-from dynakv.node.replica.replica import Reply, placement_for
+from dynakv.node.replica.replica import placement_for
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
@@ -30,7 +30,7 @@ class RepairResponder:
         """Create the responder for the node that owns `ctx`."""
         self._ctx = ctx
 
-    def compare(self, message: MerkleCompareRequest, respond: Reply) -> None:
+    def compare(self, message: MerkleCompareRequest, respond: Respond) -> None:
         """Report which groups differ, with the leaves of the first `LEAF_GROUPS_MAX` of those."""
         placement = placement_for(self._ctx.topology, message.keyspace, message.epoch, respond)
         if placement is None:
@@ -51,7 +51,7 @@ class RepairResponder:
         ]
         respond(MerkleCompareResponse(comparisons, watermarks, leaves))
 
-    def list_key_digests(self, message: KeyDigestsRequest, respond: Reply) -> None:
+    def list_key_digests(self, message: KeyDigestsRequest, respond: Respond) -> None:
         """Respond with one page of the records in the requested leaves, without their values."""
         placement = placement_for(self._ctx.topology, message.keyspace, message.epoch, respond)
         if placement is None:

@@ -133,7 +133,7 @@ class Scrubber:
     def _track_corruption(
         self, group_id: _GroupId, page: ScanRecordsResult, *, scrub: bool
     ) -> dict[bytes, Row]:
-        """Update the list of corrupt rows from a page. Return its rows, with corrupt ones marked."""
+        """Update the list of corrupt rows from a page, and return its rows with those marked."""
         ctx, keyspace = self._ctx, group_id[0]
         rows = dict(zip(page.keys, page.rows, strict=True))
         for key, row in rows.items():

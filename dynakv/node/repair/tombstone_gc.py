@@ -274,7 +274,7 @@ class _GCAttempt:
         message: GCFenceRequest | GCWatermarkRequest,
         callback: Callable[[], None],
     ) -> None:
-        """Send a request to every replica. Call `callback` if all accept, or else end the attempt."""
+        """Send a request to every replica. Call `callback` if all accept, else end the attempt."""
         replicas = placement.replicas[self._group]
         self._in_flight = len(replicas)
 

@@ -17,13 +17,14 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import Respond
 from dynakv.node.messages.repair import (
     GCFenceRequest,
     GCFenceResponse,
     GCWatermarkRequest,
     GCWatermarkResponse,
 )
-from dynakv.node.replica.replica import Reply, placement_for
+from dynakv.node.replica.replica import placement_for
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.local_store import LocalStore
@@ -40,7 +41,7 @@ class GCFenceService:
         self._on_watermark_raised = on_watermark_raised
         ctx.store.gc_watermarks.subscribe(self._schedule_adoption)
 
-    def raise_fences(self, message: GCFenceRequest, respond: Reply) -> None:
+    def raise_fences(self, message: GCFenceRequest, respond: Respond) -> None:
         """Raise GC fences and respond once they are durable. They block old writes immediately."""
         ctx = self._ctx
         placement = placement_for(
@@ -66,7 +67,7 @@ class GCFenceService:
         # fence without it being durable yet.
         self._persist(changed, lambda: respond(GCFenceResponse(accepted)))
 
-    def raise_watermarks(self, message: GCWatermarkRequest, respond: Reply) -> None:
+    def raise_watermarks(self, message: GCWatermarkRequest, respond: Respond) -> None:
         """Raise GC watermarks and respond once they are durable."""
         ctx = self._ctx
         placement = placement_for(

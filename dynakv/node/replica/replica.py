@@ -5,7 +5,6 @@ acknowledged only after the store has made it durable. A read may be served from
 which contains only rows that were read from or written to the store.
 """
 
-from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
 from typing import assert_never, cast
 
@@ -21,7 +20,6 @@ from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
 )
-from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse, Respond
 from dynakv.node.messages.replica import (
@@ -34,71 +32,16 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from dynakv.node.replica.apply import (
-    apply_records,
-    fill_in_disk_results,
-    limit_response_size,
-    mark_for_retry,
-    track_corruption,
+from dynakv.node.replica.apply import apply_records, track_corruption
+from dynakv.node.replica.responses import fill_in_disk_results, limit_response_size, mark_for_retry
+from dynakv.node.replica.watermarks import (
+    adjust_for_absent_rows,
+    watermarks_for_groups,
+    watermarks_for_keys,
 )
 from dynakv.node.state.context import Context
-from dynakv.node.state.local_store import LocalStore
 from dynakv.node.state.placement import Placement
 from dynakv.node.state.topology import Topology
-
-
-def watermarks_for_keys(
-    store: LocalStore, node_id: NodeId, placement: Placement, keys: list[bytes]
-) -> list[int] | None:
-    """Return the GC watermark to report with each key's row, or None if all are 0."""
-    if not store.gc_watermarks.has_watermark(placement.keyspace_id):
-        return None
-    groups = placement.groups_of(keys)
-    watermarks = store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
-    if watermarks is None or not placement.transitions:
-        return watermarks
-    return _none_if_all_zero(
-        0 if placement.is_joining(group, node_id) else watermark
-        for group, watermark in zip(groups, watermarks, strict=True)
-    )
-
-
-def adjust_for_absent_rows(
-    placement: Placement, keys: list[bytes], rows: Sequence[object], watermarks: list[int] | None
-) -> list[int] | None:
-    """Adjust the result of `watermarks_for_keys` for the keys that have no row.
-
-    An absent key is reported with watermark 0 if its group is being merged after an unsafe
-    recovery. The result is None if all watermarks are 0.
-    """
-    if watermarks is None or not placement.transitions:
-        return watermarks
-    groups = placement.groups_of(keys)
-    return _none_if_all_zero(
-        0 if row is None and placement.is_merging(group) else watermark
-        for group, row, watermark in zip(groups, rows, watermarks, strict=True)
-    )
-
-
-def watermarks_for_groups(
-    store: LocalStore, node_id: NodeId, placement: Placement, groups: list[int]
-) -> list[int] | None:
-    """Return each group's GC watermark for both present and absent keys, or None if all are 0."""
-    watermarks = store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
-    if watermarks is None or not placement.transitions:
-        return watermarks
-    return _none_if_all_zero(
-        0 if placement.is_joining(group, node_id) or placement.is_merging(group) else watermark
-        for group, watermark in zip(groups, watermarks, strict=True)
-    )
-
-
-def _none_if_all_zero(watermarks: Iterable[int]) -> list[int] | None:
-    listed = list(watermarks)
-    return listed if any(listed) else None
-
-
-Reply = Callable[[PeerResponse], None]
 
 
 class Replica:
@@ -127,7 +70,7 @@ class Replica:
                 assert_never(request)
 
     def write(
-        self, request: ReplicaWriteRequest, respond: Reply, deadline_ms: int = 0, *, local: bool
+        self, request: ReplicaWriteRequest, respond: Respond, deadline_ms: int = 0, *, local: bool
     ) -> None:
         """Merge records into this replica's rows, and respond once they are durable.
 
@@ -215,7 +158,7 @@ class Replica:
     def read(
         self,
         request: ReplicaReadRequest,
-        respond: Reply,
+        respond: Respond,
         deadline_ms: int = 0,
         *,
         local: bool = False,
@@ -248,7 +191,7 @@ class Replica:
         self,
         placement: Placement,
         request: ReplicaReadRequest,
-        respond: Reply,
+        respond: Respond,
         deadline_ms: int,
         *,
         local: bool,
@@ -324,7 +267,7 @@ class Replica:
         self,
         request: ReplicaReadRequest,
         positions: list[int],
-        respond: Reply,
+        respond: Respond,
         deadline_ms: int,
         *,
         local: bool,
@@ -368,7 +311,7 @@ class Replica:
         repairable = corrupt_rows.is_repairable(keyspace, key, self._ctx.runtime.now.mono_ms)
         return KeyStatus.CORRUPT_REPAIRABLE if repairable else KeyStatus.CORRUPT
 
-    def scan(self, scan: ReplicaScanRequest, respond: Reply, deadline_ms: int = 0) -> None:
+    def scan(self, scan: ReplicaScanRequest, respond: Respond, deadline_ms: int = 0) -> None:
         """Respond with one page of rows from disk, read by `deadline_ms` (0 for no limit).
 
         The scan fails if the page contains a corrupt row.
@@ -465,7 +408,7 @@ class Replica:
 
 
 def placement_for(
-    topology: Topology, keyspace: int, epoch: int, respond: Reply, *, exact: bool = False
+    topology: Topology, keyspace: int, epoch: int, respond: Respond, *, exact: bool = False
 ) -> Placement | None:
     """Return the placement of a request's keyspace, or send a `PeerFailure` and return None.
 

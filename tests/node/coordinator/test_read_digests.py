@@ -11,7 +11,7 @@ from dynakv.core.record import (
     make_value_record,
 )
 from dynakv.core.topology.layout import ConsistencyLevel
-from dynakv.node.coordinator.read import resolve_digests
+from dynakv.node.coordinator.digests import resolve_digests
 from dynakv.node.coordinator.read_repair import ReadResolver
 from dynakv.node.messages.client import GetRequest
 from dynakv.node.messages.peer import FailureReason

@@ -16,13 +16,12 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from dynakv.node.replica.apply import (
-    _all_intact,
+from dynakv.node.replica.apply import _all_intact, split_merge
+from dynakv.node.replica.responses import (
     fill_in_disk_results,
     join_write_responses,
     limit_response_size,
     make_page,
-    split_merge,
 )
 from tests.support.cluster import START, Cluster
 

@@ -1,0 +1,96 @@
+"""Removes the hints of dropped keyspaces and removed members, page by page.
+
+A metadata entry records each cleanup until it is complete, so the cleanup continues after a
+restart. That entry is submitted after the last hint, so a scan sees all hints once the entry is
+durable.
+
+A new member with the ID of a removed one uses the same system keyspace. No hints are stored for it
+until that keyspace is empty.
+"""
+
+from functools import partial
+
+from dynakv.core.record import Record
+from dynakv.core.store.metadata import DROPPED_HINTS, group_key
+from dynakv.core.store.operations import (
+    PurgeRecords,
+    PurgeRecordsResult,
+    PutMetadata,
+    PutMetadataResult,
+    ScanRecordsResult,
+    scan_for_purge,
+)
+from dynakv.node.messages.effects import STORE
+from dynakv.node.replica.purge import purge_corrupt_rows
+from dynakv.node.state.config import NodeConfig
+from dynakv.node.state.runtime import Runtime
+
+
+class HintCleanup:
+    """Empties the system keyspaces of obsolete hint stores, each one page at a time."""
+
+    def __init__(self, runtime: Runtime, config: NodeConfig) -> None:
+        """Start with nothing to remove."""
+        self._runtime = runtime
+        self._config = config
+        self._clearing: dict[int, None] = {}  # The system keyspaces that are being emptied.
+
+    def is_clearing(self, system_keyspace: int) -> bool:
+        """Return True if a system keyspace is being emptied, so that new hints could be removed."""
+        return system_keyspace in self._clearing
+
+    def clear(self, system_keyspace: int, groups_count: int) -> None:
+        """Remove every row of a system keyspace. A metadata entry records this until it is done."""
+        if self.is_clearing(system_keyspace):  # No hints were added since the cleanup started.
+            return
+        self._clearing[system_keyspace] = None
+        message = PutMetadata({group_key(DROPPED_HINTS, system_keyspace, groups_count): b""})
+
+        def on_persisted(result: object) -> None:
+            assert isinstance(result, PutMetadataResult)
+            self.resume(system_keyspace, groups_count)
+
+        self._runtime.send_request(STORE, message, 0, on_persisted)
+
+    def resume(self, system_keyspace: int, groups_count: int) -> None:
+        """Remove the remaining rows of a system keyspace whose cleanup is already recorded."""
+        self._clearing[system_keyspace] = None
+        self._clear_page(system_keyspace, groups_count, 0, None)
+
+    def _clear_page(
+        self, system_keyspace: int, groups_count: int, group: int, after: bytes | None
+    ) -> None:
+        """Remove the page of `group` that follows the key `after`, then continue with the rest."""
+        if group == groups_count:
+            done: dict[str, bytes | None] = {
+                group_key(DROPPED_HINTS, system_keyspace, groups_count): None
+            }
+            self._runtime.send_request(STORE, PutMetadata(done), 0, lambda _: None)
+            del self._clearing[system_keyspace]  # The store runs later writes after this removal.
+            return
+        scan = scan_for_purge(system_keyspace, group, after)
+
+        def on_page(result: object) -> None:
+            assert isinstance(result, ScanRecordsResult)
+            if not result.keys:  # After recent removals, even an empty page can have a successor.
+                next_group = group if result.next is not None else group + 1
+                self._clear_page(system_keyspace, groups_count, next_group, result.next)
+                return
+            checksums = [row.checksum if isinstance(row, Record) else 0 for row in result.rows]
+            purge = PurgeRecords(
+                system_keyspace, [group] * len(result.keys), result.keys, checksums
+            )
+            self._runtime.send_request(STORE, purge, 0, partial(on_purged, result))
+
+        def on_purged(page: ScanRecordsResult, result: object) -> None:
+            assert isinstance(result, PurgeRecordsResult)
+            remaining = [
+                key for key, row in zip(page.keys, result.rows, strict=True) if row is None
+            ]  # These rows are corrupt.
+            purge_corrupt_rows(self._runtime, system_keyspace, [group] * len(remaining), remaining)
+            next_page = partial(
+                self._clear_page, system_keyspace, groups_count, group, page.keys[-1]
+            )
+            self._runtime.call_at(self._runtime.now.mono_ms + self._config.hint_pause_ms, next_page)
+
+        self._runtime.send_request(STORE, scan, 0, on_page)
