@@ -1,6 +1,6 @@
-"""Times beyond 2038 and 2106, where 32-bit seconds end: TTLs, expiries and cuts, door to disk.
+"""TTLs, expiries and tombstone GC work after 2038 and 2106, when 32-bit seconds overflow.
 
-CASSANDRA-14092: a TTL whose end overflowed made data vanish at once.
+In CASSANDRA-14092, a TTL whose end overflowed made data disappear immediately.
 """
 
 import pytest
@@ -36,7 +36,7 @@ def record_of(cluster: Cluster, key: bytes) -> Record:
 
 
 @pytest.mark.parametrize("start_ms", STARTS)
-def test_a_ttl_that_ends_beyond_the_end_of_a_32_bit_clock_lives_until_then(start_ms: int) -> None:
+def test_a_ttl_that_crosses_a_32_bit_overflow_expires_on_time(start_ms: int) -> None:
     cluster = cluster_at(start_ms)
     put_response_of(cluster.put(b"k", b"v", ttls_ms=[10_000]))
     stamp_ms = record_of(cluster, b"k").value_time >> 16
@@ -52,7 +52,7 @@ def test_a_ttl_that_ends_beyond_the_end_of_a_32_bit_clock_lives_until_then(start
 
 
 @pytest.mark.parametrize("expiry_ms", [YEAR_2038_MS, YEAR_2106_MS, limits.api.EXPIRY_MS_MAX])
-def test_a_far_expiry_is_kept_to_the_millisecond_and_hides_nothing(expiry_ms: int) -> None:
+def test_a_distant_expiry_is_stored_exactly_and_the_key_stays_readable(expiry_ms: int) -> None:
     cluster = Cluster(config=CONFIG)
     put_response_of(cluster.put(b"k", b"v", expiries_ms=[expiry_ms]))
     assert cluster.request(ExpireRequest("default", [b"k"], expiries_ms=[expiry_ms - 1])) == [
@@ -74,7 +74,7 @@ def test_the_longest_ttl_does_not_overflow() -> None:
 
 
 @pytest.mark.parametrize("start_ms", STARTS)
-def test_deleted_and_expired_records_are_collected_in_every_year(start_ms: int) -> None:
+def test_deleted_and_expired_records_are_purged_in_every_year(start_ms: int) -> None:
     cluster = cluster_at(start_ms)
     put_response_of(cluster.put(b"deleted", b"v"))
     put_response_of(cluster.put(b"deleted", None))
@@ -83,10 +83,11 @@ def test_deleted_and_expired_records_are_collected_in_every_year(start_ms: int) 
     cluster.pass_ms(8_000)
     assert cluster.rows(b"deleted") == cluster.rows(b"short") == {}
     assert len(cluster.rows(b"long")) == 3
-    floors = list(cluster.nodes["n1"].context.store.gc_watermarks.watermarks.values())
-    assert floors
+    watermarks = list(cluster.nodes["n1"].context.store.gc_watermarks.watermarks.values())
+    assert watermarks
     assert all(
-        make_timestamp(start_ms) < floor < make_timestamp(start_ms + 8_000) for floor in floors
+        make_timestamp(start_ms) < watermark < make_timestamp(start_ms + 8_000)
+        for watermark in watermarks
     )
     cluster.restart("n1")
-    assert list(cluster.nodes["n1"].context.store.gc_watermarks.watermarks.values()) == floors
+    assert list(cluster.nodes["n1"].context.store.gc_watermarks.watermarks.values()) == watermarks

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.node`: every entry is answered once, and nothing stays behind."""
+"""A node answers every entry of a request exactly once and releases finished operations."""
 
 import gc
 
@@ -23,18 +23,18 @@ def entries_of(cluster: Cluster, call: int) -> list[int]:
     return sorted(entry for part in cluster.responses_to(call) for entry in part.entries)  # type: ignore[attr-defined]
 
 
-def test_a_turn_without_messages_has_no_effects() -> None:
+def test_an_iteration_without_messages_has_no_effects() -> None:
     node = warm_cluster().nodes["n1"]
     assert node.take_effects() == []
     assert node.take_effects() == []
 
 
-def test_every_entry_is_answered_exactly_once_whatever_fails() -> None:
+def test_every_entry_is_answered_exactly_once_for_any_set_of_stalled_nodes() -> None:
     keys = [b"key%d" % i for i in range(24)]
-    for broken in range(32):
+    for stalled_mask in range(32):
         cluster = warm_cluster(5)
         for i in range(5):
-            if broken >> i & 1:
+            if stalled_mask >> i & 1:
                 cluster.hold(f"n{i + 1}")
         calls = [
             cluster.submit(kind)
@@ -46,7 +46,7 @@ def test_every_entry_is_answered_exactly_once_whatever_fails() -> None:
         ]
         cluster.pass_ms(1_000)
         for i in range(5):
-            if broken >> i & 1:
+            if stalled_mask >> i & 1:
                 cluster.release(f"n{i + 1}")
         cluster.pass_ms(100)
         for call, count in zip(calls, (1, 1, 8, 8, 24, 24), strict=True):
@@ -57,7 +57,7 @@ def test_every_entry_is_answered_exactly_once_whatever_fails() -> None:
             )
 
 
-def test_nothing_of_an_operation_stays_behind_after_its_deadline() -> None:
+def test_an_operation_leaves_no_requests_or_timers_after_its_deadline() -> None:
     cluster = warm_cluster()
     cluster.hold("n2", ReplicaWriteRequest, ReplicaReadRequest)
     cluster.hold("n3", ReplicaWriteRequest, ReplicaReadRequest)
@@ -70,7 +70,7 @@ def test_nothing_of_an_operation_stays_behind_after_its_deadline() -> None:
     assert len(context.runtime._requests) == 0
     idle = Cluster()
     idle.pass_ms(2_200)
-    # The next round of heartbeats, and looks whether something of repair is due.
+    # Only the periodic timers of heartbeats and repair remain.
     assert len(context.runtime._timers) <= len(idle.nodes["n1"].context.runtime._timers)
 
 
@@ -85,8 +85,8 @@ def test_the_header_carries_the_commit_sequence_and_the_clock() -> None:
 
 
 @pytest.mark.parametrize("make", [Cluster, RaftNodes])
-def test_what_is_answered_leaves_nothing_to_the_garbage_collector(make: type[Cluster]) -> None:
-    """Each run of the collector stops a node for some ten milliseconds."""
+def test_finished_operations_leave_no_reference_cycles(make: type[Cluster]) -> None:
+    """This matters because each run of the collector pauses a node for tens of milliseconds."""
     cluster = make()
     gc.collect()
     gc.disable()
@@ -94,10 +94,10 @@ def test_what_is_answered_leaves_nothing_to_the_garbage_collector(make: type[Clu
         for i in range(20):
             cluster.put(b"k%d" % i, b"v")
             cluster.submit(GetRequest("default", [b"k%d" % i, b"absent%d" % i]), "n1")
-        cluster.pass_ms(100)  # long before their deadlines
-        mine = cluster.nodes["n1"].context
+        cluster.pass_ms(100)  # This is long before their deadlines.
+        context = cluster.nodes["n1"].context
         operations = [o for o in gc.get_objects() if type(o) in (QuorumRead, QuorumWrite)]
-        assert not [one for one in operations if one._ctx is mine]
+        assert not [operation for operation in operations if operation._ctx is context]
         assert gc.collect() == 0
     finally:
         gc.enable()

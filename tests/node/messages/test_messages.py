@@ -1,7 +1,4 @@
-"""Claims about `dynakv.node.messages`: values fit or take nothing.
-
-Claims about `dynakv.node.messages`: what the rules of a node rest on survives the wire.
-"""
+"""The response budget, and the replica message fields that must survive encoding."""
 
 from dynakv import limits
 from dynakv.codec import frame as codec_frame
@@ -11,36 +8,36 @@ from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadResponse, ReplicaWriteRequest
 
 
-def test_what_does_not_fit_leaves_the_room_to_smaller_values() -> None:
-    room = ResponseBudget()
-    assert room.reserve(limits.api.REQUEST_BYTES_MAX - 1)
-    assert not room.reserve(2)
-    assert room.reserve(1)
-    assert not room.reserve(1)
-    assert room.reserve(0)
+def test_a_value_that_does_not_fit_leaves_the_budget_to_smaller_values() -> None:
+    budget = ResponseBudget()
+    assert budget.reserve(limits.api.REQUEST_BYTES_MAX - 1)
+    assert not budget.reserve(2)
+    assert budget.reserve(1)
+    assert not budget.reserve(1)
+    assert budget.reserve(0)
 
 
 HEAD = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
 
 
-def test_a_heal_is_still_a_heal_and_a_plain_save_is_none() -> None:
+def test_the_corruption_repair_flag_survives_encoding() -> None:
     record = make_record(b"k", b"v", 0, 1, 1)
-    for heals in (True, False):
-        save = ReplicaWriteRequest(1, 1, [record], repairs_corruption=heals)
+    for repairs in (True, False):
+        request = ReplicaWriteRequest(1, 1, [record], repairs_corruption=repairs)
         frame = codec_frame.decode_frame(
-            codec_frame.encode_frame(HEAD, [codec_frame.encode_request(7, 100, save)])
+            codec_frame.encode_frame(HEAD, [codec_frame.encode_request(7, 100, request)])
         )
-        assert frame.requests[0][1] == save
+        assert frame.requests[0][1] == request
 
 
-def test_every_outcome_arrives_as_what_it_was_sent_as() -> None:
-    outcomes = list(KeyStatus)
-    loaded = ReplicaReadResponse(outcomes, [None] * len(outcomes))
+def test_every_key_status_survives_encoding() -> None:
+    statuses = list(KeyStatus)
+    response = ReplicaReadResponse(statuses, [None] * len(statuses))
     frame = codec_frame.decode_frame(
-        codec_frame.encode_frame(HEAD, [codec_frame.encode_response(7, loaded)])
+        codec_frame.encode_frame(HEAD, [codec_frame.encode_response(7, response)])
     )
     ((_, reply),) = frame.responses
     assert isinstance(reply, ReplicaReadResponse)
-    assert reply == loaded
+    assert reply == response
     assert reply.statuses is not None
-    assert all(mine is sent for mine, sent in zip(reply.statuses, outcomes, strict=True))
+    assert all(received is sent for received, sent in zip(reply.statuses, statuses, strict=True))

@@ -1,12 +1,12 @@
-"""The words of repair are few, and each ask has its reply."""
+"""Every repair message belongs to the unions of peer messages."""
 
 from dynakv.node.messages import repair
 from dynakv.node.messages.peer import PeerRequest, PeerResponse
 
 
-def test_every_message_of_repair_is_one_between_peers() -> None:
-    ours = {name for name, kind in vars(repair).items() if hasattr(kind, "__struct_fields__")}
-    ours -= {"Struct", "Record"}
-    between_peers = {kind.__name__ for kind in (PeerRequest | PeerResponse).__args__}
-    assert ours <= between_peers
-    assert len(ours) == 9
+def test_every_repair_message_is_a_peer_request_or_response() -> None:
+    defined = {name for name, kind in vars(repair).items() if hasattr(kind, "__struct_fields__")}
+    defined -= {"Struct", "Record", "CountLiveResult"}  # These are imported, not defined there.
+    peer_messages = {kind.__name__ for kind in (PeerRequest | PeerResponse).__args__}
+    assert defined <= peer_messages
+    assert len(defined) == 9

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.request.batch_validation`: every limit, with the exact message."""
+"""Every limit on the batches of an `ExecuteRequest`, with its exact error message."""
 
 import pytest
 
@@ -30,9 +30,9 @@ def execute(*operations: Operation, **columns: object) -> ExecuteRequest:
     return ExecuteRequest("default", [tuple(operations)], **columns)  # type: ignore[arg-type]
 
 
-REFUSED: list[tuple[ExecuteRequest, str]] = [
-    (ExecuteRequest("default", []), "batch is empty: 1 operation at least is needed"),
-    (ExecuteRequest("default", [(P,), ()]), "batch is empty: 1 operation at least is needed"),
+INVALID: list[tuple[ExecuteRequest, str]] = [
+    (ExecuteRequest("default", []), "batch is empty: at least 1 operation is required"),
+    (ExecuteRequest("default", [(P,), ()]), "batch is empty: at least 1 operation is required"),
     (execute(*[P] * 1001), "a request has 1001 operations: 1 to 1000 are allowed"),
     (execute(Put(b"", b"")), "key has 0 bytes: 1 to 4096 are allowed"),
     (execute(Append(b"k" * 4097, b"")), "key has 4097 bytes: 1 to 4096 are allowed"),
@@ -62,39 +62,41 @@ REFUSED: list[tuple[ExecuteRequest, str]] = [
     ),
     (
         execute(P, clients=[1, 2], sequences=[1], issued_ms=[1]),
-        "columns of the request differ in length from its 1 batches",
+        "the lists of the request must all have the same length as its 1 batches",
     ),
-    (execute(P, clients=[1]), "request id: clients come with sequences and issued_ms"),
+    (execute(P, clients=[1]), "request ID: `clients` requires `sequences` and `issued_ms`"),
     (
         execute(P, clients=[1], sequences=[0], issued_ms=[1]),
-        "request id: sequence is 0: 1 or more is allowed",
+        "request ID: sequence is 0, but must be at least 1",
     ),
     (
         execute(P, clients=[1 << 64], sequences=[1], issued_ms=[1]),
-        "request id: client, sequence and settled_below are 64-bit numbers",
+        "request ID: client, sequence and settled_below must be unsigned 64-bit numbers",
     ),
     (
         execute(P, Put(b"other", b"v")),
         (
-            "a batch spans shard groups: key b'k' is of group 42, key b'other' of group 29; give"
-            " it keys of one group, or make a keyspace with hash tags"
+            "a batch spans shard groups: key b'k' is in group 42, but key b'other' is in group 29;"
+            " use keys of a single group, or create a keyspace with hash tags"
         ),
     ),
 ]
 
 
-@pytest.mark.parametrize(("message", "reason"), REFUSED)
-def test_a_batch_beyond_a_limit_is_refused_by_name(message: ExecuteRequest, reason: str) -> None:
+@pytest.mark.parametrize(("message", "reason"), INVALID)
+def test_a_batch_beyond_a_limit_is_rejected_with_the_field_and_limit(
+    message: ExecuteRequest, reason: str
+) -> None:
     assert validate_request(CONTEXT, message) == Failure(ErrorKind.INVALID, reason)
 
 
-def test_a_batch_at_its_limits_is_taken() -> None:
+def test_a_batch_exactly_at_the_limits_is_accepted() -> None:
     batch = (P, Put(b"k", b"x" * 1000, ttl_ms=1), Increment(b"k", -(1 << 63)), Expire(b"k"))
     assert validate_request(CONTEXT, execute(*batch)) is None
     assert validate_request(CONTEXT, execute(P, clients=[7], sequences=[1], issued_ms=[1])) is None
 
 
-def test_a_refusal_names_long_keys_by_their_beginnings() -> None:
+def test_the_error_message_truncates_long_keys() -> None:
     failure = validate_request(
         CONTEXT, execute(*[Put(b"%d" % i + bytes(4000), b"v") for i in range(9)])
     )
@@ -103,31 +105,33 @@ def test_a_refusal_names_long_keys_by_their_beginnings() -> None:
     assert len(failure.reason) < 1_000
 
 
-def test_values_together_are_bounded_as_those_of_a_put_are() -> None:
+def test_the_total_size_of_batches_has_the_same_limit_as_a_put() -> None:
     count = limits.api.REQUEST_BYTES_MAX >> 20
     context = Cluster(mode=Mode.RAFT).nodes["n1"].context
-    for key, refused in ((b"k", False), (b"more", True)):
-        values = [bytes(1 << 20)] * count + [b"x"] * refused
+    for key, too_large in ((b"k", False), (b"more", True)):
+        values = [bytes(1 << 20)] * count + [b"x"] * too_large
         put = PutMessage("default", [key] * len(values), list(values))
         batches = ExecuteRequest("default", [(Put(key, value),) for value in values])
         failures = validate_request(context, put), validate_request(context, batches)
         assert failures[0] == failures[1]
-        assert (failures[0] is not None) is refused
+        assert (failures[0] is not None) is too_large
 
 
 @pytest.mark.parametrize(
-    ("message", "what"),
+    ("message", "feature"),
     [
-        (execute(P), "conditions, appends, increments, batches and request ids need"),
+        (execute(P), "conditions, appends, increments, batches and request IDs need"),
         (GetRequest("default", [b"k"], max_age_ms=5), "max_age_ms needs"),
     ],
 )
-def test_a_leaderless_keyspace_names_raft_mode(message: ClientRequest, what: str) -> None:
-    reason = f"{what} a keyspace in Raft mode, default is leaderless"
+def test_a_leaderless_keyspace_rejects_raft_features_and_names_raft_mode(
+    message: ClientRequest, feature: str
+) -> None:
+    reason = f"{feature} a keyspace in Raft mode, but default is leaderless"
     assert validate_request(LEADERLESS, message) == Failure(ErrorKind.PRECONDITION, reason)
 
 
-def test_a_raft_keyspace_lets_nobody_choose_a_stamp_or_a_quorum() -> None:
+def test_a_raft_keyspace_rejects_a_chosen_stamp_or_quorum() -> None:
     put = PutMessage("default", [b"k"], [b"v"], times=[1], writers=[1], w=1)
     failure = validate_request(CONTEXT, put)
     assert failure is not None
@@ -143,10 +147,10 @@ def test_the_age_of_a_stale_read_has_a_limit() -> None:
     assert failure.reason == "max_age_ms is 86400001: 0 to 86400000 is allowed"
 
 
-def test_bytes_of_batches_count_keys_and_what_is_written() -> None:
+def test_the_size_of_batches_includes_keys_and_written_values() -> None:
     assert batches_bytes([(P, Append(b"ab", b"cd")), (Increment(b"n", 1),)]) == 2 + 4 + 1
 
 
-def test_what_a_condition_compares_and_what_is_filled_up_counts() -> None:
+def test_the_size_of_batches_includes_expected_values_and_padding() -> None:
     assert batches_bytes([(Delete(b"k", IfValue(b"1234")),)]) == 1 + 4
     assert batches_bytes([(Overwrite(b"k", 1_000, b"x"),)]) == 1 + 1_000 + 1

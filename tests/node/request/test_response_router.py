@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.request.response_router`: each caller gets its own entries, each exactly once."""
+"""Each request of a batched operation receives its own entries, each exactly once."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,18 +10,18 @@ from dynakv.node.request.response_router import ResponseRouter
 from tests.support.cluster import Cluster
 
 
-def callers_of(counts: list[int]) -> tuple[ResponseRouter, list[SendResponse]]:
+def router_of(counts: list[int]) -> tuple[ResponseRouter, list[SendResponse]]:
     context = Cluster(1).nodes["n1"].context
-    callers = ResponseRouter(context.runtime, context.metrics)
+    router = ResponseRouter(context.runtime, context.metrics)
     for call, count in enumerate(counts):
-        callers.add(100 + call, count)
+        router.add(100 + call, count)
     context.runtime.effects.clear()
-    return callers, context.runtime.effects  # type: ignore[return-value]
+    return router, context.runtime.effects  # type: ignore[return-value]
 
 
-def test_a_refusal_reaches_every_caller_with_its_own_entries() -> None:
-    callers, effects = callers_of([2, 1, 3])
-    callers.fail_all(ErrorKind.UNKNOWN, "why")
+def test_a_failure_reaches_every_request_with_its_own_entries() -> None:
+    router, effects = router_of([2, 1, 3])
+    router.fail_all(ErrorKind.UNKNOWN, "some reason")
     assert [(a.call_id, a.response.entries) for a in effects] == [  # type: ignore[attr-defined]
         (100, [0, 1]),
         (101, [0]),
@@ -30,20 +30,20 @@ def test_a_refusal_reaches_every_caller_with_its_own_entries() -> None:
     assert all(isinstance(a.response, ErrorResponse) for a in effects)
 
 
-def test_an_entry_has_one_place_among_the_callers() -> None:
-    callers, _ = callers_of([2, 1, 3])
-    assert [callers.call_index(entry) for entry in range(6)] == [0, 0, 1, 2, 2, 2]
+def test_each_entry_maps_to_the_position_of_its_request() -> None:
+    router, _ = router_of([2, 1, 3])
+    assert [router.call_index(entry) for entry in range(6)] == [0, 0, 1, 2, 2, 2]
 
 
-def test_refused_entries_are_counted() -> None:
-    callers, _ = callers_of([2, 1])
-    callers.fail_all(ErrorKind.UNKNOWN, "why")
-    assert callers._metrics.failed_entries == 3
+def test_failed_entries_are_counted() -> None:
+    router, _ = router_of([2, 1])
+    router.fail_all(ErrorKind.UNKNOWN, "some reason")
+    assert router._metrics.failed_entries == 3
 
 
-def test_callers_without_entries_in_a_part_get_none() -> None:
-    callers, effects = callers_of([2, 2, 2])
-    callers.respond([1, 4, 5], lambda own, _: GetResponse(own, []))
+def test_a_request_without_affected_entries_gets_no_response() -> None:
+    router, effects = router_of([2, 2, 2])
+    router.respond([1, 4, 5], lambda request_entry, _: GetResponse(request_entry, []))
     assert [(a.call_id, a.response.entries) for a in effects] == [  # type: ignore[attr-defined]
         (100, [1]),
         (102, [0, 1]),
@@ -58,21 +58,32 @@ def test_callers_without_entries_in_a_part_get_none() -> None:
         )
     )
 )
-def test_whatever_the_parts_every_entry_is_answered_once_to_its_caller(
+def test_every_entry_is_answered_once_to_its_request_for_any_partition(
     drawn: tuple[list[int], list[int]],
 ) -> None:
     counts, part_of = drawn
-    owners = [(100 + call, own) for call, count in enumerate(counts) for own in range(count)]
-    callers, effects = callers_of(counts)
-    assert callers.count == len(owners)
+    owners = [
+        (100 + call, request_entry)
+        for call, count in enumerate(counts)
+        for request_entry in range(count)
+    ]
+    router, effects = router_of(counts)
+    assert router.count == len(owners)
     for part in range(4):
         entries = [i for i, chosen in enumerate(part_of) if chosen == part]
-        # The reply carries the operation's entries, so that the mapping can be checked.
-        callers.respond(entries, lambda own, mine: GetResponse(own, list(mine)))  # type: ignore[arg-type]
+        # The response carries the operation's entries, so that the mapping can be checked.
+        router.respond(
+            entries,
+            lambda request_entry, operation_entry: GetResponse(
+                request_entry, list(operation_entry)
+            ),
+        )  # type: ignore[arg-type]
     answered = []
-    for answer in effects:
-        assert isinstance(answer.response, GetResponse)
-        for own, mine in zip(answer.response.entries, answer.response.records, strict=True):
-            assert owners[mine] == (answer.call_id, own)  # type: ignore[call-overload]
-            answered.append((answer.call_id, own))
+    for effect in effects:
+        assert isinstance(effect.response, GetResponse)
+        for request_entry, operation_entry in zip(
+            effect.response.entries, effect.response.records, strict=True
+        ):
+            assert owners[operation_entry] == (effect.call_id, request_entry)  # type: ignore[call-overload]
+            answered.append((effect.call_id, request_entry))
     assert sorted(answered) == owners

@@ -1,6 +1,4 @@
-"""Claims about `dynakv.node.request.timestamps`: stamps rise, below a durable ceiling, on a trusted
-clock.
-"""
+"""Timestamps increase, stay below the persisted upper bound, and require a clock that is in sync."""
 
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
@@ -14,12 +12,12 @@ from tests.support.cluster import START, Cluster, failure_of, put_response_of, w
 HOUR_MS = 3_600_000
 
 
-def test_no_stamp_is_issued_before_the_disk_confirmed_the_ceiling() -> None:
+def test_no_timestamp_is_issued_before_the_upper_bound_is_on_disk() -> None:
     cluster = Cluster()
     cluster.hold_disk("n1")
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
-    assert [ask.message for ask in cluster.held_disks["n1"]] == [
+    assert [request.message for request in cluster.held_disks["n1"]] == [
         RaiseClockBound(START.wall_ms + limits.clock.UPPER_BOUND_LEAD_MS)
     ]
     assert cluster.requests_sent(ReplicaWriteRequest) == []
@@ -31,7 +29,7 @@ def test_no_stamp_is_issued_before_the_disk_confirmed_the_ceiling() -> None:
     )
 
 
-def test_every_stamp_lies_below_the_ceiling_on_disk() -> None:
+def test_every_timestamp_is_below_the_upper_bound_on_disk() -> None:
     cluster = Cluster()
     for _ in range(100):
         time = put_response_of(cluster.put(b"k", b"v")).times[0]
@@ -39,18 +37,19 @@ def test_every_stamp_lies_below_the_ceiling_on_disk() -> None:
         cluster.pass_ms(30)
 
 
-def test_a_busy_node_raises_the_ceiling_in_passing_without_letting_a_write_wait() -> None:
+def test_a_busy_node_raises_the_bound_early_so_that_no_write_waits() -> None:
     cluster = warm_cluster()
     cluster.pass_ms(limits.clock.UPPER_BOUND_LEAD_MS // 2 + 10)
     cluster.hold_disk("n1")
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
-    assert put_response_of(cluster.responses_to(call)).entries == [0]  # on the disks of n2 and n3
-    kinds = [type(ask.message) for ask in cluster.held_disks["n1"]]
+    # The write is on the disks of n2 and n3.
+    assert put_response_of(cluster.responses_to(call)).entries == [0]
+    kinds = [type(request.message) for request in cluster.held_disks["n1"]]
     assert kinds.count(RaiseClockBound) == 1
 
 
-def test_one_raise_is_under_way_at_a_time_and_serves_all_that_wait() -> None:
+def test_one_bound_update_at_a_time_serves_all_waiting_writes() -> None:
     cluster = Cluster()
     cluster.hold_disk("n1")
     calls = []
@@ -63,7 +62,7 @@ def test_one_raise_is_under_way_at_a_time_and_serves_all_that_wait() -> None:
     assert times == sorted(set(times))
 
 
-def test_a_raise_that_took_longer_than_the_ceiling_runs_ahead_still_lets_the_write_go() -> None:
+def test_a_write_proceeds_even_if_the_clock_passed_the_bound_during_a_slow_update() -> None:
     cluster = Cluster()
     cluster.hold_disk("n1")
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
@@ -74,8 +73,9 @@ def test_a_raise_that_took_longer_than_the_ceiling_runs_ahead_still_lets_the_wri
     assert wall_ms_of(time) == START.wall_ms + limits.clock.UPPER_BOUND_LEAD_MS - 1
 
 
-def test_no_stamp_lies_before_the_moment_it_was_asked_for() -> None:
-    # The second put comes so late in the wait that the ceiling wanted then is below its arrival.
+def test_no_timestamp_is_older_than_its_request() -> None:
+    # The second put arrives so late that the bound that is being written is already below its
+    # arrival time.
     cluster = Cluster()
     cluster.hold_disk("n1")
     cluster.submit(PutRequest("default", [b"k"], [b"v"]))
@@ -88,7 +88,7 @@ def test_no_stamp_lies_before_the_moment_it_was_asked_for() -> None:
     assert wall_ms_of(put_response_of(cluster.responses_to(late)).times[0]) >= arrival_ms
 
 
-def test_a_put_that_waits_for_the_ceiling_is_refused_at_its_deadline_and_never_written() -> None:
+def test_a_put_waiting_for_the_bound_fails_at_its_deadline_and_is_never_written() -> None:
     cluster = Cluster()
     cluster.hold_disk("n1")
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=300))
@@ -108,7 +108,7 @@ def test_a_put_that_waits_for_the_ceiling_is_refused_at_its_deadline_and_never_w
     assert len(cluster.responses_to(later)) == 1
 
 
-def test_an_expire_that_waits_for_the_ceiling_is_refused_at_its_deadline() -> None:
+def test_an_expire_waiting_for_the_bound_fails_at_its_deadline() -> None:
     cluster = Cluster()
     cluster.hold_disk("n1")
     call = cluster.submit(ExpireRequest("default", [b"k"], [500], timeout_ms=300))
@@ -117,10 +117,11 @@ def test_an_expire_that_waits_for_the_ceiling_is_refused_at_its_deadline() -> No
     assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNAVAILABLE
 
 
-def test_after_a_restart_stamps_stand_above_all_of_the_former_life() -> None:
+def test_timestamps_after_a_restart_are_above_all_earlier_ones() -> None:
     cluster = warm_cluster()
     before = put_response_of(cluster.put(b"k", b"v")).times[0]
-    cluster.skew_ms["n1"] = -200  # the clock was set back meanwhile, within the bound
+    # The clock was set back during the restart, within the maximum offset.
+    cluster.skew_ms["n1"] = -200
     cluster.restart("n1")
     after = put_response_of(cluster.put(b"k", b"v")).times[0]
     assert (
@@ -128,7 +129,7 @@ def test_after_a_restart_stamps_stand_above_all_of_the_former_life() -> None:
     )
 
 
-def test_a_crash_before_the_ceiling_was_confirmed_issues_no_stamp_twice() -> None:
+def test_a_crash_during_a_bound_update_does_not_repeat_a_timestamp() -> None:
     cluster = Cluster()
     times = []
     for starts in range(2, 8):
@@ -141,7 +142,7 @@ def test_a_crash_before_the_ceiling_was_confirmed_issues_no_stamp_twice() -> Non
     assert times == sorted(set(times))
 
 
-def test_after_a_restart_behind_the_bound_the_node_waits_for_its_clock() -> None:
+def test_a_node_that_restarts_far_behind_its_bound_waits_for_its_clock() -> None:
     cluster = warm_cluster()
     cluster.disks["n1"].hlc_upper_bound_ms += 1_000
     cluster.restart("n1")
@@ -149,15 +150,15 @@ def test_after_a_restart_behind_the_bound_the_node_waits_for_its_clock() -> None
     failure = failure_of(cluster.put(b"k", b"v"))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason == (
-        f"node n1 waits for its wall clock, which stands {behind_ms:,} ms behind stamps issued"
-        " before: at most 500 ms are allowed. Where that takes too long see 'Clocks' in"
+        f"node n1 is waiting for its wall clock, which is {behind_ms:,} ms behind timestamps that"
+        " were already issued: at most 500 ms are allowed. If the wait is too long, see 'Clocks' in"
         " docs/guarantees.md"
     )
     cluster.pass_ms(1_000)
     assert put_response_of(cluster.put(b"k", b"v")).entries == [0]
 
 
-def test_a_reply_to_a_former_life_is_dropped() -> None:
+def test_a_response_to_a_request_of_an_earlier_run_is_dropped() -> None:
     cluster = warm_cluster()
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.hold("n3", ReplicaWriteRequest)
@@ -169,36 +170,37 @@ def test_a_reply_to_a_former_life_is_dropped() -> None:
     assert put_response_of(cluster.put(b"k", b"w")).entries == [0]
 
 
-# --- a clock that leaps ----------------------------------------------------------------------
+# --- a clock that is out of sync -------------------------------------------------------------
 
 
-def test_a_node_without_a_majority_at_its_start_refuses_to_coordinate() -> None:
+def test_a_node_that_starts_without_a_majority_rejects_requests() -> None:
     cluster = Cluster(settled=False)
     cluster.unreachable |= {"n2", "n3"}
     cluster.run()
     failure = failure_of(cluster.put(b"k", b"v"))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason == (
-        "node n1 takes no requests yet: n2, n3 did not answer since it started, and it needs 1 of"
-        " them to check its clock; start them"
+        "node n1 is not accepting requests yet: n2, n3 did not answer since it started, and it"
+        " needs 1 of them to check its clock; start them"
     )
     assert failure_of(cluster.request(GetRequest("default", [b"k"]))) == failure
 
 
-def test_a_node_whose_clock_the_others_contradict_at_its_start_says_so() -> None:
+def test_a_node_that_starts_with_a_wrong_clock_reports_it_as_out_of_sync() -> None:
     cluster = Cluster(settled=False)
     cluster.skew_ms["n1"] = HOUR_MS
     cluster.pass_ms(3_000)
     failure = failure_of(cluster.put(b"k", b"v"))
     assert failure.kind is ErrorKind.UNAVAILABLE
-    assert failure.reason.startswith("node n1 does not trust its clock: no majority of the 3")
+    assert failure.reason.startswith("the clock of node n1 is out of sync")
+    assert "no majority of the 3" in failure.reason
 
 
-def test_after_a_leap_the_node_neither_writes_nor_reads_and_its_clock_does_not_follow() -> None:
-    for leap_ms in (HOUR_MS, -HOUR_MS, 600, -600):
+def test_after_a_clock_jump_the_node_rejects_requests_and_its_hlc_does_not_move() -> None:
+    for jump_ms in (HOUR_MS, -HOUR_MS, 600, -600):
         cluster = warm_cluster()
         hlc = cluster.nodes["n1"].header().hlc
-        cluster.skew_ms["n1"] = leap_ms
+        cluster.skew_ms["n1"] = jump_ms
         cluster.run()
         cluster.sent.clear()
         assert failure_of(cluster.put(b"k", b"v")).kind is ErrorKind.UNAVAILABLE
@@ -207,10 +209,10 @@ def test_after_a_leap_the_node_neither_writes_nor_reads_and_its_clock_does_not_f
         )
         assert cluster.requests_sent(ReplicaWriteRequest) == []
         assert cluster.nodes["n1"].header().hlc == hlc
-        assert any(note.event == "clock_jumped" for note in cluster.events)
+        assert any(event.event == "clock_jumped" for event in cluster.events)
 
 
-def test_others_go_on_while_one_clock_is_wrong() -> None:
+def test_other_nodes_keep_serving_while_one_clock_is_wrong() -> None:
     cluster = warm_cluster()
     cluster.skew_ms["n1"] = HOUR_MS
     cluster.pass_ms(3_000)
@@ -221,20 +223,20 @@ def test_others_go_on_while_one_clock_is_wrong() -> None:
     assert cluster.nodes["n2"].context.clock.monitor.in_sync
 
 
-def test_the_replica_of_a_leapt_node_judges_stamps_by_the_time_it_believed() -> None:
-    for leap_ms in (HOUR_MS, -HOUR_MS):
+def test_after_a_clock_jump_the_replica_checks_timestamps_against_the_earlier_time() -> None:
+    for jump_ms in (HOUR_MS, -HOUR_MS):
         cluster = warm_cluster()
-        cluster.skew_ms["n1"] = leap_ms
+        cluster.skew_ms["n1"] = jump_ms
         cluster.pass_ms(100)
         placement = cluster.nodes["n1"].context.topology.by_name["default"]
         good = make_record(b"k", b"v", 0, (cluster.now.wall_ms + 500) << 16, 77)
         bad = make_record(b"l", b"v", 0, (cluster.now.wall_ms + 501) << 16, 77)
-        (saved,) = cluster.request(ReplicaWriteRequest(placement.keyspace_id, 1, [good, bad]))
-        assert isinstance(saved, ReplicaWriteResponse)
-        assert saved.statuses == [0, 1]
+        (response,) = cluster.request(ReplicaWriteRequest(placement.keyspace_id, 1, [good, bad]))
+        assert isinstance(response, ReplicaWriteResponse)
+        assert response.statuses == [0, 1]
 
 
-def test_trust_returns_when_a_majority_agrees_again() -> None:
+def test_the_clock_is_in_sync_again_once_a_majority_agrees() -> None:
     cluster = warm_cluster()
     cluster.skew_ms["n1"] = HOUR_MS
     cluster.pass_ms(500)
@@ -244,14 +246,14 @@ def test_trust_returns_when_a_majority_agrees_again() -> None:
     assert abs(wall_ms_of(time) - cluster.now.wall_ms) < 100
 
 
-def test_a_small_step_of_the_clock_is_followed() -> None:
+def test_a_small_clock_step_is_accepted() -> None:
     cluster = warm_cluster()
     cluster.skew_ms["n1"] = limits.clock.JUMP_MS
     time = put_response_of(cluster.put(b"k", b"v")).times[0]
     assert wall_ms_of(time) >= START.wall_ms + limits.clock.JUMP_MS - 1
 
 
-def test_a_cluster_of_one_trusts_itself() -> None:
+def test_a_single_node_always_counts_as_in_sync() -> None:
     cluster = Cluster(1)
     cluster.skew_ms["n1"] = HOUR_MS
     assert wall_ms_of(put_response_of(cluster.put(b"k", b"v")).times[0]) >= START.wall_ms + HOUR_MS

@@ -1,4 +1,4 @@
-"""A keyspace that was made is known wherever it is asked for, whoever was away meanwhile."""
+"""A node reports that a keyspace does not exist only when a majority confirms it."""
 
 import pytest
 
@@ -16,22 +16,22 @@ PUT = PutRequest("x", [b"k"], [b"v"])
 
 
 def cut_off(cluster: Cluster, name: str) -> None:
-    """Let a node hear nothing new, and be heard by nobody."""
+    """Partition a node from all other nodes, in both directions."""
     others = [other for other in cluster.nodes if other != name]
     cluster.cut_pairs = {(name, other) for other in others} | {(other, name) for other in others}
 
 
-def test_what_no_majority_knows_does_not_exist() -> None:
+def test_a_keyspace_that_a_majority_does_not_have_does_not_exist() -> None:
     cluster = cluster_of()
     failure = failure_of(cluster.request(PUT, "n2"))
     assert failure.kind is ErrorKind.INVALID
     assert "keyspace 'x' does not exist" in failure.reason
 
 
-def test_who_missed_the_creation_does_not_deny_the_keyspace() -> None:
+def test_a_node_that_missed_the_creation_does_not_deny_the_keyspace() -> None:
     cluster = cluster_of()
     cut_off(cluster, "n3")
-    cluster.pass_ms(100)  # it still believes that it hears the others
+    cluster.pass_ms(100)  # n3 has not noticed the partition yet.
     call = cluster.submit(CreateKeyspace(KeyspaceSettings("x", groups=4), timeout_ms=20_000), "n1")
     denied = cluster.submit(PUT, "n3")
     cluster.run()
@@ -45,7 +45,7 @@ def test_who_missed_the_creation_does_not_deny_the_keyspace() -> None:
     put_response_of(cluster.request(PUT, "n3"))
 
 
-def test_a_request_that_comes_during_a_question_is_asked_about_anew() -> None:
+def test_a_request_that_arrives_during_a_poll_waits_for_a_new_poll() -> None:
     cluster = cluster_of()
     cluster.hold("n1", RebalanceStatusRequest)
     cluster.hold("n2", RebalanceStatusRequest)
@@ -54,8 +54,8 @@ def test_a_request_that_comes_during_a_question_is_asked_about_anew() -> None:
     second = cluster.submit(PUT, "n3")
     cluster.run()
     cluster.fail_held("n1", FailureReason.UNREACHABLE)
-    held = cluster.held_requests["n2"]
-    assert len(held) == 1
+    held_requests = cluster.held_requests["n2"]
+    assert len(held_requests) == 1
     cluster.release("n2")
     assert failure_of(cluster.responses_to(first)).kind is ErrorKind.INVALID
     assert failure_of(cluster.responses_to(second)).kind is ErrorKind.INVALID
@@ -67,7 +67,7 @@ def test_a_request_that_comes_during_a_question_is_asked_about_anew() -> None:
     )
 
 
-def test_more_than_may_wait_are_refused_at_once() -> None:
+def test_requests_beyond_the_waiting_limit_are_rejected_immediately() -> None:
     cluster = cluster_of()
     cluster.hold("n1", RebalanceStatusRequest)
     cluster.hold("n2", RebalanceStatusRequest)
@@ -79,17 +79,19 @@ def test_more_than_may_wait_are_refused_at_once() -> None:
     assert cluster.responses_to(calls[0]) == []
 
 
-@pytest.mark.parametrize("away", [1, 2])
-def test_a_keyspace_is_dropped_only_when_nobody_could_go_on_answering_for_it(away: int) -> None:
+@pytest.mark.parametrize("down_count", [1, 2])
+def test_a_keyspace_is_not_dropped_while_unreachable_nodes_could_still_serve_it(
+    down_count: int,
+) -> None:
     cluster = cluster_of(5)
     (changed,) = cluster.request(CreateKeyspace(KeyspaceSettings("x", groups=64)))
     assert isinstance(changed, ChangeResponse)
-    gone = ["n4", "n5"][:away]
-    for name in gone:
+    stopped = ["n4", "n5"][:down_count]
+    for name in stopped:
         del cluster.nodes[name]
     cluster.pass_ms(8_000)
     (reply,) = cluster.request(DropKeyspace("x"))
-    if away == 1:
+    if down_count == 1:
         assert isinstance(reply, ChangeResponse), reply
     else:
         failure = failure_of([reply])
@@ -97,7 +99,7 @@ def test_a_keyspace_is_dropped_only_when_nobody_could_go_on_answering_for_it(awa
         assert "could go on answering for keyspace 'x': n4, n5" in failure.reason
 
 
-def test_who_may_have_forgotten_a_keyspace_does_not_deny_it() -> None:
+def test_a_recovering_peer_cannot_confirm_that_a_keyspace_does_not_exist() -> None:
     cluster = cluster_of()
     cluster.unreachable.add("n1")
     for node in ("n2", "n3"):

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.request.validation`: every limit, with the exact message."""
+"""Every limit on client requests, with its exact error message."""
 
 import pytest
 
@@ -21,11 +21,11 @@ K, V, NOW = b"k", b"v", START.wall_ms << 16
 MIB = b"x" * (1 << 20)
 
 
-def put(**columns: object) -> PutRequest:
-    return PutRequest("default", [K], [V], **columns)  # type: ignore[arg-type]
+def put(**fields: object) -> PutRequest:
+    return PutRequest("default", [K], [V], **fields)  # type: ignore[arg-type]
 
 
-REFUSED: list[tuple[ClientRequest, str]] = [
+INVALID: list[tuple[ClientRequest, str]] = [
     (GetRequest("nope", [K]), "keyspace 'nope' does not exist; there are: default"),
     (GetRequest("", [K]), "keyspace '' does not exist; there are: default"),
     (GetRequest("default", []), "a request has 0 keys: 1 to 1000 are allowed"),
@@ -61,19 +61,28 @@ REFUSED: list[tuple[ClientRequest, str]] = [
         ExpireRequest("default", [K], expiries_ms=[-1]),
         "expires_at_ms is -1: 1 to 140737488355327 is allowed, 0 means none",
     ),
-    (put(ttls_ms=[]), "columns of the request differ in length from its 1 keys"),
-    (put(expiries_ms=[1, 2]), "columns of the request differ in length from its 1 keys"),
-    (PutRequest("default", [K, K], [V]), "columns of the request differ in length from its 2 keys"),
-    (put(times=[NOW, NOW], writers=[1]), "columns of the request differ in length from its 1 keys"),
-    (put(times=[NOW]), "stamp: times and writers come together or not at all"),
-    (put(writers=[7]), "stamp: times and writers come together or not at all"),
+    (put(ttls_ms=[]), "the lists of the request must all have the same length as its 1 keys"),
+    (
+        put(expiries_ms=[1, 2]),
+        "the lists of the request must all have the same length as its 1 keys",
+    ),
+    (
+        PutRequest("default", [K, K], [V]),
+        "the lists of the request must all have the same length as its 2 keys",
+    ),
+    (
+        put(times=[NOW, NOW], writers=[1]),
+        "the lists of the request must all have the same length as its 1 keys",
+    ),
+    (put(times=[NOW]), "stamp: times and writers must both be given or both be omitted"),
+    (put(writers=[7]), "stamp: times and writers must both be given or both be omitted"),
     (
         PutRequest("default", [K], [b"v" * 1001]),
         "value has 1001 bytes: at most 1000 are allowed (limits.value_bytes_max)",
     ),
     (
         put(times=[(START.wall_ms + 501) << 16], writers=[7]),
-        "stamp stands 501 ms ahead of this node's clock: at most 500 ms are allowed",
+        "stamp is 501 ms ahead of this node's clock: at most 500 ms are allowed",
     ),
     (
         put(times=[(START.wall_ms - 60_001) << 16], writers=[7]),
@@ -81,7 +90,7 @@ REFUSED: list[tuple[ClientRequest, str]] = [
     ),
 ]
 
-TAKEN: list[PutRequest | GetRequest] = [
+VALID: list[PutRequest | GetRequest] = [
     GetRequest("default", [b"k" * 4096] * 1000, r=3, timeout_ms=60_000),
     PutRequest("default", [b"\0", b"\xff\xfe"], [b"", b"v" * 1000]),
     put(w=3, ttls_ms=[limits.api.TTL_MS_MAX]),
@@ -94,13 +103,17 @@ TAKEN: list[PutRequest | GetRequest] = [
 ]
 
 
-@pytest.mark.parametrize(("message", "reason"), REFUSED, ids=[reason for _, reason in REFUSED])
-def test_the_refusal_names_field_value_and_limit(message: ClientRequest, reason: str) -> None:
+@pytest.mark.parametrize(("message", "reason"), INVALID, ids=[reason for _, reason in INVALID])
+def test_the_error_names_the_field_the_value_and_the_limit(
+    message: ClientRequest, reason: str
+) -> None:
     assert validate_request(CONTEXT, message) == Failure(ErrorKind.INVALID, reason)
 
 
-@pytest.mark.parametrize("message", TAKEN)
-def test_what_stands_at_a_limit_is_taken_and_served(message: PutRequest | GetRequest) -> None:
+@pytest.mark.parametrize("message", VALID)
+def test_a_request_exactly_at_a_limit_is_accepted_and_served(
+    message: PutRequest | GetRequest,
+) -> None:
     assert validate_request(CONTEXT, message) is None
     parts = Cluster(config={"value_bytes_max": 1000}).request(message)
     entries = [
@@ -109,26 +122,26 @@ def test_what_stands_at_a_limit_is_taken_and_served(message: PutRequest | GetReq
     assert sorted(entries) == list(range(len(message.keys)))
 
 
-def test_values_are_bounded_together() -> None:
+def test_the_total_size_of_the_values_is_limited() -> None:
     cluster = Cluster()
     context = cluster.nodes["n1"].context
     assert validate_request(context, PutRequest("default", [K] * 16, [MIB] * 16)) is None
     failure = validate_request(context, PutRequest("default", [K] * 17, [MIB] * 17))
     assert failure is not None
     assert failure.reason == (
-        "values of the request have 17825792 bytes together: at most 16777216 are allowed"
+        "the values of the request have 17825792 bytes in total: at most 16777216 are allowed"
     )
 
 
-def test_a_refused_message_is_answered_with_all_its_entries() -> None:
+def test_a_rejected_request_is_answered_for_all_its_entries() -> None:
     cluster = Cluster()
-    (refused,) = cluster.request(GetRequest("nope", [K, K, K]))
-    assert refused.entries == [0, 1, 2]  # type: ignore[attr-defined]
-    (refused,) = cluster.request(GetRequest("default", []))
-    assert refused.entries == [0]  # type: ignore[attr-defined]
+    (response,) = cluster.request(GetRequest("nope", [K, K, K]))
+    assert response.entries == [0, 1, 2]  # type: ignore[attr-defined]
+    (response,) = cluster.request(GetRequest("default", []))
+    assert response.entries == [0]  # type: ignore[attr-defined]
 
 
-def test_the_bounds_for_the_last_column_entry_hold_as_for_the_first() -> None:
+def test_the_limits_apply_to_the_last_entry_as_well_as_the_first() -> None:
     message = PutRequest("default", [K, K], [V, V], ttls_ms=[5, -1])
     failure = validate_request(CONTEXT, message)
     assert failure is not None

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.state.context`: asks, timers, deadlines, placement."""
+"""Requests, timers, deadlines and peer state in the shared state of a node."""
 
 from dynakv.node.messages.effects import Now, SendRequest
 from dynakv.node.messages.peer import FailureReason, PeerFailure
@@ -6,58 +6,58 @@ from dynakv.node.messages.replica import ReplicaWriteResponse
 from dynakv.node.state.context import Context
 from tests.support.cluster import START, Cluster
 
-SAVED = ReplicaWriteResponse(None, None)
+RESPONSE = ReplicaWriteResponse(None, None)
 
 
 def context(nodes: int = 3, **settings: object) -> Context:
-    it = Cluster(nodes, **settings).nodes["n1"].context  # type: ignore[arg-type]
-    it.runtime.effects.clear()
-    return it
+    ctx = Cluster(nodes, **settings).nodes["n1"].context  # type: ignore[arg-type]
+    ctx.runtime.effects.clear()
+    return ctx
 
 
-def test_a_reply_is_given_to_whoever_asked_once() -> None:
+def test_a_response_is_passed_to_its_callback_once() -> None:
     ctx = context()
-    got: list[object] = []
-    call = ctx.runtime.send_request("n2", "message", 6_000, got.append)
-    assert ctx.runtime.effects == [SendRequest(call, "n2", "message", 6_000)]
-    ctx.peers.handle_response(call, SAVED)
-    ctx.peers.handle_response(call, SAVED)
-    assert got == [SAVED]
+    received: list[object] = []
+    call_id = ctx.runtime.send_request("n2", "message", 6_000, received.append)
+    assert ctx.runtime.effects == [SendRequest(call_id, "n2", "message", 6_000)]
+    ctx.peers.handle_response(call_id, RESPONSE)
+    ctx.peers.handle_response(call_id, RESPONSE)
+    assert received == [RESPONSE]
 
 
-def test_a_reply_that_nobody_waits_for_is_dropped() -> None:
+def test_a_response_to_a_cancelled_or_unknown_request_is_dropped() -> None:
     ctx = context()
-    got: list[object] = []
-    call = ctx.runtime.send_request("n2", "message", 6_000, got.append)
-    ctx.runtime.cancel_request(call)
-    ctx.runtime.cancel_request(call)
-    ctx.peers.handle_response(call, SAVED)
-    ctx.peers.handle_response(987654321, SAVED)
-    assert got == []
+    received: list[object] = []
+    call_id = ctx.runtime.send_request("n2", "message", 6_000, received.append)
+    ctx.runtime.cancel_request(call_id)
+    ctx.runtime.cancel_request(call_id)
+    ctx.peers.handle_response(call_id, RESPONSE)
+    ctx.peers.handle_response(987654321, RESPONSE)
+    assert received == []
 
 
-def test_calls_of_different_lives_differ() -> None:
+def test_call_ids_differ_between_runs() -> None:
     cluster = Cluster()
     first = cluster.nodes["n1"].context.runtime.send_request("n2", "m", 0, print)
     cluster.restart("n1")
     assert cluster.nodes["n1"].context.runtime.send_request("n2", "m", 0, print) > first + (1 << 32)
 
 
-def test_an_unreachable_peer_counts_as_down_at_once() -> None:
+def test_an_unreachable_peer_is_marked_down_immediately() -> None:
     ctx = context()
-    got: list[object] = []
+    received: list[object] = []
     assert ctx.peers.is_up("n2")
     ctx.peers.handle_response(
-        ctx.runtime.send_request("n2", "message", 6_000, got.append),
+        ctx.runtime.send_request("n2", "message", 6_000, received.append),
         PeerFailure(FailureReason.CONNECTION_LOST),
     )
-    assert ctx.peers.is_up("n2")  # may live: only this answer is lost
+    assert ctx.peers.is_up("n2")  # The peer may be alive, because only one response was lost.
     ctx.peers.handle_response(
-        ctx.runtime.send_request("n2", "message", 6_000, got.append),
+        ctx.runtime.send_request("n2", "message", 6_000, received.append),
         PeerFailure(FailureReason.UNREACHABLE),
     )
     assert not ctx.peers.is_up("n2")
-    assert len(got) == 2
+    assert len(received) == 2
 
 
 def test_timers_run_in_order_never_early_and_once() -> None:
@@ -79,7 +79,8 @@ def test_timers_run_in_order_never_early_and_once() -> None:
         ctx.runtime.run_timers()
         ctx.runtime.run_timers()
     assert ran == [50, 50, 51, 120]
-    assert woken == [50, 60, 100, 120]  # in buckets of 10 ms; at 100 the heartbeats
+    # Timers use buckets of 10 ms. The one at 100 ms is the heartbeat's.
+    assert woken == [50, 60, 100, 120]
 
 
 def test_a_timer_may_set_the_next_one() -> None:
@@ -106,7 +107,7 @@ def test_deadlines_are_rounded_up_so_that_they_are_shared() -> None:
     assert ctx.runtime.deadline(300) == START.mono_ms + 350
 
 
-def test_a_cluster_smaller_than_the_wanted_copies_has_as_many_as_members() -> None:
+def test_a_cluster_with_fewer_nodes_than_replicas_has_one_replica_per_node() -> None:
     for nodes, quorum in ((1, (1, 1, 1)), (2, (2, 1, 2)), (3, (3, 2, 2)), (5, (3, 2, 2))):
         keyspace = context(nodes).topology.by_name["default"].keyspace
         assert (keyspace.n, keyspace.read_quorum, keyspace.write_quorum) == quorum

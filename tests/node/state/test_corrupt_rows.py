@@ -1,6 +1,4 @@
-"""Claims about `dynakv.node.state.corrupt_rows`: a damaged row is never served, and healed late
-enough.
-"""
+"""A corrupt row is never served, and it is repaired only after the repair delay."""
 
 from dynakv import limits
 from dynakv.core.record import CORRUPT, Record
@@ -27,13 +25,13 @@ from tests.support.cluster import (
     warm_cluster,
 )
 
-HEAL_AFTER_MS = 500
+REPAIR_DELAY_MS = 500
 
 
-def damaged(*nodes: str, key: bytes = b"k") -> Cluster:
-    """A cluster with b"good" under a key, whose rows on these nodes have a flipped bit."""
+def cluster_with_corrupt_row(*nodes: str, key: bytes = b"k") -> Cluster:
+    """Return a cluster that stores b"good" under a key, with a flipped bit on the given nodes."""
     cluster = warm_cluster(
-        config={"cache_bytes_max": 0, "corruption_repair_delay_ms": HEAL_AFTER_MS}
+        config={"cache_bytes_max": 0, "corruption_repair_delay_ms": REPAIR_DELAY_MS}
     )
     cluster.put(key, b"good", w=3)
     for node in nodes:
@@ -41,29 +39,29 @@ def damaged(*nodes: str, key: bytes = b"k") -> Cluster:
     return cluster
 
 
-def noticed(cluster: Cluster, key: bytes = b"k") -> Cluster:
-    """Let every node look at its row, and as much time pass as a heal has to wait."""
+def detect_and_wait(cluster: Cluster, key: bytes = b"k") -> Cluster:
+    """Make every node read its row, and then let the repair delay pass."""
     keyspace = cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
     for node in cluster.nodes:
         cluster.request(ReplicaReadRequest(keyspace, 1, [key]), node)
-    cluster.pass_ms(HEAL_AFTER_MS)
+    cluster.pass_ms(REPAIR_DELAY_MS)
     return cluster
 
 
-# --- when a row may be healed ----------------------------------------------------------------
+# --- the repair delay ------------------------------------------------------------------------
 
 
-def test_a_row_may_be_healed_only_long_after_its_damage_was_first_seen() -> None:
+def test_a_row_is_repairable_only_after_the_delay_since_its_first_detection() -> None:
     rows = CorruptRows(100)
     assert not rows.record(1, b"k", 50)
     assert not rows.record(1, b"k", 149)
     assert not rows.is_repairable(1, b"k", 149)
     assert rows.is_repairable(1, b"k", 150)
     assert rows.record(1, b"k", 150)
-    assert not rows.record(2, b"k", 150)  # the same key of another keyspace
+    assert not rows.record(2, b"k", 150)  # This is the same key in another keyspace.
 
 
-def test_a_healed_row_that_is_damaged_again_waits_anew() -> None:
+def test_the_delay_restarts_when_a_removed_row_is_recorded_again() -> None:
     rows = CorruptRows(100)
     rows.record(1, b"k", 0)
     rows.remove(1, b"k")
@@ -72,14 +70,14 @@ def test_a_healed_row_that_is_damaged_again_waits_anew() -> None:
     assert not rows.record(1, b"k", 1_000)
 
 
-def test_to_ask_whether_a_row_may_be_healed_does_not_count_as_damage() -> None:
+def test_checking_whether_a_row_is_repairable_does_not_record_it() -> None:
     rows = CorruptRows(100)
     assert not rows.is_repairable(1, b"k", 0)
     assert len(rows) == 0
     assert not rows.record(1, b"k", 1_000)
 
 
-def test_what_is_known_of_damaged_rows_is_bounded_and_the_oldest_waits_anew() -> None:
+def test_the_number_of_recorded_rows_is_bounded_and_the_oldest_is_discarded() -> None:
     rows = CorruptRows(100)
     for i in range(limits.storage.CORRUPT_ROWS_MAX + 1):
         rows.record(1, b"%d" % i, 0)
@@ -88,23 +86,25 @@ def test_what_is_known_of_damaged_rows_is_bounded_and_the_oldest_waits_anew() ->
     assert rows.is_repairable(1, b"1", 1_000)
 
 
-# --- never served ----------------------------------------------------------------------------
+# --- a corrupt row is never served -----------------------------------------------------------
 
 
-def test_a_damaged_row_is_never_served() -> None:
+def test_a_corrupt_row_is_never_served() -> None:
     for node in ("n1", "n2", "n3"):
         for level in ConsistencyLevel:
             for at in ("n1", "n2", "n3"):
-                parts = damaged(node).request(GetRequest("default", [b"k"], level), at)
+                parts = cluster_with_corrupt_row(node).request(
+                    GetRequest("default", [b"k"], level), at
+                )
                 if level is ConsistencyLevel.ALL:
                     assert failure_of(parts).kind is ErrorKind.UNAVAILABLE
                 else:
                     assert value_of(parts) == b"good"
 
 
-def test_a_damaged_row_is_not_healed_before_its_time() -> None:
-    cluster = damaged("n1")
-    for _ in range(HEAL_AFTER_MS // 100):
+def test_a_corrupt_row_is_not_repaired_before_the_delay() -> None:
+    cluster = cluster_with_corrupt_row("n1")
+    for _ in range(REPAIR_DELAY_MS // 100):
         assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"good"
         assert row_of(cluster, "n1", b"k") is CORRUPT
         cluster.pass_ms(100)
@@ -112,19 +112,20 @@ def test_a_damaged_row_is_not_healed_before_its_time() -> None:
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
 
 
-def test_a_heal_does_not_undo_an_acknowledgement_that_is_still_being_counted() -> None:
+def test_a_repair_does_not_undo_a_write_that_is_still_collecting_its_quorum() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"old", w=3)
     cluster.hold_disk("n1")
     cluster.hold("n2", ReplicaWriteRequest)
     put = cluster.submit(PutRequest("default", [b"k"], [b"new"]))
-    cluster.run()  # n3 has it on disk and said so
+    cluster.run()  # n3 has stored and acknowledged the write.
     cluster.corrupt_row("n3", b"k")
     assert value_of(cluster.request(GetRequest("default", [b"k"]), "n2")) == b"old"
     cluster.release_disk("n1")
-    # acknowledged: n3 (then) and n1
+    # The quorum is n3 (earlier) and n1.
     assert put_response_of(cluster.responses_to(put)).entries == [0]
-    # n1 alone still has it. Had n3 been healed with `old`, n2 and n3 would now agree on it.
+    # Only n1 still has the write. If n3 had been repaired with `old`, n2 and n3 would now agree on
+    # the old value.
     cluster.unreachable.add("n1")
     assert (
         failure_of(cluster.request(GetRequest("default", [b"k"]), "n2")).kind
@@ -140,31 +141,33 @@ def test_a_heal_does_not_undo_an_acknowledgement_that_is_still_being_counted() -
     )
 
 
-def test_the_wait_begins_anew_when_a_healed_row_is_damaged_again() -> None:
-    # A second heal is under way when the first has healed the row already: it must not count as
-    # damage seen, or the next damage would be healed at once.
-    cluster = noticed(damaged("n3"))
+def test_the_delay_restarts_when_a_repaired_row_becomes_corrupt_again() -> None:
+    # A second repair arrives after the first one has fixed the row. It must not be recorded as a
+    # corruption, or the next real corruption would be repaired without the delay.
+    cluster = detect_and_wait(cluster_with_corrupt_row("n3"))
     cluster.hold("n3", ReplicaWriteRequest)
     for at in ("n1", "n2"):
         cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ALL), at)
-    heals = [ask for _, ask in cluster.held_requests["n3"] if ask.message.repairs_corruption]  # type: ignore[attr-defined]
-    assert len(heals) >= 2
-    for sender, ask in cluster.held_requests.pop("n3"):
-        cluster._deliver(sender, ask)
+    repairs = [
+        request for _, request in cluster.held_requests["n3"] if request.message.repairs_corruption
+    ]  # type: ignore[attr-defined]
+    assert len(repairs) >= 2
+    for sender, request in cluster.held_requests.pop("n3"):
+        cluster._deliver(sender, request)
         cluster.run()
     assert isinstance(row_of(cluster, "n3", b"k"), Record)
     assert len(cluster.nodes["n3"].context.store.corrupt_rows) == 0
-    cluster.pass_ms(10 * HEAL_AFTER_MS)
+    cluster.pass_ms(10 * REPAIR_DELAY_MS)
     cluster.corrupt_row("n3", b"k")
     assert value_of(cluster.request(GetRequest("default", [b"k"]), "n3")) == b"good"
     assert row_of(cluster, "n3", b"k") is CORRUPT
 
 
-# --- healed ----------------------------------------------------------------------------------
+# --- repair ----------------------------------------------------------------------------------
 
 
-def test_a_damaged_row_is_healed_by_a_quorum_read() -> None:
-    cluster = noticed(damaged("n1"))
+def test_a_quorum_read_repairs_a_corrupt_row() -> None:
+    cluster = detect_and_wait(cluster_with_corrupt_row("n1"))
     assert row_of(cluster, "n1", b"k") is CORRUPT
     assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"good"
     row = row_of(cluster, "n1", b"k")
@@ -172,14 +175,14 @@ def test_a_damaged_row_is_healed_by_a_quorum_read() -> None:
     assert row.value == b"good"
 
 
-def test_a_damaged_row_is_healed_also_by_a_read_at_level_one() -> None:
-    cluster = noticed(damaged("n1"))
+def test_a_read_at_level_one_repairs_a_corrupt_row() -> None:
+    cluster = detect_and_wait(cluster_with_corrupt_row("n1"))
     assert value_of(cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ONE))) == b"good"
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
 
 
-def test_a_damaged_row_is_healed_also_where_the_read_itself_fails() -> None:
-    cluster = noticed(damaged("n1"))
+def test_a_read_that_fails_still_repairs_a_corrupt_row() -> None:
+    cluster = detect_and_wait(cluster_with_corrupt_row("n1"))
     assert (
         failure_of(cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ALL))).kind
         is ErrorKind.UNAVAILABLE
@@ -187,8 +190,8 @@ def test_a_damaged_row_is_healed_also_where_the_read_itself_fails() -> None:
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
 
 
-def test_a_damaged_row_is_not_healed_by_what_too_few_replicas_answered() -> None:
-    cluster = noticed(damaged("n1", "n2"))
+def test_a_corrupt_row_is_not_repaired_from_too_few_replicas() -> None:
+    cluster = detect_and_wait(cluster_with_corrupt_row("n1", "n2"))
     for _ in range(2):
         assert (
             value_of(cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ONE)))
@@ -199,24 +202,24 @@ def test_a_damaged_row_is_not_healed_by_what_too_few_replicas_answered() -> None
         assert (
             failure_of(cluster.request(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
         )
-        cluster.pass_ms(HEAL_AFTER_MS)
+        cluster.pass_ms(REPAIR_DELAY_MS)
 
 
-def test_a_heal_writes_the_newest_of_what_the_others_hold() -> None:
-    cluster = diverged_cluster("n2", config={"corruption_repair_delay_ms": HEAL_AFTER_MS})
+def test_a_repair_writes_the_newest_version_of_the_other_replicas() -> None:
+    cluster = diverged_cluster("n2", config={"corruption_repair_delay_ms": REPAIR_DELAY_MS})
     cluster.corrupt_row("n1", b"k")
-    noticed(cluster)
+    detect_and_wait(cluster)
     assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"new"
     assert set(values(cluster, b"k").values()) == {b"new"}
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
 
 
-def test_a_failed_heal_does_not_fail_a_read_whose_write_back_is_under_way() -> None:
-    cluster = diverged_cluster("n1", config={"corruption_repair_delay_ms": HEAL_AFTER_MS})
+def test_a_failed_repair_does_not_fail_a_read_whose_read_repair_is_in_progress() -> None:
+    cluster = diverged_cluster("n1", config={"corruption_repair_delay_ms": REPAIR_DELAY_MS})
     cluster.corrupt_row("n2", b"k")
-    noticed(cluster)
+    detect_and_wait(cluster)
     cluster.hold("n3", ReplicaWriteRequest)
-    cluster.failing["n2", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST  # the heal fails
+    cluster.failing["n2", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST  # The repair fails.
     call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     assert cluster.responses_to(call) == []
@@ -224,101 +227,107 @@ def test_a_failed_heal_does_not_fail_a_read_whose_write_back_is_under_way() -> N
     assert value_of(cluster.responses_to(call)) == b"new"
 
 
-def test_a_row_that_is_damaged_and_absent_elsewhere_does_not_stay_so_for_ever() -> None:
+def test_a_corrupt_row_that_no_other_replica_has_is_repaired_too() -> None:
     cluster = warm_cluster(
-        config={"cache_bytes_max": 0, "corruption_repair_delay_ms": HEAL_AFTER_MS}
+        config={"cache_bytes_max": 0, "corruption_repair_delay_ms": REPAIR_DELAY_MS}
     )
     for node in ("n2", "n3"):
         cluster.failing[node, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(b"k", b"v", w=1)
     cluster.failing.clear()
     cluster.corrupt_row("n1", b"k")
-    noticed(cluster)
+    detect_and_wait(cluster)
     assert get_response_of(cluster.request(GetRequest("default", [b"k"]))).records == [None]
     cluster.put(b"k", b"w", w=3)
     assert values(cluster, b"k") == dict.fromkeys(("n1", "n2", "n3"), b"w")
 
 
-def test_an_absent_key_is_not_stored_anywhere_by_a_heal_but_where_the_damage_was() -> None:
-    config: dict[str, object] = {"cache_bytes_max": 0, "corruption_repair_delay_ms": HEAL_AFTER_MS}
+def test_repairing_an_absent_key_writes_only_to_the_corrupt_replica() -> None:
+    config: dict[str, object] = {
+        "cache_bytes_max": 0,
+        "corruption_repair_delay_ms": REPAIR_DELAY_MS,
+    }
     cluster = warm_cluster(5, replicas=5, config=config)
     for node in ("n2", "n3", "n4", "n5"):
         cluster.failing[node, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(b"k", b"v", w=1)
     cluster.failing.clear()
     cluster.corrupt_row("n1", b"k")
-    noticed(cluster)
+    detect_and_wait(cluster)
     cluster.hold("n5", ReplicaReadRequest)
     assert get_response_of(
         cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ONE))
     ).records == [None]
     assert values(cluster, b"k") == {"n1": None}
-    cluster.release("n5")  # a late answer: absent, as all the others
+    cluster.release("n5")  # A late response, which also has no record.
     assert values(cluster, b"k") == {"n1": None}
 
 
-def test_a_heal_sent_with_less_than_the_winner_does_not_count_as_its_holder() -> None:
-    # Of four replicas two suffice to heal, three to read: n1 and n2 answer `old`, n3 is damaged,
-    # then n4 answers `new`. n3 must not be healed with `old` and count as a holder of `new`.
+def test_a_replica_repaired_with_an_older_version_does_not_count_towards_the_quorum() -> None:
+    # With four replicas, two responses are enough for a repair, and a read must leave its result on
+    # three. n1 and n2 return `old`, n3 is corrupt, and then n4 returns `new`. n3 must not be
+    # repaired with `old` and then counted as having `new`.
     cluster = diverged_cluster(
-        "n4", replicas=4, config={"corruption_repair_delay_ms": HEAL_AFTER_MS}
+        "n4", replicas=4, config={"corruption_repair_delay_ms": REPAIR_DELAY_MS}
     )
     keyspace = cluster.nodes["n1"].context.topology.by_name["default"].keyspace
     assert (keyspace.n, keyspace.read_quorum, keyspace.write_quorum) == (4, 2, 3)
     cluster.corrupt_row("n3", b"k")
-    noticed(cluster)
+    detect_and_wait(cluster)
     cluster.hold("n4", ReplicaReadRequest)
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.hold_disk("n1")
     call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
-    cluster.nodes["n1"].handle_response(  # the own row is read, but nothing is written there
+    cluster.nodes["n1"].handle_response(  # n1 reads its own row, but its disk writes nothing.
         cluster.held_disks["n1"][0].call_id,
         cluster.disks["n1"].serve(cluster.held_disks["n1"].popleft().message),
         cluster.clock_of("n1"),
     )
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.run()
-    cluster.pass_ms(100)  # the hedge asks whoever was left out
+    cluster.pass_ms(100)  # The hedged read goes to the remaining replicas.
     cluster.release("n4")
     cluster.release("n3")
     holders = [node for node, value in values(cluster, b"k").items() if value == b"new"]
-    assert holders == ["n3", "n4"]  # healed with the winner
-    assert cluster.responses_to(call) == []  # three are needed
+    assert holders == ["n3", "n4"]  # n3 was repaired with the newest version.
+    assert cluster.responses_to(call) == []  # Three replicas must have it.
     cluster.release("n2")
     assert value_of(cluster.responses_to(call)) == b"new"
 
 
-def test_a_replica_counts_once_though_it_was_written_back_and_healed() -> None:
-    # n2 answers last that its row may be healed, when the winner is being written back to it.
-    # Another read has healed it meanwhile: the write-back and the heal of this one both succeed.
+def test_a_replica_counts_once_if_it_gets_both_a_read_repair_and_a_corruption_repair() -> None:
+    # n2 is the last to respond. It reports a repairable row while a read repair with the newest
+    # version is already on its way to it. Both that read repair and the corruption repair succeed.
     cluster = diverged_cluster(
-        "n1", replicas=5, config={"corruption_repair_delay_ms": HEAL_AFTER_MS}
+        "n1", replicas=5, config={"corruption_repair_delay_ms": REPAIR_DELAY_MS}
     )
     cluster.corrupt_row("n2", b"k")
-    noticed(cluster)
-    cluster.nodes["n1"].context.peers.reachability.mark_down("n2")  # so that it is asked last
+    detect_and_wait(cluster)
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n2")  # This makes n1 try it last.
     for node in ("n3", "n4", "n5"):
         cluster.hold(node, ReplicaWriteRequest)
     cluster.hold("n2", ReplicaReadRequest, ReplicaWriteRequest)
     call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
-    (write_back,) = cluster.held_requests.pop("n2")
-    loads = [ask for _, ask in cluster.sent if isinstance(ask.message, ReplicaReadRequest)]
-    assert "n2" not in [ask.to for ask in loads]
+    (read_repair,) = cluster.held_requests.pop("n2")
+    reads = [
+        request for _, request in cluster.sent if isinstance(request.message, ReplicaReadRequest)
+    ]
+    assert "n2" not in [request.to for request in reads]
     cluster.hold("n2", ReplicaReadRequest)
     cluster.pass_ms(100)  # the hedge
-    cluster.release("n2")  # answers HEALABLE, and is healed
+    cluster.release("n2")  # It returns CORRUPT_REPAIRABLE and is repaired.
     assert row_of(cluster, "n2", b"k") is not CORRUPT
-    cluster._deliver(*write_back)
+    cluster._deliver(*read_repair)
     cluster.run()
-    assert cluster.responses_to(call) == []  # n1 and n2 hold it: three are needed
+    assert cluster.responses_to(call) == []  # Only n1 and n2 have it, and three are needed.
     cluster.release("n4")
     assert value_of(cluster.responses_to(call)) == b"new"
 
 
-def test_damage_that_was_seen_makes_the_shard_group_unknown_to_repair() -> None:
-    cluster = damaged("n1")
+def test_detected_corruption_invalidates_the_merkle_tree_of_the_group() -> None:
+    cluster = cluster_with_corrupt_row("n1")
     context = cluster.nodes["n1"].context
     placement = context.topology.by_name["default"]
     (group,) = placement.groups_of([b"k"])
@@ -329,47 +338,47 @@ def test_damage_that_was_seen_makes_the_shard_group_unknown_to_repair() -> None:
     assert not context.store.trees.is_known(placement.keyspace_id, group)
 
 
-def test_a_damaged_row_becomes_healable_to_its_readers_in_time() -> None:
-    cluster = damaged("n1")
+def test_a_corrupt_row_is_reported_as_repairable_after_the_delay() -> None:
+    cluster = cluster_with_corrupt_row("n1")
     keyspace = cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
-    for waited_ms, outcome in (
+    for waited_ms, status in (
         (0, KeyStatus.CORRUPT),
-        (HEAL_AFTER_MS, KeyStatus.CORRUPT_REPAIRABLE),
+        (REPAIR_DELAY_MS, KeyStatus.CORRUPT_REPAIRABLE),
     ):
         cluster.pass_ms(waited_ms)
         (reply,) = cluster.request(ReplicaReadRequest(keyspace, 1, [b"k"]))
         assert isinstance(reply, ReplicaReadResponse)
-        assert reply.statuses == [outcome]
+        assert reply.statuses == [status]
 
 
-def test_after_a_restart_the_wait_begins_anew() -> None:
-    cluster = noticed(damaged("n1"))
+def test_the_delay_restarts_after_a_node_restart() -> None:
+    cluster = detect_and_wait(cluster_with_corrupt_row("n1"))
     cluster.restart("n1")
     assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"good"
     assert row_of(cluster, "n1", b"k") is CORRUPT
-    cluster.pass_ms(HEAL_AFTER_MS)
+    cluster.pass_ms(REPAIR_DELAY_MS)
     assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"good"
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
 
 
-def test_a_row_that_was_only_misread_once_waits_anew_when_it_is_damaged() -> None:
-    cluster = damaged("n1")
+def test_the_delay_restarts_if_a_row_was_read_intact_in_between() -> None:
+    cluster = cluster_with_corrupt_row("n1")
     keyspace = cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
-    load = ReplicaReadRequest(keyspace, 1, [b"k"])
-    (reply,) = cluster.request(load, "n1")
+    read = ReplicaReadRequest(keyspace, 1, [b"k"])
+    (reply,) = cluster.request(read, "n1")
     assert reply.statuses == [KeyStatus.CORRUPT]  # type: ignore[attr-defined]
-    cluster.corrupt_row("n1", b"k")  # back: the disk read it wrong, it did not lie wrong
-    cluster.request(load, "n1")
-    cluster.pass_ms(HEAL_AFTER_MS)
+    cluster.corrupt_row("n1", b"k")  # Flip the bit back: the read was wrong, not the stored data.
+    cluster.request(read, "n1")
+    cluster.pass_ms(REPAIR_DELAY_MS)
     cluster.corrupt_row("n1", b"k")
-    (reply,) = cluster.request(load, "n1")
+    (reply,) = cluster.request(read, "n1")
     assert reply.statuses == [KeyStatus.CORRUPT]  # type: ignore[attr-defined]
 
 
-def test_rows_that_nobody_can_heal_now_do_not_hold_up_the_others() -> None:
-    rows = CorruptRows(HEAL_AFTER_MS)
+def test_rows_that_cannot_be_repaired_yet_do_not_block_the_others() -> None:
+    rows = CorruptRows(REPAIR_DELAY_MS)
     for i in range(6):
         rows.record(1, b"%d" % i, 0)
-    now_ms = HEAL_AFTER_MS
+    now_ms = REPAIR_DELAY_MS
     first, second = rows.next_repairable(now_ms, 4), rows.next_repairable(now_ms, 4)
     assert {*first, *second} == {(1, b"%d" % i) for i in range(6)}

@@ -1,6 +1,4 @@
-"""Claims about `dynakv.node.state.gc_watermarks`: what a fence lets in, and what is remembered of
-it.
-"""
+"""The writes that a GC fence rejects, and the way fences and watermarks are raised and persisted."""
 
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record
@@ -8,140 +6,143 @@ from dynakv.core.store import metadata
 from dynakv.node.state.gc_watermarks import GCWatermarks
 
 KS = 7
-S, F = make_timestamp(2_000), make_timestamp(1_000)
+FENCE, WATERMARK = make_timestamp(2_000), make_timestamp(1_000)
 
 
 def put(ms: int) -> Record:
     return make_record(b"k", b"v", 0, make_timestamp(ms), 1)
 
 
-def fenced(*, floor: int = 0) -> GCWatermarks:
-    cuts = GCWatermarks({})
-    cuts.raise_fence(KS, 3, S)
-    if floor:
-        cuts.request_watermark(KS, 3, floor)
-        cuts.activate_watermark(KS, 3, floor)
-    return cuts
+def fenced(*, watermark: int = 0) -> GCWatermarks:
+    watermarks = GCWatermarks({})
+    watermarks.raise_fence(KS, 3, FENCE)
+    if watermark:
+        watermarks.request_watermark(KS, 3, watermark)
+        watermarks.activate_watermark(KS, 3, watermark)
+    return watermarks
 
 
-def stops(
-    cuts: GCWatermarks,
+def rejects(
+    watermarks: GCWatermarks,
     record: Record,
-    vouched: int | None = None,
+    source_watermark: int | None = None,
     group: int = 3,
     *,
     former: bool = False,
 ) -> bool:
-    floors = None if vouched is None else [vouched]
-    return cuts.fences_for(KS, [group], [record], floors, from_former_replica=former) is not None
-
-
-def test_without_a_fence_nothing_is_looked_at() -> None:
-    cuts = GCWatermarks({})
-    assert cuts.watermarks_of(KS, [3]) is None
-    assert not stops(cuts, put(1))
-
-
-def test_a_fence_stops_at_its_reading_and_below_and_in_its_group_only() -> None:
-    cuts = fenced()
-    assert stops(cuts, put(2_000))
-    assert not stops(cuts, put(2_001))
-    assert not stops(cuts, put(1), group=2)
-    assert not stops(cuts, put(1), group=4)
-    assert cuts.fences_for(KS + 1, [3], [put(1)], None) is None
-
-
-def test_a_register_that_was_never_written_is_not_stopped() -> None:
-    cuts = fenced()
-    assert not stops(cuts, make_value_record(b"k", b"v", make_timestamp(2_001), 1))
-    assert not stops(cuts, make_expiry_record(b"k", 9, make_timestamp(2_001), 1))
-    assert stops(cuts, make_value_record(b"k", b"v", make_timestamp(2_000), 1))
-    assert stops(cuts, make_expiry_record(b"k", 9, make_timestamp(2_000), 1))
-
-
-def test_what_was_read_under_the_own_floor_or_a_higher_one_passes() -> None:
-    assert not stops(fenced(), put(1), vouched=0)
-    cuts = fenced(floor=F)
-    assert not stops(cuts, put(1), vouched=F)
-    assert stops(cuts, put(1), vouched=0)
-    assert not stops(cuts, put(1), vouched=S)
-
-
-def test_what_a_former_replica_held_passes_only_while_no_collection_can_be_under_way() -> None:
-    cuts = fenced(floor=S)
-    assert not stops(cuts, put(1), vouched=S, former=True)
-    assert stops(fenced(floor=F), put(1), vouched=F, former=True)
-    assert stops(cuts, put(1), vouched=F, former=True)
-
-
-def test_neither_fence_nor_floor_ever_falls() -> None:
-    cuts = fenced(floor=F)
-    assert cuts.raise_fence(KS, 3, S - 1) is None
-    assert cuts.request_watermark(KS, 3, F - 1) is None
-    cuts.activate_watermark(KS, 3, F - 1)
-    assert cuts.fence(KS, 3) == S
-    assert cuts.watermark(KS, 3) == F
-
-
-def test_a_floor_is_in_force_only_once_it_is_durable() -> None:
-    cuts = fenced()
-    assert cuts.request_watermark(KS, 3, F) is not None
-    assert cuts.watermark(KS, 3) == 0
-    assert cuts.watermarks_of(KS, [3]) is None
-    cuts.activate_watermark(KS, 3, F)
-    assert cuts.watermarks_of(KS, [0, 3, 9]) == [0, F, 0]
-
-
-def test_a_fence_asked_while_a_floor_is_on_its_way_does_not_undo_it() -> None:
-    cuts = fenced()
-    cuts.request_watermark(KS, 3, F)
-    fact = cuts.raise_fence(KS, 3, S + 1)
-    assert fact is not None
-    again = GCWatermarks({metadata.group_key(metadata.GC_STATE, KS, 3): fact})
-    assert (again.fence(KS, 3), again.watermark(KS, 3)) == (S + 1, F)
-
-
-def test_a_sweep_that_did_not_end_is_remembered() -> None:
-    cuts = fenced(floor=F)
-    assert cuts.groups_to_purge() == [(KS, 3)]
-    fact = cuts.record_purge(KS, 3, F)
-    assert cuts.groups_to_purge() == []
-    assert (
-        GCWatermarks({metadata.group_key(metadata.GC_STATE, KS, 3): fact}).groups_to_purge() == []
+    source_watermarks = None if source_watermark is None else [source_watermark]
+    return (
+        watermarks.fences_for(KS, [group], [record], source_watermarks, from_former_replica=former)
+        is not None
     )
-    fact = cuts.request_watermark(KS, 3, S)
-    assert fact is not None
-    assert GCWatermarks({metadata.group_key(metadata.GC_STATE, KS, 3): fact}).groups_to_purge() == [
-        (KS, 3)
-    ]
 
 
-def test_a_floor_is_heard_only_where_the_own_fence_was_part_of_its_proof() -> None:
-    cuts = fenced()
+def test_without_a_fence_no_write_is_rejected() -> None:
+    watermarks = GCWatermarks({})
+    assert watermarks.watermarks_of(KS, [3]) is None
+    assert not rejects(watermarks, put(1))
+
+
+def test_a_fence_rejects_writes_up_to_its_timestamp_in_its_own_group_only() -> None:
+    watermarks = fenced()
+    assert rejects(watermarks, put(2_000))
+    assert not rejects(watermarks, put(2_001))
+    assert not rejects(watermarks, put(1), group=2)
+    assert not rejects(watermarks, put(1), group=4)
+    assert watermarks.fences_for(KS + 1, [3], [put(1)], None) is None
+
+
+def test_a_register_that_was_never_written_is_not_checked() -> None:
+    watermarks = fenced()
+    assert not rejects(watermarks, make_value_record(b"k", b"v", make_timestamp(2_001), 1))
+    assert not rejects(watermarks, make_expiry_record(b"k", 9, make_timestamp(2_001), 1))
+    assert rejects(watermarks, make_value_record(b"k", b"v", make_timestamp(2_000), 1))
+    assert rejects(watermarks, make_expiry_record(b"k", 9, make_timestamp(2_000), 1))
+
+
+def test_a_record_from_a_replica_with_an_equal_or_higher_watermark_is_accepted() -> None:
+    assert not rejects(fenced(), put(1), source_watermark=0)
+    watermarks = fenced(watermark=WATERMARK)
+    assert not rejects(watermarks, put(1), source_watermark=WATERMARK)
+    assert rejects(watermarks, put(1), source_watermark=0)
+    assert not rejects(watermarks, put(1), source_watermark=FENCE)
+
+
+def test_a_record_from_a_former_replica_is_accepted_only_while_no_gc_can_be_running() -> None:
+    watermarks = fenced(watermark=FENCE)
+    assert not rejects(watermarks, put(1), source_watermark=FENCE, former=True)
+    assert rejects(fenced(watermark=WATERMARK), put(1), source_watermark=WATERMARK, former=True)
+    assert rejects(watermarks, put(1), source_watermark=WATERMARK, former=True)
+
+
+def test_the_fence_and_the_watermark_never_decrease() -> None:
+    watermarks = fenced(watermark=WATERMARK)
+    assert watermarks.raise_fence(KS, 3, FENCE - 1) is None
+    assert watermarks.request_watermark(KS, 3, WATERMARK - 1) is None
+    watermarks.activate_watermark(KS, 3, WATERMARK - 1)
+    assert watermarks.fence(KS, 3) == FENCE
+    assert watermarks.watermark(KS, 3) == WATERMARK
+
+
+def test_a_watermark_is_active_only_once_it_is_durable() -> None:
+    watermarks = fenced()
+    assert watermarks.request_watermark(KS, 3, WATERMARK) is not None
+    assert watermarks.watermark(KS, 3) == 0
+    assert watermarks.watermarks_of(KS, [3]) is None
+    watermarks.activate_watermark(KS, 3, WATERMARK)
+    assert watermarks.watermarks_of(KS, [0, 3, 9]) == [0, WATERMARK, 0]
+
+
+def test_raising_the_fence_keeps_a_watermark_that_is_still_being_written() -> None:
+    watermarks = fenced()
+    watermarks.request_watermark(KS, 3, WATERMARK)
+    stored = watermarks.raise_fence(KS, 3, FENCE + 1)
+    assert stored is not None
+    reloaded = GCWatermarks({metadata.group_key(metadata.GC_STATE, KS, 3): stored})
+    assert (reloaded.fence(KS, 3), reloaded.watermark(KS, 3)) == (FENCE + 1, WATERMARK)
+
+
+def test_an_unfinished_purge_is_resumed_after_a_restart() -> None:
+    watermarks = fenced(watermark=WATERMARK)
+    assert watermarks.groups_to_purge() == [(KS, 3)]
+    stored = watermarks.record_purge(KS, 3, WATERMARK)
+    assert watermarks.groups_to_purge() == []
+    assert (
+        GCWatermarks({metadata.group_key(metadata.GC_STATE, KS, 3): stored}).groups_to_purge() == []
+    )
+    stored = watermarks.request_watermark(KS, 3, FENCE)
+    assert stored is not None
+    assert GCWatermarks(
+        {metadata.group_key(metadata.GC_STATE, KS, 3): stored}
+    ).groups_to_purge() == [(KS, 3)]
+
+
+def test_a_peer_watermark_above_the_local_fence_is_ignored() -> None:
+    watermarks = fenced()
     calls: list[None] = []
-    cuts.subscribe(lambda: calls.append(None))
-    cuts.observe_peer_watermark(KS, 3, S + 1)
-    cuts.observe_peer_watermark(KS, 4, F)
-    assert cuts.peer_watermarks == {}
-    cuts.observe_peer_watermark(KS, 3, F)
-    cuts.observe_peer_watermark(KS, 3, S)
-    cuts.observe_peer_watermark(KS, 3, F)
-    assert cuts.peer_watermarks == {(KS, 3): S}
+    watermarks.subscribe(lambda: calls.append(None))
+    watermarks.observe_peer_watermark(KS, 3, FENCE + 1)
+    watermarks.observe_peer_watermark(KS, 4, WATERMARK)
+    assert watermarks.peer_watermarks == {}
+    watermarks.observe_peer_watermark(KS, 3, WATERMARK)
+    watermarks.observe_peer_watermark(KS, 3, FENCE)
+    watermarks.observe_peer_watermark(KS, 3, WATERMARK)
+    assert watermarks.peer_watermarks == {(KS, 3): FENCE}
     assert len(calls) == 1
 
 
-def test_a_floor_that_becomes_durable_after_its_group_was_left_is_not_in_force() -> None:
-    cuts = fenced()
-    cuts.request_watermark(KS, 3, F)
-    cuts.remove_group(KS, 3)
-    cuts.activate_watermark(KS, 3, F)
-    assert cuts.watermark(KS, 3) == 0
-    assert cuts.watermarks_of(KS, [3]) is None
+def test_a_watermark_is_not_activated_after_its_group_was_removed() -> None:
+    watermarks = fenced()
+    watermarks.request_watermark(KS, 3, WATERMARK)
+    watermarks.remove_group(KS, 3)
+    watermarks.activate_watermark(KS, 3, WATERMARK)
+    assert watermarks.watermark(KS, 3) == 0
+    assert watermarks.watermarks_of(KS, [3]) is None
 
 
-def test_a_keyspace_that_is_no_more_leaves_nothing() -> None:
-    cuts = fenced(floor=F)
-    assert cuts.remove_keyspace(KS) == [metadata.group_key(metadata.GC_STATE, KS, 3)]
-    assert not stops(cuts, put(1))
-    assert cuts.watermark(KS, 3) == 0
-    assert cuts.groups_to_purge() == []
+def test_removing_a_keyspace_removes_all_its_state() -> None:
+    watermarks = fenced(watermark=WATERMARK)
+    assert watermarks.remove_keyspace(KS) == [metadata.group_key(metadata.GC_STATE, KS, 3)]
+    assert not rejects(watermarks, put(1))
+    assert watermarks.watermark(KS, 3) == 0
+    assert watermarks.groups_to_purge() == []

@@ -1,4 +1,4 @@
-"""A clean mark is gone before or with the group's next write; all writes are seen to settle."""
+"""Merkle checkpoints are deleted before a group's next write, and callers can wait for writes."""
 
 from collections.abc import Callable
 
@@ -10,18 +10,20 @@ KS = 0xAB
 
 
 class Store:
-    """Takes what is asked, and answers when told to."""
+    """A fake store that records the operations and completes them when the test says so."""
 
     def __init__(self) -> None:
-        self.asked: list[object] = []
+        self.operations: list[object] = []
         self.waiting: list[Callable[[object], None]] = []
 
-    def ask(self, operation: object, then: Callable[[object], None], deadline_ms: int) -> None:
+    def send(
+        self, operation: object, on_result: Callable[[object], None], deadline_ms: int
+    ) -> None:
         assert not deadline_ms
-        self.asked.append(operation)
-        self.waiting.append(then)
+        self.operations.append(operation)
+        self.waiting.append(on_result)
 
-    def answer(self) -> None:
+    def complete_next(self) -> None:
         self.waiting.pop(0)(None)
 
 
@@ -30,78 +32,78 @@ def write(*groups: int) -> MergeRecords:
     return MergeRecords(KS, list(groups), records)
 
 
-def ignore(reply: object) -> None:
-    del reply
+def ignore(result: object) -> None:
+    del result
 
 
-def test_the_marks_of_written_groups_end_once_and_right_before_the_write() -> None:
+def test_a_checkpoint_is_deleted_once_directly_before_the_first_write_to_its_group() -> None:
     store = Store()
-    writes = PendingWrites(store.ask)
+    writes = PendingWrites(store.send)
     writes.record_checkpoint(KS, 3)
     writes.record_checkpoint(KS, 4)
     writes.submit(write(5), ignore)
     writes.submit(write(3, 5, 3), ignore)
     writes.submit(write(3), ignore)
     names = [f"merkle_checkpoint/{KS:016x}/3", f"merkle_checkpoint/{KS:016x}/4"]
-    assert store.asked == [write(5), PutMetadata({names[0]: None}), write(3, 5, 3), write(3)]
+    assert store.operations == [write(5), PutMetadata({names[0]: None}), write(3, 5, 3), write(3)]
     assert (writes.has_checkpoint(KS, 3), writes.has_checkpoint(KS, 4)) == (False, True)
-    drop = PurgeRecords(KS, [4], [b"k"], [1])
-    writes.submit(drop, ignore)
-    assert store.asked[4:] == [PutMetadata({names[1]: None}), drop]
+    purge = PurgeRecords(KS, [4], [b"k"], [1])
+    writes.submit(purge, ignore)
+    assert store.operations[4:] == [PutMetadata({names[1]: None}), purge]
 
 
-def test_marks_of_another_keyspace_stay() -> None:
+def test_checkpoints_of_another_keyspace_are_kept() -> None:
     store = Store()
-    writes = PendingWrites(store.ask)
+    writes = PendingWrites(store.send)
     writes.record_checkpoint(KS + 1, 3)
     writes.submit(write(3), ignore)
-    assert store.asked == [write(3)]
+    assert store.operations == [write(3)]
 
 
-def test_settled_comes_when_everything_asked_before_is_reported() -> None:
+def test_a_waiter_is_called_when_all_earlier_changes_are_complete() -> None:
     store = Store()
-    writes = PendingWrites(store.ask)
+    writes = PendingWrites(store.send)
     log: list[str] = []
-    writes.after_pending(lambda: log.append("nothing under way"))
+    writes.after_pending(lambda: log.append("idle"))
     writes.submit(write(1), lambda _: log.append("one"))
     writes.submit(write(2), lambda _: log.append("two"))
-    writes.after_pending(lambda: log.append("settled"))
+    writes.after_pending(lambda: log.append("waiter"))
     writes.submit(write(3), lambda _: log.append("three"))
     for _ in range(3):
-        store.answer()
-    assert log == ["nothing under way", "one", "two", "settled", "three"]
+        store.complete_next()
+    assert log == ["idle", "one", "two", "waiter", "three"]
 
 
-def test_who_waits_does_not_wait_for_the_rest_of_what_was_asked_later() -> None:
-    """Large changes that overlap are answered in parts, so that one is always under way."""
+def test_a_waiter_does_not_wait_for_changes_that_were_submitted_later() -> None:
+    """Large changes complete in parts. If they overlap, one of them is always in progress."""
     store = Store()
-    writes = PendingWrites(store.ask)
+    writes = PendingWrites(store.send)
     log: list[str] = []
-    left = dict.fromkeys(("early", "late"), 3)
+    parts_left = dict.fromkeys(("early", "late"), 3)
 
     def change(name: str) -> None:
-        def answered(_: object) -> MergeRecords | None:
-            left[name] -= 1
-            return write(1) if left[name] else None
+        def on_result(_: object) -> MergeRecords | None:
+            parts_left[name] -= 1
+            return write(1) if parts_left[name] else None
 
-        writes.submit(write(1, 1, 1), answered)
+        writes.submit(write(1, 1, 1), on_result)
 
     change("early")
-    writes.after_pending(lambda: log.append("settled"))
+    writes.after_pending(lambda: log.append("waiter"))
     change("late")
     for _ in range(4):
         assert not log
         assert not writes.is_idle(KS, 1)
-        store.answer()
-    store.answer()
-    assert (left, log) == ({"early": 0, "late": 1}, ["settled"])
+        store.complete_next()
+    store.complete_next()
+    assert (parts_left, log) == ({"early": 0, "late": 1}, ["waiter"])
     assert not writes.is_idle(KS, 1)
-    store.answer()
+    store.complete_next()
     assert writes.is_idle(KS, 1)
 
 
-def test_a_group_was_written_since_a_number_if_its_last_change_is_behind_it() -> None:
-    writes = PendingWrites(Store().ask)
+def test_written_since_compares_with_the_last_change_of_the_group() -> None:
+    writes = PendingWrites(Store().send)
     writes.submit(write(1, 2), ignore)
     number = writes.submitted
     writes.submit(write(2), ignore)
@@ -109,13 +111,13 @@ def test_a_group_was_written_since_a_number_if_its_last_change_is_behind_it() ->
     assert [writes.written_since(KS, group, number) for group in (1, 2, 3)] == [False, True, False]
 
 
-def test_a_group_is_reported_once_its_last_change_is() -> None:
+def test_a_group_is_idle_once_its_last_change_is_complete() -> None:
     store = Store()
-    writes = PendingWrites(store.ask)
+    writes = PendingWrites(store.send)
     writes.submit(write(1, 2), ignore)
     writes.submit(write(2), ignore)
     assert [writes.is_idle(KS, group) for group in (1, 2, 3)] == [False, False, True]
-    store.answer()
+    store.complete_next()
     assert [writes.is_idle(KS, group) for group in (1, 2)] == [True, False]
-    store.answer()
+    store.complete_next()
     assert writes.is_idle(KS, 2)

@@ -1,7 +1,4 @@
-"""Who left a group answers for it as long as it can know what it held.
-
-Which replicas and quorums the keys of a request have.
-"""
+"""The replicas and quorums of a request's keys, and the groups that a former replica still serves."""
 
 from msgspec.structs import replace
 
@@ -26,46 +23,46 @@ from tests.support.cluster import Cluster
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 
 
-def placed(*replicas: NodeId, moving: bool = True) -> Placement:
-    """Return a keyspace of one group as n3 sees it, which n3 has left or not."""
+def placement_on(*replicas: NodeId, in_transition: bool = True) -> Placement:
+    """Return the placement, as n3 sees it, of a keyspace with one group on the given replicas."""
     members = [Member(node, "127.0.0.1:1") for node in (N1, N2, N3)]
     (keyspace,) = first_layout(members, [KeyspaceSettings("default", groups=1)]).keyspaces
-    moves = (ReplicaTransition(0, 2, (N1, N2, N3), 2),) if moving else ()
-    return Placement(replace(keyspace, placement=(replicas,), transitions=moves), N3)
+    transitions = (ReplicaTransition(0, 2, (N1, N2, N3), 2),) if in_transition else ()
+    return Placement(replace(keyspace, placement=(replicas,), transitions=transitions), N3)
 
 
-def left(fact: bytes = b"") -> tuple[FormerGroups, tuple[int, int]]:
-    groups, where = FormerGroups({}), (placed(N1, N2).keyspace_id, 0)
-    groups.pending[where] = fact
-    return groups, where
+def former_groups_with(marker: bytes = b"") -> tuple[FormerGroups, tuple[int, int]]:
+    groups, group_id = FormerGroups({}), (placement_on(N1, N2).keyspace_id, 0)
+    groups.pending[group_id] = marker
+    return groups, group_id
 
 
-def test_a_group_of_two_is_answered_for_when_it_is_empty_until_it_has_come_to_rest() -> None:
-    groups, where = left()
-    shrunk = placed(N1, N2)
+def test_an_emptied_group_of_two_replicas_is_served_until_its_transition_ends() -> None:
+    groups, group_id = former_groups_with()
+    shrunk = placement_on(N1, N2)
     assert groups.can_serve(shrunk, 0)
-    groups.mark_emptied(where)
+    groups.mark_emptied(group_id)
     assert not groups.pending
     assert groups.can_serve(shrunk, 0)
-    assert not groups.can_serve(placed(N1, N2, moving=False), 0)
-    groups.prune({where[0]: placed(N1, N2, N3)})
+    assert not groups.can_serve(placement_on(N1, N2, in_transition=False), 0)
+    groups.prune({group_id[0]: placement_on(N1, N2, N3)})
     assert not groups.can_serve(shrunk, 0)
 
 
-def test_who_forgot_something_of_a_group_never_answers_for_it() -> None:
+def test_a_node_that_lost_data_of_a_group_never_serves_it() -> None:
     assert FormerGroups({(1, 2): {}}).initial_marker((1, 2)) == metadata.WAS_RECOVERING
-    for fact in (metadata.WAS_RECOVERING, metadata.LOST_CORRUPT_ROW):
-        groups, where = left(fact)
-        assert not groups.can_serve(placed(N1, N2), 0)
-        groups.mark_emptied(where)
-        assert not groups.can_serve(placed(N1, N2), 0)
-    assert not FormerGroups({}).can_serve(placed(N1, N2), 0)
+    for marker in (metadata.WAS_RECOVERING, metadata.LOST_CORRUPT_ROW):
+        groups, group_id = former_groups_with(marker)
+        assert not groups.can_serve(placement_on(N1, N2), 0)
+        groups.mark_emptied(group_id)
+        assert not groups.can_serve(placement_on(N1, N2), 0)
+    assert not FormerGroups({}).can_serve(placement_on(N1, N2), 0)
 
 
 def context(nodes: int = 3, **settings: object) -> Context:
-    it = Cluster(nodes, **settings).nodes["n1"].context  # type: ignore[arg-type]
-    it.runtime.effects.clear()
-    return it
+    ctx = Cluster(nodes, **settings).nodes["n1"].context  # type: ignore[arg-type]
+    ctx.runtime.effects.clear()
+    return ctx
 
 
 def test_placement_splits_keys_by_their_replicas_in_order() -> None:
@@ -84,22 +81,22 @@ def test_placement_splits_keys_by_their_replicas_in_order() -> None:
     assert sorted(seen) == list(range(200))
 
 
-def test_keys_of_one_hash_tag_share_their_group_where_the_keyspace_says_so() -> None:
+def test_keys_with_the_same_hash_tag_share_a_group_if_hash_tags_are_enabled() -> None:
     tagged, plain = (context(hash_tags=tags).topology.by_name["default"] for tags in (True, False))
     keys = [b"{user}:%d" % i for i in range(50)]
     assert len(set(tagged.groups_of(keys))) == 1
     assert len(set(plain.groups_of(keys))) > 1
 
 
-def test_keys_of_groups_on_the_move_need_a_majority_of_their_replicas() -> None:
+def test_keys_of_groups_in_transition_need_a_majority_of_their_replicas() -> None:
     keyspace = Cluster().nodes["n1"].context.topology.by_name["default"].keyspace
     four = (*keyspace.placement[0], NodeId("n4"))
-    moving = replace(
+    in_transition = replace(
         keyspace,
         placement=(four, *keyspace.placement[1:]),
         transitions=(ReplicaTransition(0, 2, keyspace.placement[0], 2),),
     )
-    placement = Placement(moving, NodeId("n1"))
+    placement = Placement(in_transition, NodeId("n1"))
     assert not placement.uniform
     assert placement.quorums_of(0) == Quorums(4, 3, 3)
     assert placement.quorums_of(1) == Quorums(3, 2, 2)

@@ -1,8 +1,4 @@
-"""Claims about `dynakv.node.state.throttle`: background work has its share, and only beside
-requests.
-
-Claims about `dynakv.node.state.throttle`: one at a time, in order, and a few wait.
-"""
+"""Background work pauses only while clients are being served, and serial jobs run one at a time."""
 
 from functools import partial
 
@@ -19,29 +15,29 @@ from tests.support.repair import give, keys_of, keyspace_of, stamped
 GROUP = 5
 
 
-def test_a_piece_rests_so_long_that_it_had_its_share_of_the_time() -> None:
-    courtesy = BackgroundThrottle(20)
-    piece = courtesy.begin(1_000)
-    courtesy.requests += 10
-    assert courtesy.pause_ms(piece, 1_100) == 400
-    assert courtesy.pause_ms(piece, 1_000) == 0
+def test_the_pause_after_a_unit_of_work_matches_the_duty_cycle() -> None:
+    throttle = BackgroundThrottle(20)
+    unit = throttle.begin(1_000)
+    throttle.requests += 10
+    assert throttle.pause_ms(unit, 1_100) == 400
+    assert throttle.pause_ms(unit, 1_000) == 0
     assert BackgroundThrottle(100).pause_ms((0, -10), 100) == 0
-    courtesy.requests += 1_000_000
-    assert courtesy.pause_ms(piece, 1_000_000) == limits.repair.THROTTLE_PAUSE_MS_MAX
+    throttle.requests += 1_000_000
+    assert throttle.pause_ms(unit, 1_000_000) == limits.repair.THROTTLE_PAUSE_MS_MAX
 
 
-def test_where_hardly_anybody_asks_nothing_rests() -> None:
-    courtesy = BackgroundThrottle(20)
-    piece = courtesy.begin(0)
-    assert courtesy.pause_ms(piece, 5_000) == 0
-    courtesy.requests += 5 * limits.repair.IDLE_REQUESTS_PER_S
-    assert courtesy.pause_ms(piece, 5_000) == 0
-    courtesy.requests += 1
-    assert courtesy.pause_ms(piece, 5_000) > 0
+def test_an_almost_idle_node_does_not_pause() -> None:
+    throttle = BackgroundThrottle(20)
+    unit = throttle.begin(0)
+    assert throttle.pause_ms(unit, 5_000) == 0
+    throttle.requests += 5 * limits.repair.IDLE_REQUESTS_PER_S
+    assert throttle.pause_ms(unit, 5_000) == 0
+    throttle.requests += 1
+    assert throttle.pause_ms(unit, 5_000) > 0
 
 
 def session_ms(*, requests: int) -> int:
-    """Return how long after its last page a session ends that had to wait 100 ms for its peer."""
+    """Return the pause after the last page of a repair session that waited 100 ms for its peer."""
     cluster = Cluster(2, replicas=2, config={"cache_bytes_max": 0, "repair_duty_cycle_percent": 20})
     (key,) = keys_of(cluster, GROUP, 1)
     give(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
@@ -53,19 +49,19 @@ def session_ms(*, requests: int) -> int:
         cluster.put(b"other", b"v")
     cluster.pass_ms(100)
     cluster.release("n2")
-    began_ms = cluster.now.mono_ms
+    started_ms = cluster.now.mono_ms
     while not ended:
         cluster.pass_ms(10)
-    return cluster.now.mono_ms - began_ms
+    return cluster.now.mono_ms - started_ms
 
 
-def test_a_comparison_lets_requests_go_first() -> None:
+def test_a_repair_session_pauses_if_clients_were_served_meanwhile() -> None:
     assert session_ms(requests=0) == 0
     assert session_ms(requests=1) == 0
     assert session_ms(requests=2) == 400
 
 
-def test_a_damaged_row_that_only_repairs_have_read_is_healed() -> None:
+def test_a_corrupt_row_that_only_anti_entropy_has_read_is_repaired() -> None:
     cluster = Cluster(config={"repair": True, "corruption_repair_delay_ms": 1_000})
     (key,) = keys_of(cluster, GROUP, 1)
     for node in ("n2", "n3"):
@@ -79,33 +75,33 @@ def test_a_damaged_row_that_only_repairs_have_read_is_healed() -> None:
     assert row_of(cluster, "n2", key) == cached
 
 
-def test_what_repairs_read_leaves_the_cache_to_requests() -> None:
+def test_repair_reads_do_not_fill_the_cache() -> None:
     cluster = Cluster(2, replicas=2)
     (key,) = keys_of(cluster, GROUP, 1)
     give(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
     cluster.restart("n2")
     cache = cluster.nodes["n2"].context.store.cache
     keyspace = cluster.layout.keyspaces[0]
-    load = ReplicaReadRequest(int(keyspace.keyspace_id), keyspace.epoch, [key], for_repair=True)
-    (reply,) = cluster.request(load, "n2")
+    read = ReplicaReadRequest(int(keyspace.keyspace_id), keyspace.epoch, [key], for_repair=True)
+    (reply,) = cluster.request(read, "n2")
     assert isinstance(reply, ReplicaReadResponse)
     assert reply.records[0] is not None
     assert len(cache) == 0
-    cluster.request(replace(load, for_repair=False), "n2")
+    cluster.request(replace(read, for_repair=False), "n2")
     assert len(cache) == 1
 
 
-def test_counts_take_turns_and_too_many_are_refused() -> None:
-    turns = SerialQueue()
-    began: list[int] = []
-    taken = [
-        turns.submit(partial(began.append, i))
+def test_serial_jobs_run_one_at_a_time_and_excess_jobs_are_rejected() -> None:
+    queue = SerialQueue()
+    started: list[int] = []
+    accepted = [
+        queue.submit(partial(started.append, i))
         for i in range(limits.coordinator.COUNTS_WAITING_MAX + 2)
     ]
-    assert taken == [True] * (limits.coordinator.COUNTS_WAITING_MAX + 1) + [False]
-    assert began == [0]
-    for _ in taken:
-        turns.finish()
-    assert began == list(range(limits.coordinator.COUNTS_WAITING_MAX + 1))
-    assert turns.submit(partial(began.append, 99))
-    assert began[-1] == 99
+    assert accepted == [True] * (limits.coordinator.COUNTS_WAITING_MAX + 1) + [False]
+    assert started == [0]
+    for _ in accepted:
+        queue.finish()
+    assert started == list(range(limits.coordinator.COUNTS_WAITING_MAX + 1))
+    assert queue.submit(partial(started.append, 99))
+    assert started[-1] == 99
