@@ -22,7 +22,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dynakv.cli.common.connection import Connection
+from dynakv.cli.common.connection import AdminConnection
 from dynakv.server.ports import HOST, free_ports
 from dynakv.v1 import ring_pb2
 from loadtest.harness.client_load import LoadGenerator, LoadResult, LoadSpec, connect, preload_keys
@@ -125,7 +125,7 @@ async def measure(endpoints: list[str], load: LoadSpec, phase_s: float) -> list[
 
 
 async def _get_ring_state(endpoints: list[str]) -> ring_pb2.GetRingStateResponse:
-    async with Connection(endpoints) as connection:
+    async with AdminConnection(endpoints) as connection:
         return await connection.ring_state()
 
 

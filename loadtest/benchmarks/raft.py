@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from dynakv import AsyncClient
-from dynakv.cli.common.connection import Connection
+from dynakv.cli.common.connection import AdminConnection
 from dynakv.errors import DynaKVError
 from dynakv.v1 import raft_pb2 as pb
 from loadtest.harness import systems
@@ -45,7 +45,7 @@ def print_json(**fields: object) -> None:
 async def list_groups(address: str) -> list[pb.RaftGroup]:
     """Return a node's Raft groups of the default keyspace, or [] if the node does not respond."""
     with contextlib.suppress(DynaKVError):
-        async with Connection([address]) as connection:
+        async with AdminConnection([address]) as connection:
             request = pb.ListRaftGroupsRequest()
             response: pb.ListRaftGroupsResponse = await connection.administer(
                 "ListRaftGroups", request, 500

@@ -21,7 +21,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from dynakv.cli.common.connection import Connection
+from dynakv.cli.common.connection import AdminConnection
 from dynakv.v1 import tasks_pb2 as pb
 from loadtest.harness import raw_clients, raw_load, systems
 from loadtest.harness.raw_load import Workload
@@ -34,13 +34,13 @@ MODES: Final = ("paused", "comparing")
 async def set_repair_paused(system: System, *, paused: bool) -> None:
     """Pause or resume scheduled repair on all nodes."""
     for address in system.grpc_addresses:
-        async with Connection([address]) as connection:
+        async with AdminConnection([address]) as connection:
             await connection.pause_repair(paused=paused)
 
 
 async def repair_repeatedly(address: str, every_s: float, tasks: list[pb.Task]) -> None:
     """Start a repair on one node every `every_s` seconds, and collect the finished `tasks`."""
-    async with Connection([address]) as connection:
+    async with AdminConnection([address]) as connection:
         while True:
             due = raw_clients.clock() + every_s
             task_ids = set((await connection.start_repair("", None)).task_ids)

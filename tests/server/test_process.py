@@ -15,7 +15,7 @@ from pathlib import Path
 import orjson
 import pytest
 
-from dynakv.cli.common.connection import Connection, Reach, Version
+from dynakv.cli.common.connection import AdminConnection, Reach, Version
 from dynakv.cli.demo import cluster
 from dynakv.cli.demo.cluster import DemoNode
 from dynakv.errors import DynaKVError, UnknownOutcomeError
@@ -112,7 +112,7 @@ async def outcome_of_put_under_way(
     nodes: list[RunningNode], then: Callable[[], Awaitable[None]]
 ) -> BaseException | Version:
     """Return what becomes of a put that waits for a stopped peer while `then` happens."""
-    async with Connection([nodes[0].endpoint]) as connection:
+    async with AdminConnection([nodes[0].endpoint]) as connection:
         async with asyncio.timeout(WITHIN_S):
             while isinstance(await settled(connection), DynaKVError):  # noqa: ASYNC110
                 await asyncio.sleep(0.02)
@@ -124,7 +124,7 @@ async def outcome_of_put_under_way(
         return await put
 
 
-async def settled(connection: Connection) -> BaseException | Version:
+async def settled(connection: AdminConnection) -> BaseException | Version:
     try:
         return await connection.put(b"k", b"v", Reach())
     except DynaKVError as error:

@@ -8,7 +8,7 @@ from typing import Any
 
 import grpc
 
-from dynakv.cli.common.fanout import Reply, Survey
+from dynakv.cli.common.fanout import ClusterReplies, NodeReply
 from dynakv.v1 import (
     keyspaces_pb2,
     raft_pb2,
@@ -63,14 +63,14 @@ def status(node: str, **fields: Any) -> pb.GetNodeStatusResponse:
     return found
 
 
-def healthy(count: int = 3) -> dict[str, Reply]:
+def healthy(count: int = 3) -> dict[str, NodeReply]:
     """Return what all nodes of a cluster answer, by address."""
     names = [f"n{i}" for i in range(1, count + 1)]
-    return {f"{name}:1": Reply(state(count, name), status(name), 1.25) for name in names}
+    return {f"{name}:1": NodeReply(state(count, name), status(name), 1.25) for name in names}
 
 
-def survey_of(replies: dict[str, Reply]) -> Survey:
-    return Survey(["n1:1"], replies, 1_200)
+def survey_of(replies: dict[str, NodeReply]) -> ClusterReplies:
+    return ClusterReplies(["n1:1"], replies, 1_200)
 
 
 class Node(ClientPortServicer):

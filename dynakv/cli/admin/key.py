@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 
 from dynakv.cli.common import formats
-from dynakv.cli.common.tables import GREEN, RED, YELLOW, columns, painted
+from dynakv.cli.common.tables import GREEN, RED, YELLOW, align_columns, colorize
 from dynakv.core.topology.layout import group_shift, token_of
 from dynakv.errors import UsageError
 from dynakv.v1 import node_status_pb2 as pb
@@ -113,7 +113,7 @@ def view(key: bytes, where: Place, answers: Mapping[str, pb.InspectKeyResponse |
     silent = all(replica.state == "silent" for replica in replicas)
     return KeyView(
         verdict=_verdict(where, replicas, newest),
-        key=formats.shown(key),
+        key=formats.escape_bytes(key),
         keyspace=where.keyspace,
         token=f"{where.token:016x}",
         group=where.group,
@@ -137,14 +137,16 @@ def as_table(shown: KeyView, *, color: bool) -> str:
         if r.error:
             rows.append([r.node, r.address or "?", r.state, r.error])
             continue
-        expires = formats.moment(r.expires_at_ms) if r.expires_at_ms else "-"
+        expires = formats.format_time(r.expires_at_ms) if r.expires_at_ms else "-"
         size = f"{r.value_bytes:,}" if r.holds in ("value", "expired") else "-"
         cells = [r.holds, size, r.stamp or "-", expires, r.checksum or "-"]
         rows.append([r.node, r.address, r.state, *cells])
-    head, *lines = columns(rows, right={4})
+    head, *lines = align_columns(rows, right={4})
     if color:
         paired = zip(lines, shown.replicas, strict=True)
-        lines = [line.replace(r.state, painted(r.state, _COLORS[r.state]), 1) for line, r in paired]
+        lines = [
+            line.replace(r.state, colorize(r.state, _COLORS[r.state]), 1) for line, r in paired
+        ]
     quorums = f"N={shown.n}, Rq={shown.rq}, Wq={shown.wq}"
     where = (
         f"token {shown.token}, shard group {shown.group} of keyspace {shown.keyspace}, {quorums}"
@@ -215,4 +217,4 @@ def _expiry_stamp(answer: pb.InspectKeyResponse) -> Stamp:
 
 
 def _shown(stamp: Stamp) -> str:
-    return formats.stamp(*stamp) if stamp != (0, 0) else ""
+    return formats.format_stamp(*stamp) if stamp != (0, 0) else ""

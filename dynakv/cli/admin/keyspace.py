@@ -10,8 +10,8 @@ import msgspec
 
 from dynakv import limits
 from dynakv.cli.common import formats, terminal
-from dynakv.cli.common.connection import Connection
-from dynakv.cli.common.tables import columns
+from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.tables import align_columns
 from dynakv.client.keyspaces import KeyspaceInfo, KeyspaceList, decode_keyspace_list
 from dynakv.client.settings import endpoints as chosen
 from dynakv.core.topology.layout import Mode
@@ -31,15 +31,15 @@ def ttl(text: str | None) -> timedelta | None:
         return None
     if text.strip() == "0":
         return timedelta(0)
-    return timedelta(milliseconds=formats.ttl_ms(text, "--default-ttl"))
+    return timedelta(milliseconds=formats.parse_ttl_ms(text, "--default-ttl"))
 
 
 def change(endpoints: str | None, method: str, request: Any, timeout: str) -> int:
     """Send a change, say on stdout what it made, and return the exit code."""
-    timeout_ms = formats.duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
+    timeout_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
 
     async def send() -> Any:
-        async with Connection(chosen(endpoints)) as connection:
+        async with AdminConnection(chosen(endpoints)) as connection:
             if method == "CreateKeyspace" and request.replicas:
                 await _say_if_fewer(connection, request.replicas)
             return await connection.administer(method, request, timeout_ms)
@@ -47,7 +47,7 @@ def change(endpoints: str | None, method: str, request: Any, timeout: str) -> in
     try:
         reply = asyncio.run(send())
     except UnknownOutcomeError as error:
-        return terminal.complain("dynakv-admin", error, {UnknownOutcomeError: EXIT_UNKNOWN})
+        return terminal.report_error("dynakv-admin", error, {UnknownOutcomeError: EXIT_UNKNOWN})
     print(
         f"keyspace {request.name} {_DONE[method]}: layout epoch {reply.epoch},"
         f" id {reply.keyspace_id:016x}"
@@ -55,12 +55,14 @@ def change(endpoints: str | None, method: str, request: Any, timeout: str) -> in
     return 0
 
 
-async def _say_if_fewer(connection: Connection, replicas: int) -> None:
+async def _say_if_fewer(connection: AdminConnection, replicas: int) -> None:
     """Say how many copies there will be, if not as many as are wanted."""
     members = (await connection.ring_state()).members
     n = sum(member.weight > 0 for member in members)
     if n < replicas:
-        terminal.say(f"{replicas} copies are wanted, {n} in effect until more nodes hold data")
+        terminal.print_stderr(
+            f"{replicas} copies are wanted, {n} in effect until more nodes hold data"
+        )
 
 
 def fetch(endpoints: str | None) -> KeyspaceList:
@@ -70,7 +72,7 @@ def fetch(endpoints: str | None) -> KeyspaceList:
     """
 
     async def ask() -> KeyspaceList:
-        async with Connection(chosen(endpoints)) as connection:
+        async with AdminConnection(chosen(endpoints)) as connection:
             request = keyspaces_pb2.ListKeyspacesRequest()
             for looks_left in reversed(range(_LOOKS)):
                 found = decode_keyspace_list(await connection.administer("ListKeyspaces", request))
@@ -100,12 +102,12 @@ def as_table(found: KeyspaceList) -> str:
         identity = f"{k.keyspace_id:016x}"
         defaults = [_level(k), _ttl(k)]
         rows.append([k.name, k.mode, replicas, str(k.groups), *defaults, number, identity])
-    return "\n".join([_agreement(found), "", *columns(rows, right={2, 3, 5, 6})])
+    return "\n".join([_agreement(found), "", *align_columns(rows, right={2, 3, 5, 6})])
 
 
 def as_text(k: KeyspaceInfo) -> str:
     """Return one keyspace as text for a terminal, a setting a line."""
-    return "\n".join(columns(list(_settings(k)), right=set()))
+    return "\n".join(align_columns(list(_settings(k)), right=set()))
 
 
 def as_json(found: KeyspaceList) -> str:

@@ -19,8 +19,8 @@ from typing import Any, Final
 from msgspec import Struct
 
 from dynakv.cli.common import fanout, formats, terminal
-from dynakv.cli.common.connection import Connection
-from dynakv.cli.common.tables import CLEAR, columns, nodes_as_json, repeated
+from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.tables import CLEAR, align_columns, nodes_as_json, run_repeatedly
 from dynakv.errors import UsageError
 from dynakv.v1 import tasks_pb2 as pb
 from dynakv.v1.node_status_pb2 import GetNodeStatusResponse
@@ -67,39 +67,41 @@ async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -
 
     Where the node recovers nothing and has no damaged row it says that there is nothing to accept.
     """
-    where = fanout.named(fanout.addresses(await fanout.any_state(endpoints)), [node])
+    where = fanout.select_nodes(fanout.addresses(await fanout.first_ring_state(endpoints)), [node])
 
-    async def look(connection: Connection) -> GetNodeStatusResponse:
+    async def look(connection: AdminConnection) -> GetNodeStatusResponse:
         return await connection.node_status(RECOVER_TIMEOUT_MS)
 
-    async def ask(connection: Connection) -> pb.AcceptDataLossResponse:
+    async def ask(connection: AdminConnection) -> pb.AcceptDataLossResponse:
         return await connection.accept_loss(keyspace, RECOVER_TIMEOUT_MS)
 
-    status = (await fanout.each(where, look, RECOVER_TIMEOUT_MS))[node]
+    status = (await fanout.call_each(where, look, RECOVER_TIMEOUT_MS))[node]
     if isinstance(status, str):
         return _silent(node, status)
     if not (status.recovering_groups or status.corrupt_rows):
-        terminal.say(
+        terminal.print_stderr(
             f"{node} recovers nothing and knows no damaged row: there is nothing to accept"
         )
         return 0
     for said in statements(node, keyspace, status.recovering_groups, status.corrupt_rows):
-        terminal.say(said)
+        terminal.print_stderr(said)
     if not yes:
         raise UsageError("nothing was done: say --yes to accept that")
-    accepted = (await fanout.each(where, ask, RECOVER_TIMEOUT_MS))[node]
+    accepted = (await fanout.call_each(where, ask, RECOVER_TIMEOUT_MS))[node]
     if isinstance(accepted, str):
         return _silent(node, accepted)
     if status.recovering_groups:
-        terminal.say(f"{node}: {accepted.groups:,} shard groups answer with what they hold")
+        terminal.print_stderr(
+            f"{node}: {accepted.groups:,} shard groups answer with what they hold"
+        )
     if status.corrupt_rows:
         rows = _count(accepted.corrupt_rows, "damaged row")
-        terminal.say(f"{node}: {rows} will be healed within minutes (dynakv-admin status)")
+        terminal.print_stderr(f"{node}: {rows} will be healed within minutes (dynakv-admin status)")
     return 0
 
 
 def _silent(node: str, why: str) -> int:
-    terminal.say(f"dynakv-admin: {node} did not answer: {why}")
+    terminal.print_stderr(f"dynakv-admin: {node} did not answer: {why}")
     return EXIT_FAILED
 
 
@@ -116,10 +118,10 @@ Told = dict[str, pb.ListTasksResponse | str]  # node id -> what it said, or why 
 async def of_all(where: dict[str, str], within_ms: int = WITHIN_MS) -> Told:
     """Return what each node says of its tasks, or why it says nothing."""
 
-    async def ask(connection: Connection) -> pb.ListTasksResponse:
+    async def ask(connection: AdminConnection) -> pb.ListTasksResponse:
         return await connection.tasks(within_ms)
 
-    return await fanout.each(where, ask, within_ms)
+    return await fanout.call_each(where, ask, within_ms)
 
 
 def as_table(told: Told) -> str:
@@ -136,7 +138,7 @@ def as_table(told: Told) -> str:
         if said.repair_paused:
             paused.append(node)
         rows += [_row(node, task) for task in said.tasks]
-    lines = list(columns(rows, {1, 5, 6, 7, 8})) if len(rows) > 1 else ["no tasks"]
+    lines = list(align_columns(rows, {1, 5, 6, 7, 8})) if len(rows) > 1 else ["no tasks"]
     if paused:
         lines.append(f"repair is paused on {', '.join(paused)}")
     return "\n".join([*lines, *silent])
@@ -171,12 +173,12 @@ async def show(endpoints: list[str], interval_ms: int, *, as_data: bool, clear: 
     """Print the tasks once, or every `interval_ms` for ever; 0, or 4 where no node told."""
 
     async def look() -> int:
-        told = await of_all(fanout.addresses(await fanout.any_state(endpoints)))
+        told = await of_all(fanout.addresses(await fanout.first_ring_state(endpoints)))
         text = as_json(told) if as_data else as_table(told)
         print(CLEAR + text if clear and interval_ms and not as_data else text, flush=True)
         return 4 if all(isinstance(said, str) for said in told.values()) else 0
 
-    return await repeated(look, interval_ms)
+    return await run_repeatedly(look, interval_ms)
 
 
 def _row(node: str, task: pb.Task) -> tuple[str, ...]:
@@ -189,9 +191,9 @@ def _row(node: str, task: pb.Task) -> tuple[str, ...]:
         task.subject,
         _STATES.get(task.state, "unknown"),
         f"{task.done}/{task.total}",
-        formats.size(task.bytes),
-        formats.lasting(max(1, lasted_ms)),
-        formats.lasting(task.remaining_ms) if task.remaining_ms else "",
+        formats.format_size(task.bytes),
+        formats.format_duration(max(1, lasted_ms)),
+        formats.format_duration(task.remaining_ms) if task.remaining_ms else "",
         task.reason,
     )
 
@@ -217,17 +219,17 @@ async def run(endpoints: list[str], plan: Plan) -> int:
 
     Raises UsageError where there is nothing that could be compared.
     """
-    state = await fanout.any_state(endpoints)
+    state = await fanout.first_ring_state(endpoints)
     _refuse_unfit(state, plan.keyspace)
     where = fanout.addresses(state)
-    where = fanout.named(where, plan.nodes or list(where))
+    where = fanout.select_nodes(where, plan.nodes or list(where))
     started = await _start(where, plan)
     silent = {node: said for node, said in started.items() if isinstance(said, str)}
     for node, why in silent.items():
-        terminal.say(f"dynakv-admin: {node} did not begin: {why}")
+        terminal.print_stderr(f"dynakv-admin: {node} did not begin: {why}")
     ids = {node: list(said.task_ids) for node, said in started.items() if not isinstance(said, str)}
     count = sum(map(len, ids.values()))
-    terminal.say(f"{count} comparisons begun on {len(ids)} of {len(where)} nodes")
+    terminal.print_stderr(f"{count} comparisons begun on {len(ids)} of {len(where)} nodes")
     if not plan.wait:
         return EXIT_FAILED if silent else 0
     equal = await _wait(where, ids, plan)
@@ -248,26 +250,26 @@ def _refuse_unfit(state: GetRingStateResponse, name: str) -> None:
 
 async def pause(endpoints: list[str], nodes: tuple[str, ...], *, paused: bool) -> int:
     """Pause what nodes compare by themselves, or let them go on; return 1 if not all did."""
-    where = fanout.addresses(await fanout.any_state(endpoints))
-    where = fanout.named(where, nodes or list(where))
+    where = fanout.addresses(await fanout.first_ring_state(endpoints))
+    where = fanout.select_nodes(where, nodes or list(where))
 
-    async def tell(connection: Connection) -> None:
+    async def tell(connection: AdminConnection) -> None:
         await connection.pause_repair(paused=paused, timeout_ms=WITHIN_MS)
 
-    told = await fanout.each(where, tell, WITHIN_MS)
+    told = await fanout.call_each(where, tell, WITHIN_MS)
     silent = {node: said for node, said in told.items() if isinstance(said, str)}
     for node, why in silent.items():
-        terminal.say(f"dynakv-admin: {node} was not reached: {why}")
+        terminal.print_stderr(f"dynakv-admin: {node} was not reached: {why}")
     what = "is paused" if paused else "goes on"
-    terminal.say(f"repair {what}: {len(told) - len(silent)} of {len(told)} nodes")
+    terminal.print_stderr(f"repair {what}: {len(told) - len(silent)} of {len(told)} nodes")
     return EXIT_FAILED if silent else 0
 
 
 async def _start(where: dict[str, str], plan: Plan) -> dict[str, pb.StartRepairResponse | str]:
-    async def start(connection: Connection) -> pb.StartRepairResponse:
+    async def start(connection: AdminConnection) -> pb.StartRepairResponse:
         return await connection.start_repair(plan.keyspace, plan.group, WITHIN_MS)
 
-    return await fanout.each(where, start, WITHIN_MS)
+    return await fanout.call_each(where, start, WITHIN_MS)
 
 
 async def _wait(where: dict[str, str], ids: dict[str, list[int]], plan: Plan) -> bool:
@@ -279,8 +281,10 @@ async def _wait(where: dict[str, str], ids: dict[str, list[int]], plan: Plan) ->
     while len(equal) < len(where):
         if time.monotonic() >= end:
             left = ", ".join(node for node in where if node not in equal)
-            waited = formats.lasting(plan.timeout_ms)
-            terminal.say(f"dynakv-admin: not equal within {waited}: {left}: {why or 'it runs'}")
+            waited = formats.format_duration(plan.timeout_ms)
+            terminal.print_stderr(
+                f"dynakv-admin: not equal within {waited}: {left}: {why or 'it runs'}"
+            )
             return False
         await asyncio.sleep(AGAIN_MS / 1000)
         told = await of_all(where)
@@ -304,11 +308,13 @@ async def _wait(where: dict[str, str], ids: dict[str, list[int]], plan: Plan) ->
             await _again(node, where, ids, plan)
         if time.monotonic() - said_at >= SAY_MS / 1000:
             said_at = time.monotonic()
-            terminal.say(f"{done} of {total} groups compared, {formats.size(shipped)} shipped")
+            terminal.print_stderr(
+                f"{done} of {total} groups compared, {formats.format_size(shipped)} shipped"
+            )
     compared = [task for mine in equal.values() for task in mine]
     shipped = sum(task.bytes for task in compared)
-    terminal.say(
-        f"all replicas are equal, {formats.size(shipped)} shipped"
+    terminal.print_stderr(
+        f"all replicas are equal, {formats.format_size(shipped)} shipped"
         if compared
         else "nothing was compared: but for Raft keyspaces, no two nodes share a shard group"
     )

@@ -10,8 +10,8 @@ from typing import Any, Final
 from msgspec import Struct
 
 from dynakv.cli.common import fanout, formats, terminal
-from dynakv.cli.common.connection import Connection
-from dynakv.cli.common.tables import columns
+from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.tables import align_columns
 from dynakv.errors import RefusedError, UnreachableError
 from dynakv.v1 import raft_pb2 as pb
 
@@ -83,7 +83,7 @@ def as_table(shown: list[GroupView], told: Told) -> str:
         return "\n".join([none, *silent])
     rows = [["KEYSPACE", "GROUP", "LEADER", "TERM", "COMMIT", "APPLIED", "LAG", "LOG", ""]]
     rows += [_row(view) for view in shown]
-    return "\n".join([_summary(shown), *silent, "", *columns(rows, right={1, 3, 4, 5, 7})])
+    return "\n".join([_summary(shown), *silent, "", *align_columns(rows, right={1, 3, 4, 5, 7})])
 
 
 def as_json(shown: list[GroupView], told: Told) -> str:
@@ -116,7 +116,7 @@ def _row(view: GroupView) -> list[str]:
     if not told.active:
         notes.insert(0, "asleep")
     lags = ", ".join(f"{f.node_id} {told.last - f.match}{_flow(f)}" for f in told.followers)
-    kept = f"{told.entries} ({formats.size(told.log_bytes)})"
+    kept = f"{told.entries} ({formats.format_size(told.log_bytes)})"
     progress = [str(told.term), str(told.commit), str(told.applied)]
     return [view.keyspace, str(view.group), view.leader, *progress, lags, kept, "; ".join(notes)]
 
@@ -167,7 +167,9 @@ async def transfer(endpoints: list[str], wish: Wish, within_ms: int) -> int:
 
     Raises UsageError for what does not exist, RefusedError where the node cannot.
     """
-    where = fanout.named(fanout.addresses(await fanout.any_state(endpoints)), [wish.to])
+    where = fanout.select_nodes(
+        fanout.addresses(await fanout.first_ring_state(endpoints)), [wish.to]
+    )
     try:
         return await _lead(where[wish.to], wish, within_ms)
     except UnreachableError as error:  # this node only: others have answered
@@ -176,7 +178,7 @@ async def transfer(endpoints: list[str], wish: Wish, within_ms: int) -> int:
 
 async def _lead(address: str, wish: Wish, within_ms: int) -> int:
     end = time.monotonic() + within_ms / 1000
-    async with Connection([address], within_ms) as connection:
+    async with AdminConnection([address], within_ms) as connection:
         request = pb.TakeLeadershipRequest(keyspace=wish.keyspace, group=wish.group)
         await connection.administer("TakeLeadership", request, within_ms)
         while True:
@@ -192,7 +194,7 @@ async def _lead(address: str, wish: Wish, within_ms: int) -> int:
             with contextlib.suppress(RefusedError):  # a new leader does not know of it
                 await connection.administer("TakeLeadership", request, within_ms)
     leader = mine.leader if mine is not None and mine.leader else "nobody that it knows of"
-    terminal.say(
+    terminal.print_stderr(
         f"dynakv-admin: {wish.to} does not lead group {wish.group} of keyspace {wish.keyspace}"
         f" after {within_ms / 1000:g} s: {leader} does; see `dynakv-admin raft status`"
     )
@@ -201,27 +203,27 @@ async def _lead(address: str, wish: Wish, within_ms: int) -> int:
 
 async def rebalance(endpoints: list[str], keyspace: str) -> int:
     """Let all nodes hand over what others should lead; return 1 if not all were told."""
-    where = fanout.addresses(await fanout.any_state(endpoints))
+    where = fanout.addresses(await fanout.first_ring_state(endpoints))
 
-    async def tell(connection: Connection) -> int:
+    async def tell(connection: AdminConnection) -> int:
         request = pb.RebalanceLeadersRequest(keyspace=keyspace)
         reply = await connection.administer("RebalanceLeaders", request, WITHIN_MS)
         return int(reply.groups)
 
-    told = await fanout.each(where, tell, WITHIN_MS)
+    told = await fanout.call_each(where, tell, WITHIN_MS)
     for node, said in told.items():
         if isinstance(said, str):
-            terminal.say(f"dynakv-admin: {node} was not told: {said}")
+            terminal.print_stderr(f"dynakv-admin: {node} was not told: {said}")
         else:
             print(f"{node} hands over {said} {'group' if said == 1 else 'groups'}")
     return EXIT_FAILED if any(isinstance(said, str) for said in told.values()) else 0
 
 
 async def _ask_all(endpoints: list[str], keyspace: str) -> Told:
-    where = fanout.addresses(await fanout.any_state(endpoints))
+    where = fanout.addresses(await fanout.first_ring_state(endpoints))
     if keyspace:  # what is wrong with it is an error of the caller, not of the nodes
         request = pb.ListRaftGroupsRequest(keyspace=keyspace)
-        async with Connection(endpoints, WITHIN_MS) as connection:
+        async with AdminConnection(endpoints, WITHIN_MS) as connection:
             await connection.administer("ListRaftGroups", request, WITHIN_MS)
     return await told_by(where, keyspace)
 
@@ -230,13 +232,13 @@ async def told_by(where: dict[str, str], keyspace: str) -> Told:
     """Return what each node says of its groups, or why it says nothing."""
     request = pb.ListRaftGroupsRequest(keyspace=keyspace)
 
-    async def ask(connection: Connection) -> pb.ListRaftGroupsResponse:
+    async def ask(connection: AdminConnection) -> pb.ListRaftGroupsResponse:
         told: pb.ListRaftGroupsResponse = await connection.administer(
             "ListRaftGroups", request, WITHIN_MS
         )
         return told
 
-    return await fanout.each(where, ask, WITHIN_MS)
+    return await fanout.call_each(where, ask, WITHIN_MS)
 
 
 def _of(groups: Iterable[pb.RaftGroup], number: int) -> pb.RaftGroup | None:

@@ -8,8 +8,8 @@ import asyncio
 from typing import Any, Final
 
 from dynakv.cli.common import fanout, formats, terminal
-from dynakv.cli.common.connection import Connection
-from dynakv.cli.common.tables import columns, nodes_as_json
+from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.tables import align_columns, nodes_as_json
 from dynakv.v1 import snapshots_pb2 as pb
 
 WITHIN_MS: Final = 5_000
@@ -30,17 +30,17 @@ async def create(endpoints: list[str], nodes: str, name: str, *, wait: bool) -> 
     """Begin a snapshot on nodes, perhaps wait; return the exit code: 0 begun, or complete."""
     where = await _chosen(endpoints, nodes)
 
-    async def ask(connection: Connection) -> pb.CreateSnapshotResponse:
+    async def ask(connection: AdminConnection) -> pb.CreateSnapshotResponse:
         return await connection.create_snapshot(name, WITHIN_MS)
 
-    told = await fanout.each(where, ask, WITHIN_MS)
+    told = await fanout.call_each(where, ask, WITHIN_MS)
     begun: dict[str, str] = {}  # node -> name
     for node, said in told.items():
         if isinstance(said, str):
-            terminal.say(f"dynakv-admin: {node} did not begin: {said}")
+            terminal.print_stderr(f"dynakv-admin: {node} did not begin: {said}")
         else:
             begun[node] = said.snapshot.name
-            terminal.say(f"{node}: {said.snapshot.name} begun, {said.snapshot.path}")
+            terminal.print_stderr(f"{node}: {said.snapshot.name} begun, {said.snapshot.path}")
     code = 0 if len(begun) == len(where) else EXIT_FAILED
     return max(code, await _wait(where, begun)) if wait else code
 
@@ -56,16 +56,16 @@ async def delete(endpoints: list[str], nodes: str, name: str) -> int:
     """Remove the snapshot of this name on nodes; return 0, or 1 where that failed."""
     where = await _chosen(endpoints, nodes)
 
-    async def ask(connection: Connection) -> pb.DeleteSnapshotResponse:
+    async def ask(connection: AdminConnection) -> pb.DeleteSnapshotResponse:
         return await connection.delete_snapshot(name, WITHIN_MS)
 
     code = 0
-    for node, said in (await fanout.each(where, ask, WITHIN_MS)).items():
+    for node, said in (await fanout.call_each(where, ask, WITHIN_MS)).items():
         if isinstance(said, str):
-            terminal.say(f"dynakv-admin: {node} did not remove it: {said}")
+            terminal.print_stderr(f"dynakv-admin: {node} did not remove it: {said}")
             code = EXIT_FAILED
         else:
-            terminal.say(f"{node}: {name} removed")
+            terminal.print_stderr(f"{node}: {name} removed")
     return code
 
 
@@ -80,7 +80,7 @@ def as_table(told: Told) -> str:
             silent.append(f"{node}: {said}")
         else:
             rows += [_row(node, snapshot, said.wall_ms) for snapshot in said.snapshots]
-    lines = list(columns(rows, {3, 4, 5, 6})) if len(rows) > 1 else ["no snapshots"]
+    lines = list(align_columns(rows, {3, 4, 5, 6})) if len(rows) > 1 else ["no snapshots"]
     return "\n".join([*lines, *silent])
 
 
@@ -110,19 +110,19 @@ def _shown(said: pb.ListSnapshotsResponse) -> dict[str, Any]:
 
 async def _chosen(endpoints: list[str], nodes: str) -> dict[str, str]:
     """Return id and address of the nodes named; "": the one that answers; "all": all."""
-    state = await fanout.any_state(endpoints)
+    state = await fanout.first_ring_state(endpoints)
     where = fanout.addresses(state)
     if nodes == ALL:
         return where
     names = [name for name in nodes.split(",") if name] or [state.answered_by]
-    return fanout.named(where, names)
+    return fanout.select_nodes(where, names)
 
 
 async def _told(where: dict[str, str]) -> Told:
-    async def ask(connection: Connection) -> pb.ListSnapshotsResponse:
+    async def ask(connection: AdminConnection) -> pb.ListSnapshotsResponse:
         return await connection.snapshots(WITHIN_MS)
 
-    return await fanout.each(where, ask, WITHIN_MS)
+    return await fanout.call_each(where, ask, WITHIN_MS)
 
 
 async def _wait(where: dict[str, str], begun: dict[str, str]) -> int:
@@ -133,22 +133,24 @@ async def _wait(where: dict[str, str], begun: dict[str, str]) -> int:
         for node, said in told.items():
             name = begun[node]
             if isinstance(said, str):
-                terminal.say(f"dynakv-admin: {node}: {said}")
+                terminal.print_stderr(f"dynakv-admin: {node}: {said}")
                 code = EXIT_FAILED
                 del begun[node]
                 continue
             mine = [s for s in said.snapshots if s.name == name]
             if mine and mine[-1].state == pb.SNAPSHOT_STATE_RUNNING:
                 if looks % SAY_EVERY == 0:
-                    terminal.say(f"{node}: {_progress(mine[-1])}")
+                    terminal.print_stderr(f"{node}: {_progress(mine[-1])}")
                 continue
             del begun[node]
             if mine and mine[-1].state == pb.SNAPSHOT_STATE_COMPLETE:
-                size = formats.size(mine[-1].bytes_done)
-                terminal.say(f"{node}: {name} complete, {size}, commit {mine[-1].commit_sequence}")
+                size = formats.format_size(mine[-1].bytes_done)
+                terminal.print_stderr(
+                    f"{node}: {name} complete, {size}, commit {mine[-1].commit_sequence}"
+                )
             else:
                 why = mine[-1].error if mine else "it is gone: the node was restarted"
-                terminal.say(f"dynakv-admin: {node}: {name} failed: {why}")
+                terminal.print_stderr(f"dynakv-admin: {node}: {name} failed: {why}")
                 code = EXIT_FAILED
         looks += 1
         if begun:
@@ -158,21 +160,24 @@ async def _wait(where: dict[str, str], begun: dict[str, str]) -> int:
 
 def _progress(snapshot: pb.Snapshot) -> str:
     rate = snapshot.bytes_done * 1000 // max(1, snapshot.duration_ms)
-    done, whole = formats.size(snapshot.bytes_done), formats.size(snapshot.bytes_estimated)
-    return f"{snapshot.name}: {done} of about {whole}, {formats.size(rate)}/s"
+    done, whole = (
+        formats.format_size(snapshot.bytes_done),
+        formats.format_size(snapshot.bytes_estimated),
+    )
+    return f"{snapshot.name}: {done} of about {whole}, {formats.format_size(rate)}/s"
 
 
 def _row(node: str, snapshot: pb.Snapshot, now_ms: int) -> tuple[str, ...]:
     running = snapshot.state == pb.SNAPSHOT_STATE_RUNNING
     complete = snapshot.state == pb.SNAPSHOT_STATE_COMPLETE
-    size = formats.size(snapshot.bytes_done)
+    size = formats.format_size(snapshot.bytes_done)
     return (
         node,
         snapshot.name,
         _STATES.get(snapshot.state, "unknown"),
-        f"{size} of {formats.size(snapshot.bytes_estimated)}" if running else size,
-        formats.lasting(max(1, now_ms - snapshot.started_ms)),
+        f"{size} of {formats.format_size(snapshot.bytes_estimated)}" if running else size,
+        formats.format_duration(max(1, now_ms - snapshot.started_ms)),
         f"{snapshot.commit_sequence:,}" if complete else "",
-        formats.lasting(snapshot.duration_ms) if snapshot.duration_ms else "",
+        formats.format_duration(snapshot.duration_ms) if snapshot.duration_ms else "",
         snapshot.error or snapshot.path,
     )

@@ -1,1 +1,9 @@
-"""Shared by all commands: exit codes, formats, tables, node connections."""
+"""Code that the command-line programs share.
+
+Start with `terminal.py` (exit codes and error output). `formats.py` parses and prints values, and
+`tables.py` aligns and colors output. `connection.py` makes administrative gRPC calls to one node,
+and `fanout.py` makes them to all nodes. Reads and writes of keys use the public client instead.
+
+This package may import `dynakv.client` and the layers below it, but no other package of
+`dynakv.cli`.
+"""

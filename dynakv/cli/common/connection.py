@@ -99,7 +99,7 @@ class Reach(Struct, frozen=True):
     timeout_ms: int = 0  # 0: the node's own
 
 
-class Connection:
+class AdminConnection:
     """One channel to one node, found on first use. Use it with `async with`."""
 
     def __init__(self, endpoints: Sequence[str], connect_ms: int = CONNECT_MS) -> None:
@@ -122,7 +122,7 @@ class Connection:
         trace: TracebackType | None,
     ) -> None:
         """Close the channel."""
-        await self.leave()
+        await self.close()
 
     async def put(
         self,
@@ -307,7 +307,7 @@ class Connection:
                 return await self._ask(method, request, reach, writes=writes)
             except RefusedError as error:
                 refusal = error
-                await self.leave()
+                await self.close()
         raise refusal or UnreachableError(
             f"no endpoint could be reached; tried {', '.join(self.endpoints)} "
             "(name others with --endpoints or DYNAKV_ENDPOINTS)"
@@ -323,11 +323,11 @@ class Connection:
         except grpc.aio.AioRpcError as error:
             endpoint = self.endpoint
             if not codec.retry_advice(error):
-                await self.leave()
+                await self.close()
             codec.raise_for_status(error, endpoint, writes=writes)
         except TimeoutError:
             text = f"{self.endpoint} did not answer within {silence_ms} ms"
-            await self.leave()
+            await self.close()
             raise codec.no_response_error(text, writes=writes) from None
 
     async def _connect(self, endpoint: str) -> bool:
@@ -343,7 +343,7 @@ class Connection:
         await channel.close()
         return False
 
-    async def leave(self) -> None:
+    async def close(self) -> None:
         """Close the channel; the next call connects anew, to the endpoint just left as the last."""
         channel, self._channel = self._channel, None
         if channel is not None:
@@ -396,7 +396,7 @@ class Outcome(Struct, frozen=True):
     found: Value  # what was there before, or is in the way
 
 
-class AtomicConnection(Connection):
+class AtomicConnection(AdminConnection):
     """A connection that reads and writes in one step as well."""
 
     async def put_if(

@@ -1,8 +1,8 @@
-"""Asks every node of a cluster at the same time, and waits for none of them longer than for all.
+"""Fan-out: administrative calls to all nodes of a cluster at once, with one shared timeout.
 
-Begins with the endpoints it is given; whoever answers names the client addresses of the members,
-which are then asked as well. A member that is dead answers nothing at once, one that is stopped or
-cut off answers nothing until the time is over: neither delays the answers of the others.
+`query_cluster` starts with the given endpoints. Each response lists the client addresses of the
+cluster's nodes, which are then queried too. A dead node fails at once, and a paused or partitioned
+node fails when the timeout expires. Neither delays the responses of the others.
 """
 
 import asyncio
@@ -13,76 +13,87 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynakv.cli.common.connection import Connection, Reach
+from dynakv.cli.common.connection import AdminConnection, Reach
 from dynakv.errors import DynaKVError, UnreachableError, UsageError
 from dynakv.v1.node_status_pb2 import GetNodeStatusResponse, InspectKeyResponse
 from dynakv.v1.raft_pb2 import ListRaftGroupsRequest, ListRaftGroupsResponse
 from dynakv.v1.ring_pb2 import MODE_RAFT, GetRingStateResponse
 
-WITHIN_MS: Final = 1_200  # with the start of the command less than the two seconds promised
-NOT_TOLD: Final = "this address does not serve clients"
+# Together with the program's startup, this keeps `dynakv-admin status` below two seconds.
+DEFAULT_TIMEOUT_MS: Final = 1_200
+NOT_A_CLIENT_PORT: Final = "this address does not serve clients"
 
 T = TypeVar("T")
 
 
-class Reply(Struct, frozen=True):
-    """What became of the questions to one address."""
+class NodeReply(Struct, frozen=True):
+    """The responses from one address. A field is None if its call failed or was not made."""
 
     state: GetRingStateResponse | None = None
     status: GetNodeStatusResponse | None = None
-    probe_ms: float | None = None  # the round trip of GetNodeStatus on an open connection
-    raft: ListRaftGroupsResponse | None = None  # asked for where a keyspace is in Raft mode
-    error: str = ""  # why something is missing
+    probe_ms: float | None = None  # Round-trip time of GetNodeStatus on an open connection.
+    raft: ListRaftGroupsResponse | None = None  # Requested only if the cluster has a Raft keyspace.
+    error: str = ""  # The reason why a response is missing.
 
     @property
     def complete(self) -> bool:
-        """Whether everything was answered that was asked."""
+        """True if the node responded to all calls."""
         return self.status is not None and (self.raft is not None or not _has_raft(self.state))
 
 
-class Survey(Struct, frozen=True):
-    """What all addresses answered, by address."""
+class ClusterReplies(Struct, frozen=True):
+    """The responses of all nodes that were queried, by address."""
 
     endpoints: list[str]
-    replies: dict[str, Reply]
-    within_ms: int
+    replies: dict[str, NodeReply]
+    timeout_ms: int
 
 
-async def survey(endpoints: Sequence[str], within_ms: int = WITHIN_MS) -> Survey:
-    """Return what the members of the cluster behind `endpoints` say."""
+async def query_cluster(
+    endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS
+) -> ClusterReplies:
+    """Discover the nodes behind `endpoints`, and fetch the layout and status of each.
+
+    Return as soon as every known node has responded, or after `timeout_ms`. Failures are recorded
+    in `NodeReply.error` and are not raised.
+    """
     tasks: dict[str, asyncio.Task[None]] = {}
-    replies: dict[str, Reply] = {}
+    replies: dict[str, NodeReply] = {}
 
-    def ask(addresses: Iterable[str]) -> None:
+    def start_queries(addresses: Iterable[str]) -> None:
         for address in addresses:
             if address and address not in tasks:
-                tasks[address] = asyncio.create_task(_ask(address, within_ms, replies, ask))
+                tasks[address] = asyncio.create_task(
+                    _query_node(address, timeout_ms, replies, start_queries)
+                )
 
-    ask(endpoints)
-    end = time.monotonic() + within_ms / 1000
-    while not _complete(replies):
+    start_queries(endpoints)
+    end = time.monotonic() + timeout_ms / 1000
+    while not _is_complete(replies):
         pending = [task for task in tasks.values() if not task.done()]
-        left_s = end - time.monotonic()
-        if not pending or left_s <= 0:
+        remaining_s = end - time.monotonic()
+        if not pending or remaining_s <= 0:
             break
-        await asyncio.wait(pending, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait(pending, timeout=remaining_s, return_when=asyncio.FIRST_COMPLETED)
     await _cancel(tasks.values())
     for address in tasks:
-        reply = replies.get(address, Reply())
+        reply = replies.get(address, NodeReply())
         if not (reply.complete or reply.error):
-            replies[address] = replace(reply, error=f"no answer within {within_ms / 1000:g} s")
-    return Survey(list(endpoints), replies, within_ms)
+            replies[address] = replace(reply, error=f"no answer within {timeout_ms / 1000:g} s")
+    return ClusterReplies(list(endpoints), replies, timeout_ms)
 
 
-async def any_state(endpoints: Sequence[str], within_ms: int = WITHIN_MS) -> GetRingStateResponse:
-    """Return the ring as the first node sees it that answers. Raises UnreachableError."""
+async def first_ring_state(
+    endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS
+) -> GetRingStateResponse:
+    """Return the layout from the first endpoint that responds, or raise UnreachableError."""
 
-    async def state(connection: Connection) -> GetRingStateResponse:
-        return await connection.ring_state(within_ms)
+    async def state(connection: AdminConnection) -> GetRingStateResponse:
+        return await connection.ring_state(timeout_ms)
 
-    tasks = [asyncio.create_task(_with(e, within_ms, state)) for e in endpoints]
+    tasks = [asyncio.create_task(_call_node(e, timeout_ms, state)) for e in endpoints]
     try:
-        for done in asyncio.as_completed(tasks, timeout=within_ms / 1000):
+        for done in asyncio.as_completed(tasks, timeout=timeout_ms / 1000):
             try:
                 return await done
             except DynaKVError:
@@ -91,131 +102,133 @@ async def any_state(endpoints: Sequence[str], within_ms: int = WITHIN_MS) -> Get
         pass
     finally:
         await _cancel(tasks)
-    raise _unanswered(endpoints, within_ms)
+    raise _unreachable_error(endpoints, timeout_ms)
 
 
-async def newest_state(
-    endpoints: Sequence[str], within_ms: int = WITHIN_MS
+async def newest_ring_state(
+    endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> GetRingStateResponse:
-    """Return the newest ring that an endpoint sees: who is cut off from the others has an old one.
+    """Wait for all endpoints and return the layout with the highest epoch.
 
-    Waits for all endpoints. Raises UnreachableError.
+    A partitioned node can have an outdated layout. Raise UnreachableError if no endpoint responds.
     """
 
-    async def state(connection: Connection) -> GetRingStateResponse:
-        return await connection.ring_state(within_ms)
+    async def state(connection: AdminConnection) -> GetRingStateResponse:
+        return await connection.ring_state(timeout_ms)
 
-    told = await each({endpoint: endpoint for endpoint in endpoints}, state, within_ms)
-    found = [answer for answer in told.values() if not isinstance(answer, str)]
-    if not found:
-        raise _unanswered(endpoints, within_ms)
-    return max(found, key=lambda one: one.epoch)
+    results = await call_each({endpoint: endpoint for endpoint in endpoints}, state, timeout_ms)
+    states = [answer for answer in results.values() if not isinstance(answer, str)]
+    if not states:
+        raise _unreachable_error(endpoints, timeout_ms)
+    return max(states, key=lambda state: state.epoch)
 
 
-def _unanswered(endpoints: Sequence[str], within_ms: int) -> UnreachableError:
+def _unreachable_error(endpoints: Sequence[str], timeout_ms: int) -> UnreachableError:
     return UnreachableError(
-        f"no endpoint answered within {within_ms / 1000:g} s; tried {', '.join(endpoints)} "
+        f"no endpoint answered within {timeout_ms / 1000:g} s; tried {', '.join(endpoints)} "
         "(name others with --endpoints or DYNAKV_ENDPOINTS)"
     )
 
 
 def addresses(state: GetRingStateResponse) -> dict[str, str]:
-    """Return where each member serves clients, as the answering node knows it; nodes sorted."""
+    """Return a map from node ID to client address for the nodes in a layout, sorted by ID."""
     return {member.node_id: member.client_address for member in state.members}
 
 
-def named(where: dict[str, str], names: Sequence[str]) -> dict[str, str]:
-    """Return those of the nodes that are named, in that order. Raises UsageError."""
-    unknown = [name for name in names if name not in where]
+def select_nodes(addresses_by_node: dict[str, str], names: Sequence[str]) -> dict[str, str]:
+    """Return the addresses of the named nodes in the given order, or raise UsageError."""
+    unknown = [name for name in names if name not in addresses_by_node]
     if unknown:
-        raise UsageError(f"no node is named {unknown[0]!r}; there are: {', '.join(where)}")
-    return {name: where[name] for name in names}
+        raise UsageError(
+            f"no node is named {unknown[0]!r}; there are: {', '.join(addresses_by_node)}"
+        )
+    return {name: addresses_by_node[name] for name in names}
 
 
-async def inspect(
-    addresses: dict[str, str], key: bytes, keyspace: str, within_ms: int = WITHIN_MS
+async def inspect_key(
+    addresses: dict[str, str], key: bytes, keyspace: str, timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> dict[str, InspectKeyResponse | str]:
-    """Return what each node holds under a key, or why that is not known; nodes by id."""
+    """Return, by node ID, the record that each node stores for a key, or an error message."""
 
-    async def one(connection: Connection) -> InspectKeyResponse:
-        return await connection.inspect_key(key, Reach(keyspace, timeout_ms=within_ms))
+    async def one(connection: AdminConnection) -> InspectKeyResponse:
+        return await connection.inspect_key(key, Reach(keyspace, timeout_ms=timeout_ms))
 
-    return await each(addresses, one, within_ms)
+    return await call_each(addresses, one, timeout_ms)
 
 
-async def each(
+async def call_each(
     addresses: dict[str, str],
-    question: Callable[[Connection], Coroutine[Any, Any, T]],
-    within_ms: int = WITHIN_MS,
+    call: Callable[[AdminConnection], Coroutine[Any, Any, T]],
+    timeout_ms: int = DEFAULT_TIMEOUT_MS,
 ) -> dict[str, T | str]:
-    """Return what each node answers to a question, or why it does not; nodes by id."""
+    """Run `call` against every node concurrently. Return a result or error message by node ID."""
 
     async def answer(address: str) -> T | str:
         if not address:
             return "its client address is not known"
         try:
-            async with asyncio.timeout(within_ms / 1000):
-                return await _with(address, within_ms, question)
+            async with asyncio.timeout(timeout_ms / 1000):
+                return await _call_node(address, timeout_ms, call)
         except TimeoutError:
-            return f"no answer within {within_ms / 1000:g} s"
+            return f"no answer within {timeout_ms / 1000:g} s"
         except DynaKVError as error:
-            return _why(error)
+            return _describe_error(error)
 
     answers = await asyncio.gather(*map(answer, addresses.values()))
     return dict(zip(addresses, answers, strict=True))
 
 
-async def _ask(
+async def _query_node(
     address: str,
-    within_ms: int,
-    replies: dict[str, Reply],
-    learn: Callable[[Iterable[str]], None],
+    timeout_ms: int,
+    replies: dict[str, NodeReply],
+    on_addresses: Callable[[Iterable[str]], None],
 ) -> None:
-    """Ask one address; what it answered stands in `replies` even if it then falls silent."""
-    reply = Reply()
+    """Query one address. Store each response in `replies` at once, in case a later call hangs."""
+    reply = NodeReply()
     try:
-        async with Connection([address], within_ms) as connection:
-            state = await connection.ring_state(within_ms)
-            reply = replies[address] = Reply(state)
-            learn(member.client_address for member in state.members)
-            began = time.perf_counter()
-            status = await connection.node_status(within_ms)
-            probe_ms = (time.perf_counter() - began) * 1000
-            reply = replies[address] = Reply(state, status, probe_ms)
+        async with AdminConnection([address], timeout_ms) as connection:
+            state = await connection.ring_state(timeout_ms)
+            reply = replies[address] = NodeReply(state)
+            on_addresses(member.client_address for member in state.members)
+            started = time.perf_counter()
+            status = await connection.node_status(timeout_ms)
+            probe_ms = (time.perf_counter() - started) * 1000
+            reply = replies[address] = NodeReply(state, status, probe_ms)
             if _has_raft(state):
                 groups = ListRaftGroupsRequest()
-                raft = await connection.administer("ListRaftGroups", groups, within_ms)
+                raft = await connection.administer("ListRaftGroups", groups, timeout_ms)
                 replies[address] = replace(reply, raft=raft)
     except DynaKVError as error:
-        replies[address] = replace(reply, error=_why(error))
+        replies[address] = replace(reply, error=_describe_error(error))
 
 
 def _has_raft(state: GetRingStateResponse | None) -> bool:
     return state is not None and any(k.mode == MODE_RAFT for k in state.keyspaces)
 
 
-def _complete(replies: dict[str, Reply]) -> bool:
-    """Say whether every member that any node knows has said everything."""
+def _is_complete(replies: dict[str, NodeReply]) -> bool:
+    """Return True if every node that appears in any layout has responded to all calls."""
     members: set[str] = set()
     for reply in replies.values():
         if reply.state is not None:
             members.update(member.node_id for member in reply.state.members)
-    told = {r.status.node_id for r in replies.values() if r.status is not None and r.complete}
-    return bool(members) and members <= told
+    responded = {r.status.node_id for r in replies.values() if r.status is not None and r.complete}
+    return bool(members) and members <= responded
 
 
-def _why(error: DynaKVError) -> str:
+def _describe_error(error: DynaKVError) -> str:
     if isinstance(error, UnreachableError):
         return "no connection"
     if isinstance(error, UsageError) and "UNIMPLEMENTED" in str(error):
-        return NOT_TOLD
+        return NOT_A_CLIENT_PORT
     return str(error)
 
 
-async def _with(
-    address: str, within_ms: int, use: Callable[[Connection], Coroutine[Any, Any, T]]
+async def _call_node(
+    address: str, timeout_ms: int, use: Callable[[AdminConnection], Coroutine[Any, Any, T]]
 ) -> T:
-    async with Connection([address], within_ms) as connection:
+    async with AdminConnection([address], timeout_ms) as connection:
         return await use(connection)
 
 

@@ -1,4 +1,7 @@
-"""How values are written on the command line: keys, durations, stamps, moments, sizes."""
+"""Parsing and formatting of command-line values: keys, durations, stamps, times and sizes.
+
+The parsers raise UsageError. Their `name` argument is the option's name in the error message.
+"""
 
 import contextlib
 import os
@@ -24,35 +27,34 @@ _STAMP = re.compile(r"(\d{4}-\d\d-\d\dT[\d:]{8})\.(\d{3})Z\+(\d{1,5})@([0-9a-f]{
 _UNITS = ", ".join(_UNITS_MS)
 
 
-def duration_ms(text: str, name: str, most_ms: int) -> int:
-    """Return the whole milliseconds of `250ms`, `30s`, `1.5h`; 1 up to `most_ms`.
-
-    `name` is what the complaint calls it. Raises UsageError.
-    """
+def parse_duration_ms(text: str, name: str, limit_ms: int) -> int:
+    """Parse a duration such as `250ms`, `30s` or `1.5h` into milliseconds, from 1 to `limit_ms`."""
     match = _DURATION.fullmatch(text.strip())
     if match is None or match[2] not in _UNITS_MS:
         raise UsageError(f"{name} = {text!r}: must be a number and a unit ({_UNITS}), such as 30s")
     ms = int(Fraction(match[1]) * _UNITS_MS[match[2]])
-    if not 1 <= ms <= most_ms:
-        raise UsageError(f"{name} = {text!r}: must be between 1ms and {_whole(most_ms)}")
+    if not 1 <= ms <= limit_ms:
+        raise UsageError(
+            f"{name} = {text!r}: must be between 1ms and {_format_exact_duration(limit_ms)}"
+        )
     return ms
 
 
-def ttl_ms(text: str, name: str = "--ttl") -> int:
-    """Return the milliseconds of a TTL. Raises UsageError outside 1 ms to a century."""
-    return duration_ms(text, name, limits.api.TTL_MS_MAX)
+def parse_ttl_ms(text: str, name: str = "--ttl") -> int:
+    """Parse a TTL into milliseconds, from 1 ms to 100 years."""
+    return parse_duration_ms(text, name, limits.api.TTL_MS_MAX)
 
 
-def stamp(time: int, writer: int) -> str:
-    """Return a stamp for people: `2026-11-21T07:30:00.123Z+4@00ff...`, counter and writer last."""
-    return f"{moment(wall_ms_of(time))}+{time & COUNTER_MAX}@{writer:016x}"
+def format_stamp(time: int, writer: int) -> str:
+    """Format a stamp as `time+counter@writer`, such as `2026-11-21T07:30:00.123Z+4@00ff...`."""
+    return f"{format_time(wall_ms_of(time))}+{time & COUNTER_MAX}@{writer:016x}"
 
 
-def stamp_parts(text: str, name: str) -> tuple[int, int]:
-    """Return the time and the writer of what `stamp` wrote. Raises UsageError."""
+def parse_stamp(text: str, name: str) -> tuple[int, int]:
+    """Parse the output of `format_stamp` into the HLC timestamp and the writer ID."""
     match = _STAMP.fullmatch(text.strip())
     if match is not None:
-        with contextlib.suppress(ValueError):  # no such day
+        with contextlib.suppress(ValueError):  # The date does not exist.
             at = datetime.strptime(match[1], "%Y-%m-%dT%H:%M:%S").replace(tzinfo=UTC)
             wall_ms = int(at.timestamp()) * 1000 + int(match[2])
             return make_timestamp(wall_ms) + int(match[3]), int(match[4], 16)
@@ -62,8 +64,8 @@ def stamp_parts(text: str, name: str) -> tuple[int, int]:
     )
 
 
-def moment(wall_ms: int) -> str:
-    """Return Unix milliseconds as an ISO 8601 moment; as a bare number beyond the year 9999."""
+def format_time(wall_ms: int) -> str:
+    """Format Unix milliseconds as an ISO 8601 time, or as a number after the year 9999."""
     try:
         at = datetime.fromtimestamp(wall_ms // 1000, UTC)
     except (ValueError, OverflowError, OSError):
@@ -71,36 +73,36 @@ def moment(wall_ms: int) -> str:
     return f"{at:%Y-%m-%dT%H:%M:%S}.{wall_ms % 1000:03}Z"
 
 
-def key_bytes(text: str, name: str = "KEY") -> bytes:
-    """Return the bytes of a word; any bytes but NUL can stand in one. Raises UsageError."""
+def parse_key(text: str, name: str = "KEY") -> bytes:
+    """Return a command-line argument as a key. An argument can contain any byte except NUL."""
     key = os.fsencode(text)
     if not 1 <= len(key) <= limits.api.KEY_BYTES_MAX:
         raise UsageError(f"{name} has {len(key)} bytes: must have 1 to {limits.api.KEY_BYTES_MAX}")
     return key
 
 
-def count(text: str, name: str) -> int:
-    """Return a whole number above 0. Raises UsageError."""
+def parse_count(text: str, name: str) -> int:
+    """Parse a positive integer."""
     if not (text.isascii() and text.isdigit() and len(text) <= 18 and int(text)):
         raise UsageError(f"{name} = {text!r}: must be a whole number of at least 1")
     return int(text)
 
 
-def shown(raw: bytes) -> str:
-    """Return bytes for a terminal: what is no text, or would move the cursor, as an escape."""
+def escape_bytes(raw: bytes) -> str:
+    """Format bytes for a terminal, escaping control characters and invalid UTF-8."""
     text = raw.decode(errors="backslashreplace")
-    return text if text.isprintable() else "".join(map(_escaped, text))
+    return text if text.isprintable() else "".join(map(_escape_character, text))
 
 
-def shortened(raw: bytes, characters: int) -> str:
-    """Return `shown`, cut to so many characters and their end marked where it is longer."""
-    text = shown(raw[: 4 * characters])
-    whole = len(raw) <= 4 * characters
-    return text if whole and len(text) <= characters else f"{text[: characters - 1]}…"
+def truncate_bytes(raw: bytes, characters: int) -> str:
+    """Format bytes like `escape_bytes`, and cut the result to `characters` with an ellipsis."""
+    text = escape_bytes(raw[: 4 * characters])
+    is_complete = len(raw) <= 4 * characters
+    return text if is_complete and len(text) <= characters else f"{text[: characters - 1]}…"
 
 
-def size(count: int) -> str:
-    """Return a number of bytes for people: `512 B`, `3.4 MiB`."""
+def format_size(count: int) -> str:
+    """Format a number of bytes, such as `512 B` or `3.4 MiB`."""
     amount = float(count)
     for unit in ("B", "KiB", "MiB", "GiB"):
         if amount < 1024:
@@ -109,8 +111,8 @@ def size(count: int) -> str:
     return f"{amount:.1f} TiB"
 
 
-def lasting(ms: int) -> str:
-    """Return a duration for people, in its two largest units: `850ms`, `3m12s`, `4d07h`."""
+def format_duration(ms: int) -> str:
+    """Format a duration in its two largest units, such as `850ms`, `3m12s` or `4d07h`."""
     seconds = ms // 1000
     if seconds < 60:
         return f"{seconds}s" if seconds else f"{ms}ms"
@@ -120,12 +122,12 @@ def lasting(ms: int) -> str:
     return f"{seconds // 86400}d{seconds % 86400 // 3600:02}h"
 
 
-def _escaped(character: str) -> str:
+def _escape_character(character: str) -> str:
     if character.isprintable():
         return character
     return character.encode("unicode_escape").decode()
 
 
-def _whole(ms: int) -> str:
+def _format_exact_duration(ms: int) -> str:
     unit, size = next((u, s) for u, s in reversed(_UNITS_MS.items()) if u != "w" and ms % s == 0)
     return f"{ms // size}{unit}"

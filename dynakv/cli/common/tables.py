@@ -1,7 +1,4 @@
-"""Tables and colors on a terminal.
-
-Commands that look again and again (`--watch`).
-"""
+"""Terminal output of the admin commands: aligned tables, colors, JSON and `--watch` loops."""
 
 import asyncio
 import json
@@ -18,14 +15,15 @@ T = TypeVar("T")
 GREEN: Final = "\x1b[32m"
 YELLOW: Final = "\x1b[33m"
 RED: Final = "\x1b[31m"
-_PLAIN: Final = "\x1b[0m"
+_RESET: Final = "\x1b[0m"
 CLEAR: Final = "\x1b[H\x1b[J"
 
 
-def columns(rows: Sequence[Sequence[str]], right: set[int]) -> Iterator[str]:
-    """Yield the rows with their columns aligned, those in `right` to the right.
+def align_columns(rows: Sequence[Sequence[str]], right: set[int]) -> Iterator[str]:
+    """Yield the rows as lines with aligned columns. The columns in `right` are right-aligned.
 
-    A row may be shorter than the first; its last cell then runs on and widens no column.
+    A row may have fewer cells than the first row. Its last cell then extends over the remaining
+    columns and does not affect their widths.
     """
     count = len(rows[0])
     widths = [
@@ -43,43 +41,46 @@ def columns(rows: Sequence[Sequence[str]], right: set[int]) -> Iterator[str]:
         yield "  ".join(cells).rstrip()
 
 
-def painted(text: str, color: str | None) -> str:
-    """Return the text in a color; None leaves it as it is."""
-    return f"{color}{text}{_PLAIN}" if color else text
+def colorize(text: str, color: str | None) -> str:
+    """Wrap text in an ANSI color, or return it unchanged if `color` is None."""
+    return f"{color}{text}{_RESET}" if color else text
 
 
-def colorful() -> bool:
-    """Say whether stdout is a terminal whose user wants color; see no-color.org."""
+def use_color() -> bool:
+    """Return True if stdout is a terminal and NO_COLOR is not set (see no-color.org)."""
     return sys.stdout.isatty() and not os.environ.get("NO_COLOR")
 
 
-def nodes_as_json(told: Mapping[str, T | str], shown: Callable[[T], dict[str, Any]]) -> str:
-    """Return what nodes told, by id, for programs; a text is why a node told nothing."""
+def nodes_as_json(results: Mapping[str, T | str], to_fields: Callable[[T], dict[str, Any]]) -> str:
+    """Format the results of a fan-out as JSON. A result that is a string is that node's error."""
     return json.dumps(
         {
             "nodes": [
-                {"node": node, **({"error": said} if isinstance(said, str) else shown(said))}
-                for node, said in told.items()
+                {
+                    "node": node,
+                    **({"error": result} if isinstance(result, str) else to_fields(result)),
+                }
+                for node, result in results.items()
             ]
         }
     )
 
 
-async def repeated(look: Callable[[], Awaitable[int]], interval_ms: int) -> int:
-    """Look once and return its exit code, or with an interval look for ever.
+async def run_repeatedly(show: Callable[[], Awaitable[int]], interval_ms: int) -> int:
+    """Run `show` once and return its exit code, or repeat it forever if `interval_ms` is not 0.
 
-    Whoever watches wants to see how it goes on: a look that fails is told, and the next one comes.
-    Raises UsageError, which would come each time, and without an interval any DynaKVError.
+    While repeating, a failure is printed and the loop continues, because the user is watching for
+    the cluster to recover. A UsageError is always raised, because it would occur every time.
     """
     while True:
         try:
-            code = await look()
+            code = await show()
         except UsageError:
             raise
         except DynaKVError as error:
             if not interval_ms:
                 raise
-            terminal.complain("dynakv-admin", error)
+            terminal.report_error("dynakv-admin", error)
         else:
             if not interval_ms:
                 return code

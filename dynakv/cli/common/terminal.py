@@ -1,10 +1,8 @@
-"""The exit codes of `dynakv-cli`.
+"""Exit codes and error output, shared by `dynakv`, `dynakv-admin` and `dynakv-cli`.
 
-What the three commands share: exit codes, and errors as one line on stderr.
-
-Data goes to stdout, everything else to stderr, and no stack trace ever reaches the user; setting
-DYNAKV_TRACEBACK shows the one of an error that nobody expected. Exit codes follow sysexits.h where
-it has a fitting one: 64 is EX_USAGE, 70 is EX_SOFTWARE.
+Data goes to stdout and everything else to stderr. An error is printed as one line without a stack
+trace. Setting DYNAKV_TRACEBACK shows the stack trace of an unexpected error. Exit codes follow
+sysexits.h where it has a suitable one: 64 is EX_USAGE and 70 is EX_SOFTWARE.
 """
 
 import errno
@@ -20,6 +18,7 @@ import typer
 from dynakv.errors import EXIT_SOFTWARE, DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.version import __version__
 
+# Exit codes of `dynakv-cli`.
 EXIT_NOT_FOUND: Final = 1
 EXIT_UNAVAILABLE: Final = 2
 EXIT_UNKNOWN: Final = 3
@@ -29,35 +28,39 @@ EXIT_CODES: Final[dict[type[BaseException], int]] = {
 }
 
 
+# Exit codes of all programs.
 EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 64
 EXIT_INTERRUPTED: Final = 130
-EXIT_UNREAD: Final = 141  # whoever read our output has enough: as a shell says it of SIGPIPE
+EXIT_BROKEN_PIPE: Final = 141  # The reader closed stdout. A shell reports SIGPIPE with this code.
 
-# Before gRPC is imported: it writes lines of its own to stderr, past our logs. What it says there
-# of a call or a port also comes as an error.
+# Stop gRPC from writing its own log lines to stderr. This must happen before gRPC is imported. The
+# failures that it would log are also raised as errors.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
-# Mostly it is the output's disk; a closed output is a bad file descriptor.
+# Errors that usually mean that stdout cannot be written. EBADF means that it is closed.
 _UNWRITABLE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EBADF)
 
-_LINE = re.compile(r"^(?! )", re.MULTILINE)  # an indented line belongs to the one above it
+_LINE = re.compile(r"^(?! )", re.MULTILINE)  # An indented line continues the line above it.
 
-# The root of what the parser complains of. Newer versions of typer carry a copy of click of their
-# own, so that the class is found through the one name which all of them export.
-_BadUsage = cast(type[Exception], typer.BadParameter.__base__)
+# The base class of the argument parser's errors. Newer versions of typer bundle their own copy of
+# click, so the class is found through a name that all versions export.
+_ParserError = cast(type[Exception], typer.BadParameter.__base__)
 
 
-def application(name: str, text: str, bare: Callable[[], None] | None = None) -> typer.Typer:
-    """Return an empty command. Plain help: rich alone would take half of its 150 ms.
+def create_app(
+    name: str, text: str, default_action: Callable[[], None] | None = None
+) -> typer.Typer:
+    """Create a Typer application with `--version` and no commands.
 
-    `bare` is what it does without arguments, else it shows its help as a usage error.
+    `default_action` runs if there are no arguments. Without it, the help is shown as a usage error.
+    The help is plain text, because importing rich would take half of the 150 ms startup budget.
     """
     app = typer.Typer(
         name=name,
         help=text,
-        no_args_is_help=bare is None,
-        invoke_without_command=bare is not None,
+        no_args_is_help=default_action is None,
+        invoke_without_command=default_action is not None,
         rich_markup_mode=None,
         pretty_exceptions_enable=False,
         context_settings={"help_option_names": ["-h", "--help"]},
@@ -67,12 +70,16 @@ def application(name: str, text: str, bare: Callable[[], None] | None = None) ->
     def root(
         ctx: typer.Context,
         version: bool = typer.Option(
-            False, "--version", help="Show the version and exit.", is_eager=True, callback=_version
+            False,
+            "--version",
+            help="Show the version and exit.",
+            is_eager=True,
+            callback=_print_version,
         ),
     ) -> None:
         del version
-        if bare is not None and ctx.invoked_subcommand is None:
-            bare()
+        if default_action is not None and ctx.invoked_subcommand is None:
+            default_action()
 
     root.__doc__ = text
     return app
@@ -84,10 +91,10 @@ def run(
     codes: Mapping[type[BaseException], int] | None = None,
     arguments: list[str] | None = None,
 ) -> NoReturn:
-    """Run a command and end the process with its exit code.
+    """Run a command and exit the process with its exit code.
 
-    `codes` gives the exit code of an error by class, the first match counting; a UsageError is 64
-    and any other DynaKVError 1.
+    `codes` maps error classes to exit codes, and the first match applies. A UsageError exits with
+    64, and any other DynaKVError with 1.
     """
     sys.exit(exit_code(name, app, codes, arguments))
 
@@ -98,31 +105,32 @@ def exit_code(
     codes: Mapping[type[BaseException], int] | None = None,
     arguments: list[str] | None = None,
 ) -> int:
-    """Return the exit code of a command, after saying on stderr what went wrong."""
-    _fill_closed()
+    """Run a command like `run`, but return the exit code. Errors are printed to stderr."""
+    _replace_closed_streams()
     try:
         code = app(args=arguments, prog_name=name, standalone_mode=False)
-        print(end="", flush=True)  # what cannot be written is said here, not by Python at its end
-    except _BadUsage as error:
-        return _complain_of_usage(name, error)
+        # Flush now, so that a write error is handled here and not at exit.
+        print(end="", flush=True)
+    except _ParserError as error:
+        return _report_parser_error(name, error)
     except DynaKVError as error:
-        return complain(name, error, codes)
+        return report_error(name, error, codes)
     except (typer.Abort, KeyboardInterrupt):
         return EXIT_INTERRUPTED
     except (BrokenPipeError, SystemExit) as error:
         if isinstance(error, SystemExit) and not isinstance(error.__context__, BrokenPipeError):
-            raise  # else it is typer's answer to a broken pipe
+            raise  # Typer also raises SystemExit after a broken pipe, which is handled below.
         _drop_output()
-        return EXIT_UNREAD
-    except Exception as error:  # noqa: BLE001 - the border: the user gets one line
-        return _unexpected(name, error)
+        return EXIT_BROKEN_PIPE
+    except Exception as error:  # noqa: BLE001 - the user sees one line, not a stack trace
+        return _report_unexpected(name, error)
     return code if isinstance(code, int) else 0
 
 
-def _fill_closed() -> None:
-    """Put files in the place of streams that the caller closed (`>&-`): Python has None there.
+def _replace_closed_streams() -> None:
+    """Replace standard streams that the caller closed (`>&-`), which Python sets to None.
 
-    Output then fails as on a full disk; complaints are dropped.
+    Writes to stdout then fail as they would on a full disk, and writes to stderr are discarded.
     """
     if sys.stdout is None:
         sys.stdout = os.fdopen(os.open(os.devnull, os.O_RDONLY), "w")
@@ -130,16 +138,16 @@ def _fill_closed() -> None:
         sys.stderr = os.fdopen(os.open(os.devnull, os.O_WRONLY), "w")
 
 
-def _unexpected(name: str, error: Exception) -> int:
+def _report_unexpected(name: str, error: Exception) -> int:
     unwritable = isinstance(error, OSError) and error.errno in _UNWRITABLE
     if unwritable:
         _drop_output()
     if "DYNAKV_TRACEBACK" in os.environ:
         traceback.print_exception(error)
     elif unwritable:
-        say(f"{name}: cannot write: {error}")
+        print_stderr(f"{name}: cannot write: {error}")
     else:
-        say(
+        print_stderr(
             f"{name}: internal error: {type(error).__name__}: {error} "
             "(DYNAKV_TRACEBACK=1 shows where)"
         )
@@ -147,36 +155,36 @@ def _unexpected(name: str, error: Exception) -> int:
 
 
 def _drop_output() -> None:
-    """Let the flush at the end of the process not fail again."""
+    """Redirect stdout to /dev/null, so that the flush at exit does not fail again."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def complain(
+def report_error(
     name: str, error: DynaKVError, codes: Mapping[type[BaseException], int] | None = None
 ) -> int:
-    """Say what went wrong, a line each, and return the exit code that `codes` gives it."""
-    say(_LINE.sub(f"{name}: ", str(error)))
+    """Print an error to stderr with the program's name on each line, and return its exit code."""
+    print_stderr(_LINE.sub(f"{name}: ", str(error)))
     known = {**(codes or {}), UsageError: EXIT_USAGE}
     return next((c for kind, c in known.items() if isinstance(error, kind)), EXIT_FAILED)
 
 
-def say(text: str) -> None:
-    """Write a line for a person to stderr."""
+def print_stderr(text: str) -> None:
+    """Print a message for the user to stderr."""
     print(text, file=sys.stderr, flush=True)
 
 
-def _complain_of_usage(name: str, error: Exception) -> int:
+def _report_parser_error(name: str, error: Exception) -> int:
     message = error.format_message() if hasattr(error, "format_message") else str(error)
     context = getattr(error, "ctx", None)
     if type(error).__name__ == "NoArgsIsHelpError":
-        say(message)
+        print_stderr(message)
     else:
         command = context.command_path if context is not None else name
-        say(f"{command}: {' '.join(message.split())} (see '{command} --help')")
+        print_stderr(f"{command}: {' '.join(message.split())} (see '{command} --help')")
     return EXIT_USAGE
 
 
-def _version(wanted: bool) -> None:
-    if wanted:
+def _print_version(requested: bool) -> None:
+    if requested:
         print(f"dynakv {__version__}")
         raise typer.Exit

@@ -70,7 +70,7 @@ async def listening(control: Control, plan: Plan) -> AsyncIterator[None]:
         path.unlink(missing_ok=True)  # the ports are ours, so it is of a demo that was killed
         server = await asyncio.start_unix_server(attached, path, limit=MESSAGE_BYTES_MAX)
     except (OSError, RefusedError) as error:
-        terminal.say(f"'dynakv demo attach' will not find this demo: {path}: {error}")
+        terminal.print_stderr(f"'dynakv demo attach' will not find this demo: {path}: {error}")
         yield
         return
     try:
@@ -170,8 +170,8 @@ def attach(base_port: int | None, persist: Path | None) -> int:
         for other in running.values():
             other.close()
     hello = session.hello
-    terminal.say(f"attached to demo {name} (pid {hello.pid}, {', '.join(hello.nodes)})")
-    terminal.say("'help' lists the commands; 'quit' leaves and stops nothing")
+    terminal.print_stderr(f"attached to demo {name} (pid {hello.pid}, {', '.join(hello.nodes)})")
+    terminal.print_stderr("'help' lists the commands; 'quit' leaves and stops nothing")
     try:
         is_well = serve(session.run, lines(hello.nodes))
     finally:
@@ -214,7 +214,7 @@ def _running() -> dict[str, Session]:
         except EndedError:
             path.unlink(missing_ok=True)
         except (OSError, msgspec.MsgspecError) as error:
-            terminal.say(f"{path}: {error}")
+            terminal.print_stderr(f"{path}: {error}")
     return found
 
 

@@ -11,7 +11,7 @@ from msgspec import Struct, structs
 from dynakv.cli.admin import raft
 from dynakv.cli.admin.ring import show
 from dynakv.cli.common import formats
-from dynakv.cli.common.connection import Connection, Reach
+from dynakv.cli.common.connection import AdminConnection, Reach
 from dynakv.cli.demo.commands import (
     HELP,
     Add,
@@ -317,7 +317,7 @@ class Control:
             through = self._name_of(connection)
         view = await view_of(connection.endpoint)
         replicas = "" if view is None else f", replicas {_list(replicas_of(view, command.key))}"
-        stamp = formats.stamp(version.time, version.writer)
+        stamp = formats.format_stamp(version.time, version.writer)
         return f"OK through {through}{replicas}\n  stamp {stamp}"
 
     async def _get(self, command: Get) -> str:
@@ -332,21 +332,21 @@ class Control:
                 shown = f"{shown[:VALUE_CHARACTERS_MAX]}... ({rest} characters more)"
         if found.version is None:
             return f"{shown}\n  never written, through {through}"
-        stamp = formats.stamp(found.version.time, found.version.writer)
+        stamp = formats.format_stamp(found.version.time, found.version.writer)
         return f"{shown}\n  stamp {stamp}, through {through}"
 
-    def _connection(self, via: str | None) -> Connection:
+    def _connection(self, via: str | None) -> AdminConnection:
         """Return a connection to the node named, else to the first that runs and is reachable."""
         if via is not None:
             child = self.children[via]
             _refuse_unless(child, State.RUNNING)
-            return Connection([child.node.client], CONNECT_MS)
+            return AdminConnection([child.node.client], CONNECT_MS)
         running = [c.node.client for c in self.children.values() if c.state is State.RUNNING]
         if not running:
             raise UnreachableError("no node runs")
-        return Connection(running, CONNECT_MS)
+        return AdminConnection(running, CONNECT_MS)
 
-    def _name_of(self, connection: Connection) -> str:
+    def _name_of(self, connection: AdminConnection) -> str:
         at = connection.endpoint
         return next(c.node.node_id for c in self.children.values() if c.node.client == at)
 

@@ -21,7 +21,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from dynakv.cli.common import formats, terminal
-from dynakv.cli.common.connection import Connection, Reach, Value, Version
+from dynakv.cli.common.connection import AdminConnection, Reach, Value, Version
 from dynakv.cli.demo import attach, cluster, repl
 from dynakv.cli.demo import load as demo_load
 from dynakv.cli.demo.cluster import Plan
@@ -122,7 +122,7 @@ class _Demo:
                 await ending.enter_async_context(self._load())
                 await ending.enter_async_context(self._prompt(control))
                 await self._unless_stopped(self._stop.wait())
-            terminal.say("stopping")
+            terminal.print_stderr("stopping")
         return 0
 
     async def _unless_stopped(self, work: Coroutine[Any, Any, object]) -> None:
@@ -151,7 +151,7 @@ class _Demo:
     def _died(self, error: ChildDiedError) -> None:
         """A death ends a demo that nobody attends; at a prompt it is only said."""
         if self._has_prompt and self._is_serving:
-            terminal.say(f"\n{error}\n'restart {error.node_id}' brings it back")
+            terminal.print_stderr(f"\n{error}\n'restart {error.node_id}' brings it back")
         elif not self._failed.done():
             self._failed.set_exception(error)
 
@@ -240,7 +240,7 @@ class _Demo:
         began = time.monotonic()
         nodes = self._plan.nodes
         first, second = nodes[0], nodes[1 % len(nodes)]
-        async with Connection([first.client]) as one, Connection([second.client]) as two:
+        async with AdminConnection([first.client]) as one, AdminConnection([second.client]) as two:
             await _answered(one, began)  # a new cluster begins to serve first: no part of the put
             asked = time.monotonic()
             version = await _written(one, began)
@@ -254,7 +254,7 @@ class _Demo:
         print(f"export DYNAKV_ENDPOINTS={self._plan.endpoints()}")
         key, value = _SAMPLE_KEY.decode(), _SAMPLE_VALUE.decode()
         print(f"put {key} {value} through {first.node_id}: OK after {waited_ms:.0f} ms")
-        print(f"  stamp {formats.stamp(version.time, version.writer)}")
+        print(f"  stamp {formats.format_stamp(version.time, version.writer)}")
         if view is not None:
             print(f"  replicas {', '.join(replicas_of(view, _SAMPLE_KEY))}")
         same = "the same stamp" if found == version else "a newer stamp"
@@ -262,9 +262,11 @@ class _Demo:
         if self._options.once:
             print(f"\n{(await control.run('ring')).text}", flush=True)
         elif self._has_prompt:
-            terminal.say("'help' lists what can be done to it; 'quit' or Ctrl-C stops the cluster")
+            terminal.print_stderr(
+                "'help' lists what can be done to it; 'quit' or Ctrl-C stops the cluster"
+            )
         else:
-            terminal.say("Ctrl-C stops the cluster")
+            terminal.print_stderr("Ctrl-C stops the cluster")
 
 
 @contextlib.contextmanager
@@ -282,7 +284,7 @@ def _directory(plan: Plan, persist: Path | None) -> Iterator[Path]:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-async def _written(connection: Connection, began: float) -> Version:
+async def _written(connection: AdminConnection, began: float) -> Version:
     """Return the stamp of the sample, written as soon as a quorum is there.
 
     Repeated while the cluster starts, also after an unknown outcome: every repetition writes the
@@ -295,7 +297,7 @@ async def _written(connection: Connection, began: float) -> Version:
             await _again(error, began)
 
 
-async def _answered(connection: Connection, began: float) -> Value:
+async def _answered(connection: AdminConnection, began: float) -> Value:
     """Return what is read under the sample's key, as soon as a quorum is there."""
     while True:
         try:
@@ -304,7 +306,7 @@ async def _answered(connection: Connection, began: float) -> Value:
             await _again(error, began)
 
 
-async def _read(connection: Connection, began: float) -> Version | None:
+async def _read(connection: AdminConnection, began: float) -> Version | None:
     found = await _answered(connection, began)
     if found.value != _SAMPLE_VALUE:
         raise RefusedError(f"read {found.value!r} where {_SAMPLE_VALUE!r} was written")

@@ -91,7 +91,7 @@ class Growth:
             return  # it was started again meanwhile, or all are being stopped
         if gone and (self._directory / name).exists():
             self._forget(child)
-            terminal.say(f"\n{_has_left(child.node)}")
+            terminal.print_stderr(f"\n{_has_left(child.node)}")
         else:
             self._died(error)
 
@@ -125,7 +125,7 @@ def forget_who_left(plan: Plan, directory: Path) -> None:
         return  # it is new; or all were replaced by others, and each says so when it is started
     for node in gone:
         _forget(node, plan, directory)
-        terminal.say(_has_left(node))
+        terminal.print_stderr(_has_left(node))
 
 
 def _has_left(node: DemoNode) -> str:

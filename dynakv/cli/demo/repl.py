@@ -43,7 +43,7 @@ def serve(run: Callable[[str], Reply], lines: Iterable[str]) -> bool:
         if reply.ok and reply.text:
             print(reply.text, flush=True)
         elif reply.text:
-            terminal.say(reply.text)
+            terminal.print_stderr(reply.text)
     return is_well
 
 
@@ -79,7 +79,7 @@ def _edited(nodes: Sequence[str]) -> Iterator[str]:
             print()
             return
         except UnicodeDecodeError:
-            terminal.say("that is not UTF-8")
+            terminal.print_stderr("that is not UTF-8")
 
 
 def lines_of(fd: int) -> Iterator[str]:
@@ -105,7 +105,7 @@ def lines_of(fd: int) -> Iterator[str]:
         raw, _, rest = rest.partition(b"\n")
         line = os.fsdecode(raw.removesuffix(b"\r"))
         if not typed:
-            terminal.say(f"{PROMPT}{line[:200]}".encode(errors="replace").decode())
+            terminal.print_stderr(f"{PROMPT}{line[:200]}".encode(errors="replace").decode())
         yield line
 
 

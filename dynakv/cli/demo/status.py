@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 from dynakv.cli.admin.ring import show
-from dynakv.cli.common.connection import Connection
+from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.demo.network import Links
 from dynakv.cli.demo.process import Child, State
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, group_shift, majority, token_of
@@ -22,7 +22,7 @@ ANSWER_MS: Final = 1_000
 async def view_of(endpoint: str) -> show.Ring | None:
     """Return the ring as one node sees it, None where it does not answer in time."""
     try:
-        async with Connection([endpoint], CONNECT_MS) as connection:
+        async with AdminConnection([endpoint], CONNECT_MS) as connection:
             state = await connection.ring_state(ANSWER_MS)
             return show.view(state, DEFAULT_KEYSPACE, groups=True)
     except DynaKVError:

@@ -41,20 +41,20 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.cli.common import formats, terminal
-from dynakv.cli.common.connection import Connection, Reach
+from dynakv.cli.common.connection import AdminConnection, Reach
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 
 
-class Format(Enum):
-    """How a batch is written."""
+class BatchFormat(Enum):
+    """The format of a batch file."""
 
     JSON = "json"
     CSV = "csv"
 
 
-class Op(Enum):
-    """What is done with a key."""
+class BatchOp(Enum):
+    """The operation of a line."""
 
     PUT = "put"
     DELETE = "delete"
@@ -62,94 +62,99 @@ class Op(Enum):
     PERSIST = "persist"
 
 
-class Entry(Struct, frozen=True):
-    """One write."""
+class BatchEntry(Struct, frozen=True):
+    """A validated line of a batch file."""
 
-    line: int  # of the file, the first is 1
-    op: Op
+    line: int  # The line number, starting at 1.
+    op: BatchOp
     key: bytes
     value: bytes = b""
-    ttl_ms: int = 0  # 0: not given
-    expires_at_ms: int = 0  # 0: not given
+    ttl_ms: int = 0  # 0 if not given.
+    expires_at_ms: int = 0  # 0 if not given.
     keep_ttl: bool = False
 
 
-class Wrong(Struct, frozen=True):
-    """A line that says nothing that could be done."""
+class ParseError(Struct, frozen=True):
+    """A line that could not be parsed, and the error message."""
 
     line: int
     text: str
 
 
 FIELDS: Final = {
-    Op.PUT: {"key", "key_base64", "value", "value_base64", "keep_ttl"}
+    BatchOp.PUT: {"key", "key_base64", "value", "value_base64", "keep_ttl"}
     | {"ttl", "ttl_ms", "expires_at_ms"},
-    Op.DELETE: {"key", "key_base64"},
-    Op.EXPIRE: {"key", "key_base64", "ttl", "ttl_ms", "expires_at_ms"},
-    Op.PERSIST: {"key", "key_base64"},
+    BatchOp.DELETE: {"key", "key_base64"},
+    BatchOp.EXPIRE: {"key", "key_base64", "ttl", "ttl_ms", "expires_at_ms"},
+    BatchOp.PERSIST: {"key", "key_base64"},
 }
-_IGNORED: Final = {"op", "stamp"}  # a stamp is in what `list -o json` prints
+_IGNORED: Final = {"op", "stamp"}  # The output of `list -o json` includes a stamp.
 _NAMES: Final = _IGNORED.union(*FIELDS.values())
-_LINE_CHARACTERS_MAX: Final = 16 << 20  # the largest value as base64 or escapes, with room
+_LINE_CHARACTERS_MAX: Final = 16 << 20  # Enough for the largest value in base64 or with escapes.
 
 
-def format_of(path: str, given: Format | None) -> Format:
-    """Return the format that was given, else that of the file's name, else JSON."""
+def detect_format(path: str, given: BatchFormat | None) -> BatchFormat:
+    """Return the given format, or else CSV for a `.csv` file and JSON for any other."""
     if given is not None:
         return given
-    return Format.CSV if Path(path).suffix.lower() == ".csv" else Format.JSON
+    return BatchFormat.CSV if Path(path).suffix.lower() == ".csv" else BatchFormat.JSON
 
 
-def entries(lines: Iterable[str], form: Format) -> Iterator[Entry | Wrong]:
-    """Yield what each line says; empty lines are passed over.
+def parse_lines(
+    lines: Iterable[str], file_format: BatchFormat
+) -> Iterator[BatchEntry | ParseError]:
+    """Yield an entry or an error for each line that is not empty.
 
-    Raises UsageError where the first row of CSV is no list of columns.
+    Raises:
+        UsageError: The first row of a CSV file is not a valid header.
     """
-    return _of_csv(lines) if form is Format.CSV else _of_json(lines)
+    return _parse_csv(lines) if file_format is BatchFormat.CSV else _parse_json(lines)
 
 
-def _of_json(lines: Iterable[str]) -> Iterator[Entry | Wrong]:
+def _parse_json(lines: Iterable[str]) -> Iterator[BatchEntry | ParseError]:
     for number, line in enumerate(lines, 1):
         if not line.strip():
             continue
         try:
-            found = json.loads(line)
+            fields = json.loads(line)
         except (ValueError, RecursionError) as error:
-            yield Wrong(number, f"no JSON (CSV needs --format csv): {error}")
+            yield ParseError(number, f"no JSON (CSV needs --format csv): {error}")
             continue
-        if isinstance(found, dict):
-            yield _entry_or_wrong(number, found)
+        if isinstance(fields, dict):
+            yield _entry_or_error(number, fields)
         else:
-            yield Wrong(number, 'must be an object, such as {"key": "k", "value": "v"}')
+            yield ParseError(number, 'must be an object, such as {"key": "k", "value": "v"}')
 
 
-def _of_csv(lines: Iterable[str]) -> Iterator[Entry | Wrong]:
+def _parse_csv(lines: Iterable[str]) -> Iterator[BatchEntry | ParseError]:
     csv.field_size_limit(_LINE_CHARACTERS_MAX)
     rows = csv.reader(lines, strict=True)
-    columns = _columns(next(rows, []))
+    columns = _parse_header(next(rows, []))
     while True:
-        number = rows.line_num + 1  # where the row begins
+        number = rows.line_num + 1  # The first line of the row.
         try:
             cells = next(rows, None)
         except csv.Error as error:
-            yield Wrong(number, f"no CSV: {error}")
+            yield ParseError(number, f"no CSV: {error}")
             continue
         if cells is None:
             return
         if not cells:
             continue
         if len(cells) != len(columns):
-            yield Wrong(number, f"has {len(cells)} cells where the first row names {len(columns)}")
+            yield ParseError(
+                number, f"has {len(cells)} cells where the first row names {len(columns)}"
+            )
             continue
-        found: dict[str, object] = {
+        fields: dict[str, object] = {
             name: cell for name, cell in zip(columns, cells, strict=True) if cell
         }
-        if "value" in columns and found.get("op", "put") == "put" and "value_base64" not in found:
-            found.setdefault("value", "")
-        yield _entry_or_wrong(number, _numbers(found))
+        if "value" in columns and fields.get("op", "put") == "put" and "value_base64" not in fields:
+            fields.setdefault("value", "")
+        yield _entry_or_error(number, _convert_cells(fields))
 
 
-def _columns(names: list[str]) -> list[str]:
+def _parse_header(names: list[str]) -> list[str]:
     columns = [name.strip().lower() for name in names]
     unknown = [name for name in columns if name not in _NAMES]
     if unknown or len(set(columns)) < len(columns) or not {"key", "key_base64"} & set(columns):
@@ -160,75 +165,75 @@ def _columns(names: list[str]) -> list[str]:
     return columns
 
 
-def _numbers(found: dict[str, object]) -> dict[str, object]:
-    """Give cells the types that JSON has; what does not fit is left for the complaint."""
+def _convert_cells(fields: dict[str, object]) -> dict[str, object]:
+    """Convert CSV cells to their JSON types. Invalid cells are left for validation to reject."""
     for name in ("ttl_ms", "expires_at_ms"):
-        cell = found.get(name)
+        cell = fields.get(name)
         if isinstance(cell, str) and cell.isascii() and cell.isdigit() and len(cell) <= 20:
-            found[name] = int(cell)
-    keep = found.get("keep_ttl")
+            fields[name] = int(cell)
+    keep = fields.get("keep_ttl")
     if isinstance(keep, str):
-        found["keep_ttl"] = {"true": True, "false": False}.get(keep.lower(), keep)
-    return found
+        fields["keep_ttl"] = {"true": True, "false": False}.get(keep.lower(), keep)
+    return fields
 
 
-def _entry_or_wrong(number: int, found: dict[str, Any]) -> Entry | Wrong:
+def _entry_or_error(number: int, fields: dict[str, Any]) -> BatchEntry | ParseError:
     try:
-        return _entry(number, found)
+        return _parse_entry(number, fields)
     except UsageError as error:
-        return Wrong(number, str(error))
+        return ParseError(number, str(error))
 
 
-def _entry(number: int, found: dict[str, Any]) -> Entry:
-    op = _op(found)
-    foreign = sorted(found.keys() - FIELDS[op] - _IGNORED)
-    if foreign:
+def _parse_entry(number: int, fields: dict[str, Any]) -> BatchEntry:
+    op = _parse_op(fields)
+    unknown = sorted(fields.keys() - FIELDS[op] - _IGNORED)
+    if unknown:
         known = ", ".join(sorted(FIELDS[op]))
-        raise UsageError(f"{foreign[0]} is no field of {op.value}; known are op, {known}")
-    key = _bytes(found, "key")
+        raise UsageError(f"{unknown[0]} is no field of {op.value}; known are op, {known}")
+    key = _parse_bytes(fields, "key")
     if key is None or not 1 <= len(key) <= limits.api.KEY_BYTES_MAX:
         size = "is missing" if key is None else f"has {len(key)} bytes"
         raise UsageError(f"key {size}: must have 1 to {limits.api.KEY_BYTES_MAX}")
-    ttl_ms, expires_at_ms = _deadline(found)
-    keep_ttl = found.get("keep_ttl", False)
+    ttl_ms, expires_at_ms = _parse_expiry(fields)
+    keep_ttl = fields.get("keep_ttl", False)
     if not isinstance(keep_ttl, bool):
         raise UsageError(f"keep_ttl = {keep_ttl!r}: must be true or false")
     if bool(ttl_ms) + bool(expires_at_ms) + keep_ttl > 1:
         raise UsageError("ttl, expires_at_ms and keep_ttl exclude each other")
-    if op is Op.EXPIRE and not ttl_ms and not expires_at_ms:
+    if op is BatchOp.EXPIRE and not ttl_ms and not expires_at_ms:
         raise UsageError("expire needs ttl, ttl_ms or expires_at_ms; persist removes a deadline")
-    value = _bytes(found, "value") or b""
-    if op is Op.PUT:
-        if "value" not in found and "value_base64" not in found:
+    value = _parse_bytes(fields, "value") or b""
+    if op is BatchOp.PUT:
+        if "value" not in fields and "value_base64" not in fields:
             raise UsageError("value is missing; a put may have an empty one, and must say so")
         if len(value) > limits.api.VALUE_BYTES_HARD_MAX:
-            most = limits.api.VALUE_BYTES_HARD_MAX
-            raise UsageError(f"value has {len(value)} bytes: at most {most} are allowed")
-    return Entry(number, op, key, value, ttl_ms, expires_at_ms, keep_ttl)
+            limit = limits.api.VALUE_BYTES_HARD_MAX
+            raise UsageError(f"value has {len(value)} bytes: at most {limit} are allowed")
+    return BatchEntry(number, op, key, value, ttl_ms, expires_at_ms, keep_ttl)
 
 
-def _op(found: dict[str, Any]) -> Op:
-    name = found.get("op", "put")
+def _parse_op(fields: dict[str, Any]) -> BatchOp:
+    name = fields.get("op", "put")
     try:
-        return Op(name)
+        return BatchOp(name)
     except ValueError:
-        known = ", ".join(op.value for op in Op)
+        known = ", ".join(op.value for op in BatchOp)
         raise UsageError(f"op = {name!r}: must be one of {known}") from None
 
 
-def _bytes(found: dict[str, Any], name: str) -> bytes | None:
-    """Return the bytes of a text or of its base64; None where neither is given."""
-    coded = f"{name}_base64"
-    if name in found and coded in found:
-        raise UsageError(f"{name} and {coded} exclude each other")
-    text = found.get(name, found.get(coded))
+def _parse_bytes(fields: dict[str, Any], name: str) -> bytes | None:
+    """Return the bytes of the field `name` or `name_base64`, or None if neither is present."""
+    base64_name = f"{name}_base64"
+    if name in fields and base64_name in fields:
+        raise UsageError(f"{name} and {base64_name} exclude each other")
+    text = fields.get(name, fields.get(base64_name))
     if text is None:
-        if name in found or coded in found:
+        if name in fields or base64_name in fields:
             raise UsageError(f"{name} = null: must be a text")
         return None
     if not isinstance(text, str):
         raise UsageError(f"{name} = {text!r}: must be a text, in quotes")
-    if name in found:
+    if name in fields:
         try:
             return text.encode(errors="surrogateescape")
         except UnicodeEncodeError:
@@ -236,150 +241,160 @@ def _bytes(found: dict[str, Any], name: str) -> bytes | None:
     try:
         return base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
-        raise UsageError(f"{coded} = {text[:40]!r}: must be base64") from None
+        raise UsageError(f"{base64_name} = {text[:40]!r}: must be base64") from None
 
 
-def _deadline(found: dict[str, Any]) -> tuple[int, int]:
-    """Return the TTL and the deadline in milliseconds, 0 where not given."""
-    ttl_ms = _milliseconds(found, "ttl_ms", limits.api.TTL_MS_MAX)
-    if "ttl" in found:
+def _parse_expiry(fields: dict[str, Any]) -> tuple[int, int]:
+    """Return `(ttl_ms, expires_at_ms)`, with 0 for each that is not given."""
+    ttl_ms = _parse_milliseconds(fields, "ttl_ms", limits.api.TTL_MS_MAX)
+    if "ttl" in fields:
         if ttl_ms:
             raise UsageError("ttl and ttl_ms exclude each other")
-        if not isinstance(found["ttl"], str):
-            raise UsageError(f"ttl = {found['ttl']!r}: must be a text such as '30s'; see ttl_ms")
-        ttl_ms = formats.ttl_ms(found["ttl"], "ttl")
-    return ttl_ms, _milliseconds(found, "expires_at_ms", limits.api.EXPIRY_MS_MAX)
+        if not isinstance(fields["ttl"], str):
+            raise UsageError(f"ttl = {fields['ttl']!r}: must be a text such as '30s'; see ttl_ms")
+        ttl_ms = formats.parse_ttl_ms(fields["ttl"], "ttl")
+    return ttl_ms, _parse_milliseconds(fields, "expires_at_ms", limits.api.EXPIRY_MS_MAX)
 
 
-def _milliseconds(found: dict[str, Any], name: str, most: int) -> int:
-    number = found.get(name)
-    if name not in found:
+def _parse_milliseconds(fields: dict[str, Any], name: str, limit: int) -> int:
+    number = fields.get(name)
+    if name not in fields:
         return 0
-    if type(number) is not int or not 1 <= number <= most:
-        raise UsageError(f"{name} = {number!r}: must be a whole number, 1 to {most}")
+    if type(number) is not int or not 1 <= number <= limit:
+        raise UsageError(f"{name} = {number!r}: must be a whole number, 1 to {limit}")
     return number
 
 
-MESSAGE_ENTRIES: Final = 200  # more hardly makes it faster, and a failure concerns more lines
-MESSAGE_BYTES: Final = 1 << 20  # of keys and values; a larger entry goes alone
+CHUNK_ENTRIES_MAX: Final = 200  # Larger chunks are barely faster, and a failure affects more lines.
+CHUNK_BYTES_MAX: Final = 1 << 20  # Total size of keys and values. A larger entry is sent alone.
 TRIES: Final = 6
-PAUSE_MS: Final = 100  # after the first refusal; twice as long after each further one
+PAUSE_MS: Final = 100  # Delay after the first refusal. It doubles after each further one.
 
 
-class Fate(IntEnum):
-    """What became of a line; of two the greater is the graver."""
+class LineStatus(IntEnum):
+    """The status of a line. A higher value is more serious, and the value is the exit code."""
 
     DONE = 0
-    WRONG = 1  # the line breaks a rule, or the key to expire has no value
-    REFUSED = 2  # nothing was done
-    UNKNOWN = 3  # the write may exist
+    INVALID = 1  # The line is invalid, or the key to expire or persist does not exist.
+    REFUSED = 2  # Nothing was written.
+    UNKNOWN = 3  # The write may have been applied.
 
 
-class Outcome(Struct, frozen=True):
-    """A line that was not done, and why."""
+class LineFailure(Struct, frozen=True):
+    """A line that failed, with its status and error message."""
 
     line: int
-    fate: Fate
+    status: LineStatus
     text: str
 
 
 class Totals:
-    """How many lines met which fate; the progress of a run."""
+    """The number of lines with each status."""
 
     def __init__(self) -> None:
-        self.counts = dict.fromkeys(Fate, 0)
+        self.counts = dict.fromkeys(LineStatus, 0)
 
-    def add(self, fate: Fate, count: int = 1) -> None:
-        self.counts[fate] += count
+    def add(self, status: LineStatus, count: int = 1) -> None:
+        self.counts[status] += count
 
     @property
     def lines(self) -> int:
         return sum(self.counts.values())
 
     @property
-    def worst(self) -> Fate:
-        return max((fate for fate, count in self.counts.items() if count), default=Fate.DONE)
+    def worst(self) -> LineStatus:
+        return max(
+            (status for status, count in self.counts.items() if count), default=LineStatus.DONE
+        )
 
 
 async def run(
-    connection: Connection,
-    lines: Iterable[Entry | Wrong],
+    connection: AdminConnection,
+    lines: Iterable[BatchEntry | ParseError],
     reach: Reach,
     totals: Totals,
-    report: Callable[[Sequence[Outcome]], None],
+    report: Callable[[Sequence[LineFailure]], None],
 ) -> None:
     """Write all lines; `totals` counts them, `report` gets the failures after each message.
 
     Raises RefusedError once every entry of a message was refused, until the end of its tries: the
     cluster is away, and the lines behind would only wait for the same.
     """
-    for message in messages(lines):
-        entries = [line for line in message if isinstance(line, Entry)]
+    for message in split_into_chunks(lines):
+        entries = [line for line in message if isinstance(line, BatchEntry)]
         failed = [
-            Outcome(line.line, Fate.WRONG, line.text) for line in message if isinstance(line, Wrong)
+            LineFailure(line.line, LineStatus.INVALID, line.text)
+            for line in message
+            if isinstance(line, ParseError)
         ]
         if entries:
             failed += await _written(connection, entries, reach)
         for outcome in failed:
-            totals.add(outcome.fate)
-        totals.add(Fate.DONE, len(message) - len(failed))
+            totals.add(outcome.status)
+        totals.add(LineStatus.DONE, len(message) - len(failed))
         report(sorted(failed, key=lambda outcome: outcome.line))
-        if entries and sum(o.fate is Fate.REFUSED for o in failed) == len(entries):
+        if entries and sum(o.status is LineStatus.REFUSED for o in failed) == len(entries):
             raise RefusedError(
                 f"stopped behind line {message[-1].line}, where all of a message was refused; "
                 "later lines were not read"
             )
 
 
-def messages(lines: Iterable[Entry | Wrong]) -> Iterator[list[Entry | Wrong]]:
-    """Yield the lines in runs that fit a message and hold no key twice."""
-    message: list[Entry | Wrong] = []
+def split_into_chunks(
+    lines: Iterable[BatchEntry | ParseError],
+) -> Iterator[list[BatchEntry | ParseError]]:
+    """Split lines into chunks that fit one request and contain no key twice."""
+    chunk: list[BatchEntry | ParseError] = []
     keys: set[bytes] = set()
     size = 0
     for line in lines:
-        bytes_more = len(line.key) + len(line.value) if isinstance(line, Entry) else 0
-        is_full = len(message) == MESSAGE_ENTRIES or size + bytes_more > MESSAGE_BYTES
-        if message and (is_full or (isinstance(line, Entry) and line.key in keys)):
-            yield message
-            message, keys, size = [], set(), 0
-        message.append(line)
-        size += bytes_more
-        if isinstance(line, Entry):
+        line_bytes = len(line.key) + len(line.value) if isinstance(line, BatchEntry) else 0
+        is_full = len(chunk) == CHUNK_ENTRIES_MAX or size + line_bytes > CHUNK_BYTES_MAX
+        if chunk and (is_full or (isinstance(line, BatchEntry) and line.key in keys)):
+            yield chunk
+            chunk, keys, size = [], set(), 0
+        chunk.append(line)
+        size += line_bytes
+        if isinstance(line, BatchEntry):
             keys.add(line.key)
-    if message:
-        yield message
+    if chunk:
+        yield chunk
 
 
-async def _written(connection: Connection, entries: Sequence[Entry], reach: Reach) -> list[Outcome]:
+async def _written(
+    connection: AdminConnection, entries: Sequence[BatchEntry], reach: Reach
+) -> list[LineFailure]:
     """Write entries of distinct keys; return those that were not done."""
-    failed: list[Outcome] = []
+    failed: list[LineFailure] = []
     left = list(entries)
     for attempt in range(TRIES):
         outcomes = await _attempt(connection, left, reach)
-        again = {o.line for o in outcomes if o.fate is Fate.REFUSED}
+        again = {o.line for o in outcomes if o.status is LineStatus.REFUSED}
         if attempt == TRIES - 1 or not again:
             return failed + outcomes
         failed += [o for o in outcomes if o.line not in again]
         left = [entry for entry in left if entry.line in again]
-        await connection.leave()  # perhaps this node alone is cut off
+        await connection.close()  # perhaps this node alone is cut off
         await asyncio.sleep((PAUSE_MS << attempt) / 1000)
     return failed
 
 
-async def _attempt(connection: Connection, entries: Sequence[Entry], reach: Reach) -> list[Outcome]:
+async def _attempt(
+    connection: AdminConnection, entries: Sequence[BatchEntry], reach: Reach
+) -> list[LineFailure]:
     """Send entries once, those that a node finds wrong in ever smaller messages."""
     steps = _steps_of(entries)
     try:
         results = await connection.pipeline([_step_of(step) for step in steps], reach)
     except DynaKVError as error:
-        outcomes = [Outcome(e.line, _fate_of(error), str(error)) for e in entries]
+        outcomes = [LineFailure(e.line, _fate_of(error), str(error)) for e in entries]
     else:
         outcomes = [
             outcome
             for step, result in zip(steps, results, strict=True)
             for outcome in _outcomes_of(step, result)
         ]
-    wrong = {o.line for o in outcomes if o.fate is Fate.WRONG and o.text != _NO_VALUE}
+    wrong = {o.line for o in outcomes if o.status is LineStatus.INVALID and o.text != _NO_VALUE}
     suspects = [entry for entry in entries if entry.line in wrong]
     if len(suspects) < 2:
         return outcomes
@@ -393,21 +408,21 @@ async def _attempt(connection: Connection, entries: Sequence[Entry], reach: Reac
 _NO_VALUE: Final = "the key has no value"
 
 
-def _steps_of(entries: Sequence[Entry]) -> list[list[Entry]]:
+def _steps_of(entries: Sequence[BatchEntry]) -> list[list[BatchEntry]]:
     """Return the entries by what is done; their keys differ, so their order does not matter."""
-    steps: dict[tuple[Op, bool], list[Entry]] = {}
+    steps: dict[tuple[BatchOp, bool], list[BatchEntry]] = {}
     for entry in entries:
         steps.setdefault((entry.op, entry.keep_ttl), []).append(entry)
     return list(steps.values())
 
 
-def _step_of(entries: Sequence[Entry]) -> pb.Step:
+def _step_of(entries: Sequence[BatchEntry]) -> pb.Step:
     first = entries[0]
     keys = [entry.key for entry in entries]
     ttls_ms = [entry.ttl_ms for entry in entries]
     expires_at_ms = [entry.expires_at_ms for entry in entries]
     match first.op:
-        case Op.PUT:
+        case BatchOp.PUT:
             return pb.Step(
                 put=pb.PutStep(
                     keys=keys,
@@ -417,9 +432,9 @@ def _step_of(entries: Sequence[Entry]) -> pb.Step:
                     keep_ttl=first.keep_ttl,
                 )
             )
-        case Op.DELETE:
+        case BatchOp.DELETE:
             return pb.Step(delete=pb.DeleteStep(keys=keys))
-        case Op.EXPIRE:
+        case BatchOp.EXPIRE:
             return pb.Step(
                 expire=pb.ExpireStep(
                     keys=keys,
@@ -427,46 +442,51 @@ def _step_of(entries: Sequence[Entry]) -> pb.Step:
                     expires_at_ms=expires_at_ms if any(expires_at_ms) else [],
                 )
             )
-        case Op.PERSIST:
+        case BatchOp.PERSIST:
             return pb.Step(persist=pb.PersistStep(keys=keys))
 
 
-def _outcomes_of(entries: Sequence[Entry], result: pb.StepResult) -> Iterator[Outcome]:
+def _outcomes_of(entries: Sequence[BatchEntry], result: pb.StepResult) -> Iterator[LineFailure]:
     """Yield what failed of a step."""
     failed: set[int] = set()
     for error in result.errors:
         for place in error.entries:
             failed.add(place)
-            yield Outcome(entries[place].line, _FATES.get(error.retry, Fate.UNKNOWN), error.message)
+            yield LineFailure(
+                entries[place].line, _FATES.get(error.retry, LineStatus.UNKNOWN), error.message
+            )
     for place, is_applied in enumerate(result.expire.applied):
         if not is_applied and place not in failed:
-            yield Outcome(entries[place].line, Fate.WRONG, _NO_VALUE)
+            yield LineFailure(entries[place].line, LineStatus.INVALID, _NO_VALUE)
 
 
 _FATES: Final = {
-    pb.RETRY_NEVER: Fate.WRONG,
-    pb.RETRY_SAFE: Fate.REFUSED,
-    pb.RETRY_SAME_STAMP: Fate.UNKNOWN,
+    pb.RETRY_NEVER: LineStatus.INVALID,
+    pb.RETRY_SAFE: LineStatus.REFUSED,
+    pb.RETRY_SAME_STAMP: LineStatus.UNKNOWN,
 }
 
 
-def _fate_of(error: DynaKVError) -> Fate:
+def _fate_of(error: DynaKVError) -> LineStatus:
     match error:
         case UsageError():
-            return Fate.WRONG
+            return LineStatus.INVALID
         case RefusedError():
-            return Fate.REFUSED
+            return LineStatus.REFUSED
         case UnknownOutcomeError():
-            return Fate.UNKNOWN
+            return LineStatus.UNKNOWN
         case _:
-            return Fate.UNKNOWN
+            return LineStatus.UNKNOWN
 
 
-PROGRESS_S: Final = 0.2  # between two looks on a terminal, where one line is written anew
-PROGRESS_FILE_S: Final = 10.0  # where it goes into a file, line by line
+# Interval between progress updates on a terminal, which overwrite one line.
+PROGRESS_S: Final = 0.2
+PROGRESS_FILE_S: Final = 10.0  # Interval between progress lines if stderr is not a terminal.
 
 
-async def run_lines(connection: Connection, file: str, form: str | None, reach: Reach) -> int:
+async def run_file(
+    connection: AdminConnection, file: str, file_format: str | None, reach: Reach
+) -> int:
     """Write the lines of a file, `-` is stdin; return the exit code of the worst line.
 
     Raises UsageError before anything was written: no such file, keyspace, or number of replicas.
@@ -474,8 +494,10 @@ async def run_lines(connection: Connection, file: str, form: str | None, reach: 
     if threading.current_thread() is threading.main_thread():
         # A read of stdin that waits must end at the first Ctrl-C; asyncio's own takes two.
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    with _opened(file) as lines:
-        parsed = entries(lines, format_of(file, Format(form) if form else None))
+    with _open_batch_file(file) as lines:
+        parsed = parse_lines(
+            lines, detect_format(file, BatchFormat(file_format) if file_format else None)
+        )
         await _check(connection, reach)
         totals = Totals()
         progress = Progress(totals)
@@ -490,12 +512,12 @@ async def run_lines(connection: Connection, file: str, form: str | None, reach: 
         finally:
             progress.end()
             if ending:
-                terminal.say(f"dynakv-cli: {ending}")
+                terminal.print_stderr(f"dynakv-cli: {ending}")
     return int(totals.worst)
 
 
 class Progress:
-    """Says on stderr which lines failed, and now and then how far it is."""
+    """A reporter that prints failed lines and periodic progress to stderr."""
 
     def __init__(
         self,
@@ -503,36 +525,36 @@ class Progress:
         clock: Callable[[], float] = time.monotonic,
         stream: TextIO | None = None,
     ) -> None:
-        """Report on `totals`, to stderr."""
+        """Report on `totals`. `stream` defaults to stderr."""
         self._totals = totals
         self._clock = clock
         self._stream = stream or sys.stderr
-        self._terminal = self._stream.isatty()
-        self._began = self._said = clock()
+        self._is_terminal = self._stream.isatty()
+        self._started = self._last_printed = clock()
 
-    def report(self, failed: Sequence[Outcome]) -> None:
-        """Take note of a message that was answered."""
-        if failed and self._terminal:
+    def report(self, failed: Sequence[LineFailure]) -> None:
+        """Print the failures of a chunk, and the progress if an update is due."""
+        if failed and self._is_terminal:
             self._write("\r\x1b[K")
-        for first, last, outcome in _runs(failed):
+        for first, last, outcome in _group_failures(failed):
             lines = f"line {first}" if first == last else f"lines {first} to {last}"
-            self._write(f"{lines}: {_WORDS[outcome.fate]}{outcome.text}\n")
+            self._write(f"{lines}: {_STATUS_PREFIXES[outcome.status]}{outcome.text}\n")
         now = self._clock()
-        if now - self._said >= (PROGRESS_S if self._terminal else PROGRESS_FILE_S):
-            self._said = now
-            self._write(f"\r\x1b[K{self._text()}" if self._terminal else f"{self._text()}\n")
+        if now - self._last_printed >= (PROGRESS_S if self._is_terminal else PROGRESS_FILE_S):
+            self._last_printed = now
+            self._write(f"\r\x1b[K{self._text()}" if self._is_terminal else f"{self._text()}\n")
 
     def end(self) -> None:
-        """Say how it went."""
-        self._write(f"\r\x1b[K{self._text()}\n" if self._terminal else f"{self._text()}\n")
+        """Print the final totals."""
+        self._write(f"\r\x1b[K{self._text()}\n" if self._is_terminal else f"{self._text()}\n")
 
     def _text(self) -> str:
         counts = self._totals.counts
-        seconds = self._clock() - self._began
-        parts = [f"{counts[Fate.DONE]:,} done"]
-        for fate, name in _RESULT_NAMES.items():
-            if counts[fate]:
-                parts.append(f"{counts[fate]:,} {name}")
+        seconds = self._clock() - self._started
+        parts = [f"{counts[LineStatus.DONE]:,} done"]
+        for status, name in _RESULT_NAMES.items():
+            if counts[status]:
+                parts.append(f"{counts[status]:,} {name}")
         rate = self._totals.lines / seconds if seconds > 0 else 0.0
         return f"{', '.join(parts)} in {seconds:.1f} s ({rate:,.0f} lines/s)"
 
@@ -541,32 +563,32 @@ class Progress:
         self._stream.flush()
 
 
-_WORDS: Final = {
-    Fate.WRONG: "",
-    Fate.REFUSED: "refused, nothing was done: ",
-    Fate.UNKNOWN: "unknown outcome: ",
+_STATUS_PREFIXES: Final = {
+    LineStatus.INVALID: "",
+    LineStatus.REFUSED: "refused, nothing was done: ",
+    LineStatus.UNKNOWN: "unknown outcome: ",
 }
 _RESULT_NAMES: Final = {
-    Fate.WRONG: "wrong",
-    Fate.REFUSED: "refused",
-    Fate.UNKNOWN: "of unknown outcome",
+    LineStatus.INVALID: "wrong",
+    LineStatus.REFUSED: "refused",
+    LineStatus.UNKNOWN: "of unknown outcome",
 }
 
 
-def _runs(failed: Sequence[Outcome]) -> Iterator[tuple[int, int, Outcome]]:
-    """Yield the first and the last line of each run that failed for one reason."""
+def _group_failures(failed: Sequence[LineFailure]) -> Iterator[tuple[int, int, LineFailure]]:
+    """Group consecutive failures with the same error. Yield `(first line, last line, failure)`."""
     first = 0
     for i in range(1, len(failed) + 1):
-        one = failed[first]
-        if i < len(failed) and (failed[i].fate, failed[i].text) == (one.fate, one.text):
+        failure = failed[first]
+        if i < len(failed) and (failed[i].status, failed[i].text) == (failure.status, failure.text):
             continue
-        yield one.line, failed[i - 1].line, one
+        yield failure.line, failed[i - 1].line, failure
         first = i
 
 
 @contextlib.contextmanager
-def _opened(file: str) -> Iterator[TextIO]:
-    """Yield the lines as text in which any byte survives."""
+def _open_batch_file(file: str) -> Iterator[TextIO]:
+    """Open a batch file, or stdin for `-`, as text that preserves bytes that are not UTF-8."""
     if file == "-":
         if sys.stdin is None or sys.stdin.isatty():
             raise UsageError("FILE is -, but nothing is piped in")
@@ -583,7 +605,7 @@ def _opened(file: str) -> Iterator[TextIO]:
         yield lines
 
 
-async def _check(connection: Connection, reach: Reach) -> None:
+async def _check(connection: AdminConnection, reach: Reach) -> None:
     """Refuse what would fail every line alike."""
     state = await connection.ring_state()
     found = next((k for k in state.keyspaces if k.name == reach.keyspace), None)

@@ -35,7 +35,13 @@ from dynakv.cli.kv.options import (
 from dynakv.errors import UsageError
 
 if TYPE_CHECKING:
-    from dynakv.cli.common.connection import AtomicConnection, Connection, Outcome, Value, Version
+    from dynakv.cli.common.connection import (
+        AdminConnection,
+        AtomicConnection,
+        Outcome,
+        Value,
+        Version,
+    )
     from dynakv.v1.kvstore_pb2 import Condition
 
 
@@ -76,7 +82,7 @@ def put(
     """Write a key; print OK and the stamp. Exit 1 where its condition does not hold."""
     from dynakv.cli.common import formats
 
-    ttl_ms = 0 if ttl is None else formats.ttl_ms(ttl)
+    ttl_ms = 0 if ttl is None else formats.parse_ttl_ms(ttl)
     if ttl_ms and keep_ttl:
         raise UsageError("--ttl and --keep-ttl exclude each other")
     condition = _condition(absent=if_absent, present=if_present, stamp=if_stamp)
@@ -125,7 +131,7 @@ def cas(
     from dynakv.cli.common import formats
     from dynakv.v1.kvstore_pb2 import Condition
 
-    ttl_ms = 0 if ttl is None else formats.ttl_ms(ttl)
+    ttl_ms = 0 if ttl is None else formats.parse_ttl_ms(ttl)
     if ttl_ms and keep_ttl:
         raise UsageError("--ttl and --keep-ttl exclude each other")
     bounds = reach_of(keyspace, None, None, "", timeout)
@@ -217,7 +223,7 @@ def _condition(*, absent: bool, present: bool, stamp: str | None) -> "Condition 
     if absent + present + (stamp is not None) > 1:
         raise UsageError("--if-absent, --if-present and --if-stamp exclude each other")
     if stamp is not None:
-        time, writer = formats.stamp_parts(stamp, "--if-stamp")
+        time, writer = formats.parse_stamp(stamp, "--if-stamp")
         return Condition(stamp=Stamp(time=time, writer=writer))
     return Condition(present=present) if absent or present else None
 
@@ -232,9 +238,9 @@ def _print_outcome(key: str, outcome: "Outcome", unmet: str = "a value") -> None
     found = outcome.found
     there = "no value"
     if found.version is not None and found.value is not None:
-        there = f"{unmet}, stamp {formats.stamp(found.version.time, found.version.writer)}"
+        there = f"{unmet}, stamp {formats.format_stamp(found.version.time, found.version.writer)}"
     shown = os.fsencode(key).decode(errors="backslashreplace")
-    terminal.say(f"dynakv-cli: {shown!r} was not written: it has {there}")
+    terminal.print_stderr(f"dynakv-cli: {shown!r} was not written: it has {there}")
     raise typer.Exit(EXIT_NOT_FOUND)
 
 
@@ -266,7 +272,7 @@ def _bare() -> None:
     _prompt(None, "default")
 
 
-app = terminal.application("dynakv-cli", HELP, _bare)
+app = terminal.create_app("dynakv-cli", HELP, _bare)
 register(app)
 
 
@@ -329,7 +335,7 @@ def delete(
     reach = reach_of(keyspace, level, w, "--w", timeout)
     names = [key_of(key) for key in keys]
 
-    async def remove(connection: "Connection") -> None:
+    async def remove(connection: "AdminConnection") -> None:
         for name in names:
             # Printed at once: what was done before a failure must be known.
             print_version(await connection.delete(name, reach))
@@ -351,10 +357,10 @@ def expire(
     """Let an existing key expire; exit 1 where there is none."""
     from dynakv.cli.common import formats
 
-    ttl_ms = formats.ttl_ms(ttl, "TIME")
+    ttl_ms = formats.parse_ttl_ms(ttl, "TIME")
     reach = reach_of(keyspace, level, w, "--w", timeout)
 
-    async def change(connection: "Connection") -> bool:
+    async def change(connection: "AdminConnection") -> bool:
         return await connection.expire(key_of(key), ttl_ms, reach)
 
     _print_applied(key, run(endpoints, change))
@@ -373,7 +379,7 @@ def persist(
     """Take the deadline off an existing key; exit 1 where there is none."""
     reach = reach_of(keyspace, level, w, "--w", timeout)
 
-    async def change(connection: "Connection") -> bool:
+    async def change(connection: "AdminConnection") -> bool:
         return await connection.persist(key_of(key), reach)
 
     _print_applied(key, run(endpoints, change), "value, or no deadline")
@@ -412,9 +418,9 @@ def list_keys(
         raise UsageError("PREFIX excludes --start and --end")
     reach = reach_of(keyspace, None, None, "", timeout or f"{kv_output.TIMEOUT_MS}ms")
     wanted = Range(os.fsencode(prefix), os.fsencode(start), os.fsencode(end), keys_only or count)
-    most = formats.count(limit, "--limit") if limit is not None else None
+    most = formats.parse_count(limit, "--limit") if limit is not None else None
 
-    async def read(connection: "Connection") -> int:
+    async def read(connection: "AdminConnection") -> int:
         return await kv_output.show(
             connection, wanted, most, reach, None if count else output.value, keys_only=keys_only
         )
@@ -449,8 +455,8 @@ def batch(
 
     reach = reach_of(keyspace, level, w, "--w", timeout)
 
-    async def write(connection: "Connection") -> int:
-        return await kv_batch.run_lines(connection, file, form.value if form else None, reach)
+    async def write(connection: "AdminConnection") -> int:
+        return await kv_batch.run_file(connection, file, form.value if form else None, reach)
 
     raise typer.Exit(run(endpoints, write))
 
@@ -480,7 +486,7 @@ def _prompt(endpoints: str | None, keyspace: str) -> NoReturn:
 def _age_ms(text: str) -> int:
     from dynakv.cli.common import formats
 
-    return formats.duration_ms(text, "--max-age", limits.api.STALENESS_MS_MAX)
+    return formats.parse_duration_ms(text, "--max-age", limits.api.STALENESS_MS_MAX)
 
 
 def _print_value(key: bytes, found: "Value", form: Output | None) -> None:
@@ -502,9 +508,9 @@ def _say_stamp(found: "Value") -> None:
     from dynakv.cli.common import formats
 
     version = found.version
-    written = "never" if version is None else formats.stamp(version.time, version.writer)
-    expires = formats.moment(found.expires_at_ms) if found.expires_at_ms else "never"
-    terminal.say(f"stamp {written}\nexpires {expires}")
+    written = "never" if version is None else formats.format_stamp(version.time, version.writer)
+    expires = formats.format_time(found.expires_at_ms) if found.expires_at_ms else "never"
+    terminal.print_stderr(f"stamp {written}\nexpires {expires}")
 
 
 def _print_applied(key: str, applied: bool, what: str = "value") -> None:

@@ -111,7 +111,7 @@ def reach_of(
         raise UsageError(f"{flag} and --level exclude each other")
     timeout_ms = 0
     if timeout is not None:
-        timeout_ms = formats.duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
+        timeout_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
     return Reach(keyspace, level, replicas or 0, timeout_ms)
 
 
@@ -119,7 +119,7 @@ def key_of(text: str) -> bytes:
     """Return the bytes of KEY. Raises UsageError."""
     from dynakv.cli.common import formats
 
-    return formats.key_bytes(text)
+    return formats.parse_key(text)
 
 
 def value_of(text: str | None) -> bytes:
@@ -142,11 +142,11 @@ def print_version(version: "Version") -> None:
     """Say that a write was done."""
     from dynakv.cli.common import formats
 
-    print("OK", formats.stamp(version.time, version.writer), flush=True)
+    print("OK", formats.format_stamp(version.time, version.writer), flush=True)
 
 
 def no_value(key: str, what: str = "value") -> NoReturn:
     """Say that there is none, and end."""
     shown = os.fsencode(key).decode(errors="backslashreplace")
-    terminal.say(f"dynakv-cli: {shown!r} has no {what}")
+    terminal.print_stderr(f"dynakv-cli: {shown!r} has no {what}")
     raise typer.Exit(EXIT_NOT_FOUND)

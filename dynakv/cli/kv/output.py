@@ -19,7 +19,7 @@ from typing import Final
 
 from dynakv import limits
 from dynakv.cli.common import formats
-from dynakv.cli.common.connection import Connection, Item, Page, Range, Reach, Value, Version
+from dynakv.cli.common.connection import AdminConnection, Item, Page, Range, Reach, Value, Version
 from dynakv.errors import RefusedError, UnreachableError
 
 VALUE_CHARACTERS: Final = 60  # of a value in a table; json and raw show all of it
@@ -42,7 +42,7 @@ def fields_of(
     if value is not None:
         found |= _text_field("value", value)
     if version is not None:
-        found["stamp"] = formats.stamp(version.time, version.writer)
+        found["stamp"] = formats.format_stamp(version.time, version.writer)
     if expires_at_ms:
         found["expires_at_ms"] = expires_at_ms
     return found
@@ -58,12 +58,12 @@ def value_as_table(key: bytes, found: Value) -> bytes:
     """Return what a get found as lines of a name and what it is."""
     assert found.value is not None
     assert found.version is not None
-    expires = formats.moment(found.expires_at_ms) if found.expires_at_ms else "never"
+    expires = formats.format_time(found.expires_at_ms) if found.expires_at_ms else "never"
     rows = (
-        ("key", formats.shown(key)),
-        ("value", formats.shown(found.value)),
+        ("key", formats.escape_bytes(key)),
+        ("value", formats.escape_bytes(found.value)),
         ("bytes", f"{len(found.value):,}"),
-        ("stamp", formats.stamp(found.version.time, found.version.writer)),
+        ("stamp", formats.format_stamp(found.version.time, found.version.writer)),
         ("expires", expires),
     )
     return "".join(f"{name:<8}{text}\n" for name, text in rows).encode()
@@ -89,17 +89,17 @@ class Lines:
 
     def _rows(self, items: Sequence[Item]) -> Iterator[str]:
         if not self._width:
-            longest = max(len(formats.shown(item.key)) for item in items)
+            longest = max(len(formats.escape_bytes(item.key)) for item in items)
             self._width = max(3, min(longest, KEY_CHARACTERS))
             if not self._keys_only:
                 yield f"{'KEY':<{self._width}}  {'EXPIRES':<24}  VALUE\n"
         for item in items:
-            key = formats.shown(item.key)
+            key = formats.escape_bytes(item.key)
             if self._keys_only:
                 yield f"{key}\n"
                 continue
-            expires = formats.moment(item.expires_at_ms) if item.expires_at_ms else "-"
-            value = formats.shortened(item.value, VALUE_CHARACTERS)
+            expires = formats.format_time(item.expires_at_ms) if item.expires_at_ms else "-"
+            value = formats.truncate_bytes(item.value, VALUE_CHARACTERS)
             yield f"{key:<{self._width}}  {expires:<24}  {value}".rstrip() + "\n"
 
     def _json(self, item: Item) -> str:
@@ -131,7 +131,7 @@ PAUSE_MS: Final = 300
 
 
 async def show(
-    connection: Connection,
+    connection: AdminConnection,
     wanted: Range,
     limit: int | None,
     reach: Reach,
@@ -150,7 +150,7 @@ async def show(
 
 
 async def pages(
-    connection: Connection, wanted: Range, limit: int | None, reach: Reach
+    connection: AdminConnection, wanted: Range, limit: int | None, reach: Reach
 ) -> AsyncIterator[list[Item]]:
     """Yield the keys in order, up to `limit` of them. Raises what a page raised at last."""
     cursor = b""
@@ -168,7 +168,7 @@ async def pages(
 
 
 async def _page(
-    connection: Connection, wanted: Range, cursor: bytes, size: int, reach: Reach
+    connection: AdminConnection, wanted: Range, cursor: bytes, size: int, reach: Reach
 ) -> Page:
     for _ in range(TRIES - 1):
         try:

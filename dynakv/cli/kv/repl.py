@@ -1,11 +1,12 @@
-"""`dynakv-cli` without a command: its commands one by one, typed or piped in.
+"""The interactive prompt of `dynakv-cli`, which also reads commands from a pipe.
 
-They are the very commands of the command line, with the endpoints and the keyspace of the prompt,
-and each has a connection of its own. Words are split as a POSIX shell splits them; only a line that
-begins with `#` is a comment, since keys and values may have one. `ring`, `status` and the like are
-dynakv-admin's: they run as a process of their own, since a client knows nothing of the admin
-commands. On a terminal there are a history and completion of the commands by Tab; piped in, a
-command that failed does not stop the ones behind it, and the first failure's code is the exit code.
+Each line runs the same command as on the command line, with the prompt's endpoints and keyspace and
+a new client. Lines are split into words as in a POSIX shell. Only a line that starts with `#` is a
+comment, because keys and values may contain that character. `ring`, `status` and similar commands
+run `dynakv-admin` in a subprocess, so that this package does not import it.
+
+On a terminal, the prompt has a history and tab completion of commands. With piped input, a failed
+command does not stop the following ones, and the exit code is that of the first failure.
 """
 
 import contextlib
@@ -47,45 +48,47 @@ help, exit              words with spaces stand in quotes; Ctrl-D also ends
 # COMMENT               on a line of its own
 All take the options of the command line: 'put --help' shows those of put."""
 
-_ADMIN: Final = ("keyspace", "ring", "status", "key", "what-if")
-_OF_ALL: Final = {"plan", "apply", "revert"}  # behind `ring`: they take no keyspace
+_ADMIN_COMMANDS: Final = ("keyspace", "ring", "status", "key", "what-if")
+# Subcommands of `ring` that do not accept a keyspace.
+_CLUSTER_WIDE_RING_COMMANDS: Final = {"plan", "apply", "revert"}
 
-_READS: Final = ("get ", "list", "use", "ring", "status", "key ", "what-if")
+_READ_COMMANDS: Final = ("get ", "list", "use", "ring", "status", "key ", "what-if")
 
 
 class Prompt:
-    """The commands, at the same endpoints and in one keyspace."""
+    """An interpreter of command lines that share the same endpoints and current keyspace."""
 
     def __init__(self, endpoints: Sequence[str], keyspace: str) -> None:
         """Connect to nothing yet."""
         self._endpoints = ",".join(endpoints)
         self._keyspace = keyspace
-        self._app = typer.main.get_group(app)  # made once: that takes as long as a command
-        self._ours = set(self._app.commands) - {"shell"}
+        # Built once, because that takes as long as a command.
+        self._app = typer.main.get_group(app)
+        self._kv_commands = set(self._app.commands) - {"shell"}
 
     @property
     def commands(self) -> list[str]:
-        """The first words that are known."""
-        return sorted([*self._ours, *_ADMIN, "use", "help", "exit", "quit"])
+        """The names of all commands."""
+        return sorted([*self._kv_commands, *_ADMIN_COMMANDS, "use", "help", "exit", "quit"])
 
-    def do(self, line: str) -> int | None:
-        """Do what a line says and return its exit code; None where it asks to end."""
+    def execute(self, line: str) -> int | None:
+        """Run one line and return its exit code, or None if the line ends the session."""
         try:
             words = [] if line.lstrip().startswith("#") else shlex.split(line)
-            return self._do(words[0], words[1:]) if words else 0
+            return self._dispatch(words[0], words[1:]) if words else 0
         except ValueError as error:
-            return terminal.complain(
+            return terminal.report_error(
                 NAME, UsageError(f"{error}; words with spaces stand in quotes")
             )
         except DynaKVError as error:
-            return terminal.complain(NAME, error, EXIT_CODES)
+            return terminal.report_error(NAME, error, EXIT_CODES)
 
-    def _do(self, command: str, words: list[str]) -> int | None:
-        if command in self._ours:
-            ours = [command, "--endpoints", self._endpoints, "--keyspace", self._keyspace]
-            return terminal.exit_code(NAME, self._app, EXIT_CODES, [*ours, *words])
-        if command in _ADMIN:
-            return self._admin(command, words)
+    def _dispatch(self, command: str, words: list[str]) -> int | None:
+        if command in self._kv_commands:
+            argv = [command, "--endpoints", self._endpoints, "--keyspace", self._keyspace]
+            return terminal.exit_code(NAME, self._app, EXIT_CODES, [*argv, *words])
+        if command in _ADMIN_COMMANDS:
+            return self._run_admin(command, words)
         match command:
             case "use":
                 return self._use(words)
@@ -109,65 +112,70 @@ class Prompt:
         print("OK", flush=True)
         return 0
 
-    def _admin(self, command: str, words: list[str]) -> int:
-        """Run a command of dynakv-admin beside us, on our terminal."""
-        has_keyspace = command == "key" or (command == "ring" and not _OF_ALL.intersection(words))
+    def _run_admin(self, command: str, words: list[str]) -> int:
+        """Run a `dynakv-admin` command in a subprocess that shares this terminal."""
+        has_keyspace = command == "key" or (
+            command == "ring" and not _CLUSTER_WIDE_RING_COMMANDS.intersection(words)
+        )
         keyspace = ["--keyspace", self._keyspace] if has_keyspace else []
-        whole = [sys.executable, "-m", "dynakv.cli.admin", command, *keyspace, *words]
+        argv = [sys.executable, "-m", "dynakv.cli.admin", command, *keyspace, *words]
         in_order = options.in_order(self._endpoints)
         environment = {**os.environ, "DYNAKV_ENDPOINTS": ",".join(in_order)}
         sys.stdout.flush()
-        return subprocess.run(whole, env=environment, check=False).returncode  # noqa: S603
+        return subprocess.run(argv, env=environment, check=False).returncode  # noqa: S603
 
 
 def run(endpoints: Sequence[str], keyspace: str) -> int:
-    """Read commands from stdin until it ends; return the exit code.
+    """Run commands from stdin until the input ends, and return the exit code.
 
-    That is 0 on a terminal, else that of the first command which failed.
+    The exit code is 0 on a terminal. Otherwise it is that of the first command that failed.
     """
     interactive = sys.stdin.isatty()
     if hasattr(sys.stdin, "reconfigure"):
-        sys.stdin.reconfigure(errors="surrogateescape")  # a key may be any bytes
+        sys.stdin.reconfigure(errors="surrogateescape")  # A key may contain any bytes.
     prompt = Prompt(endpoints, keyspace)
     if interactive:
-        terminal.say(f"{', '.join(endpoints)}; help lists the commands")
-        lines = iter(_typed, None)
+        terminal.print_stderr(f"{', '.join(endpoints)}; help lists the commands")
+        lines = iter(_read_line, None)
     else:
-        # No command may take the ones behind it for the value that it lacks.
+        # Hide stdin from the commands, so that a `put` without a value does not read the next
+        # lines.
         lines, sys.stdin = iter(sys.stdin), None
     failed = 0
     with _history(prompt.commands) if interactive else contextlib.nullcontext():
         for line in lines:
             try:
-                code = prompt.do(line)
-            except KeyboardInterrupt:  # of what runs in another process
+                code = prompt.execute(line)
+            except KeyboardInterrupt:  # Ctrl-C while a `dynakv-admin` subprocess is running.
                 code = terminal.EXIT_INTERRUPTED
             if code is None:
                 break
-            if code == terminal.EXIT_UNREAD:
+            if code == terminal.EXIT_BROKEN_PIPE:
                 return code
             if code == terminal.EXIT_INTERRUPTED:
-                reads = line.lstrip().startswith(_READS)
-                terminal.say(f"interrupted{'' if reads else '; a write may have happened'}")
+                reads = line.lstrip().startswith(_READ_COMMANDS)
+                terminal.print_stderr(
+                    f"interrupted{'' if reads else '; a write may have happened'}"
+                )
             failed = failed or code
     return 0 if interactive else failed
 
 
-def _typed() -> str | None:
-    """Return the next line that is typed, None at the end of the input."""
+def _read_line() -> str | None:
+    """Read the next line from the terminal, or return None at the end of the input."""
     while True:
         try:
             return input("dynakv> ")
         except EOFError:
-            terminal.say("")
+            terminal.print_stderr("")
             return None
         except KeyboardInterrupt:
-            terminal.say("")  # forget what was typed, as a shell does
+            terminal.print_stderr("")  # Discard the current line, as a shell does.
 
 
 @contextlib.contextmanager
 def _history(commands: Sequence[str]) -> Any:
-    """Remember lines from one prompt to the next, where Python has readline."""
+    """Enable tab completion and a persistent history, if the readline module is available."""
     try:
         import readline
     except ImportError:
@@ -178,13 +186,13 @@ def _history(commands: Sequence[str]) -> Any:
 
     def complete(text: str, nth: int) -> str | None:
         if readline.get_begidx():
-            return None  # keys are too many to offer
+            return None  # Only command names are completed, not keys.
         found = [f"{command} " for command in commands if command.startswith(text)]
         return found[nth] if nth < len(found) else None
 
     readline.set_completer(complete)
     readline.parse_and_bind("tab: complete")
-    with contextlib.suppress(OSError):  # none yet, or not ours to read
+    with contextlib.suppress(OSError):  # The file may be missing or unreadable.
         readline.read_history_file(path)
     try:
         yield
@@ -192,7 +200,7 @@ def _history(commands: Sequence[str]) -> Any:
         readline.set_history_length(HISTORY_LINES_MAX)
         try:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            path.touch(mode=0o600)  # it holds values
+            path.touch(mode=0o600)  # The history contains values, so keep it private.
             readline.write_history_file(path)
         except OSError as error:
-            terminal.say(f"{NAME}: the history cannot be kept: {error}")
+            terminal.print_stderr(f"{NAME}: the history cannot be kept: {error}")

@@ -17,7 +17,7 @@ import typer
 from dynakv.cli.common import terminal
 from dynakv.errors import UsageError
 
-app = terminal.application("dynakv", "DynaKV: a leaderless, replicated key-value store.")
+app = terminal.create_app("dynakv", "DynaKV: a leaderless, replicated key-value store.")
 config_app = typer.Typer(help="Check or show a configuration.", no_args_is_help=True)
 app.add_typer(config_app, name="config")
 demo_app = typer.Typer()
@@ -329,7 +329,9 @@ def config_check(
     from dynakv.server.config.load import load
 
     members = load(config, _flags(ctx)).config.cluster.members
-    terminal.say(f"configuration is right: {len(members)} member{'s'[: len(members) != 1]}")
+    terminal.print_stderr(
+        f"configuration is right: {len(members)} member{'s'[: len(members) != 1]}"
+    )
 
 
 @config_app.command("show")

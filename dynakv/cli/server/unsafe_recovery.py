@@ -59,26 +59,26 @@ def _begin(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
     made = plan_unsafe_recovery(stored.layout, names, cluster_id, meta_id, forgot)
     if isinstance(made, PlanRejected):
         raise UsageError(made.reason)
-    terminal.say(
+    terminal.print_stderr(
         f"node {stored.node_id} knows layout {stored.layout.epoch} of cluster"
         f" {stored.layout.cluster_id:016x}; without {', '.join(made.lost)} there are left:"
         f" {', '.join(member.node_id for member in made.layout.members)}"
     )
     for line in map(told, assess_data_loss(stored.layout, made.lost)):
-        terminal.say(line)
+        terminal.print_stderr(line)
     left = _left_to_others(stored, made)
     if left:
-        terminal.say(
+        terminal.print_stderr(
             f"in {left:,} shard groups in Raft mode {stored.node_id} had forgotten what it held."
             " Its copy there is given up for that of another survivor: run this command on that one"
             " first, without --accept-loss. If it has forgotten too, begin on the node whose copy"
             " you can do without"
         )
     if stored.layout.change is not None or stored.layout.staged:
-        terminal.say("the change of the ring that was under way or staged is dropped")
+        terminal.print_stderr("the change of the ring that was under way or staged is dropped")
     if not accept_loss:
-        terminal.say("nothing was changed. Before you go on:")
-        terminal.say(
+        terminal.print_stderr("nothing was changed. Before you go on:")
+        terminal.print_stderr(
             "  - bring back any of the lost nodes, or its disk, if that can be done at all;\n"
             "  - stop all survivors, and look at each like this: begin with the one that knows the"
             " highest layout;\n"
@@ -130,21 +130,25 @@ def _follow(data_dir: Path, layout: Path, *, accept_loss: bool) -> None:
 def _say_next(node_id: NodeId, made: UnsafeRecovery, file: Path) -> None:
     others = [member.node_id for member in made.layout.members if member.node_id != node_id]
     if others:
-        terminal.say(
+        terminal.print_stderr(
             f"now copy {file} to {', '.join(others)}, and run there, before any node is started:\n"
             f"  dynakv unsafe-recover --data-dir DIR --layout {file.name} --accept-loss"
         )
-    terminal.say("then start them all as ever")
+    terminal.print_stderr("then start them all as ever")
 
 
 def _say_done(done: unsafe_recovery.RecoveryResult, made: UnsafeRecovery) -> None:
     cluster = f"cluster {made.layout.cluster_id:016x}"
     if done.already_applied:
-        terminal.say(f"node {done.node_id} belongs to {cluster} already: nothing was changed")
+        terminal.print_stderr(
+            f"node {done.node_id} belongs to {cluster} already: nothing was changed"
+        )
         return
-    terminal.say(f"node {done.node_id} belongs to {cluster} now, without {', '.join(made.lost)}")
+    terminal.print_stderr(
+        f"node {done.node_id} belongs to {cluster} now, without {', '.join(made.lost)}"
+    )
     if done.abandoned_recoveries:
-        terminal.say(
+        terminal.print_stderr(
             f"{done.abandoned_recoveries:,} of its shard groups were recovering from something "
             "forgotten, and answer with what they hold now: deleted values may be back"
         )

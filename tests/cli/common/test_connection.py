@@ -8,7 +8,7 @@ from typing import TypeVar
 import grpc
 import pytest
 
-from dynakv.cli.common.connection import Connection, Reach, Value, Version
+from dynakv.cli.common.connection import AdminConnection, Reach, Value, Version
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import (
     DynaKVError,
@@ -26,16 +26,16 @@ NOBODY = "127.0.0.1:1"
 VERSION = Version(STAMP.time, STAMP.writer)
 
 
-def run(endpoints: list[str], use: Callable[[Connection], Awaitable[T]]) -> T:
+def run(endpoints: list[str], use: Callable[[AdminConnection], Awaitable[T]]) -> T:
     async def connected() -> T:
-        async with Connection(endpoints) as connection:
+        async with AdminConnection(endpoints) as connection:
             return await use(connection)
 
     return asyncio.run(connected())
 
 
 def test_a_value_is_written_read_and_deleted(store: FakeStore) -> None:
-    async def use(connection: Connection) -> list[object]:
+    async def use(connection: AdminConnection) -> list[object]:
         return [
             await connection.put(b"k", b"v", Reach()),
             await connection.get(b"k", Reach()),
@@ -63,7 +63,7 @@ def test_level_replicas_keyspace_and_ttl_reach_the_node(store: FakeStore) -> Non
 
 
 def test_endpoints_are_tried_in_order_until_one_connects(store: FakeStore) -> None:
-    async def use(connection: Connection) -> str:
+    async def use(connection: AdminConnection) -> str:
         await connection.get(b"k", Reach())
         return connection.endpoint
 
@@ -116,7 +116,10 @@ def test_a_status_becomes_what_the_caller_may_do_next(
 
 def test_a_refused_connection_is_given_up_at_once() -> None:
     async def use() -> None:
-        async with asyncio.timeout(10), Connection([NOBODY], connect_ms=3_600_000) as connection:
+        async with (
+            asyncio.timeout(10),
+            AdminConnection([NOBODY], connect_ms=3_600_000) as connection,
+        ):
             await connection.get(b"k", Reach())
 
     with pytest.raises(UnreachableError):
@@ -125,7 +128,7 @@ def test_a_refused_connection_is_given_up_at_once() -> None:
 
 def test_an_endpoint_that_never_answers_does_not_hide_the_next(store: FakeStore) -> None:
     async def use(silent: str) -> str:
-        async with Connection([silent, store.endpoint], connect_ms=50) as connection:
+        async with AdminConnection([silent, store.endpoint], connect_ms=50) as connection:
             await connection.get(b"k", Reach())
             return connection.endpoint
 
@@ -135,7 +138,7 @@ def test_an_endpoint_that_never_answers_does_not_hide_the_next(store: FakeStore)
 
 
 def test_after_a_lost_call_the_next_one_goes_to_another_endpoint(store: FakeStore) -> None:
-    async def use(connection: Connection) -> list[str]:
+    async def use(connection: AdminConnection) -> list[str]:
         await connection.get(b"k", Reach())
         visited = [connection.endpoint]
         store.failure = (CODES.UNAVAILABLE, None)
@@ -150,7 +153,7 @@ def test_after_a_lost_call_the_next_one_goes_to_another_endpoint(store: FakeStor
 
 
 def test_what_one_node_refuses_is_asked_of_the_others(store: FakeStore) -> None:
-    async def use(connection: Connection) -> list[object]:
+    async def use(connection: AdminConnection) -> list[object]:
         written = await connection.put(b"k", b"v", Reach())
         found = await connection.get(b"k", Reach())
         return [written, found.value, connection.endpoint]

@@ -6,7 +6,13 @@ import time
 
 import pytest
 
-from dynakv.cli.common.fanout import Survey, any_state, inspect, newest_state, survey
+from dynakv.cli.common.fanout import (
+    ClusterReplies,
+    first_ring_state,
+    inspect_key,
+    newest_ring_state,
+    query_cluster,
+)
 from dynakv.errors import UnreachableError
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import raft_pb2, ring_pb2
@@ -15,24 +21,24 @@ from tests.support.admin_nodes import cluster
 NOBODY = "127.0.0.1:1"
 
 
-def nodes_told(found: Survey) -> list[str]:
+def nodes_told(found: ClusterReplies) -> list[str]:
     return sorted(r.status.node_id for r in found.replies.values() if r.status is not None)
 
 
 def test_all_members_are_found_through_one_endpoint() -> None:
     with cluster() as nodes:
-        found = asyncio.run(survey([nodes[1].address], 5_000))
+        found = asyncio.run(query_cluster([nodes[1].address], 5_000))
     assert nodes_told(found) == ["n1", "n2", "n3"]
     assert all(r.probe_ms is not None and r.probe_ms > 0 for r in found.replies.values())
 
 
 def test_raft_groups_are_asked_for_where_a_keyspace_has_them() -> None:
     with cluster() as nodes:
-        plain = asyncio.run(survey([nodes[0].address], 5_000))
+        plain = asyncio.run(query_cluster([nodes[0].address], 5_000))
         for node in nodes:
             node.ring.keyspaces[0].mode = ring_pb2.MODE_RAFT
             node.raft_groups = [raft_pb2.RaftGroup(keyspace="default", role="leader")]
-        found = asyncio.run(survey([nodes[0].address], 5_000))
+        found = asyncio.run(query_cluster([nodes[0].address], 5_000))
     assert [reply.raft for reply in plain.replies.values()] == [None] * 3
     assert [len(r.raft.groups) for r in found.replies.values() if r.raft is not None] == [1] * 3
 
@@ -41,7 +47,7 @@ def test_a_silent_member_costs_the_time_given_and_nothing_else() -> None:
     with cluster() as nodes:
         nodes[2].silent = True
         began = time.monotonic()
-        found = asyncio.run(survey([n.address for n in nodes], 300))
+        found = asyncio.run(query_cluster([n.address for n in nodes], 300))
         took_s = time.monotonic() - began
     assert nodes_told(found) == ["n1", "n2"]
     assert found.replies[nodes[2].address].error == "no answer within 0.3 s"
@@ -53,7 +59,7 @@ def test_a_member_that_refuses_connections_costs_no_time() -> None:
         for node in nodes[:2]:
             node.ring.members[2].client_address = NOBODY
         began = time.monotonic()
-        found = asyncio.run(survey([nodes[0].address], 9_000))
+        found = asyncio.run(query_cluster([nodes[0].address], 9_000))
         took_s = time.monotonic() - began
     assert nodes_told(found) == ["n1", "n2"]
     assert found.replies[NOBODY].error == "no connection"
@@ -65,7 +71,7 @@ def test_a_port_that_accepts_and_says_nothing_is_silent() -> None:
         silent = f"127.0.0.1:{listener.getsockname()[1]}"
         for node in nodes[:2]:
             node.ring.members[2].client_address = silent
-        found = asyncio.run(survey([nodes[0].address], 300))
+        found = asyncio.run(query_cluster([nodes[0].address], 300))
     assert found.replies[silent].error in ("no answer within 0.3 s", "no connection")
     assert nodes_told(found) == ["n1", "n2"]
 
@@ -74,14 +80,14 @@ def test_an_endpoint_that_is_an_alias_is_not_waited_for() -> None:
     with cluster() as nodes, socket.create_server(("127.0.0.1", 0)) as listener:
         silent = f"127.0.0.1:{listener.getsockname()[1]}"
         began = time.monotonic()
-        found = asyncio.run(survey([silent, nodes[0].address], 9_000))
+        found = asyncio.run(query_cluster([silent, nodes[0].address], 9_000))
         took_s = time.monotonic() - began
     assert nodes_told(found) == ["n1", "n2", "n3"]
     assert took_s < 4
 
 
 def test_nobody_there_leaves_only_errors() -> None:
-    found = asyncio.run(survey([NOBODY], 1_000))
+    found = asyncio.run(query_cluster([NOBODY], 1_000))
     assert {address: reply.error for address, reply in found.replies.items()} == {
         NOBODY: "no connection"
     }
@@ -90,19 +96,19 @@ def test_nobody_there_leaves_only_errors() -> None:
 def test_any_state_comes_from_whoever_answers_first() -> None:
     with cluster() as nodes:
         nodes[0].silent = True
-        found = asyncio.run(any_state([nodes[0].address, NOBODY, nodes[1].address], 5_000))
+        found = asyncio.run(first_ring_state([nodes[0].address, NOBODY, nodes[1].address], 5_000))
     assert found.answered_by == "n2"
     with pytest.raises(UnreachableError, match=r"no endpoint answered within 0.3 s; tried 127"):
-        asyncio.run(any_state([NOBODY], 300))
+        asyncio.run(first_ring_state([NOBODY], 300))
 
 
 def test_newest_state_is_not_that_of_a_node_which_is_cut_off() -> None:
     with cluster() as nodes:
         nodes[0].ring.epoch, nodes[1].ring.epoch, nodes[1].late_s = 3, 4, 0.1
         addresses = [NOBODY, nodes[0].address, nodes[1].address]
-        assert asyncio.run(newest_state(addresses, 5_000)).epoch == 4
+        assert asyncio.run(newest_ring_state(addresses, 5_000)).epoch == 4
     with pytest.raises(UnreachableError, match=r"no endpoint answered within 0.3 s; tried 127"):
-        asyncio.run(newest_state([NOBODY], 300))
+        asyncio.run(newest_ring_state([NOBODY], 300))
 
 
 def test_each_replica_is_asked_for_its_own_record() -> None:
@@ -111,7 +117,7 @@ def test_each_replica_is_asked_for_its_own_record() -> None:
         nodes[0].records[b"k"] = mine
         nodes[1].silent = True
         addresses = {"n1": nodes[0].address, "n2": nodes[1].address, "n3": NOBODY, "n4": ""}
-        found = asyncio.run(inspect(addresses, b"k", "default", 300))
+        found = asyncio.run(inspect_key(addresses, b"k", "default", 300))
     assert found["n1"] == mine
     assert str(found["n2"]).startswith(("no answer within", "127."))
     assert found["n3"] == "no connection"

@@ -19,29 +19,29 @@ from dynakv.errors import UsageError
     ],
 )
 def test_a_duration_is_a_number_and_a_unit(text: str, ms: int) -> None:
-    assert formats.ttl_ms(text) == ms
+    assert formats.parse_ttl_ms(text) == ms
 
 
 @pytest.mark.parametrize("text", ["", "30", "s", "30 s", "1e3s", "30S", "٣s", "1y", "9" * 21 + "s"])
 def test_what_is_no_duration_is_refused_with_the_units(text: str) -> None:
     with pytest.raises(UsageError, match=r"must be a number and a unit \(ms, s, m, h, d, w\)"):
-        formats.ttl_ms(text)
+        formats.parse_ttl_ms(text)
 
 
 @pytest.mark.parametrize("text", ["0s", "-5s", "0.9ms", "36601d", "36600.01d", "99999999999w"])
 def test_a_ttl_outside_a_millisecond_and_a_century_is_refused_with_the_limits(text: str) -> None:
     with pytest.raises(UsageError) as refusal:
-        formats.ttl_ms(text)
+        formats.parse_ttl_ms(text)
     assert str(refusal.value) == f"--ttl = {text!r}: must be between 1ms and 36600d"
 
 
 def test_a_limit_is_written_in_its_largest_whole_unit() -> None:
     with pytest.raises(UsageError, match="between 1ms and 1m"):
-        formats.duration_ms("2m", "--timeout", 60_000)
+        formats.parse_duration_ms("2m", "--timeout", 60_000)
 
 
 def test_a_stamp_shows_moment_counter_and_writer() -> None:
-    text = formats.stamp(1_700_000_000_123 << 16 | 4, 0xFF)
+    text = formats.format_stamp(1_700_000_000_123 << 16 | 4, 0xFF)
     assert text == "2023-11-14T22:13:20.123Z+4@00000000000000ff"
 
 
@@ -56,7 +56,7 @@ def test_a_stamp_shows_moment_counter_and_writer() -> None:
     ],
 )
 def test_every_moment_of_a_stamp_can_be_shown(wall_ms: int, text: str) -> None:
-    assert formats.moment(wall_ms) == text
+    assert formats.format_time(wall_ms) == text
 
 
 @pytest.mark.parametrize(
@@ -70,14 +70,14 @@ def test_every_moment_of_a_stamp_can_be_shown(wall_ms: int, text: str) -> None:
     ],
 )
 def test_bytes_are_shown_without_moving_the_cursor(raw: bytes, text: str) -> None:
-    assert formats.shown(raw) == text
+    assert formats.escape_bytes(raw) == text
 
 
 def test_long_bytes_are_cut_and_say_so() -> None:
-    assert formats.shortened(b"x" * 10, 10) == "x" * 10
-    assert formats.shortened(b"x" * 11, 10) == "x" * 9 + "…"
-    assert formats.shortened(b"x" * 10_000, 10) == "x" * 9 + "…"
-    assert formats.shortened("é".encode() * 10, 10) == "é" * 10
+    assert formats.truncate_bytes(b"x" * 10, 10) == "x" * 10
+    assert formats.truncate_bytes(b"x" * 11, 10) == "x" * 9 + "…"
+    assert formats.truncate_bytes(b"x" * 10_000, 10) == "x" * 9 + "…"
+    assert formats.truncate_bytes("é".encode() * 10, 10) == "é" * 10
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_long_bytes_are_cut_and_say_so() -> None:
     ],
 )
 def test_sizes_are_binary(count: int, text: str) -> None:
-    assert formats.size(count) == text
+    assert formats.format_size(count) == text
 
 
 @pytest.mark.parametrize(
@@ -109,22 +109,25 @@ def test_sizes_are_binary(count: int, text: str) -> None:
     ],
 )
 def test_a_duration_has_its_two_largest_units(ms: int, text: str) -> None:
-    assert formats.lasting(ms) == text
+    assert formats.format_duration(ms) == text
 
 
 @pytest.mark.parametrize("text", ["", "0", "-1", "1.5", "x", "१", "9" * 19])
 def test_a_count_is_a_whole_number_above_0(text: str) -> None:
-    assert formats.count("007", "N") == 7
+    assert formats.parse_count("007", "N") == 7
     with pytest.raises(UsageError, match=r"N = .*: must be a whole number of at least 1"):
-        formats.count(text, "N")
+        formats.parse_count(text, "N")
 
 
 def test_a_stamp_is_read_as_it_was_written() -> None:
     for time, writer in ((0, 0), ((1_700_000_000_123 << 16) | 4, 0xFF), (1 << 60, (1 << 64) - 1)):
-        assert formats.stamp_parts(formats.stamp(time, writer), "--if-stamp") == (time, writer)
+        assert formats.parse_stamp(formats.format_stamp(time, writer), "--if-stamp") == (
+            time,
+            writer,
+        )
 
 
 @pytest.mark.parametrize("text", ["", "1@2", "2026-02-30T00:00:00.000Z+1@00000000000000ff"])
 def test_what_is_no_stamp_is_refused(text: str) -> None:
     with pytest.raises(UsageError, match="must be a stamp as get --stamp shows it"):
-        formats.stamp_parts(text, "--if-stamp")
+        formats.parse_stamp(text, "--if-stamp")

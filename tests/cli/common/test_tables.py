@@ -5,23 +5,23 @@ from collections.abc import Iterator
 
 import pytest
 
-from dynakv.cli.common.tables import GREEN, columns, painted, repeated
+from dynakv.cli.common.tables import GREEN, align_columns, colorize, run_repeatedly
 from dynakv.errors import DynaKVError, RefusedError, UsageError
 
 
 def test_columns_are_aligned_and_end_without_spaces() -> None:
     rows = [["A", "BB", "C"], ["aaa", "1", "x"], ["a", "22222", ""]]
-    assert list(columns(rows, right={1})) == ["A       BB  C", "aaa      1  x", "a    22222"]
+    assert list(align_columns(rows, right={1})) == ["A       BB  C", "aaa      1  x", "a    22222"]
 
 
 def test_a_short_row_runs_on_and_widens_nothing() -> None:
     rows = [["A", "B", "C"], ["a", "b", "c"], ["a", "a long reason"]]
-    assert list(columns(rows, right={1})) == ["A  B  C", "a  b  c", "a  a long reason"]
+    assert list(align_columns(rows, right={1})) == ["A  B  C", "a  b  c", "a  a long reason"]
 
 
 def test_paint_is_optional() -> None:
-    assert painted("x", GREEN) == "\x1b[32mx\x1b[0m"
-    assert painted("x", None) == "x"
+    assert colorize("x", GREEN) == "\x1b[32mx\x1b[0m"
+    assert colorize("x", None) == "x"
 
 
 def looks(*errors: DynaKVError | None, interval_ms: int) -> int:
@@ -34,7 +34,7 @@ def looks(*errors: DynaKVError | None, interval_ms: int) -> int:
             raise error
         return 2
 
-    return asyncio.run(repeated(look, interval_ms))
+    return asyncio.run(run_repeatedly(look, interval_ms))
 
 
 def test_one_look_has_its_exit_code_or_fails() -> None:

@@ -11,7 +11,7 @@ from dynakv.errors import RefusedError, StorageError, UsageError
 
 
 def command(error: BaseException | None = None) -> typer.Typer:
-    app = terminal.application("tool", "A tool.")
+    app = terminal.create_app("tool", "A tool.")
 
     @app.command()
     def act(count: int = 0) -> None:

@@ -11,7 +11,14 @@ import pytest
 
 from dynakv.cli.common import terminal
 from dynakv.cli.kv import batch
-from dynakv.cli.kv.batch import PROGRESS_FILE_S, PROGRESS_S, Fate, Outcome, Progress, Totals
+from dynakv.cli.kv.batch import (
+    PROGRESS_FILE_S,
+    PROGRESS_S,
+    LineFailure,
+    LineStatus,
+    Progress,
+    Totals,
+)
 from dynakv.cli.kv.main import EXIT_CODES, app
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.support.cli_store import CliStore, serving
@@ -125,7 +132,7 @@ def test_what_would_fail_every_line_is_refused_before_the_first(
 def test_an_interrupted_batch_says_how_far_it_came(
     store: CliStore, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    typed = [b'{"key": "k%d", "value": ""}\n' % i for i in range(batch.MESSAGE_ENTRIES + 1)]
+    typed = [b'{"key": "k%d", "value": ""}\n' % i for i in range(batch.CHUNK_ENTRIES_MAX + 1)]
 
     class Keyboard(io.RawIOBase):
         """A pipe on which somebody types a few lines and then Ctrl-C."""
@@ -143,9 +150,9 @@ def test_an_interrupted_batch_says_how_far_it_came(
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(Keyboard())))
     assert run("-") == 130
     lines = capsys.readouterr().err.splitlines()
-    assert lines[0].startswith(f"{batch.MESSAGE_ENTRIES} done in ")
+    assert lines[0].startswith(f"{batch.CHUNK_ENTRIES_MAX} done in ")
     assert lines[1].startswith("dynakv-cli: interrupted; ")
-    assert len(store.values) == batch.MESSAGE_ENTRIES
+    assert len(store.values) == batch.CHUNK_ENTRIES_MAX
 
 
 class Screen(io.StringIO):
@@ -159,12 +166,12 @@ def test_progress_rewrites_one_line_on_a_terminal_and_adds_lines_to_a_file() -> 
         totals = Totals()
         now[0] = 0.0
         progress = Progress(totals, lambda: now[0], stream)
-        totals.add(Fate.DONE, 1_000)
+        totals.add(LineStatus.DONE, 1_000)
         now[0] = pause / 2
         progress.report([])
         assert stream.getvalue() == ""
         now[0] = pause
-        progress.report([Outcome(7, Fate.UNKNOWN, "late")])
+        progress.report([LineFailure(7, LineStatus.UNKNOWN, "late")])
         text = stream.getvalue()
         assert "line 7: unknown outcome: late\n" in text
         assert "1,000 done in " in text

@@ -215,7 +215,7 @@ def test_ring_is_the_admin_command_at_the_same_endpoints(
 def test_commands_behind_ring_are_reached(monkeypatch: pytest.MonkeyPatch) -> None:
     assert run(monkeypatch, "ring plan\n", "shell", "-e", "127.0.0.1:1") == 4  # nobody answered
     names = {command.name or command.callback.__name__ for command in ring_app.registered_commands}
-    assert names == repl._OF_ALL
+    assert names == repl._CLUSTER_WIDE_RING_COMMANDS
 
 
 def test_the_history_is_kept_for_its_owner_alone(

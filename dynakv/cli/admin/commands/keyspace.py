@@ -148,9 +148,9 @@ def drop(
     from dynakv.client.keyspaces import build_drop_request as dropping
 
     if not yes:
-        terminal.say(f"this removes keyspace {name} with everything in it, on every node")
+        terminal.print_stderr(f"this removes keyspace {name} with everything in it, on every node")
         if force:
-            terminal.say(
+            terminal.print_stderr(
                 "--force goes on although nodes are down that hold it. If they are only cut off and"
                 " others still reach them, they go on answering with what was in it"
             )

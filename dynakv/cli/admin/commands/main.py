@@ -26,7 +26,7 @@ EXIT_LOST: Final = 3  # some key would lose a quorum
 # Of errors, whatever the command.
 EXIT_CODES: Final[dict[type[BaseException], int]] = {UnreachableError: 4}
 
-app = terminal.application(
+app = terminal.create_app(
     "dynakv-admin",
     "Look at a running DynaKV cluster.\n\nExit codes: 0 healthy, or done; 1 failed; 2 degraded; "
     "3 unavailable; 4 unknown, no node answered; 64 usage.",
@@ -80,14 +80,14 @@ def status(
 
     from dynakv.cli.admin.status import render
     from dynakv.cli.admin.status.cluster import State
-    from dynakv.cli.common.tables import colorful
+    from dynakv.cli.common.tables import use_color
     from dynakv.client.settings import endpoints as chosen
 
     if timeout is not None and wait_for is None:
         raise UsageError("--timeout is for --wait-for")
     wanted = State(wait_for.value) if wait_for is not None else None
     plan = render.Plan(watch, wanted, timeout, json=output is Output.JSON)
-    looking = render.run(chosen(endpoints), plan, color=colorful(), clear=sys.stdout.isatty())
+    looking = render.run(chosen(endpoints), plan, color=use_color(), clear=sys.stdout.isatty())
     raise typer.Exit(asyncio.run(looking))
 
 
@@ -107,21 +107,21 @@ def key(
 
     from dynakv.cli.admin import key as admin_key
     from dynakv.cli.common import fanout, formats
-    from dynakv.cli.common.tables import colorful
+    from dynakv.cli.common.tables import use_color
     from dynakv.client.settings import endpoints as chosen
 
-    raw = formats.key_bytes(name)
+    raw = formats.parse_key(name)
     asked = chosen(endpoints)
 
     async def look() -> admin_key.KeyView:
-        where = admin_key.place(await fanout.any_state(asked), keyspace, raw)
-        return admin_key.view(raw, where, await fanout.inspect(where.replicas, raw, keyspace))
+        where = admin_key.place(await fanout.first_ring_state(asked), keyspace, raw)
+        return admin_key.view(raw, where, await fanout.inspect_key(where.replicas, raw, keyspace))
 
     shown = asyncio.run(look())
     print(
         admin_key.as_json(shown)
         if output is Output.JSON
-        else admin_key.as_table(shown, color=colorful())
+        else admin_key.as_table(shown, color=use_color())
     )
     raise typer.Exit(shown.exit_code)
 
@@ -163,7 +163,7 @@ def what_if(
     changing = wanted != plan.Wanted((), (), (), (), ())
     if bool(down) == changing:
         raise UsageError("name either nodes that are --down or a change such as --join n4")
-    state = asyncio.run(fanout.any_state(chosen(endpoints)))
+    state = asyncio.run(fanout.first_ring_state(chosen(endpoints)))
     if changing:
         moved = plan.view(state, plan.changes_of(wanted, state))
         as_json = output is Output.JSON
@@ -251,7 +251,7 @@ def repair(
         raise typer.Exit(asyncio.run(maintenance.pause(chosen(endpoints), nodes, paused=pause)))
     timeout_ms = maintenance.WAIT_MS
     if timeout is not None:
-        timeout_ms = formats.duration_ms(timeout, "--timeout", maintenance.WAIT_MS_MAX)
+        timeout_ms = formats.parse_duration_ms(timeout, "--timeout", maintenance.WAIT_MS_MAX)
     plan = maintenance.Plan(keyspace, group, nodes, wait, timeout_ms)
     raise typer.Exit(asyncio.run(maintenance.run(chosen(endpoints), plan)))
 

@@ -56,7 +56,7 @@ def transfer_leader(
     from dynakv.cli.common import formats
     from dynakv.client.settings import endpoints as chosen
 
-    within_ms = formats.duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
+    within_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
     moving = raft.transfer(chosen(endpoints), raft.Wish(keyspace, group, to), within_ms)
     raise typer.Exit(asyncio.run(moving))
 

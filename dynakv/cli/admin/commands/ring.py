@@ -1,4 +1,6 @@
-"""The command line of `dynakv-admin ring`, `join`, `leave` and their like (`cli/admin/ring/staging.py`)."""
+"""The command line of `dynakv-admin ring`, `join`, `leave` and their like
+(`cli/admin/ring/staging.py`).
+"""
 
 from collections.abc import Callable
 from enum import Enum
@@ -69,7 +71,7 @@ def ring(
 
     from dynakv.cli.admin.ring import show
     from dynakv.cli.admin.status import render
-    from dynakv.cli.common.tables import colorful
+    from dynakv.cli.common.tables import use_color
     from dynakv.client.settings import endpoints as chosen
 
     if ctx.invoked_subcommand is not None:
@@ -80,7 +82,7 @@ def ring(
     asked = show.Asked(keyspace, groups, vnodes, output.value)
     interval_ms = 0 if watch is None else render.interval_ms(watch)
     clear = sys.stdout.isatty()
-    asyncio.run(show.show(chosen(endpoints), asked, interval_ms, color=colorful(), clear=clear))
+    asyncio.run(show.show(chosen(endpoints), asked, interval_ms, color=use_color(), clear=clear))
 
 
 def _hand_on(ctx: typer.Context, command: str, endpoints: str | None) -> None:
@@ -139,7 +141,7 @@ def apply(
         raise UsageError("--timeout is for --wait")
     wait_ms = 0
     if wait:
-        wait_ms = formats.duration_ms(timeout or "1h", "--timeout", staging.WAIT_MS_MAX)
+        wait_ms = formats.parse_duration_ms(timeout or "1h", "--timeout", staging.WAIT_MS_MAX)
     options = staging.Apply(if_epoch, force, yes, wait_ms)
     raise typer.Exit(staging.apply(chosen(endpoints), options, as_data=output is Output.JSON))
 

@@ -72,6 +72,6 @@ def delete(
         raise UsageError("--node names no node")
     if not yes:
         whose = "all nodes" if node == "all" else node
-        terminal.say(f"this removes snapshot {name} of {whose}")
+        terminal.print_stderr(f"this removes snapshot {name} of {whose}")
         raise UsageError("nothing was removed: say --yes to do it")
     raise typer.Exit(asyncio.run(snapshot.delete(chosen(endpoints), node, name)))

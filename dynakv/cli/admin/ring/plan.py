@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dynakv.cli.common import formats
-from dynakv.cli.common.tables import columns
+from dynakv.cli.common.tables import align_columns
 from dynakv.core.topology import planner
 from dynakv.core.topology.layout import (
     Join,
@@ -106,8 +106,8 @@ def with_bytes(shown: Change, sizes: Mapping[str, int]) -> Change:
     takes_ms = round(1000 * (copies / _GROUPS_PER_S + slowest / _BYTES_PER_S))
     total = round(copies * each)
     verdict = (
-        f"{shown.verdict}: about {formats.size(total)}, in {formats.lasting(takes_ms)} on idle "
-        "nodes, several times as long under load"
+        f"{shown.verdict}: about {formats.format_size(total)}, in "
+        f"{formats.format_duration(takes_ms)} on idle nodes, several times as long under load"
     )
     return replace(shown, verdict=verdict, nodes=nodes, bytes=total, takes_ms=takes_ms)
 
@@ -182,15 +182,15 @@ def as_table(shown: Change) -> str:
     nodes = [[*head, "BYTES"] if sized else head]
     for n in shown.nodes:
         counts = [f"{n.groups:,}", f"{n.groups_after:,}", f"{n.ideal_after:,.1f}", f"{n.gains:,}"]
-        size = [formats.size(n.bytes or 0)] if sized else []
+        size = [formats.format_size(n.bytes or 0)] if sized else []
         nodes.append([n.node, n.zone or "-", str(n.weight), *counts, *size])
     return "\n".join(
         [
             shown.verdict,
             "",
-            *columns(keyspaces, right=set(range(1, 7))),
+            *align_columns(keyspaces, right=set(range(1, 7))),
             "",
-            *columns(nodes, right=set(range(2, 8))),
+            *align_columns(nodes, right=set(range(2, 8))),
         ]
     )
 

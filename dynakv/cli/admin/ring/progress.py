@@ -89,7 +89,9 @@ def _sentence(p: Progress) -> str:
     what = "a change of the ring is being reverted" if p.reverts else "the ring is changing"
     parts = [f"{what}: {p.arrived:,} of {p.groups:,} shard groups have arrived"]
     if p.left_ms is not None and p.groups_per_second and p.arrived < p.groups:
-        parts.append(f"{p.groups_per_second:g} a second, about {formats.lasting(p.left_ms)} left")
+        parts.append(
+            f"{p.groups_per_second:g} a second, about {formats.format_duration(p.left_ms)} left"
+        )
     if p.arrived == p.groups and p.leaving:
         parts.append(f"still handing over: {', '.join(p.leaving)}")
     if p.waits_for:

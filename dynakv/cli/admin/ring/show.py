@@ -23,8 +23,8 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.cli.admin.ring.progress import Progress, describe, progress_of
-from dynakv.cli.common.connection import Connection
-from dynakv.cli.common.tables import CLEAR, GREEN, RED, columns, painted, repeated
+from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.tables import CLEAR, GREEN, RED, align_columns, colorize, run_repeatedly
 from dynakv.client.codec import enum_name
 from dynakv.codec.layout import decode_member_changes
 from dynakv.core.topology import ring
@@ -124,7 +124,7 @@ async def show(
     drawn = asked.output == "svg"
 
     async def look() -> int:
-        async with Connection(endpoints) as connection:
+        async with AdminConnection(endpoints) as connection:
             state = await connection.ring_state()
         shown = view(state, asked.keyspace, groups=asked.groups or drawn, vnodes=asked.vnodes)
         if drawn:
@@ -137,7 +137,7 @@ async def show(
         print(text, flush=True)
         return 0
 
-    await repeated(look, interval_ms)
+    await run_repeatedly(look, interval_ms)
 
 
 def view(
@@ -203,10 +203,10 @@ def as_table(shown: Ring, *, color: bool) -> str:
     ]
     if shown.groups is not None:
         rows = [[str(g.group), g.start, " ".join(g.replicas)] for g in shown.groups]
-        lines += ["", *columns([["GROUP", "FROM TOKEN", "REPLICAS"], *rows], right={0})]
+        lines += ["", *align_columns([["GROUP", "FROM TOKEN", "REPLICAS"], *rows], right={0})]
     if shown.vnodes is not None:
         points = [[v.token, v.node] for v in shown.vnodes]
-        lines += ["", *columns([["TOKEN", "NODE"], *points], right=set())]
+        lines += ["", *align_columns([["TOKEN", "NODE"], *points], right=set())]
     return "\n".join(lines)
 
 
@@ -269,9 +269,9 @@ def _node_lines(nodes: Sequence[Node], *, color: bool) -> Iterator[str]:
         share = f"{100 * n.share:.1f} %"
         counts = [str(n.vnodes), str(n.groups), f"{n.ideal_groups:.1f}"]
         rows.append([n.state, n.node, n.gossip, n.zone or "-", n.address, *counts, share, bar])
-    for line in columns(rows, right={5, 6, 7, 8}):
+    for line in align_columns(rows, right={5, 6, 7, 8}):
         paint = _COLORS.get(line[:2]) if color else None
-        yield painted(line[:2], paint) + line[2:]
+        yield colorize(line[:2], paint) + line[2:]
 
 
 SIZE: Final = 460  # of the square that holds the ring, in pixels

@@ -12,7 +12,7 @@ from msgspec import Struct
 from dynakv.cli.admin.ring import plan as ring_plan
 from dynakv.cli.admin.ring.progress import describe, progress_of
 from dynakv.cli.common import fanout, formats, terminal
-from dynakv.cli.common.connection import Connection
+from dynakv.cli.common.connection import AdminConnection
 from dynakv.codec.layout import (
     decode_member,
     decode_member_changes,
@@ -97,7 +97,7 @@ def stage(endpoints: Sequence[str], make: Callable[[State], MemberChange], *, as
     """Stage a change and say what is staged now; return the exit code."""
 
     async def send() -> tuple[MemberChange, int, list[MemberChange]]:
-        async with Connection(endpoints) as connection:
+        async with AdminConnection(endpoints) as connection:
             change = make(await connection.ring_state())
             request = pb.ChangeRingRequest(changes=encode_member_changes([change]))
             epoch = await _changed(connection, "ChangeRing", request)
@@ -113,8 +113,8 @@ def stage(endpoints: Sequence[str], make: Callable[[State], MemberChange], *, as
         return 0
     print(f"staged: {describe(change)}; layout epoch {epoch}")
     if isinstance(change, Leave | Replace):
-        terminal.say(_what_goes(change))
-    terminal.say(
+        terminal.print_stderr(_what_goes(change))
+    terminal.print_stderr(
         "nothing moves yet: 'dynakv-admin ring plan' shows what would, 'ring apply' begins"
     )
     return 0
@@ -183,7 +183,7 @@ def plan(endpoints: Sequence[str], *, as_data: bool) -> int:
 async def _planned(
     endpoints: Sequence[str],
 ) -> tuple[tuple[MemberChange, ...], ring_plan.Change | None]:
-    found = await fanout.survey(endpoints)
+    found = await fanout.query_cluster(endpoints)
     states = [reply.state for reply in found.replies.values() if reply.state is not None]
     if not states:
         raise UnreachableError(f"no endpoint answered; tried {', '.join(endpoints)}")
@@ -205,8 +205,8 @@ def apply(endpoints: Sequence[str], options: Apply, *, as_data: bool) -> int:
     if cost is None:
         return _look_on(endpoints, options, as_data=as_data)
     for change in staged:
-        terminal.say(f"- {describe(change)}")
-    terminal.say(cost.verdict)
+        terminal.print_stderr(f"- {describe(change)}")
+    terminal.print_stderr(cost.verdict)
     _refuse_unless_sure(options)
     request = pb.ChangeRingRequest(
         apply=True,
@@ -223,7 +223,9 @@ def apply(endpoints: Sequence[str], options: Apply, *, as_data: bool) -> int:
         print(f"applied: layout epoch {epoch}")
     if options.wait_ms:
         return asyncio.run(_until_over(endpoints, epoch, options.wait_ms))
-    terminal.say("groups move now: 'dynakv-admin ring --watch' shows it, 'ring revert' leads back")
+    terminal.print_stderr(
+        "groups move now: 'dynakv-admin ring --watch' shows it, 'ring revert' leads back"
+    )
     return 0
 
 
@@ -231,19 +233,19 @@ def _look_on(endpoints: Sequence[str], options: Apply, *, as_data: bool) -> int:
     """Stay until no change is under way. Raises UsageError where that was not asked for."""
     if not options.wait_ms or options.if_epoch is not None:
         raise UsageError("nothing is staged: say first who joins, leaves or changes")
-    state = asyncio.run(fanout.newest_state(endpoints))
+    state = asyncio.run(fanout.newest_ring_state(endpoints))
     if as_data:
         print(json.dumps({"epoch": state.epoch, "applied": []}, indent=2))
     if not state.HasField("change"):
-        terminal.say("nothing is staged, and no change is under way")
+        terminal.print_stderr("nothing is staged, and no change is under way")
         return 0
-    terminal.say("nothing is staged; a change is under way already")
+    terminal.print_stderr("nothing is staged; a change is under way already")
     return asyncio.run(_until_over(endpoints, state.epoch, options.wait_ms))
 
 
 def _refuse_unless_sure(options: Apply) -> None:
     if options.force and not options.yes:
-        terminal.say(
+        terminal.print_stderr(
             "--force goes on although a replica that is down has not heard of it. If it is only cut"
             " off and others still reach it, what it answers may be old: reads can go backwards"
         )
@@ -252,7 +254,7 @@ def _refuse_unless_sure(options: Apply) -> None:
 
 def revert(endpoints: Sequence[str], if_epoch: int | None, *, as_data: bool) -> int:
     """Forget what is staged, else lead a change under way back."""
-    before = asyncio.run(fanout.newest_state(endpoints))
+    before = asyncio.run(fanout.newest_ring_state(endpoints))
     # What happens is what is said, whoever stages or applies something meanwhile.
     seen = pb.StagedChanges(changes=before.staged)
     request = pb.RevertRingRequest(if_epoch=if_epoch or 0, if_staged=seen)
@@ -273,7 +275,7 @@ def _send(endpoints: Sequence[str], method: str, request: Any) -> int | None:
     """Return the epoch with the change; None where its outcome is unknown, which is said."""
 
     async def send() -> int:
-        async with Connection(endpoints) as connection:
+        async with AdminConnection(endpoints) as connection:
             return await _changed(connection, method, request)
 
     try:
@@ -283,7 +285,7 @@ def _send(endpoints: Sequence[str], method: str, request: Any) -> int | None:
         return None
 
 
-async def _changed(connection: Connection, method: str, request: Any) -> int:
+async def _changed(connection: AdminConnection, method: str, request: Any) -> int:
     """Return the epoch with a change.
 
     While groups move some member is always about to get the next layout, and refuses for a moment.
@@ -303,17 +305,17 @@ async def _changed(connection: Connection, method: str, request: Any) -> int:
 async def change_now(endpoints: Sequence[str], change: MemberChange) -> None:
     """Begin with a change at once, whatever else is staged. Raises DynaKVError."""
     request = pb.ChangeRingRequest(changes=encode_member_changes([change]), apply=True, alone=True)
-    async with Connection(endpoints) as connection:
+    async with AdminConnection(endpoints) as connection:
         await _changed(connection, "ChangeRing", request)
 
 
 async def members_of(endpoints: Sequence[str]) -> list[str]:
     """Return who is a member in the newest layout of these nodes. Raises UnreachableError."""
-    return [member.node_id for member in (await fanout.newest_state(endpoints)).members]
+    return [member.node_id for member in (await fanout.newest_ring_state(endpoints)).members]
 
 
 def _unknown(error: UnknownOutcomeError) -> int:
-    return terminal.complain("dynakv-admin", error, {UnknownOutcomeError: EXIT_UNKNOWN})
+    return terminal.report_error("dynakv-admin", error, {UnknownOutcomeError: EXIT_UNKNOWN})
 
 
 async def _until_over(endpoints: Sequence[str], epoch: int, wait_ms: int) -> int:
@@ -327,7 +329,7 @@ async def _until_over(endpoints: Sequence[str], epoch: int, wait_ms: int) -> int
     while time.monotonic() < end:
         now = ""
         try:
-            state = await fanout.newest_state(list(where))
+            state = await fanout.newest_ring_state(list(where))
             where |= dict.fromkeys(filter(None, fanout.addresses(state).values()))
             progress = progress_of(state)
             if progress is not None:
@@ -335,13 +337,15 @@ async def _until_over(endpoints: Sequence[str], epoch: int, wait_ms: int) -> int
             elif state.epoch >= epoch:
                 names = ", ".join(m.node_id for m in state.members)
                 over = "somebody has reverted it" if reverted else "done"
-                terminal.say(f"{over}: layout epoch {state.epoch}, members {names}")
+                terminal.print_stderr(f"{over}: layout epoch {state.epoch}, members {names}")
                 return int(reverted)
         except DynaKVError as error:
             now = str(error)
         if now and now != said:
             said = now
-            terminal.say(said)
+            terminal.print_stderr(said)
         await asyncio.sleep(LOOK_S)
-    terminal.say(f"dynakv-admin: not over within {formats.lasting(wait_ms)}; it goes on")
+    terminal.print_stderr(
+        f"dynakv-admin: not over within {formats.format_duration(wait_ms)}; it goes on"
+    )
     return 1

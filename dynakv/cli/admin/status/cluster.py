@@ -28,12 +28,14 @@ from dynakv.cli.admin.ring.progress import Progress, progress_of
 from dynakv.cli.admin.status import outage
 from dynakv.cli.admin.status.nodes import Node, nodes_of
 from dynakv.cli.common import formats
-from dynakv.cli.common.fanout import NOT_TOLD, Survey
-from dynakv.cli.common.tables import columns
+from dynakv.cli.common.fanout import NOT_A_CLIENT_PORT, ClusterReplies
+from dynakv.cli.common.tables import align_columns
 from dynakv.v1 import raft_pb2, ring_pb2
 
 
-def groups_without_leader(found: Survey, layout: ring_pb2.GetRingStateResponse) -> list[str]:
+def groups_without_leader(
+    found: ClusterReplies, layout: ring_pb2.GetRingStateResponse
+) -> list[str]:
     """Return a sentence for each keyspace with groups of which no member knows a leader."""
     led = {(one.keyspace, one.group) for _, one in _groups(found) if one.leader}
     sentences = []
@@ -46,7 +48,7 @@ def groups_without_leader(found: Survey, layout: ring_pb2.GetRingStateResponse) 
     return sentences
 
 
-def stopped(found: Survey, layout: ring_pb2.GetRingStateResponse) -> list[str]:
+def stopped(found: ClusterReplies, layout: ring_pb2.GetRingStateResponse) -> list[str]:
     """Return a sentence for each node that takes no part in groups of which it is a replica.
 
     Where a group is on the move that is nothing wrong: a newcomer is no member yet.
@@ -68,7 +70,7 @@ def stopped(found: Survey, layout: ring_pb2.GetRingStateResponse) -> list[str]:
     ]
 
 
-def _groups(found: Survey) -> Iterator[tuple[str, raft_pb2.RaftGroup]]:
+def _groups(found: ClusterReplies) -> Iterator[tuple[str, raft_pb2.RaftGroup]]:
     """Yield what each node says of each of its groups; twice if it has two addresses."""
     for reply in found.replies.values():
         if reply.raft is not None:
@@ -135,7 +137,7 @@ def _repair(
 def lines(repairs: Iterable[Repair]) -> list[str]:
     """Return a table for people; nothing where no two nodes share anything."""
     rows = [_row(repair) for repair in repairs if repair.pairs]
-    return list(columns([_HEAD, *rows], right={2, 3, 4})) if rows else []
+    return list(align_columns([_HEAD, *rows], right={2, 3, 4})) if rows else []
 
 
 def _row(repair: Repair) -> tuple[str, ...]:
@@ -143,8 +145,8 @@ def _row(repair: Repair) -> tuple[str, ...]:
     return (
         repair.keyspace,
         f"{repair.compared} of {repair.pairs}",
-        missing if repair.oldest_ms is None else f"{formats.lasting(repair.oldest_ms)} ago",
-        "-" if repair.slowest_ms is None else formats.lasting(repair.slowest_ms),
+        missing if repair.oldest_ms is None else f"{formats.format_duration(repair.oldest_ms)} ago",
+        "-" if repair.slowest_ms is None else formats.format_duration(repair.slowest_ms),
         f"{repair.to_drop:,}",
         ", ".join(repair.waits_for) or "-",
     )
@@ -190,7 +192,7 @@ class Status(Struct, frozen=True):
         return EXIT_CODES[self.state]
 
 
-def view(found: Survey) -> Status:
+def view(found: ClusterReplies) -> Status:
     """Return the status that the answers of a survey give."""
     states = [reply.state for reply in found.replies.values() if reply.state is not None]
     if not states:
@@ -263,13 +265,13 @@ def _standstill(nodes: Sequence[Node]) -> str:
     )
 
 
-def _nothing(found: Survey) -> Status:
+def _nothing(found: ClusterReplies) -> Status:
     count = len(found.endpoints)
     tried = "the endpoint" if count == 1 else f"none of the {count} endpoints"
     answered = "did not answer" if count == 1 else "answered"
     whom = ", ".join(found.endpoints)
-    verdict = f"UNKNOWN - {tried} {answered} within {found.within_ms / 1000:g} s; tried {whom}"
-    strange = [where for where, reply in found.replies.items() if reply.error == NOT_TOLD]
+    verdict = f"UNKNOWN - {tried} {answered} within {found.timeout_ms / 1000:g} s; tried {whom}"
+    strange = [where for where, reply in found.replies.items() if reply.error == NOT_A_CLIENT_PORT]
     if strange:  # every version knows its ring
         verdict = (
             f"UNKNOWN - {', '.join(strange)} answered, but serves no clients (perhaps a node's port"

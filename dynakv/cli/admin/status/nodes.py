@@ -13,7 +13,7 @@ from dynakv import limits
 from dynakv.cli.admin.ring.show import GOSSIP
 from dynakv.cli.admin.status.outage import percent
 from dynakv.cli.common import formats
-from dynakv.cli.common.fanout import Reply, Survey
+from dynakv.cli.common.fanout import ClusterReplies, NodeReply
 from dynakv.v1 import ring_pb2
 from dynakv.v1.node_status_pb2 import GetNodeStatusResponse
 
@@ -85,7 +85,10 @@ class Node(Struct, frozen=True):
         if shed:
             notes.append(f"had no room for hints since its start: {shed:,}, left to anti-entropy")
         if self.silent_ms is not None and self.downtime_ms_max:
-            silent, horizon = formats.lasting(self.silent_ms), formats.lasting(self.downtime_ms_max)
+            silent, horizon = (
+                formats.format_duration(self.silent_ms),
+                formats.format_duration(self.downtime_ms_max),
+            )
             notes.append(f"has been silent for {silent}; after {horizon} it rebuilds its groups")
         if self.tree_drifts:
             notes.append(f"had hash trees unlike its rows since its start: {self.tree_drifts:,}")
@@ -105,7 +108,7 @@ class Node(Struct, frozen=True):
         return [*notes, *map(_kept, self.hints)]
 
 
-def nodes_of(found: Survey, layout: ring_pb2.GetRingStateResponse) -> list[Node]:
+def nodes_of(found: ClusterReplies, layout: ring_pb2.GetRingStateResponse) -> list[Node]:
     """Return the members of the layout and what each of them answered."""
     replies = _by_node(found)
     addresses: dict[str, str] = {}
@@ -118,9 +121,9 @@ def nodes_of(found: Survey, layout: ring_pb2.GetRingStateResponse) -> list[Node]
     ]
 
 
-def _by_node(found: Survey) -> dict[str, Reply]:
+def _by_node(found: ClusterReplies) -> dict[str, NodeReply]:
     """Return the replies by node id; of two addresses of one node the fuller answer."""
-    replies: dict[str, Reply] = {}
+    replies: dict[str, NodeReply] = {}
     for reply in found.replies.values():
         if reply.state is None:
             continue
@@ -133,8 +136,8 @@ def _by_node(found: Survey) -> dict[str, Reply]:
 def _node(
     member: ring_pb2.Member,
     address: str,
-    found: Survey,
-    replies: dict[str, Reply],
+    found: ClusterReplies,
+    replies: dict[str, NodeReply],
     layout: ring_pb2.GetRingStateResponse,
 ) -> Node:
     name = member.node_id
@@ -173,7 +176,7 @@ def _node(
 
 
 def _with_figures(
-    row: Node, status: GetNodeStatusResponse, probe_ms: float | None, replies: dict[str, Reply]
+    row: Node, status: GetNodeStatusResponse, probe_ms: float | None, replies: dict[str, NodeReply]
 ) -> Node:
     looked_up = status.cache.hits + status.cache.misses
     store = status.store if status.HasField("store") else None
@@ -223,17 +226,17 @@ def _with_figures(
     )
 
 
-def _is_full(reply: Reply) -> bool:
+def _is_full(reply: NodeReply) -> bool:
     return reply.status is not None and reply.status.disk_full
 
 
 def _kept(hints: Hints) -> str:
     count = f"{hints.rows:,} {'hint' if hints.rows == 1 else 'hints'}"
-    old = f", up to {formats.lasting(hints.age_ms)} old" if hints.age_ms is not None else ""
-    return f"keeps {count} for {hints.node} ({formats.size(hints.bytes)}{old})"
+    old = f", up to {formats.format_duration(hints.age_ms)} old" if hints.age_ms is not None else ""
+    return f"keeps {count} for {hints.node} ({formats.format_size(hints.bytes)}{old})"
 
 
-def _gossip(name: str, replies: dict[str, Reply]) -> dict[str, str]:
+def _gossip(name: str, replies: dict[str, NodeReply]) -> dict[str, str]:
     """Return what each other node has heard of a member, by node id; empty if all say alive."""
     heard = {
         other: GOSSIP[member.gossip]
@@ -245,7 +248,7 @@ def _gossip(name: str, replies: dict[str, Reply]) -> dict[str, str]:
     return heard if set(heard.values()) - {"alive"} else {}
 
 
-def _silence(name: str, replies: dict[str, Reply]) -> tuple[int | None, int | None]:
+def _silence(name: str, replies: dict[str, NodeReply]) -> tuple[int | None, int | None]:
     """Return for how long all others have not heard a node, and their horizon, as they tell."""
     silent: list[tuple[int, int]] = [
         (peer.silent_ms, reply.status.downtime_ms_max)
@@ -258,7 +261,10 @@ def _silence(name: str, replies: dict[str, Reply]) -> tuple[int | None, int | No
 
 
 def _problems(
-    name: str, reply: Reply, replies: dict[str, Reply], layout: ring_pb2.GetRingStateResponse
+    name: str,
+    reply: NodeReply,
+    replies: dict[str, NodeReply],
+    layout: ring_pb2.GetRingStateResponse,
 ) -> Iterator[str]:
     """Yield what is wrong with a node that answered, each to stand behind its name."""
     state, status = reply.state, reply.status
@@ -298,7 +304,7 @@ def _agree(one: ring_pb2.GetRingStateResponse, other: ring_pb2.GetRingStateRespo
     return (one.cluster_id, one.digest) == (other.cluster_id, other.digest)
 
 
-def _differs(status: GetNodeStatusResponse, replies: dict[str, Reply]) -> Iterator[str]:
+def _differs(status: GetNodeStatusResponse, replies: dict[str, NodeReply]) -> Iterator[str]:
     """Yield what has to be the same on all nodes, and is another here than on most."""
     told = [reply.status.shared_settings for reply in replies.values() if reply.status is not None]
     for name, own in sorted(status.shared_settings.items()):
@@ -331,14 +337,14 @@ def _doubt(status: GetNodeStatusResponse) -> str:
     return f"takes no requests before it can compare its clock with {', '.join(unknown)}"
 
 
-def _is_down(name: str, reply: Reply) -> bool:
+def _is_down(name: str, reply: NodeReply) -> bool:
     """Say whether the node that replied believes the node `name` down."""
     assert reply.state is not None
     down = ring_pb2.MEMBER_STATE_DOWN
     return any(m.node_id == name and m.state == down for m in reply.state.members)
 
 
-def _clock_offset_ms(name: str, replies: dict[str, Reply]) -> int | None:
+def _clock_offset_ms(name: str, replies: dict[str, NodeReply]) -> int | None:
     """Return how far a node's clock stands ahead, as the others see it; None before a sample."""
     measured = [
         peer.clock_offset_ms

@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from dynakv.cli.common.tables import columns
+from dynakv.cli.common.tables import align_columns
 from dynakv.core.topology.layout import majority
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
@@ -176,4 +176,4 @@ def as_table(shown: WhatIf) -> str:
     for k in shown.keyspaces:
         shares = [percent(c, k.groups) for c in (k.short, k.no_read, k.no_write, k.gone)]
         rows.append([k.keyspace, str(k.n), str(k.rq), str(k.wq), *shares])
-    return "\n".join([shown.verdict, "", *columns(rows, right=set(range(1, 8)))])
+    return "\n".join([shown.verdict, "", *align_columns(rows, right=set(range(1, 8)))])

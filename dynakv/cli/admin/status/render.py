@@ -16,8 +16,8 @@ from dynakv.cli.admin.status import cluster
 from dynakv.cli.admin.status.cluster import State, Status, view
 from dynakv.cli.admin.status.nodes import Node
 from dynakv.cli.common import formats, terminal
-from dynakv.cli.common.fanout import survey
-from dynakv.cli.common.tables import GREEN, RED, YELLOW, columns, painted
+from dynakv.cli.common.fanout import query_cluster
+from dynakv.cli.common.tables import GREEN, RED, YELLOW, align_columns, colorize
 
 _COLORS: Final = {
     State.HEALTHY: GREEN,
@@ -39,7 +39,7 @@ def as_json(shown: Status, *, indent: int | None = 2) -> str:
 def as_table(shown: Status, *, color: bool) -> str:
     """Return it as text for a terminal; `color` marks the verdict and the states."""
     head, _, rest = shown.verdict.partition(" ")
-    lines = [f"{painted(head, _COLORS[shown.state] if color else None)} {rest}"]
+    lines = [f"{colorize(head, _COLORS[shown.state] if color else None)} {rest}"]
     if shown.agreement:
         lines.append(f"{shown.agreement}; cluster {shown.cluster_id}")
     if shown.nodes:
@@ -56,9 +56,9 @@ def as_table(shown: Status, *, color: bool) -> str:
 
 def _node_lines(nodes: list[Node], *, color: bool) -> Iterator[str]:
     rows = [_HEAD, *map(_row, nodes)]
-    for line in columns(rows, right={3, 4, 5, 6, 7, 8, 9}):
+    for line in align_columns(rows, right={3, 4, 5, 6, 7, 8, 9}):
         paint = {"UN": GREEN, "DN": RED}.get(line[:2]) if color else None
-        yield painted(line[:2], paint) + line[2:]
+        yield colorize(line[:2], paint) + line[2:]
 
 
 def _row(node: Node) -> list[str]:
@@ -69,11 +69,11 @@ def _row(node: Node) -> list[str]:
         node.node,
         node.address or "?",
         "?" if node.probe_ms is None else f"{node.probe_ms:.1f} ms",
-        "?" if node.database_bytes is None else formats.size(node.database_bytes),
+        "?" if node.database_bytes is None else formats.format_size(node.database_bytes),
         _clock(node),
         "?" if node.unanswered_keys is None else f"{node.unanswered_keys:,}",
         "-" if node.cache_hit_share is None else f"{100 * node.cache_hit_share:.1f} %",
-        "?" if node.uptime_ms is None else formats.lasting(node.uptime_ms),
+        "?" if node.uptime_ms is None else formats.format_duration(node.uptime_ms),
         "?" if node.starts is None else f"{node.starts:,}",
         node.version or "?",
     ]
@@ -110,14 +110,14 @@ class Plan:
         self.json = json
         given = timeout is not None
         self.timeout_ms = (
-            formats.duration_ms(timeout or "", "--timeout", WAIT_MS_MAX) if given else WAIT_MS
+            formats.parse_duration_ms(timeout or "", "--timeout", WAIT_MS_MAX) if given else WAIT_MS
         )
 
 
 def interval_ms(text: str) -> int:
     """Return an interval in milliseconds; a bare number is seconds. Raises UsageError."""
     unit = "s" if _SECONDS.fullmatch(text) else ""
-    return formats.duration_ms(f"{text}{unit}", "--watch", INTERVAL_MS_MAX)
+    return formats.parse_duration_ms(f"{text}{unit}", "--watch", INTERVAL_MS_MAX)
 
 
 def with_interval(words: Sequence[str]) -> list[str]:
@@ -135,7 +135,7 @@ async def run(endpoints: list[str], plan: Plan, *, color: bool, clear: bool) -> 
     """Look and print as planned; return the exit code of the last look."""
 
     async def look() -> Status:
-        return view(await survey(endpoints))
+        return view(await query_cluster(endpoints))
 
     return await repeat(look, plan, color=color, clear=clear)
 
@@ -154,12 +154,13 @@ async def repeat(look: Look, plan: Plan, *, color: bool, clear: bool) -> int:
             _print(shown, plan, color=color, clear=clear, first=not looks)
         elif shown.verdict != said:
             said = shown.verdict
-            terminal.say(said)
+            terminal.print_stderr(said)
         looks += 1
         if over and not reached:
             assert plan.wanted is not None
-            terminal.say(
-                f"dynakv-admin: not {plan.wanted.value} within {formats.lasting(plan.timeout_ms)}"
+            terminal.print_stderr(
+                f"dynakv-admin: not {plan.wanted.value} within "
+                f"{formats.format_duration(plan.timeout_ms)}"
             )
         if last:
             return shown.exit_code

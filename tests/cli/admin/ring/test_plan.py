@@ -73,7 +73,7 @@ def test_the_time_it_takes_is_said_to_be_that_of_idle_nodes() -> None:
     joining = view(state, changes_of(Wanted(join=["n6"]), state))
     shown = plan.with_bytes(joining, {f"n{i}": 1 << 30 for i in range(1, 6)})
     assert shown.takes_ms is not None
-    lasting = formats.lasting(shown.takes_ms)
+    lasting = formats.format_duration(shown.takes_ms)
     end = f", in {lasting} on idle nodes, several times as long under load"
     assert shown.verdict.endswith(end)
 

@@ -148,13 +148,13 @@ def test_a_change_that_somebody_reverts_does_not_pass_for_done(
         keyspace = node.ring.keyspaces[0]
         keyspace.destinations.extend(keyspace.groups)
         node.ring.change.CopyFrom(ring_pb2.RingChange(groups=8, groups_arrived=3, reverting=True))
-        say = staging.terminal.say
+        say = staging.terminal.print_stderr
 
         def said(text: str) -> None:
             say(text)
             node.ring.ClearField("change")  # it has been led back
 
-        monkeypatch.setattr(staging.terminal, "say", said)
+        monkeypatch.setattr(staging.terminal, "print_stderr", said)
         assert asyncio.run(staging._until_over([node.address], 5, 5_000)) == 1
     assert "somebody has reverted it: layout epoch 6" in capsys.readouterr().err
 

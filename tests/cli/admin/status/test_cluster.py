@@ -9,15 +9,15 @@ import pytest
 
 from dynakv.cli.admin.status.cluster import Repair, State, Status, view
 from dynakv.cli.admin.status.render import as_json, as_table
-from dynakv.cli.common.fanout import NOT_TOLD, Reply, Survey
+from dynakv.cli.common.fanout import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import ring_pb2
 from tests.support.admin_nodes import healthy, state, status, survey_of
 
-SILENT = Reply(error="no answer within 1.2 s")
+SILENT = NodeReply(error="no answer within 1.2 s")
 
 
-def shown(**changes: Reply) -> Status:
+def shown(**changes: NodeReply) -> Status:
     """Return the status of three healthy nodes, but for the changed ones."""
     replies = healthy()
     replies |= {f"{name}:1": reply for name, reply in changes.items()}
@@ -54,7 +54,7 @@ def test_lost_quorums_are_unavailable_and_their_share_is_told() -> None:
 
 
 def test_nobody_who_answers_is_unknown() -> None:
-    found = view(Survey(["a:1", "b:2"], {"a:1": SILENT, "b:2": SILENT}, 1_200))
+    found = view(ClusterReplies(["a:1", "b:2"], {"a:1": SILENT, "b:2": SILENT}, 1_200))
     assert (found.state, found.exit_code) == (State.UNKNOWN, 4)
     assert found.verdict == (
         "UNKNOWN - none of the 2 endpoints answered within 1.2 s; tried a:1, b:2"
@@ -63,8 +63,8 @@ def test_nobody_who_answers_is_unknown() -> None:
 
 
 def test_an_address_for_peers_is_told_from_silence() -> None:
-    replies = {"a:1": Reply(error=NOT_TOLD), "b:2": SILENT}
-    verdict = view(Survey(["a:1", "b:2"], replies, 1_200)).verdict
+    replies = {"a:1": NodeReply(error=NOT_A_CLIENT_PORT), "b:2": SILENT}
+    verdict = view(ClusterReplies(["a:1", "b:2"], replies, 1_200)).verdict
     assert verdict.startswith("UNKNOWN - a:1 answered, but serves no clients (perhaps")
 
 
@@ -86,7 +86,7 @@ def test_an_address_for_peers_is_told_from_silence() -> None:
 def test_what_a_node_says_of_itself_degrades_the_cluster(
     reply: pb.GetNodeStatusResponse, problem: str
 ) -> None:
-    found = shown(n2=Reply(state(3, "n2"), reply, 1.0))
+    found = shown(n2=NodeReply(state(3, "n2"), reply, 1.0))
     assert found.state is State.DEGRADED
     assert found.problems == [f"n2 {problem}"]
     verdict = f"3 of 3 nodes up; all replicas of every key are up; n2 {problem}"
@@ -94,7 +94,7 @@ def test_what_a_node_says_of_itself_degrades_the_cluster(
 
 
 def test_damage_that_was_met_is_a_note_and_no_verdict() -> None:
-    found = shown(n2=Reply(state(3, "n2"), status("n2", counters={"corrupt_rows": 7}), 1.0))
+    found = shown(n2=NodeReply(state(3, "n2"), status("n2", counters={"corrupt_rows": 7}), 1.0))
     assert (found.state, found.problems) == (State.HEALTHY, [])
     assert as_table(found, color=False).endswith("- n2 met damaged rows since its start: 7")
 
@@ -107,7 +107,9 @@ def test_hints_of_all_nodes_are_added_up_for_each_that_missed_writes() -> None:
     n1, n2 = status("n1"), status("n2")
     n1.hints.extend(kept(("n3", 1_000)))
     n2.hints.extend(kept(("n1", 1), ("n3", 284)))
-    found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n2=Reply(state(3, "n2"), n2, 1.0), n3=SILENT)
+    found = shown(
+        n1=NodeReply(state(3, "n1"), n1, 1.0), n2=NodeReply(state(3, "n2"), n2, 1.0), n3=SILENT
+    )
     assert found.verdict == (
         "DEGRADED - 1 of 3 nodes down; every key still has a quorum;"
         " 1 hint for n1, 1,284 hints for n3"
@@ -124,7 +126,7 @@ def test_the_age_of_hints_is_told_where_it_is_known() -> None:
     n1 = status("n1")
     n1.hints.extend(kept(("n3", 5)))
     n1.hints[0].age_ms = 125_000
-    found = shown(n1=Reply(state(3, "n1"), n1, 1.0))
+    found = shown(n1=NodeReply(state(3, "n1"), n1, 1.0))
     assert found.nodes[0].notes == ["keeps 5 hints for n3 (450 B, up to 2m05s old)"]
 
 
@@ -132,7 +134,9 @@ def test_a_silent_node_is_told_when_it_has_to_rebuild() -> None:
     n1, n2 = status("n1", downtime_ms_max=864_000_000), status("n2", downtime_ms_max=864_000_000)
     n1.peers.append(pb.PeerStatus(node_id="n3", silent_ms=90_000))
     n2.peers.append(pb.PeerStatus(node_id="n3", silent_ms=60_000))
-    found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n2=Reply(state(3, "n2"), n2, 1.0), n3=SILENT)
+    found = shown(
+        n1=NodeReply(state(3, "n1"), n1, 1.0), n2=NodeReply(state(3, "n2"), n2, 1.0), n3=SILENT
+    )
     note = "- n3 has been silent for 1m00s; after 10d00h it rebuilds its groups"
     assert as_table(found, color=False).endswith(note)
 
@@ -140,19 +144,19 @@ def test_a_silent_node_is_told_when_it_has_to_rebuild() -> None:
 def test_a_node_that_is_not_alive_to_all_by_gossip_is_a_note() -> None:
     first, second = state(3, "n1"), state(3, "n2")
     first.members[2].gossip = ring_pb2.GOSSIP_STATE_SUSPECT
-    found = shown(n1=Reply(first, status("n1"), 1.0), n2=Reply(second, status("n2"), 1.0))
+    found = shown(n1=NodeReply(first, status("n1"), 1.0), n2=NodeReply(second, status("n2"), 1.0))
     assert found.nodes[2].notes == ["is by gossip suspect to n1, alive to n2"]
     assert found.nodes[0].notes == []
 
 
 def test_hash_trees_that_drifted_are_a_note() -> None:
-    found = shown(n2=Reply(state(3, "n2"), status("n2", tree_drifts=2), 1.0))
+    found = shown(n2=NodeReply(state(3, "n2"), status("n2", tree_drifts=2), 1.0))
     assert found.nodes[1].notes == ["had hash trees unlike its rows since its start: 2"]
 
 
 def test_old_versions_that_hardly_any_replica_holds_are_a_note() -> None:
     counters = {"under_replicated_versions": 1_234}
-    found = shown(n2=Reply(state(3, "n2"), status("n2", counters=counters), 1.0))
+    found = shown(n2=NodeReply(state(3, "n2"), status("n2", counters=counters), 1.0))
     (note,) = found.nodes[1].notes
     assert note.startswith("found 1,234 versions older than the horizon on fewer than a write")
 
@@ -160,7 +164,7 @@ def test_old_versions_that_hardly_any_replica_holds_are_a_note() -> None:
 def test_hints_alone_are_no_fault_they_are_on_their_way() -> None:
     n1 = status("n1")
     n1.hints.extend(kept(("n3", 5)))
-    found = shown(n1=Reply(state(3, "n1"), n1, 1.0))
+    found = shown(n1=NodeReply(state(3, "n1"), n1, 1.0))
     assert (found.state, found.exit_code) == (State.HEALTHY, 0)
     assert found.verdict.endswith("; 5 hints for n3")
 
@@ -170,7 +174,9 @@ def test_it_is_told_how_many_tombstones_wait_and_for_whom() -> None:
     n1.gc.tombstones_waiting["default"] = 1_000
     n1.gc.waits_for["n3"] = 2
     n2.gc.tombstones_waiting["default"] = 5  # its groups lack nobody
-    found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n2=Reply(state(3, "n2"), n2, 1.0), n3=SILENT)
+    found = shown(
+        n1=NodeReply(state(3, "n1"), n1, 1.0), n2=NodeReply(state(3, "n2"), n2, 1.0), n3=SILENT
+    )
     assert found.verdict.endswith("; 1,000 tombstones wait for n3")
     table = as_table(found, color=False)
     assert "- n1 cannot drop 1,000 deleted or expired records without n3" in table
@@ -183,7 +189,7 @@ def test_tombstones_do_not_wait_for_a_node_that_is_back() -> None:
     n1 = status("n1")
     n1.gc.tombstones_waiting["default"] = 1_000
     n1.gc.waits_for["n3"] = 2  # at its last attempt
-    found = shown(n1=Reply(state(3, "n1"), n1, 1.0))
+    found = shown(n1=NodeReply(state(3, "n1"), n1, 1.0))
     assert found.verdict.endswith("; all replicas of every key are up")
     assert found.nodes[0].notes == found.repairs[0].waits_for == []
 
@@ -193,20 +199,20 @@ def test_tombstones_wait_for_a_node_whose_full_disk_lacks_what_others_hold() -> 
     n1.gc.tombstones_waiting["default"] = 1_000
     n1.gc.waits_for["n3"] = 2
     n3 = status("n3", disk_full=True)
-    found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n3=Reply(state(3, "n3"), n3, 1.0))
+    found = shown(n1=NodeReply(state(3, "n1"), n1, 1.0), n3=NodeReply(state(3, "n3"), n3, 1.0))
     assert found.nodes[0].gc_waits_for == {"n3": 2}
 
 
 def test_hints_that_found_no_room_are_a_note() -> None:
     counters = {"hints_dropped_for_space": 7}
-    found = shown(n2=Reply(state(3, "n2"), status("n2", counters=counters), 1.0))
+    found = shown(n2=NodeReply(state(3, "n2"), status("n2", counters=counters), 1.0))
     assert as_table(found, color=False).endswith(
         "- n2 had no room for hints since its start: 7, left to anti-entropy"
     )
 
 
 def test_a_full_disk_beside_a_dead_node_costs_the_write_quorum() -> None:
-    found = shown(n2=Reply(state(3, "n2"), status("n2", disk_full=True), 1.0), n3=SILENT)
+    found = shown(n2=NodeReply(state(3, "n2"), status("n2", disk_full=True), 1.0), n3=SILENT)
     assert found.state is State.UNAVAILABLE
     assert "100 % of keys have no write quorum;" in found.verdict
 
@@ -215,7 +221,7 @@ def recovering(**groups: int) -> Status:
     """Return the status while nodes recover so many of their 256 groups."""
     return shown(
         **{
-            name: Reply(state(3, name), status(name, recovering_groups=count), 1.0)
+            name: NodeReply(state(3, name), status(name, recovering_groups=count), 1.0)
             for name, count in groups.items()
         }
     )
@@ -231,7 +237,7 @@ def test_nodes_that_recover_all_their_groups_answer_no_read() -> None:
 
 
 def test_damaged_rows_are_told_with_the_way_out() -> None:
-    found = shown(n2=Reply(state(3, "n2"), status("n2", corrupt_rows=3), 1.0))
+    found = shown(n2=NodeReply(state(3, "n2"), status("n2", corrupt_rows=3), 1.0))
     assert found.state is State.DEGRADED
     assert "n2 has damaged rows: 3; other replicas heal them" in found.verdict
     assert "dynakv-admin recover --accept-loss --node n2" in found.verdict
@@ -246,7 +252,7 @@ def test_quorums_are_not_certain_where_nodes_recover_some_groups() -> None:
 
 def test_a_cluster_where_no_clock_is_trusted_takes_no_requests() -> None:
     doubting = {
-        f"n{i}": Reply(state(3, f"n{i}"), status(f"n{i}", clock=pb.ClockStatus()), 1.0)
+        f"n{i}": NodeReply(state(3, f"n{i}"), status(f"n{i}", clock=pb.ClockStatus()), 1.0)
         for i in (1, 2, 3)
     }
     found = shown(**doubting)
@@ -258,7 +264,7 @@ def test_a_cluster_where_no_clock_is_trusted_takes_no_requests() -> None:
 def test_a_cluster_of_which_too_few_run_is_told_whom_to_start() -> None:
     first = status("n1", clock=pb.ClockStatus())
     first.peers.extend(pb.PeerStatus(node_id=name) for name in ("n2", "n3"))
-    found = shown(n1=Reply(state(3, "n1"), first, 1.0), n2=SILENT, n3=SILENT)
+    found = shown(n1=NodeReply(state(3, "n1"), first, 1.0), n2=SILENT, n3=SILENT)
     assert found.state is State.UNAVAILABLE
     assert found.problems[0] == (
         "no node takes requests before a majority of the 3 members runs: start n2, n3"
@@ -269,16 +275,16 @@ def test_a_cluster_of_which_too_few_run_is_told_whom_to_start() -> None:
 
 def test_the_clock_offset_is_the_median_of_what_the_others_measured() -> None:
     found = shown(
-        n1=Reply(state(3, "n1"), status("n1", offsets={"n2": 150, "n3": -20}), 1.0),
-        n2=Reply(state(3, "n2"), status("n2", offsets={"n1": 4, "n3": -30}), 1.0),
-        n3=Reply(state(3, "n3"), status("n3", offsets={"n1": 6, "n2": 170}), 1.0),
+        n1=NodeReply(state(3, "n1"), status("n1", offsets={"n2": 150, "n3": -20}), 1.0),
+        n2=NodeReply(state(3, "n2"), status("n2", offsets={"n1": 4, "n3": -30}), 1.0),
+        n3=NodeReply(state(3, "n3"), status("n3", offsets={"n1": 6, "n2": 170}), 1.0),
     )
     assert [node.clock_offset_ms for node in found.nodes] == [5, 160, -25]
     assert found.problems == ["n2 has a clock +160 ms off"]
 
 
 def test_a_node_that_others_do_not_reach_is_named_with_them() -> None:
-    found = shown(n1=Reply(state(3, "n1", down=["n3"]), status("n1"), 1.0))
+    found = shown(n1=NodeReply(state(3, "n1", down=["n3"]), status("n1"), 1.0))
     assert found.state is State.DEGRADED
     assert found.problems == ["n3 is not reached by n1"]
 
@@ -287,7 +293,7 @@ def test_what_differs_and_has_to_be_the_same_on_all_nodes_is_told() -> None:
     told = {name: status(name) for name in ("n1", "n2", "n3")}
     for name, version in (("n1", 3), ("n2", 2), ("n3", 2)):
         told[name].shared_settings["protocol version"] = version
-    found = shown(**{name: Reply(state(3, name), one, 1.0) for name, one in told.items()})
+    found = shown(**{name: NodeReply(state(3, name), one, 1.0) for name, one in told.items()})
     assert found.state is State.DEGRADED
     assert found.problems == [
         "n1 has protocol version 3, and others 2: it must be the same on all nodes"
@@ -295,7 +301,7 @@ def test_what_differs_and_has_to_be_the_same_on_all_nodes_is_told() -> None:
 
 
 def test_another_layout_is_told_and_does_not_count_as_agreement() -> None:
-    found = shown(n3=Reply(state(3, "n3", epoch=2, digest=0xAB), status("n3"), 1.0))
+    found = shown(n3=NodeReply(state(3, "n3", epoch=2, digest=0xAB), status("n3"), 1.0))
     assert found.agreement == "layout 1 agreed by 2/3"
     assert found.problems == ["n3 has another layout (epoch 2, digest 00000000000000ab)"]
 
@@ -303,14 +309,14 @@ def test_another_layout_is_told_and_does_not_count_as_agreement() -> None:
 def test_the_steps_of_a_change_do_not_reach_all_nodes_at_the_same_moment() -> None:
     late = state(3, "n3", epoch=2, digest=0xAB)
     late.change.CopyFrom(ring_pb2.RingChange(groups=8, groups_arrived=3))
-    found = shown(n3=Reply(late, status("n3"), 1.0))
+    found = shown(n3=NodeReply(late, status("n3"), 1.0))
     assert (found.state, found.problems) == (State.HEALTHY, [])
     late.epoch = 1  # two layouts of one epoch are none of its steps
-    assert shown(n3=Reply(late, status("n3"), 1.0)).state is State.DEGRADED
+    assert shown(n3=NodeReply(late, status("n3"), 1.0)).state is State.DEGRADED
 
 
 def test_a_node_that_reports_only_its_ring_state_is_up_without_statistics() -> None:
-    partial = Reply(state(3, "n2"), error="deadline exceeded")
+    partial = NodeReply(state(3, "n2"), error="deadline exceeded")
     found = shown(n2=partial)
     assert (found.nodes[1].state, found.nodes[1].database_bytes) == ("up", None)
     assert found.problems == ["n2 does not tell its figures: deadline exceeded"]
@@ -328,14 +334,14 @@ def test_a_member_that_no_node_has_heard_from_has_no_address() -> None:
 
 
 def test_a_node_found_under_two_addresses_counts_once() -> None:
-    replies = healthy() | {"localhost:1": Reply(state(3, "n1"), error="no answer within 1.2 s")}
+    replies = healthy() | {"localhost:1": NodeReply(state(3, "n1"), error="no answer within 1.2 s")}
     assert view(survey_of(replies)).exit_code == 0
 
 
 def test_the_table_of_a_degraded_cluster() -> None:
     found = shown(
         n2=SILENT,
-        n3=Reply(state(3, "n3"), status("n3", clock=pb.ClockStatus()), 12.3),
+        n3=NodeReply(state(3, "n3"), status("n3", clock=pb.ClockStatus()), 12.3),
     )
     assert (
         as_table(found, color=False)
@@ -386,7 +392,7 @@ def told(rounds: dict[str, list[tuple[str, int, int]]], keyspaces: int = 1) -> S
             pb.ExchangeStatus(keyspace="default", node_id=peer, age_ms=age_ms, duration_ms=took_ms)
             for peer, age_ms, took_ms in rounds.get(name, [])
         )
-        replies[f"{name}:1"] = Reply(state(3, name, keyspaces=keyspaces), said, 1.0)
+        replies[f"{name}:1"] = NodeReply(state(3, name, keyspaces=keyspaces), said, 1.0)
     return view(survey_of(replies))
 
 
@@ -418,7 +424,10 @@ def test_records_that_wait_to_be_dropped_stand_with_whom_they_wait_for() -> None
     n1.gc.tombstones_waiting["default"] = 1_000
     n1.gc.waits_for["n3"] = 2
     n2.gc.tombstones_waiting["default"] = 5
-    replies = {"n1:1": Reply(state(3, "n1"), n1, 1.0), "n2:1": Reply(state(3, "n2"), n2, 1.0)}
+    replies = {
+        "n1:1": NodeReply(state(3, "n1"), n1, 1.0),
+        "n2:1": NodeReply(state(3, "n2"), n2, 1.0),
+    }
     found = view(survey_of(replies))
     assert found.repairs[0].to_drop == 1_005
     assert found.repairs[0].waits_for == ["n3"]
@@ -429,11 +438,11 @@ def test_a_keyspace_in_raft_mode_has_nothing_to_compare() -> None:
     rings = {name: state(3, name, keyspaces=2) for name in ("n1", "n2", "n3")}
     for ring in rings.values():
         ring.keyspaces[0].mode = ring_pb2.MODE_RAFT
-    replies = {f"{name}:1": Reply(ring, status(name), 1.0) for name, ring in rings.items()}
+    replies = {f"{name}:1": NodeReply(ring, status(name), 1.0) for name, ring in rings.items()}
     assert "default" not in [repair.keyspace for repair in view(survey_of(replies)).repairs]
 
 
 def test_a_single_node_has_no_pairs_and_no_table() -> None:
-    found = view(survey_of({"n1:1": Reply(state(1, "n1"), status("n1"), 1.0)}))
+    found = view(survey_of({"n1:1": NodeReply(state(1, "n1"), status("n1"), 1.0)}))
     assert found.repairs[0].pairs == 0
     assert "PAIRS" not in as_table(found, color=False)
