@@ -72,11 +72,11 @@ def ack_before_sync() -> Any:
     """A replica answers before STORE replied."""
     original = replica.Replica.write
 
-    def save(self: replica.Replica, message: Any, reply: Any, *rest: Any, own: bool) -> None:
+    def save(self: replica.Replica, message: Any, reply: Any, *rest: Any, local: bool) -> None:
         reply(
             ReplicaWriteResponse(None, [None] * len(message.records) if message.previous else None)
         )
-        original(self, message, lambda _: None, *rest, local=own)
+        original(self, message, lambda _: None, *rest, local=local)
 
     return patched((replica.Replica, "write", save))
 
@@ -200,9 +200,9 @@ def ttl_from_receipt() -> Any:
     """Each replica counts a TTL from when it received the record."""
     original = replica.Replica.write
 
-    def save(self: replica.Replica, message: Any, *rest: Any, own: bool) -> None:
+    def save(self: replica.Replica, message: Any, *rest: Any, local: bool) -> None:
         moved = [self_moved(self, r) for r in message.records]
-        original(self, structs.replace(message, records=moved), *rest, local=own)
+        original(self, structs.replace(message, records=moved), *rest, local=local)
 
     def self_moved(self: replica.Replica, r: Record) -> Record:
         left_ms = r.expiry_ms - wall_ms_of(r.expiry_time)
@@ -223,7 +223,7 @@ def repair_writes_older() -> Any:
         entries: list[int],
         records: list[Record],
         *,
-        heals: bool,
+        repairs_corruption: bool,
     ) -> None:
         sent = []
         for i, winner in zip(entries, records, strict=True):
@@ -233,7 +233,7 @@ def repair_writes_older() -> Any:
                 if other is not None and other.value_time < oldest.value_time:
                     oldest = other
             sent.append(oldest)
-        original(self, target, entries, sent, repairs_corruption=heals)
+        original(self, target, entries, sent, repairs_corruption=repairs_corruption)
 
     return patched((read_repair.ReadRepair, "_send_write", save))
 
@@ -510,9 +510,13 @@ def recovering_counted() -> Any:
     original = replica.Replica.read
 
     def load(
-        self: replica.Replica, message: Any, *rest: Any, own: bool = False, repairs: bool = False
+        self: replica.Replica,
+        message: Any,
+        *rest: Any,
+        local: bool = False,
+        allow_recovering: bool = False,
     ) -> None:
-        original(self, message, *rest, local=own, allow_recovering=True)
+        original(self, message, *rest, local=local, allow_recovering=True)
 
     return patched((replica.Replica, "read", load))
 

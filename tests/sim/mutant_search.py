@@ -126,7 +126,7 @@ SEARCHES = {
     "read_without_quorum": Search(scenarios.RAFT_ISOLATED_LEADER, 1, "raft not"),
     "leads_without_quorum": Search(scenarios.RAFT_ISOLATED_LEADER, 1, "raft not"),
     "stale_of_any_age": Search(scenarios.RAFT_ISOLATED_LEADER, 1, "raft stale"),
-    "newcomer_founds": Search(scenarios.RAFT_RING_CHANGES, 1, "raft monotonic term"),
+    "newcomer_founds": Search(scenarios.RAFT_RING_CHANGES, 3, "raft monotonic term"),
 }
 
 # The simulator has not found these mutants. Unit tests of the replica's epoch check find the first

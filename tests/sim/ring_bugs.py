@@ -37,11 +37,11 @@ def old_write_backs_pass() -> AbstractContextManager[None]:
     """What a read by an old layout writes back is taken, and counts there as written."""
     original = replica.Replica.write
 
-    def save(self: replica.Replica, message: Any, *rest: Any, own: bool) -> None:
+    def save(self: replica.Replica, message: Any, *rest: Any, local: bool) -> None:
         if message.watermarks is not None:
             known = self._ctx.topology.by_id.get(message.keyspace)
             message = structs.replace(message, epoch=known.epoch if known else message.epoch)
-        original(self, message, *rest, local=own)
+        original(self, message, *rest, local=local)
 
     return patched((replica.Replica, "write", save))
 

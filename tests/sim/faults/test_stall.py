@@ -21,6 +21,7 @@ def test_writes_arrive_by_a_layout_that_is_no_longer_served() -> None:
         request_timeout_ms=2_000,
         loss_share=0.0,
         tail_share=0.0,
+        repair_duty_cycle_percent=100,
     )
     cluster = RingCluster(knobs)
     arrive, late = cluster.network._deliver, 0

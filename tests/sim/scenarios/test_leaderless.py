@@ -40,7 +40,7 @@ def test_no_invariant_breaks_in_a_minute_and_everything_happens() -> None:
 def test_changes_go_through_one_after_the_other_where_nothing_fails() -> None:
     knobs = replace(draw_ring(1, 15, 3), seed=2, faults=(), loss_share=0.0, ring_changes_per_s=1.0)
     knobs = replace(knobs, tail_share=0.0, overload_share=0.0, corrupt_share=0.0, groups=4)
-    result = simulate_ring(knobs)
+    result = simulate_ring(replace(knobs, repair_duty_cycle_percent=100))
     assert result.violation == ""
     assert result.counts["ring changes"] >= 1
     assert result.counts["machines switched off"] >= 1
