@@ -401,7 +401,7 @@ class Node:
         been repaired from other replicas. The Raft members rejoin their groups under new IDs.
         """
         ctx = self._ctx
-        ctx.runtime.log_event("data_loss_detected", why=reason)
+        ctx.runtime.log_event("data_loss_detected", reason=reason)
         ctx.clock.use_new_writer_id()
         self._layout_sync.mark_restored()
         self.recovery.mark_recovering(ctx.topology.leaderless_groups(), reason)

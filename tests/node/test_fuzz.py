@@ -37,9 +37,7 @@ Message = PutRequest | GetRequest | ExpireRequest
 
 
 class PendingRequest:
-    """A client request, the versions that were guaranteed when it was sent, and its answered
-    entries.
-    """
+    """A client request, the versions guaranteed when it was sent, and its answered entries."""
 
     def __init__(self, message: Message, at: str, guaranteed_before: dict[bytes, Record]) -> None:
         self.message = message
@@ -186,9 +184,7 @@ class FuzzRun:
         }
 
     def _set_clock(self, node: str) -> None:
-        """Skew a wall clock. Only one may be far off at a time, because the majority defines the
-        time.
-        """
+        """Skew a wall clock. At most one is far off, because the majority defines the time."""
         skews_ms = self.cluster.skew_ms
         choice = [0, 0, 100, -100]
         if all(abs(ms) <= 100 for other, ms in skews_ms.items() if other != node):
@@ -240,7 +236,7 @@ class FuzzRun:
     def _check_entry(
         self, pending: PendingRequest, entry: int, reply: object, position: int
     ) -> Record | None:
-        """Check one entry of a response, and return the version that every later read must cover."""
+        """Check one entry of a response, and return the version that later reads must cover."""
         message, key = pending.message, pending.message.keys[entry]
         if isinstance(reply, GetResponse):
             record = reply.records[position]

@@ -122,7 +122,7 @@ def test_a_replica_that_leaves_while_recovering_does_not_bring_back_deleted_keys
 
 
 def test_recovery_does_not_start_with_a_joining_replica() -> None:
-    """A joining replica has no GC watermark yet, so it would keep rows that all others have purged."""
+    """A joining replica has no GC watermark yet, so it would keep rows that others purged."""
     cluster = cluster_of(3)
     keys = keys_of(cluster, 0, 40)
     put_all(cluster, keys, b"deleted long ago", w=3)

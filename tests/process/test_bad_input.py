@@ -62,10 +62,10 @@ EXPIRES = rf"expires_at_ms is {{}}: 1 to {EXPIRY_MS_MAX} is allowed, 0 means non
 NO_KEYSPACE = r"keyspace 'nowhere' does not exist; there are: default"
 LEVEL = r"level is 99, which this node does not know; it knows 1 \(one\), 2 \(quorum\), 3 \(all\)"
 COUNT = r"{} is {}: 1 to 3 is allowed \(keyspace default has n=3\)"
-AHEAD = r"stamp stands {} ms ahead of this node's clock: at most 500 ms are allowed"
+AHEAD = r"stamp is {} ms ahead of this node's clock: at most 500 ms are allowed"
 OLD = r"stamp is {} ms old: at most 60000 ms are allowed"
 CURSOR = r"cursor: its {} bytes are none that a listing returned as next_cursor"
-LIMIT = r"limit is {}: 1 to 1000 is allowed, 0 means as many as fit a page"
+LIMIT = r"limit is {}: 1 to 1000 is allowed, 0 means as many as fit in a page"
 NEEDS = r"expire needs ttl_ms or expires_at_ms above 0; Persist removes both"
 
 CASES = [

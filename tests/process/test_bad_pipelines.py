@@ -150,7 +150,7 @@ ENTRIES: dict[str, tuple[dict[str, Any], pb.Step, str]] = {
     "stamp-ahead": (
         {},
         put(K, times=[(1 << 64) - 1], writers=[1]),
-        r"stamp stands \d+ ms ahead of this node's clock: at most 500 ms are allowed",
+        r"stamp is \d+ ms ahead of this node's clock: at most 500 ms are allowed",
     ),
     "stamp-old": (
         {},

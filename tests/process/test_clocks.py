@@ -73,11 +73,11 @@ async def assert_refuses_to_coordinate(clients: Clients) -> None:
     put = pb.PutRequest(key=b"wrong hour", value=b"x")
     error = await refused(clients[VICTIM].Put(put, timeout=10))
     assert error.code().name == "UNAVAILABLE", told(error)
-    assert "node n3 does not trust its clock" in (error.details() or "")
+    assert "the clock of node n3 is out of sync" in (error.details() or "")
     assert retry_of(error) == "safe"
     error = await refused(clients[VICTIM].Get(pb.GetRequest(key=b"wrong hour"), timeout=10))
     assert error.code().name == "UNAVAILABLE", told(error)
-    assert "node n3 does not trust its clock" in (error.details() or "")
+    assert "the clock of node n3 is out of sync" in (error.details() or "")
 
 
 def assert_status_tells(cluster: Cluster) -> None:

@@ -441,7 +441,7 @@ def warm_cluster(
 def diverged_cluster(
     newest_on: str, *, replicas: int = 3, config: dict[str, object] | None = None
 ) -> Cluster:
-    """Return a cluster in which one node has b"new" under the key b"k" and all others have b"old"."""
+    """Return a cluster in which the key b"k" is b"new" on one node and b"old" on the others."""
     config = {"cache_bytes_max": 0, **(config or {})}
     cluster = warm_cluster(replicas, replicas=replicas, config=config)
     cluster.put(b"k", b"old", w=replicas)

@@ -103,7 +103,7 @@ class Gossiper:
     def _after_step(self) -> None:
         """Log the state changes that the state machine has made, and set its next timer."""
         for node_id, state in self._swim.take_changes():
-            self._ctx.runtime.log_event("peer_" + state.value, peer=node_id, why="gossip")
+            self._ctx.runtime.log_event("peer_" + state.value, peer=node_id, reason="gossip")
         self._set_timer()
 
     def _set_timer(self) -> None:

@@ -97,7 +97,7 @@ class Heartbeat:
             now_ms + interval_ms // limits.membership.CHECKS_PER_HEARTBEAT, self._tick
         )
         for silent in ctx.peers.reachability.tick(now_ms):
-            ctx.runtime.log_event("peer_down", peer=silent, why="silent")
+            ctx.runtime.log_event("peer_down", peer=silent, reason="silent")
         for peer in ctx.peers.ids:
             if now_ms >= self._due_ms.get(peer, 0):
                 self._send(peer)
@@ -213,4 +213,4 @@ class Heartbeat:
     ) -> None:
         """Stop using a peer for requests, and log the reason once."""
         if self._ctx.peers.mark_incompatible(peer, reason):
-            self._ctx.runtime.log_event("peer_incompatible", peer=peer, why=reason)
+            self._ctx.runtime.log_event("peer_incompatible", peer=peer, reason=reason)

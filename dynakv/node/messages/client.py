@@ -75,7 +75,7 @@ class PutRequest(Struct, frozen=True, gc=False):
     values: list[bytes | None]  # None deletes the key.
     ttls_ms: list[int] | None = None
     expiries_ms: list[int] | None = None
-    # The HLC timestamps and writer IDs that the client chose. If None, the coordinator assigns them.
+    # The HLC timestamps and writer IDs that the client chose. If None, the node assigns them.
     times: list[int] | None = None
     writers: list[int] | None = None
     level: ConsistencyLevel | None = None  # None selects the keyspace's default.

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
-# The destination of requests to the local disk, which is addressed like a peer. No node ID is empty.
+# Requests to the local disk are addressed like those to a peer. No real node ID is empty.
 STORE: Final = ""
 
 

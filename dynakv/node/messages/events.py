@@ -9,21 +9,21 @@ from typing import Final
 # A peer going down is not a warning, because every ordinary restart looks the same.
 WARNINGS: Final = frozenset(
     {
-        "clock_out_of_sync",
         "clock_jumped",
+        "clock_out_of_sync",
+        "config_mismatch",
         "data_loss_detected",
         "disk_almost_full",
         "disk_full",
         "hint_store_full",
         "layout_conflict",
         "meta_group_rebootstrapped",
-        "under_replicated_version",
         "peer_incompatible",
         "raft_group_stopped",
-        "raft_member_lost_state",
         "raft_invalid_message",
+        "raft_member_lost_state",
         "raft_snapshot_corrupt",
         "recovering",
-        "config_mismatch",
+        "under_replicated_version",
     }
 )

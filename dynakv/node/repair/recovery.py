@@ -73,7 +73,7 @@ class ReplicaRecovery:
             self._finishing.pop(group_id, None)
         self._start_polling()
         ctx.runtime.log_event(
-            "recovering", groups=len(ctx.store.recovering), why=reason, what_to_do=self._advice
+            "recovering", groups=len(ctx.store.recovering), reason=reason, what_to_do=self._advice
         )
         entries: dict[str, bytes | None] = {
             _metadata_key(group_id): reason.encode() for group_id in marked

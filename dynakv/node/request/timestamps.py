@@ -68,7 +68,7 @@ class TimestampAllocator:
         self._last_allocation_id = 0
 
     def check_clock(self) -> Failure | None:
-        """Return a failure if the node's clock does not allow it to coordinate requests, else None."""
+        """Return a failure if the node's clock prevents it from coordinating requests."""
         ctx = self._ctx
         if not ctx.clock.monitor.in_sync:
             ctx.metrics.clock_refusals += 1

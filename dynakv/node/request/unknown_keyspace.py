@@ -29,7 +29,7 @@ class UnknownKeyspaceResolver:
     def __init__(
         self, ctx: Context, serve: Callable[[int, DataRequest], None], reject: _Reject
     ) -> None:
-        """Use `serve` for requests whose keyspace turns out to exist, and `reject` for the others."""
+        """Pass a request to `serve` if its keyspace turns out to exist, else to `reject`."""
         self._ctx = ctx
         self._serve = serve
         self._reject = reject

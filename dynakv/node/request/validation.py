@@ -219,7 +219,7 @@ def _check_expiries(request: PutRequest | ExpireRequest) -> str | None:
 
 
 def _find_out_of_range(numbers: list[int], lowest: int, highest: int) -> int | None:
-    """Return a number from the list that is outside the inclusive range, or None if all are inside."""
+    """Return a number from the list that is outside the inclusive range, if there is one."""
     if min(numbers) < lowest:
         return min(numbers)
     return max(numbers) if max(numbers) > highest else None

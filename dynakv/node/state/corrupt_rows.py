@@ -39,7 +39,7 @@ class CorruptRows:
     __slots__ = ("_accepted_sources", "_found_at_ms", "_repair_delay_ms")
 
     def __init__(self, corruption_repair_delay_ms: int) -> None:
-        """Start empty. A row may be repaired `corruption_repair_delay_ms` after it was first found."""
+        """Start empty. A row may be repaired once the given delay has passed since it was found."""
         self._repair_delay_ms = corruption_repair_delay_ms
         self._found_at_ms: dict[tuple[int, bytes], int] = {}
         # The rows whose possible loss an operator has accepted, with the nodes that were up at that

@@ -149,8 +149,7 @@ class GCWatermarks:
         return result
 
     def observe_peer_watermark(self, keyspace: int, group: int, watermark: int) -> None:
-        """Record the watermark that a peer has reported for a group, so that it is applied here
-        too.
+        """Record a watermark that a peer has reported, so that it is applied on this node too.
 
         A watermark is established on all replicas, so it is also valid for this one. The exception
         is a watermark above the local fence. That means that this replica has lost the state on
@@ -194,8 +193,7 @@ class GCWatermarks:
         return self._set_state(keyspace, group, GCState(fence, state.watermark, state.purged))
 
     def request_watermark(self, keyspace: int, group: int, watermark: int) -> bytes | None:
-        """Start raising the watermark of a group. The watermark must not be above the group's
-        fence.
+        """Start raising the watermark of a group, at most to the group's GC fence.
 
         Returns the metadata value that the caller must store before it calls `activate_watermark`,
         or None if such a watermark is already durable or being written.
@@ -207,20 +205,20 @@ class GCWatermarks:
         return self._set_state(keyspace, group, GCState(state.fence, watermark, state.purged))
 
     def activate_watermark(self, keyspace: int, group: int, watermark: int) -> None:
-        """Activate a watermark that is now durable, unless the group was removed in the meantime."""
+        """Activate a watermark that is now durable, unless its group has been removed."""
         requested = self._states.get((keyspace, group), _INITIAL_STATE).watermark
         if self.watermark(keyspace, group) < watermark <= requested:
             self._set_watermark(keyspace, group, watermark)
 
     def record_purge(self, keyspace: int, group: int, watermark: int) -> bytes:
-        """Record that a group was purged up to `watermark`, and return the metadata value to store."""
+        """Record that a group was purged up to `watermark`. Return the metadata value to store."""
         state = self._states[keyspace, group]
         return self._set_state(
             keyspace, group, GCState(state.fence, state.watermark, max(state.purged, watermark))
         )
 
     def groups_to_purge(self) -> list[GroupId]:
-        """Return the groups that have not been purged up to their watermark yet, in sorted order."""
+        """Return the groups that have not been purged up to their watermark yet, sorted."""
         return [
             group_id
             for group_id, state in sorted(self._states.items())

@@ -86,7 +86,7 @@ class Peers:
             response = PeerFailure(FailureReason.RECOVERING)
         if isinstance(response, PeerFailure):
             if response.reason is FailureReason.UNREACHABLE and self.reachability.mark_down(peer):
-                self._runtime.log_event("peer_down", peer=peer, why="unreachable")
+                self._runtime.log_event("peer_down", peer=peer, reason="unreachable")
             on_response(response)
             return
         on_response(response)

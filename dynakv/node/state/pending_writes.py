@@ -79,7 +79,7 @@ class PendingWrites:
         return next(iter(self._incomplete), self.submitted + 1) - 1
 
     def after_pending(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once all changes submitted so far are complete, which may be immediately."""
+        """Call `callback` as soon as all changes that were submitted so far are complete."""
         if not self._incomplete:
             callback()
         else:
@@ -110,8 +110,9 @@ class PendingWrites:
             self._send(PutMetadata(dict.fromkeys(keys)), _ignore, 0)
 
     def remove_keyspace(self, keyspace: int) -> None:
-        """Remove the state of a dropped keyspace. Its checkpoints are deleted with its other
-        metadata.
+        """Remove the in-memory state of a dropped keyspace.
+
+        Its checkpoints on disk are deleted together with its other metadata entries.
         """
         self._checkpoints.pop(keyspace, None)
         self._last_changes.pop(keyspace, None)

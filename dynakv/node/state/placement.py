@@ -87,7 +87,7 @@ class Placement:
         self._variants: dict[Quorums, Placement] = {}
 
     def _find_unusual_quorums(self) -> dict[int, Quorums]:
-        """Return the quorums of those groups whose quorums differ from the keyspace's usual ones."""
+        """Return the quorums of the groups that do not have the keyspace's usual quorums."""
         keyspace, usual = self.keyspace, self.quorums
         if not self.transitions and all(
             len(replicas) == usual.n for replicas in set(self.replicas)
@@ -130,7 +130,7 @@ class Placement:
         return other
 
     def replicates(self, group: int) -> bool:
-        """Return whether `group` is a leaderless group that exists and that this node replicates."""
+        """Return whether `group` is an existing leaderless group that this node replicates."""
         return 0 <= group < len(self.is_leaderless_replica) and self.is_leaderless_replica[group]
 
     def is_replicated_elsewhere(self, group: int) -> bool:
@@ -138,9 +138,7 @@ class Placement:
         return not (self.raft or self.is_leaderless_replica[group])
 
     def is_joining(self, group: int, node: NodeId) -> bool:
-        """Return whether a replica is still joining a group, and may therefore lack some of its
-        data.
-        """
+        """Return whether a replica is still joining a group and may lack some of its data."""
         transition = self.transitions.get(group)
         return (
             transition is not None
@@ -149,7 +147,7 @@ class Placement:
         )
 
     def is_merging(self, group: int) -> bool:
-        """Return whether a group's surviving data is being merged because no replica has all of it."""
+        """Return whether a group's remaining data is being merged, as no replica has all of it."""
         transition = self.transitions.get(group)
         return transition is not None and not transition.previous_replicas
 
@@ -163,7 +161,7 @@ class Placement:
         return [token >> shift for token in tokens_of(keys, hash_tags=self.hash_tags)]
 
     def split_by_replicas(self, keys: list[bytes]) -> dict[tuple[NodeId, ...], list[int]]:
-        """Partition keys by their replica sets, and return the ascending key indices for each set."""
+        """Return the ascending indices of the keys that belong to each distinct replica set."""
         # All groups have the same replicas, so no hashing is needed.
         if self._common_replicas is not None:
             return {self._common_replicas: list(range(len(keys)))} if keys else {}
@@ -186,8 +184,7 @@ _GroupId = tuple[int, int]  # A keyspace ID and a shard group.
 
 
 class FormerGroups:
-    """The shard groups that this node has left, and the extent to which it can still answer for
-    them.
+    """The shard groups that this node has left, and whether it can still serve reads for them.
 
     A group that has just shrunk to two replicas may need this node's data to repair a corrupt row
     on one of them (`node/repair/corruption.py`). The node serves such reads as long as it has rows
@@ -211,9 +208,7 @@ class FormerGroups:
         self._emptied: dict[_GroupId, None] = {}
 
     def initial_marker(self, group_id: _GroupId) -> bytes:
-        """Return the value of the `FORMER_GROUP` metadata entry for a group that the node leaves
-        now.
-        """
+        """Return the `FORMER_GROUP` metadata value for a group that the node is leaving now."""
         return metadata.WAS_RECOVERING if group_id in self._recovering else b""
 
     def add(self, group_id: _GroupId, marker: bytes) -> None:

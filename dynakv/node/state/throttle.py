@@ -42,9 +42,7 @@ class BackgroundThrottle:
         return now_ms, self.requests
 
     def pause_ms(self, unit: WorkUnit, now_ms: int) -> int:
-        """Return the length of the pause after a unit of work that ends now, or 0 if the node is
-        idle.
-        """
+        """Return the pause after a unit of work that ends now. It is 0 if the node is idle."""
         started_ms, requests = unit
         duration_ms = now_ms - started_ms
         if (

@@ -356,7 +356,7 @@ def test_a_node_that_doubts_its_clock_lists_nothing() -> None:
     cluster.sent.clear()
     failure = failure_of(cluster.request(ListRequest("default")))
     assert failure.kind is ErrorKind.UNAVAILABLE
-    assert failure.reason.startswith("node n1 does not trust its clock")
+    assert failure.reason.startswith("the clock of node n1 is out of sync")
     assert cluster.requests_sent(ReplicaScanRequest) == []
 
 

@@ -37,7 +37,7 @@ def test_a_rumour_is_believed_noted_and_refuted_by_who_it_is_about() -> None:
     assert beliefs(cluster, "n1")["n2"] is Liveness.DEAD
     cluster.pass_ms(4_000)
     assert beliefs(cluster, "n1")["n2"] is Liveness.ALIVE
-    seen = [note.event for note in cluster.events if note.fields.get("why") == "gossip"]
+    seen = [note.event for note in cluster.events if note.fields.get("reason") == "gossip"]
     assert seen[0] == "peer_dead"
     assert "peer_alive" in seen
 
@@ -65,7 +65,7 @@ def test_who_stops_in_good_order_has_left_until_it_is_started_again() -> None:
         Liveness.ALIVE,
         Liveness.ALIVE,
     ]
-    seen = [note.event for note in cluster.events if note.fields.get("why") == "gossip"]
+    seen = [note.event for note in cluster.events if note.fields.get("reason") == "gossip"]
     assert seen == ["peer_left", "peer_left", "peer_alive", "peer_alive"]
 
 

@@ -85,11 +85,11 @@ def test_a_peer_of_another_version_is_down_and_named_once_with_both_versions(ver
     for _ in range(3):
         assert not node.handle_header(other, cluster.now)
     cluster.run()
-    (why,) = [note.fields["why"] for note in cluster.events if note.event == "peer_incompatible"]
+    (why,) = [note.fields["reason"] for note in cluster.events if note.event == "peer_incompatible"]
     assert f"speaks version {version} of the nodes' protocol" in str(why)
     assert f"this node version {PROTOCOL_VERSION}" in str(why)
     refusal = failure_of(cluster.put(b"k", b"v")).reason
-    assert refusal == f"node n1 takes no requests: it cannot work with n2, as {why}"
+    assert refusal == f"node n1 is not accepting requests because peer n2 is incompatible: {why}"
     cluster.unreachable.clear()
     cluster.pass_ms(3_000)  # it was started anew, with the same program as the others
     assert up(cluster)["n2"]

@@ -23,7 +23,7 @@ def let_run(cluster: Cluster, node: str, ms: int) -> None:
 
 
 def told(cluster: Cluster) -> list[str]:
-    return [str(note.fields["why"]) for note in cluster.events if note.event == "recovering"]
+    return [str(note.fields["reason"]) for note in cluster.events if note.event == "recovering"]
 
 
 def test_a_node_that_the_others_ran_without_for_too_long_rebuilds_and_then_answers() -> None:

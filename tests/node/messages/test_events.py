@@ -1,4 +1,4 @@
-"""docs/events.md has every event that a node logs, with its level, and no other."""
+"""docs/events.md lists exactly the events that a node logs, each with its level."""
 
 import ast
 import re
@@ -12,7 +12,7 @@ from dynakv.node.node import _DISK_EVENTS
 ROOT = Path(__file__).resolve().parents[3]
 LEVELS = ("info", "warning", "critical")
 
-# Events whose names are put together, by the module that does, and how it does.
+# Events with computed names, by the module and the expression that computes them.
 COMPUTED = {
     ("gossip", "'peer_' + state.value"): {f"peer_{state.value}" for state in Liveness},
     ("heartbeat", "event"): {"clock_in_sync", "clock_out_of_sync"},
@@ -21,7 +21,7 @@ COMPUTED = {
 
 
 def calls(folder: str, *methods: str) -> Iterator[tuple[str, str, ast.expr]]:
-    """Yield module, method and first argument of every call of such a method."""
+    """Yield the module, the method and the first argument of every call of these methods."""
     for path in sorted((ROOT / "dynakv" / folder).rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text())):
             match node:
@@ -30,8 +30,8 @@ def calls(folder: str, *methods: str) -> Iterator[tuple[str, str, ast.expr]]:
                         yield path.stem, method, name
 
 
-def noted() -> dict[str, str]:
-    """Return the events of the node with their levels."""
+def node_events() -> dict[str, str]:
+    """Return the level of each event that `dynakv.node` logs."""
     names: set[str] = set()
     for module, _, name in calls("node", "log_event"):
         if isinstance(name, ast.Constant):
@@ -41,23 +41,21 @@ def noted() -> dict[str, str]:
     return {name: "warning" if name in WARNINGS else "info" for name in names}
 
 
-def logged() -> dict[str, str]:
-    """Return the events of the process with their levels."""
-    found = {
-        "join_awaiting_approval": "info",
-        "join_no_seed_reachable": "warning",
-    }  # by one function
+def server_events() -> dict[str, str]:
+    """Return the level of each event that `dynakv.server` logs."""
+    # These two are logged by a helper that receives the name as an argument.
+    found = {"join_awaiting_approval": "info", "join_no_seed_reachable": "warning"}
     for _, level, name in calls("server", *LEVELS):
         if isinstance(name, ast.Constant):
             found[str(name.value)] = level
     return found
 
 
-def test_the_table_of_events_is_that_of_the_code() -> None:
+def test_the_documented_events_match_the_code() -> None:
     rows = re.findall(r"^\| (`.*`) \| (\w+) \|", (ROOT / "docs/events.md").read_text(), re.M)
-    told = {name: level for names, level in rows for name in re.findall(r"`(\w+)`", names)}
-    assert told == noted() | logged()
+    documented = {name: level for names, level in rows for name in re.findall(r"`(\w+)`", names)}
+    assert documented == node_events() | server_events()
 
 
-def test_every_warning_is_an_event() -> None:
-    assert noted().keys() >= WARNINGS
+def test_every_warning_is_logged_somewhere() -> None:
+    assert node_events().keys() >= WARNINGS

@@ -1,4 +1,4 @@
-"""Timestamps increase, stay below the persisted upper bound, and require a clock that is in sync."""
+"""Timestamps increase, stay below the persisted bound, and require a clock that is in sync."""
 
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of

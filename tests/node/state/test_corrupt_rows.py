@@ -316,7 +316,7 @@ def test_a_replica_counts_once_if_it_gets_both_a_read_repair_and_a_corruption_re
     ]
     assert "n2" not in [request.to for request in reads]
     cluster.hold("n2", ReplicaReadRequest)
-    cluster.pass_ms(100)  # the hedge
+    cluster.pass_ms(100)  # The read is hedged.
     cluster.release("n2")  # It returns CORRUPT_REPAIRABLE and is repaired.
     assert row_of(cluster, "n2", b"k") is not CORRUPT
     cluster._deliver(*read_repair)

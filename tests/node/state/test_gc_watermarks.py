@@ -1,4 +1,4 @@
-"""The writes that a GC fence rejects, and the way fences and watermarks are raised and persisted."""
+"""The writes that a GC fence rejects, and the raising and persisting of watermarks."""
 
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record

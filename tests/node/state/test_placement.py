@@ -1,4 +1,4 @@
-"""The replicas and quorums of a request's keys, and the groups that a former replica still serves."""
+"""The replicas and quorums of keys, and the groups that a former replica still serves."""
 
 from msgspec.structs import replace
 

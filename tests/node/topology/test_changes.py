@@ -282,7 +282,7 @@ def test_a_node_that_is_behind_refuses_an_unknown_keyspace_for_now_only() -> Non
     cluster.run()
     failure = failure_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n3"))
     assert failure.kind is ErrorKind.UNAVAILABLE
-    assert "whose layout has epoch 1 while there is one of epoch 2" in failure.reason
+    assert "whose layout has epoch 1 while the newest has epoch 2" in failure.reason
     cluster.release_disk("n3")
     put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n3"))
     assert (

@@ -256,7 +256,7 @@ def test_who_may_have_been_alone_takes_no_writes_before_it_knows() -> None:
     cluster = restored_from_when_it_was_alone(CUTS)
     cluster.pass_ms(5_000)
     refused = failure_of(cluster.request(PutRequest("default", [b"k"], [b"nobody else's"]), "n1"))
-    assert "knows no other" in refused.reason
+    assert "has no other members" in refused.reason
     cluster.cut_pairs.clear()
     cluster.pass_ms(LONG_MS)
     cluster.request(PutRequest("default", [b"k"], [b"v"]), "n1")
@@ -302,7 +302,7 @@ def test_a_cluster_of_one_that_was_restored_goes_on_when_its_operator_accepts_th
     )
     forget(cluster, "n1")
     cluster.pass_ms(LONG_MS)
-    assert "--accept-loss --node n1" in failure_of(cluster.request(create())).reason
+    assert "accept-data-loss --node n1" in failure_of(cluster.request(create())).reason
     assert cluster.nodes["n1"].layout == cluster.layout
     cluster.nodes["n1"].recovery.accept_loss(None)
     cluster.pass_ms(LONG_MS)
