@@ -87,7 +87,7 @@ def test_every_raft_group_is_shown_with_its_leader_and_log_indexes() -> None:
 def test_a_stopped_raft_member_reports_the_reason() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
-    follower = nodes.others(b"k")[0]
+    follower = nodes.followers(b"k")[0]
     nodes.pass_ms(200)  # Let the follower apply the write.
     nodes.corrupt_row(follower, b"k")
     nodes.put(b"k", b"w", at=nodes.leader(b"k"), previous=True)

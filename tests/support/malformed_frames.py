@@ -129,7 +129,7 @@ class MeddledRaft(Meddler, RaftNodes):
         if nth == 2:
             self.cut_off("n3")
         elif nth == 6:
-            self.join_again("n3")
+            self.reconnect("n3")
         for _ in range(4):
             to, sender = dice.sample(["n1", "n2", "n3"], 2)
             groups = [*self.nodes[to].raft.host.groups.values()]

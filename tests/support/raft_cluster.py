@@ -1,4 +1,4 @@
-"""Real nodes with a Raft keyspace `default`: what tests of Raft mode run on."""
+"""An in-memory cluster of real nodes whose `default` keyspace uses Raft."""
 
 from dynakv.core.topology.layout import Mode
 from dynakv.node.messages.client import GetRequest, PutRequest
@@ -7,7 +7,7 @@ from tests.support.cluster import Cluster, put_response_of
 
 
 class RaftNodes(Cluster):
-    """Nodes n1 to n3; every group has a leader once they have settled."""
+    """A cluster with three nodes by default, in which every group has elected a leader."""
 
     def __init__(
         self, *, nodes: int = 3, config: dict[str, object] | None = None, **settings: object
@@ -29,19 +29,20 @@ class RaftNodes(Cluster):
         return groups[self.keyspace_id, self.group_of(key)]
 
     def leader(self, key: bytes) -> str:
-        """Return who leads the group of a key; a leader that was cut off counts as long as it
-        believes in itself."""
-        where = (self.keyspace_id, self.group_of(key))
-        members = [n for n, node in self.nodes.items() if where in node.raft.host.groups]
-        led = [n for n in members if n not in self.unreachable and self.member(n, key).is_leader]
-        return max(led, key=lambda n: self.member(n, key).raft.member.term)
+        """Return the node that leads a key's group in the highest term, among the reachable nodes."""
+        group_id = (self.keyspace_id, self.group_of(key))
+        members = [n for n, node in self.nodes.items() if group_id in node.raft.host.groups]
+        leaders = [
+            n for n in members if n not in self.unreachable and self.member(n, key).is_leader
+        ]
+        return max(leaders, key=lambda n: self.member(n, key).raft.member.term)
 
-    def others(self, key: bytes) -> list[str]:
+    def followers(self, key: bytes) -> list[str]:
         leader = self.leader(key)
         return [node_id for node_id in self.nodes if node_id != leader]
 
     def value(self, key: bytes, at: str = "n1") -> bytes | None:
-        """Return what a linearizable read at a node finds."""
+        """Return the value that a linearizable read through node `at` finds, or None."""
         call = self.submit(GetRequest("default", [key], timeout_ms=8_000), at)
         self.run()
         for _ in range(80):
@@ -51,8 +52,8 @@ class RaftNodes(Cluster):
         record = found.records[0]  # type: ignore[attr-defined]
         return None if record is None else record.value  # type: ignore[no-any-return]
 
-    def submit_until_done(self, key: bytes, value: bytes, at: str) -> None:
-        """Write under a key, and let time pass until that is answered."""
+    def put_and_wait(self, key: bytes, value: bytes, at: str) -> None:
+        """Put a value, and advance time until the put has succeeded."""
         call = self.submit(PutRequest("default", [key], [value], timeout_ms=8_000), at)
         self.run()
         for _ in range(80):
@@ -61,12 +62,12 @@ class RaftNodes(Cluster):
         put_response_of(self.responses_to(call))
 
     def cut_off(self, node_id: str) -> None:
-        """Let nothing reach a node, and nothing from it reach others."""
+        """Partition a node from all other nodes, in both directions."""
         self.unreachable.add(node_id)
         for other in self.nodes:
             if other != node_id:
                 self.cut_pairs.add((node_id, other))
 
-    def join_again(self, node_id: str) -> None:
+    def reconnect(self, node_id: str) -> None:
         self.unreachable.discard(node_id)
         self.cut_pairs = {pair for pair in self.cut_pairs if pair[0] != node_id}

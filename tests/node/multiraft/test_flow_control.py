@@ -1,9 +1,4 @@
-"""Claims about `dynakv.node.multiraft.flow_control`: logs are bounded together, and the largest
-shrink first.
-
-Claims about `dynakv.node.multiraft.flow_control`: all groups go on together, and none waits for
-long.
-"""
+"""Tests for log compaction and for the batching of proposals and reads across groups."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -18,22 +13,22 @@ from dynakv.node.multiraft.flow_control import fair_share
 from tests.support.raft_cluster import RaftNodes
 
 LARGE = b"x" * (256 << 10)
-HEAVY = {"raft_log_bytes_max": 1 << 40}  # only what all logs weigh together counts
+NO_PER_LOG_LIMIT = {"raft_log_bytes_max": 1 << 40}  # Only the limit on all logs together applies.
 
 
 @given(st.lists(st.integers(0, 50), min_size=1), st.integers(0, 500))
-def test_a_fair_share_is_the_largest_with_which_all_fit(sizes: list[int], together: int) -> None:
+def test_fair_share_is_the_largest_cap_that_fits_the_total(sizes: list[int], together: int) -> None:
     share = fair_share(sizes, together)
     assert sum(min(size, share) for size in sizes) <= together
     if share < max(sizes):
         assert sum(min(size, share + 1) for size in sizes) > together
 
 
-def test_a_follower_that_lags_a_little_needs_no_snapshot_however_many_groups_there_are() -> None:
+def test_a_slightly_lagging_follower_needs_no_snapshot_even_with_many_groups() -> None:
     nodes = RaftNodes(groups=256)
-    leader, slow = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, slow = nodes.leader(b"k"), nodes.followers(b"k")[0]
     nodes.hold(slow, RaftBatchRequest)
-    for _ in range(32):  # 8 MiB, of which the half is on its way to `slow`
+    for _ in range(32):  # 8 MiB in total, half of which is in flight to `slow`.
         nodes.put(b"k", LARGE, at=leader)
     nodes.release(slow)
     nodes.pass_ms(1_000)
@@ -42,22 +37,22 @@ def test_a_follower_that_lags_a_little_needs_no_snapshot_however_many_groups_the
     assert applied[0] == applied[1]
 
 
-def test_entries_that_a_follower_lacks_are_kept_beyond_what_is_kept_otherwise() -> None:
+def test_entries_that_a_follower_needs_are_kept_longer() -> None:
     nodes = RaftNodes(config={"raft_log_entries_max": 20, "raft_log_entries_kept": 5})
-    leader, slow = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, slow = nodes.leader(b"k"), nodes.followers(b"k")[0]
     log = nodes.member(leader, b"k").raft.member.log
-    held = log.applied
+    matched = log.applied
     nodes.hold(slow, RaftBatchRequest)
     for _ in range(19):
         nodes.put(b"k", b"v", at=leader)
-    assert log.offset <= held
+    assert log.offset <= matched
     for _ in range(19):
         nodes.put(b"k", b"v", at=leader)
     assert log.applied - log.offset == 20
 
 
-def test_where_all_logs_are_too_large_the_largest_shrinks_though_nobody_writes_to_it() -> None:
-    nodes = RaftNodes(groups=2, config=HEAVY)
+def test_the_largest_log_is_compacted_even_if_idle_when_all_logs_are_too_large() -> None:
+    nodes = RaftNodes(groups=2, config=NO_PER_LOG_LIMIT)
     other = next(
         k for k in (b"%d" % i for i in range(99)) if nodes.group_of(k) != nodes.group_of(b"k")
     )
@@ -79,26 +74,26 @@ def test_where_all_logs_are_too_large_the_largest_shrinks_though_nobody_writes_t
     assert len(left) < 2 * limits.raft.COMPACTED_ENTRIES_MAX
 
 
-def test_what_followers_lack_goes_last_where_all_logs_are_too_large() -> None:
-    nodes = RaftNodes(groups=1, config=HEAVY)
-    leader, slow = nodes.leader(b"k"), nodes.others(b"k")[0]
+def test_entries_that_followers_need_are_compacted_last() -> None:
+    nodes = RaftNodes(groups=1, config=NO_PER_LOG_LIMIT)
+    leader, slow = nodes.leader(b"k"), nodes.followers(b"k")[0]
     log = nodes.member(leader, b"k").raft.member.log
     for _ in range(10):
         nodes.put(b"k", b"v", at=leader)
-    held = log.applied
+    matched = log.applied
     nodes.hold(slow, RaftBatchRequest)
     for _ in range(10):
         nodes.put(b"k", b"v", at=leader)
     log.bytes += limits.raft.ALL_LOGS_BYTES_MAX * 7 // 8
     nodes.pass_ms(200)
-    assert held - 2 <= log.offset <= held
+    assert matched - 2 <= log.offset <= matched
     log.bytes += limits.raft.ALL_LOGS_BYTES_MAX // 4
     nodes.pass_ms(200)
     assert log.offset == log.applied
 
 
 def led_keys(nodes: RaftNodes, leader: str, count: int) -> list[bytes]:
-    """Return keys of as many groups that this node leads."""
+    """Return `count` keys, each in a different group that `leader` leads."""
     found: dict[int, bytes] = {}
     for i in range(1_000):
         key = b"key%d" % i
@@ -107,16 +102,21 @@ def led_keys(nodes: RaftNodes, leader: str, count: int) -> list[bytes]:
     return list(found.values())[:count]
 
 
-def entries(nodes: RaftNodes) -> int:
-    """Return how many log entries n1 has asked its disk to write since the last look."""
-    asked = [ask.message for sender, ask in nodes.sent if sender == "n1" and ask.to == STORE]
+def entries_written(nodes: RaftNodes) -> int:
+    """Return the number of log entries that n1 has written since the last call."""
+    messages = [
+        request.message for sender, request in nodes.sent if sender == "n1" and request.to == STORE
+    ]
     nodes.sent.clear()
     return sum(
-        len(write.entries) for one in asked if isinstance(one, RaftWrite) for write in one.writes
+        len(write.entries)
+        for message in messages
+        if isinstance(message, RaftWrite)
+        for write in message.writes
     )
 
 
-def test_commands_of_one_group_wait_for_those_of_another_and_leave_together() -> None:
+def test_commands_wait_for_other_groups_and_are_proposed_together() -> None:
     nodes = RaftNodes()
     first, second, third = led_keys(nodes, "n1", 3)
     nodes.hold("n2", RaftBatchRequest)
@@ -126,14 +126,14 @@ def test_commands_of_one_group_wait_for_those_of_another_and_leave_together() ->
     nodes.sent.clear()
     late = [nodes.submit(PutRequest("default", [key], [b"v"]), "n1") for key in (second, third)]
     nodes.run()
-    assert entries(nodes) == 0
+    assert entries_written(nodes) == 0
     nodes.release("n2")
     nodes.release("n3")
-    assert entries(nodes) == 2
+    assert entries_written(nodes) == 2
     assert all(nodes.responses_to(call) for call in (early, *late))
 
 
-def test_a_group_that_takes_too_long_is_not_waited_for() -> None:
+def test_a_slow_group_does_not_block_the_next_batch() -> None:
     nodes = RaftNodes()
     first, second = led_keys(nodes, "n1", 2)
     nodes.hold("n2", RaftBatchRequest)
@@ -144,14 +144,14 @@ def test_a_group_that_takes_too_long_is_not_waited_for() -> None:
     nodes.run()
     nodes.sent.clear()
     nodes.pass_ms(limits.defaults.RAFT_TICK_MS + 10)
-    assert entries(nodes) == 1
+    assert entries_written(nodes) == 1
 
 
-def test_where_waves_are_slow_they_are_waited_for_longer_and_not_for_ever() -> None:
+def test_the_wait_grows_with_slow_batches_up_to_a_limit() -> None:
     nodes = RaftNodes()
     first, second = led_keys(nodes, "n1", 2)
     tick_ms = limits.defaults.RAFT_TICK_MS
-    for _ in range(8):  # each takes four ticks
+    for _ in range(8):  # Each batch takes four ticks.
         for peer in ("n2", "n3"):
             nodes.hold(peer, RaftBatchRequest)
         call = nodes.submit(PutRequest("default", [first], [b"v"]), "n1")
@@ -168,9 +168,9 @@ def test_where_waves_are_slow_they_are_waited_for_longer_and_not_for_ever() -> N
     nodes.run()
     nodes.sent.clear()
     nodes.pass_ms(3 * tick_ms)
-    assert entries(nodes) == 0
+    assert entries_written(nodes) == 0
     nodes.pass_ms((limits.raft.PROPOSAL_HOLD_TICKS_MAX - 3) * tick_ms + 10)
-    assert entries(nodes) == 1
+    assert entries_written(nodes) == 1
 
 
 def test_reads_wait_for_reads_and_not_for_commands() -> None:
@@ -185,13 +185,13 @@ def test_reads_wait_for_reads_and_not_for_commands() -> None:
     nodes.sent.clear()
     reads = [nodes.submit(GetRequest("default", [key]), "n1") for key in (second, third)]
     nodes.run()
-    asked = [a.message for _, a in nodes.sent if isinstance(a.message, RaftBatchRequest)]
-    assert [len(step.messages) for step in asked if step.messages[0].read_round] == [2, 2]
+    messages = [a.message for _, a in nodes.sent if isinstance(a.message, RaftBatchRequest)]
+    assert [len(batch.messages) for batch in messages if batch.messages[0].read_round] == [2, 2]
     nodes.release("n2")
     assert all(nodes.responses_to(call) for call in reads)
 
 
-def test_a_read_that_is_passed_on_needs_no_round() -> None:
+def test_a_forwarded_read_needs_no_read_index_round() -> None:
     nodes = RaftNodes()
     (key,) = led_keys(nodes, "n1", 1)
     nodes.put(key, b"v")

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.multiraft.group`: commands keep their order, entries their bound."""
+"""Tests for the encoding of commands and membership changes in log entries."""
 
 from dynakv import limits
 from dynakv.core.raft.confchange import (
@@ -27,15 +27,15 @@ def command(sequence: int, size: int = 1) -> RaftCommand:
     return RaftCommand(0, 0, (Put(b"k", b"x" * size),), 1, sequence)
 
 
-def test_large_commands_take_entries_of_their_own_and_keep_their_order() -> None:
+def test_large_commands_get_their_own_entries_and_keep_their_order() -> None:
     commands = [command(i, limits.raft.MESSAGE_BYTES_MAX // 2) for i in range(5)]
-    made = split_into_entries(commands)
-    assert len(made) == 5
-    assert [c for chunk in made for c in chunk] == commands
+    entries = split_into_entries(commands)
+    assert len(entries) == 5
+    assert [c for chunk in entries for c in chunk] == commands
     assert split_into_entries([command(1), command(2)]) == [[command(1), command(2)]]
 
 
-def test_a_leader_stamps_but_never_turns_time_back() -> None:
+def test_the_leaders_stamp_never_lowers_a_commands_time() -> None:
     later = RaftCommand(500, 0, ())
     assert with_leader_stamp(later, 400, 7).time == 500
     assert (
@@ -44,28 +44,28 @@ def test_a_leader_stamps_but_never_turns_time_back() -> None:
     ) == (400, 7)
 
 
-def test_an_entry_of_a_leader_or_of_a_change_carries_no_commands() -> None:
+def test_empty_entries_and_configuration_changes_carry_no_commands() -> None:
     assert commands_of(Entry(1, 1)) == ()
     assert commands_of(Entry(1, 1, EntryType.CONF_CHANGE, b"x")) == ()
     assert commands_of(Entry(1, 1, data=encode_all([command(1)]))) == (command(1),)
 
 
-def test_the_membership_follows_the_changes_that_are_applied() -> None:
+def test_the_membership_follows_the_applied_changes() -> None:
     one, two = MemberId(1), MemberId(2)
     joint = ConfState((one,), (one, two))
     leave = Entry(1, 5, EntryType.CONF_CHANGE, encode_change(LEAVE_JOINT))
     assert members_after((joint, ()), (Entry(1, 4), leave)) == (ConfState((one,)), ())
 
 
-def test_a_member_that_replaces_another_is_known_for_as_long_as_it_takes_part() -> None:
+def test_a_replacement_member_is_tracked_until_it_is_removed() -> None:
     one, two, new = MemberId(1), MemberId(2), MemberId(9)
-    founders = {one: NodeId("n1"), two: NodeId("n2")}
-    wanted = ReplacementMember(new, "n2", 77)
+    initial_members = {one: NodeId("n1"), two: NodeId("n2")}
+    replacement = ReplacementMember(new, "n2", 77)
     learner = ConfChangeSingle(ConfChangeType.ADD_LEARNER, new)
-    add = encode_change(ConfChange((learner,), context=encode_replacement(wanted)))
+    add = encode_change(ConfChange((learner,), context=encode_replacement(replacement)))
     members = members_after((ConfState((one, two)), ()), (Entry(1, 4, EntryType.CONF_CHANGE, add),))
-    assert members == (ConfState((one, two), learners=(new,)), (wanted,))
-    assert map_members_to_nodes(members[0], founders, members[1]) == {
+    assert members == (ConfState((one, two), learners=(new,)), (replacement,))
+    assert map_members_to_nodes(members[0], initial_members, members[1]) == {
         one: "n1",
         two: "n2",
         new: "n2",
@@ -77,8 +77,8 @@ def test_a_member_that_replaces_another_is_known_for_as_long_as_it_takes_part() 
     swap = Entry(1, 5, EntryType.CONF_CHANGE, encode_change(ConfChange((vote, gone))))
     leave = Entry(1, 6, EntryType.CONF_CHANGE, encode_change(LEAVE_JOINT))
     members = members_after(members, (swap, leave))
-    assert members == (ConfState((one, new)), (wanted,))
-    assert map_members_to_nodes(members[0], founders, members[1]) == {one: "n1", new: "n2"}
+    assert members == (ConfState((one, new)), (replacement,))
+    assert map_members_to_nodes(members[0], initial_members, members[1]) == {one: "n1", new: "n2"}
     out = encode_change(ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, new),)))
     assert members_after(members, (Entry(1, 7, EntryType.CONF_CHANGE, out),)) == (
         ConfState((one,)),
@@ -86,7 +86,7 @@ def test_a_member_that_replaces_another_is_known_for_as_long_as_it_takes_part() 
     )
 
 
-def test_a_change_that_does_not_fit_changes_nobody_and_brings_nobody() -> None:
+def test_an_invalid_configuration_change_has_no_effect() -> None:
     before = ConfState((MemberId(1),)), ()
     newcomer = encode_replacement(ReplacementMember(MemberId(2), "n2", 5))
     removal = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, MemberId(1)),), context=newcomer)
@@ -96,7 +96,7 @@ def test_a_change_that_does_not_fit_changes_nobody_and_brings_nobody() -> None:
         assert members_after(before, (entry,)) == before
 
 
-def test_what_cannot_be_applied_is_not_readable() -> None:
+def test_entries_with_malformed_payloads_are_not_decodable() -> None:
     assert is_decodable(Entry(1, 1, data=encode_all([command(1)])))
     assert not is_decodable(Entry(1, 1, data=b"x"))
     assert not is_decodable(Entry(1, 1, EntryType.CONF_CHANGE, encode_all([command(1)])))

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.multiraft.host`: one transaction and one message a peer for all groups."""
+"""Tests for `RaftHost`: shared writes and messages, quiescence, and stopped members."""
 
 from dynakv import limits
 from dynakv.core.statemachine.write_batch import RaftWrite
@@ -9,7 +9,7 @@ from dynakv.node.messages.client import ChangeResponse, PutRequest, PutResponse
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.raft import RaftBatchRequest
-from tests.node.multiraft.test_membership import until_back, wipe
+from tests.node.multiraft.test_membership import wait_until_voter, wipe
 from tests.node.topology.test_meta_group import cluster_of, create
 from tests.support.cluster import put_response_of
 from tests.support.raft_cluster import RaftNodes
@@ -17,30 +17,34 @@ from tests.support.raft_cluster import RaftNodes
 KEYS = [b"key%d" % i for i in range(40)]
 
 
-def test_all_busy_groups_of_a_turn_share_one_transaction_and_one_frame_a_peer() -> None:
+def test_all_groups_of_an_iteration_share_one_transaction_and_one_batch_per_peer() -> None:
     nodes = RaftNodes()
     nodes.sent.clear()
     nodes.submit(PutRequest("default", KEYS, [b"v"] * len(KEYS)), "n1")
     effects = nodes.nodes["n1"].take_effects()
-    asks = [effect for effect in effects if hasattr(effect, "to")]
-    writes = [ask.message for ask in asks if ask.to == STORE]
+    requests = [effect for effect in effects if isinstance(effect, SendRequest)]
+    writes = [request.message for request in requests if request.to == STORE]
     assert len([write for write in writes if isinstance(write, RaftWrite)]) == 1
-    led = {where for where, group in nodes.nodes["n1"].raft.host.groups.items() if group.is_leader}
+    led = {
+        group_id
+        for group_id, group in nodes.nodes["n1"].raft.host.groups.items()
+        if group.is_leader
+    }
     touched = {(nodes.keyspace_id, nodes.group_of(key)) for key in KEYS} & led
     (write,) = [w for w in writes if isinstance(w, RaftWrite)]
-    assert {(one.keyspace, one.group) for one in write.writes} == touched
+    assert {(group_write.keyspace, group_write.group) for group_write in write.writes} == touched
     for peer in ("n2", "n3"):
-        steps = [
-            a.message for a in asks if a.to == peer and isinstance(a.message, RaftBatchRequest)
+        batches = [
+            a.message for a in requests if a.to == peer and isinstance(a.message, RaftBatchRequest)
         ]
-        assert len(steps) == 1
-        assert len(steps[0].messages) == len(touched)
+        assert len(batches) == 1
+        assert len(batches[0].messages) == len(touched)
 
 
-def test_an_answer_of_a_follower_waits_for_its_disk() -> None:
+def test_a_follower_responds_only_after_its_write_is_durable() -> None:
     nodes = RaftNodes()
     leader = nodes.leader(b"k")
-    follower, other = nodes.others(b"k")
+    follower, other = nodes.followers(b"k")
     nodes.hold_disk(follower)
     nodes.hold(other)
     call = nodes.submit(PutRequest("default", [b"k"], [b"v"]), leader)
@@ -62,21 +66,21 @@ def test_a_leader_does_not_count_its_own_copy_before_it_is_durable() -> None:
     assert len(nodes.responses_to(call)) == 1
 
 
-def test_groups_sleep_when_nothing_goes_on_and_wake_for_a_request() -> None:
+def test_idle_groups_quiesce_and_a_request_activates_them() -> None:
     nodes = RaftNodes()
     nodes.pass_ms(limits.raft.QUIESCE_TICKS * limits.defaults.RAFT_TICK_MS + 8_000)
-    where = (nodes.keyspace_id, nodes.group_of(b"k"))
-    assert all(node.raft.host.is_quiesced(where) for node in nodes.nodes.values())
+    group_id = (nodes.keyspace_id, nodes.group_of(b"k"))
+    assert all(node.raft.host.is_quiesced(group_id) for node in nodes.nodes.values())
     nodes.sent.clear()
     nodes.pass_ms(1_000)
     assert nodes.requests_sent(RaftBatchRequest) == []
     nodes.put(b"k", b"v", at="n2")
     assert nodes.value(b"k", at="n3") == b"v"
     leader = nodes.leader(b"k")
-    assert not nodes.nodes[leader].raft.host.is_quiesced(where)
+    assert not nodes.nodes[leader].raft.host.is_quiesced(group_id)
 
 
-def test_a_sleeping_group_finds_a_new_leader_when_its_leader_is_lost() -> None:
+def test_a_quiesced_group_elects_a_new_leader_when_its_leader_is_down() -> None:
     nodes = RaftNodes(config={"raft_balance_ms": 60_000})
     nodes.pass_ms(limits.raft.QUIESCE_TICKS * limits.defaults.RAFT_TICK_MS + 6_000)
     leader = nodes.leader(b"k")
@@ -85,10 +89,10 @@ def test_a_sleeping_group_finds_a_new_leader_when_its_leader_is_lost() -> None:
     assert nodes.leader(b"k") != leader
 
 
-def test_a_request_to_a_sleeping_group_need_not_wait_until_its_leader_counts_as_lost() -> None:
+def test_a_failed_request_starts_an_election_before_the_leader_is_marked_down() -> None:
     nodes = RaftNodes(config={"raft_balance_ms": 60_000, "suspect_timeout_ms": 60_000})
     nodes.pass_ms(limits.raft.QUIESCE_TICKS * limits.defaults.RAFT_TICK_MS + 8_000)
-    leader, (follower, _) = nodes.leader(b"k"), nodes.others(b"k")
+    leader, (follower, _) = nodes.leader(b"k"), nodes.followers(b"k")
     assert nodes.nodes[follower].raft.host.is_quiesced((nodes.keyspace_id, nodes.group_of(b"k")))
     nodes.hold(leader)
     nodes.put(b"k", b"v", at=follower, timeout_ms=5_000)
@@ -100,40 +104,40 @@ def test_a_request_to_a_sleeping_group_need_not_wait_until_its_leader_counts_as_
     assert nodes.member(follower, b"k").leader not in {None, leader}
 
 
-def test_a_new_keyspace_is_led_evenly_and_at_once() -> None:
+def test_leaders_of_a_new_keyspace_are_balanced_from_the_start() -> None:
     nodes = RaftNodes()
     led = [sum(group.is_leader for group in nodes.groups(node).values()) for node in nodes.nodes]
     assert sorted(led) == [21, 21, 22]
 
 
-def test_leadership_comes_back_to_whose_turn_it_is() -> None:
+def test_leadership_returns_to_the_preferred_leader() -> None:
     nodes = RaftNodes(config={"raft_balance_ms": 500})
     leader = nodes.leader(b"k")
     nodes.cut_off(leader)
     nodes.pass_ms(5_000)
     assert nodes.leader(b"k") != leader
-    nodes.join_again(leader)
+    nodes.reconnect(leader)
     nodes.pass_ms(6_000)
     assert nodes.leader(b"k") == leader
 
 
-def test_a_member_whose_row_is_damaged_takes_part_in_nothing_any_more() -> None:
+def test_a_member_with_a_corrupt_row_stops() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
     leader = nodes.leader(b"k")
-    follower, other = nodes.others(b"k")
-    nodes.pass_ms(200)  # applied there, too
+    follower, other = nodes.followers(b"k")
+    nodes.pass_ms(200)  # Wait until the follower has applied it.
     nodes.corrupt_row(follower, b"k")
     nodes.put(b"k", b"w", at=leader, previous=True)
     nodes.pass_ms(500)
-    where = (nodes.keyspace_id, nodes.group_of(b"k"))
-    assert where in nodes.nodes[follower].raft.host.stopped
-    assert any(note.event == "raft_group_stopped" for note in nodes.events)
+    group_id = (nodes.keyspace_id, nodes.group_of(b"k"))
+    assert group_id in nodes.nodes[follower].raft.host.stopped
+    assert any(entry.event == "raft_group_stopped" for entry in nodes.events)
     assert nodes.value(b"k", at=other) == b"w"
     assert nodes.value(b"k", at=follower) == b"w"
 
 
-def test_a_node_that_will_stop_lets_others_lead_at_once() -> None:
+def test_a_node_that_shuts_down_transfers_its_leaderships_immediately() -> None:
     nodes = RaftNodes()
     nodes.nodes["n1"].resign(nodes.clock_of("n1"))
     nodes.run()
@@ -142,7 +146,7 @@ def test_a_node_that_will_stop_lets_others_lead_at_once() -> None:
     assert sum(led) == 64
     nodes.put(b"k", b"v", at="n1")
     assert nodes.value(b"k", at="n2") == b"v"
-    for _ in range(150):  # for as long as it goes on serving peers
+    for _ in range(150):  # The node keeps serving its peers during this time.
         nodes.pass_ms(100)
         assert not any(group.is_leader for group in nodes.nodes["n1"].raft.host.groups.values())
     nodes.restart("n1")
@@ -150,21 +154,21 @@ def test_a_node_that_will_stop_lets_others_lead_at_once() -> None:
     assert any(group.is_leader for group in nodes.nodes["n1"].raft.host.groups.values())
 
 
-def test_a_node_that_will_stop_hands_over_what_it_is_given_all_the_same() -> None:
+def test_a_node_that_shuts_down_also_transfers_leaderships_that_it_gets_later() -> None:
     nodes = RaftNodes(config={"gossip": False})
-    stops = nodes.others(b"k")[0]
-    node, clock = nodes.nodes[stops], nodes.clock_of(stops)
+    stopping = nodes.followers(b"k")[0]
+    node, clock = nodes.nodes[stopping], nodes.clock_of(stopping)
     node.resign(clock)
     node.take_leadership(nodes.keyspace_id, nodes.group_of(b"k"), clock)
     nodes.run()
     nodes.pass_ms(200)
-    assert nodes.leader(b"k") == stops
+    assert nodes.leader(b"k") == stopping
     nodes.pass_ms(6_000)
-    assert nodes.leader(b"k") != stops
+    assert nodes.leader(b"k") != stopping
 
 
-def test_a_majority_of_full_disks_can_still_change_the_ring() -> None:
-    """Only so can there be room again."""
+def test_a_majority_of_full_disks_can_still_change_the_layout() -> None:
+    """A layout change may be the only way to free disk space."""
     cluster = cluster_of()
     for name in ("n2", "n3"):
         cluster.nodes[name].set_disk_usage(DiskUsage.ALMOST_FULL)
@@ -173,7 +177,7 @@ def test_a_majority_of_full_disks_can_still_change_the_ring() -> None:
     assert isinstance(changed, ChangeResponse)
 
 
-def test_a_leader_whose_disk_hangs_lets_go_of_its_clients_when_another_one_leads() -> None:
+def test_a_leader_with_a_hung_disk_retries_its_requests_at_the_new_leader() -> None:
     nodes = RaftNodes(groups=1)
     nodes.put(b"k", b"v")
     nodes.pass_ms(3_000)
@@ -185,13 +189,13 @@ def test_a_leader_whose_disk_hangs_lets_go_of_its_clients_when_another_one_leads
     assert isinstance(stored, PutResponse)
 
 
-def test_a_keyspace_made_after_two_nodes_forgot_is_served() -> None:
-    """What they forgot is no reason to doubt members of groups that are founded later."""
+def test_a_keyspace_created_after_two_nodes_lost_data_is_served() -> None:
+    """An earlier data loss does not affect the groups that are bootstrapped afterwards."""
     nodes = RaftNodes(groups=1)
     nodes.pass_ms(3_000)
     for name in ("n2", "n3"):
         wipe(nodes, name)
-        until_back(nodes, name)
+        wait_until_voter(nodes, name)
     nodes.pass_ms(2_000)
     settings = KeyspaceSettings("later", mode=Mode.RAFT, groups=4)
     (changed,) = nodes.request(CreateKeyspace(settings))
@@ -201,17 +205,17 @@ def test_a_keyspace_made_after_two_nodes_forgot_is_served() -> None:
         put_response_of(nodes.request(PutRequest("later", [b"k"], [b"v"]), name))
 
 
-def test_a_clock_that_was_ahead_in_a_former_life_does_not_take_group_time_along() -> None:
+def test_a_clock_that_was_ahead_in_an_earlier_run_does_not_advance_group_time() -> None:
     nodes = RaftNodes(groups=1)
     nodes.put(b"k", b"v")
-    leader, other = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, other = nodes.leader(b"k"), nodes.followers(b"k")[0]
     nodes.cut_off(leader)
     nodes.pass_ms(5_000)
     nodes.request(PutRequest("default", [b"k"], [b"v"], [3_600_000]), other)
     nodes.disks[leader].hlc_upper_bound_ms = nodes.now.wall_ms + 7_200_000
     nodes.restart(leader)
-    nodes.join_again(leader)
+    nodes.reconnect(leader)
     nodes.pass_ms(60_000)
-    assert nodes.leader(b"k") == leader  # it was given back
+    assert nodes.leader(b"k") == leader  # Leadership was transferred back.
     nodes.put(b"other", b"v", at=other)
     assert nodes.value(b"k") == b"v"

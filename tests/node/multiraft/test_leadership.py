@@ -1,4 +1,4 @@
-"""Leaders go where they are asked to, stay there, and spread evenly again when told."""
+"""Tests for leader balancing, manual leadership transfer, and transfer away from full disks."""
 
 import pytest
 
@@ -14,10 +14,10 @@ from dynakv.node.node import Node
 from tests.support.raft_cluster import RaftNodes
 
 KEY = b"k"
-BALANCED_MS = 15_000  # some looks around
+BALANCED_MS = 15_000  # Several balancing intervals.
 
 
-def settled() -> RaftNodes:
+def balanced_cluster() -> RaftNodes:
     nodes = RaftNodes()
     nodes.put(KEY, b"v")
     nodes.pass_ms(BALANCED_MS)
@@ -28,29 +28,29 @@ def groups_of(node: Node) -> list[RaftGroup]:
     return list(node.raft.host.groups.values())
 
 
-def take(nodes: RaftNodes, node_id: str) -> str:
-    why = nodes.nodes[node_id].take_leadership(
+def transfer_to(nodes: RaftNodes, node_id: str) -> str:
+    error = nodes.nodes[node_id].take_leadership(
         nodes.keyspace_id, nodes.group_of(KEY), nodes.clock_of(node_id)
     )
     nodes.run()
     nodes.pass_ms(200)
-    return why
+    return error
 
 
-def test_a_node_leads_a_group_that_it_was_asked_to_lead_and_goes_on_doing_so() -> None:
-    nodes = settled()
-    other = nodes.others(KEY)[0]
-    assert take(nodes, other) == ""
+def test_a_manually_transferred_leadership_stays_on_its_node() -> None:
+    nodes = balanced_cluster()
+    other = nodes.followers(KEY)[0]
+    assert transfer_to(nodes, other) == ""
     assert nodes.leader(KEY) == other
     nodes.pass_ms(BALANCED_MS)
     assert nodes.leader(KEY) == other
     assert nodes.value(KEY) == b"v"
 
 
-def test_balance_takes_back_what_was_given_by_hand() -> None:
-    nodes = settled()
-    before, other = nodes.leader(KEY), nodes.others(KEY)[0]
-    take(nodes, other)
+def test_rebalancing_undoes_a_manual_transfer() -> None:
+    nodes = balanced_cluster()
+    before, other = nodes.leader(KEY), nodes.followers(KEY)[0]
+    transfer_to(nodes, other)
     handed = nodes.nodes[other].rebalance_leaders(None, nodes.clock_of(other))
     nodes.run()
     nodes.pass_ms(200)
@@ -59,10 +59,10 @@ def test_balance_takes_back_what_was_given_by_hand() -> None:
 
 
 @pytest.mark.parametrize("committed", [False, True])
-def test_balance_waits_for_what_is_committed_but_not_for_what_is_under_way(committed: bool) -> None:
-    nodes = settled()
-    before, (other, third) = nodes.leader(KEY), nodes.others(KEY)
-    take(nodes, other)
+def test_a_transfer_needs_the_committed_entries_but_not_those_in_flight(committed: bool) -> None:
+    nodes = balanced_cluster()
+    before, (other, third) = nodes.leader(KEY), nodes.followers(KEY)
+    transfer_to(nodes, other)
     slow = [before] if committed else [before, third]
     for node_id in slow:
         nodes.hold_disk(node_id)
@@ -75,10 +75,10 @@ def test_balance_waits_for_what_is_committed_but_not_for_what_is_under_way(commi
     assert nodes.value(KEY) == b"new"
 
 
-def test_a_leader_keeps_a_group_while_its_snapshot_is_on_its_way() -> None:
-    nodes = settled()
-    other = nodes.others(KEY)[0]
-    take(nodes, other)
+def test_a_leader_keeps_a_group_while_it_sends_a_snapshot() -> None:
+    nodes = balanced_cluster()
+    other = nodes.followers(KEY)[0]
+    transfer_to(nodes, other)
     group = nodes.member(other, KEY)
     group.outgoing_snapshots[MemberId(9)] = OutgoingSnapshot(
         group.state.applied, 0, 0, nodes.now.mono_ms
@@ -88,28 +88,28 @@ def test_a_leader_keeps_a_group_while_its_snapshot_is_on_its_way() -> None:
     assert nodes.nodes[other].rebalance_leaders(None, nodes.clock_of(other)) == 1
 
 
-def test_who_lost_a_leadership_that_it_was_given_does_not_want_it_back() -> None:
-    nodes = settled()
-    before, other = nodes.leader(KEY), nodes.others(KEY)[0]
-    take(nodes, other)
-    take(nodes, before)
+def test_a_node_does_not_reclaim_a_manual_leadership_that_it_lost() -> None:
+    nodes = balanced_cluster()
+    before, other = nodes.leader(KEY), nodes.followers(KEY)[0]
+    transfer_to(nodes, other)
+    transfer_to(nodes, before)
     assert nodes.leader(KEY) == before
-    take(nodes, nodes.others(KEY)[1])
+    transfer_to(nodes, nodes.followers(KEY)[1])
     assert nodes.leader(KEY) not in (before, other)
     nodes.pass_ms(BALANCED_MS)
     assert nodes.leader(KEY) not in (before, other)
 
 
-@pytest.mark.parametrize("by_hand", [False, True])
-def test_who_has_a_full_disk_leads_nothing_until_there_is_room(by_hand: bool) -> None:
-    nodes = settled()
-    leader, other = nodes.leader(KEY), nodes.others(KEY)[0]
-    if by_hand:
+@pytest.mark.parametrize("manual", [False, True])
+def test_a_node_with_a_full_disk_leads_nothing_until_it_has_space(manual: bool) -> None:
+    nodes = balanced_cluster()
+    leader, other = nodes.leader(KEY), nodes.followers(KEY)[0]
+    if manual:
         leader, other = other, leader
-        take(nodes, leader)
+        transfer_to(nodes, leader)
     node = nodes.nodes[leader]
     node.set_disk_usage(DiskUsage.ALMOST_FULL)
-    nodes.submit_until_done(KEY, b"w", at=other)
+    nodes.put_and_wait(KEY, b"w", at=other)
     assert not any(group.is_leader for group in groups_of(node))
     nodes.pass_ms(BALANCED_MS)
     assert not any(group.is_leader for group in groups_of(node))
@@ -118,21 +118,21 @@ def test_who_has_a_full_disk_leads_nothing_until_there_is_room(by_hand: bool) ->
     assert any(group.is_leader for group in groups_of(node))
 
 
-def test_who_has_a_fuller_disk_lets_another_lead_though_the_roomiest_is_down() -> None:
-    nodes = settled()
-    leader, (down, other) = nodes.leader(KEY), nodes.others(KEY)
+def test_a_full_leader_transfers_to_an_almost_full_node_if_the_emptiest_is_down() -> None:
+    nodes = balanced_cluster()
+    leader, (down, other) = nodes.leader(KEY), nodes.followers(KEY)
     nodes.cut_off(down)
     nodes.nodes[other].set_disk_usage(DiskUsage.ALMOST_FULL)
     nodes.pass_ms(BALANCED_MS)
-    take(nodes, leader)
+    transfer_to(nodes, leader)
     nodes.nodes[leader].set_disk_usage(DiskUsage.FULL)
     nodes.pass_ms(1_000)
     assert nodes.leader(KEY) == other
 
 
-def test_who_has_a_full_disk_gives_no_group_to_a_node_that_is_to_leave_it() -> None:
-    nodes = settled()
-    leader, (leaves, other) = nodes.leader(KEY), nodes.others(KEY)
+def test_a_full_leader_does_not_transfer_to_a_node_that_is_leaving_the_group() -> None:
+    nodes = balanced_cluster()
+    leader, (leaves, other) = nodes.leader(KEY), nodes.followers(KEY)
     placement = nodes.nodes[leader].context.topology.by_id[nodes.keyspace_id]
     placement.replicas[nodes.group_of(KEY)] = (NodeId(leader), NodeId(other))
     nodes.nodes[other].set_disk_usage(DiskUsage.ALMOST_FULL)
@@ -142,15 +142,15 @@ def test_who_has_a_full_disk_gives_no_group_to_a_node_that_is_to_leave_it() -> N
     assert nodes.leader(KEY) != leaves
 
 
-def test_a_group_that_is_not_there_cannot_be_led() -> None:
-    nodes = settled()
-    why = nodes.nodes["n1"].take_leadership(nodes.keyspace_id, 9_999, nodes.clock_of("n1"))
-    assert "no member" in why
+def test_leadership_of_an_unknown_group_cannot_be_requested() -> None:
+    nodes = balanced_cluster()
+    error = nodes.nodes["n1"].take_leadership(nodes.keyspace_id, 9_999, nodes.clock_of("n1"))
+    assert "not a member" in error
 
 
-def test_a_group_that_has_to_go_is_given_to_who_holds_most_of_it() -> None:
-    nodes = settled()
-    leader, (slow, other) = nodes.leader(KEY), nodes.others(KEY)
+def test_a_transfer_prefers_the_member_with_the_longest_log() -> None:
+    nodes = balanced_cluster()
+    leader, (slow, other) = nodes.leader(KEY), nodes.followers(KEY)
     nodes.hold_disk(slow)
     nodes.put(KEY, b"w", at=leader)
     group = nodes.member(leader, KEY)
@@ -158,8 +158,8 @@ def test_a_group_that_has_to_go_is_given_to_who_holds_most_of_it() -> None:
     assert group.nodes[group.raft.member.transferee] == other
 
 
-def test_the_first_node_does_not_lead_all_small_keyspaces() -> None:
-    group = settled().member("n1", KEY)
+def test_small_keyspaces_have_different_preferred_leaders() -> None:
+    group = balanced_cluster().member("n1", KEY)
     leaders = set()
     for keyspace in range(3):
         group.id = (keyspace, 0)
@@ -167,11 +167,11 @@ def test_the_first_node_does_not_lead_all_small_keyspaces() -> None:
     assert len(leaders) == 3
 
 
-def test_after_a_start_of_all_nodes_nobody_waits_for_an_election_timeout() -> None:
-    nodes = settled()
+def test_groups_elect_leaders_before_the_election_timeout_after_a_full_restart() -> None:
+    nodes = balanced_cluster()
     for node_id in nodes.nodes:
         nodes.restart(node_id)
     nodes.pass_ms(CAMPAIGN_RETRY_TICKS * RAFT_TICK_MS * 2)
     led = {n: sum(g.is_leader for g in groups_of(node)) for n, node in nodes.nodes.items()}
     assert sum(led.values()) == len(groups_of(nodes.nodes["n1"]))
-    assert all(led.values()), "one leads what others should"
+    assert all(led.values()), "a node leads none of the groups"

@@ -1,6 +1,4 @@
-"""Claims about `dynakv.node.multiraft.reads`: what is read is confirmed, and expiry is group
-time's.
-"""
+"""Tests for linearizable reads, stale reads, and expiry by group time."""
 
 import pytest
 from msgspec import structs
@@ -23,18 +21,18 @@ from tests.node.multiraft.test_requests import same_group
 from tests.support.raft_cluster import RaftNodes
 
 
-def test_a_leader_that_nobody_confirms_answers_no_read() -> None:
+def test_a_leader_without_a_quorum_serves_no_read() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
     leader = nodes.leader(b"k")
-    for other in nodes.others(b"k"):
+    for other in nodes.followers(b"k"):
         nodes.hold(other)
     call = nodes.submit(GetRequest("default", [b"k"]), leader)
     nodes.run()
     assert nodes.responses_to(call) == []
 
 
-def test_reads_of_a_turn_share_one_round_and_one_look_at_the_disk() -> None:
+def test_reads_of_one_iteration_share_one_round_and_one_disk_read() -> None:
     nodes = RaftNodes(config={"cache_bytes_max": 0})
     nodes.put(b"k", b"v")
     leader = nodes.leader(b"k")
@@ -42,20 +40,20 @@ def test_reads_of_a_turn_share_one_round_and_one_look_at_the_disk() -> None:
     for _ in range(20):
         nodes.submit(GetRequest("default", [b"k"]), leader)
     nodes.run()
-    steps = [to for _, to in nodes.requests_sent(RaftBatchRequest)]
-    assert len(steps) == 4  # a heartbeat to each of the others, and their answers
+    batches = [to for _, to in nodes.requests_sent(RaftBatchRequest)]
+    assert len(batches) == 4  # One heartbeat to each follower, and their responses.
     reads = [a for _, a in nodes.sent if a.to == STORE and isinstance(a.message, ReadRecords)]
     assert len(reads) == 1
 
 
 @pytest.mark.parametrize("via_leader", [True, False])
-def test_large_values_are_read_a_reply_at_a_time_and_each_once(*, via_leader: bool) -> None:
+def test_large_values_are_read_in_parts_and_only_once(*, via_leader: bool) -> None:
     nodes = RaftNodes(config={"cache_bytes_max": 0})
     keys = same_group(nodes, 10)
     value = bytes(limits.coordinator.READ_RESPONSE_BYTES_MAX // 4)
     for key in keys:
         nodes.put(key, value)
-    leader, (other, _) = nodes.leader(keys[0]), nodes.others(keys[0])
+    leader, (other, _) = nodes.leader(keys[0]), nodes.followers(keys[0])
     disk = nodes.disks[leader]
     disk.bytes_read = 0
     calls = [
@@ -69,7 +67,7 @@ def test_large_values_are_read_a_reply_at_a_time_and_each_once(*, via_leader: bo
     assert disk.bytes_read == 20 * len(value)
 
 
-def test_what_was_written_lately_is_read_from_memory() -> None:
+def test_recently_written_values_are_read_from_the_cache() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
     leader = nodes.leader(b"k")
@@ -78,7 +76,7 @@ def test_what_was_written_lately_is_read_from_memory() -> None:
     assert not [a for _, a in nodes.sent if isinstance(a.message, ReadRecords)]
 
 
-def test_a_key_past_its_deadline_is_gone_once_group_time_says_so_and_for_good() -> None:
+def test_a_key_that_has_expired_by_group_time_stays_expired() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
     nodes.request(ExpireRequest("default", [b"k"], [500]))
@@ -87,16 +85,17 @@ def test_a_key_past_its_deadline_is_gone_once_group_time_says_so_and_for_good() 
     nodes.pass_ms(200)
     nodes.sent.clear()
     assert nodes.value(b"k") is None
-    assert [a for _, a in nodes.sent if isinstance(a.message, RaftWrite)]  # time went by the log
+    # Group time was advanced through the log.
+    assert [a for _, a in nodes.sent if isinstance(a.message, RaftWrite)]
     for node_id in nodes.nodes:
-        nodes.skew_ms[node_id] = -300  # nobody's clock can bring it back
+        nodes.skew_ms[node_id] = -300  # Setting the clocks back does not revive the key.
     assert nodes.value(b"k") is None
 
 
 def test_a_stale_read_is_served_by_any_replica_that_is_fresh_enough() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
-    follower = nodes.others(b"k")[0]
+    follower = nodes.followers(b"k")[0]
     nodes.pass_ms(200)
     nodes.sent.clear()
     (found,) = nodes.request(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
@@ -105,10 +104,10 @@ def test_a_stale_read_is_served_by_any_replica_that_is_fresh_enough() -> None:
     assert nodes.requests_sent(ForwardReadRequest) == []
 
 
-def test_a_replica_that_may_be_too_old_asks_the_leader() -> None:
+def test_a_replica_that_may_be_too_stale_forwards_the_read() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
-    follower = nodes.others(b"k")[0]
+    follower = nodes.followers(b"k")[0]
     nodes.pass_ms(2_000)
     nodes.sent.clear()
     (found,) = nodes.request(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
@@ -116,7 +115,7 @@ def test_a_replica_that_may_be_too_old_asks_the_leader() -> None:
     assert nodes.requests_sent(ForwardReadRequest) == [(follower, nodes.leader(b"k"))]
 
 
-def test_a_damaged_row_is_never_answered() -> None:
+def test_a_corrupt_row_is_never_returned() -> None:
     nodes = RaftNodes(config={"cache_bytes_max": 0})
     nodes.put(b"k", b"v")
     leader = nodes.leader(b"k")
@@ -127,7 +126,7 @@ def test_a_damaged_row_is_never_answered() -> None:
     assert isinstance(part, ErrorResponse)
 
 
-def test_what_expires_does_so_also_while_the_clock_of_its_leader_is_wrong() -> None:
+def test_keys_expire_on_time_while_the_leaders_clock_is_wrong() -> None:
     nodes = RaftNodes(groups=1)
     nodes.put(b"k", b"v")
     nodes.pass_ms(6_000)
@@ -136,22 +135,22 @@ def test_what_expires_does_so_also_while_the_clock_of_its_leader_is_wrong() -> N
     nodes.skew_ms[leader] = 3_600_000
     nodes.pass_ms(4_000)
     assert not nodes.nodes[leader].context.clock.monitor.in_sync
-    assert nodes.value(b"k", at=nodes.others(b"k")[0]) == b"v"
+    assert nodes.value(b"k", at=nodes.followers(b"k")[0]) == b"v"
     nodes.pass_ms(2_000)
-    assert nodes.value(b"k", at=nodes.others(b"k")[0]) is None
+    assert nodes.value(b"k", at=nodes.followers(b"k")[0]) is None
 
 
-def test_who_was_given_longer_in_time_is_never_read_as_gone() -> None:
+def test_a_key_whose_expiry_was_extended_in_time_is_never_read_as_absent() -> None:
     nodes = RaftNodes(groups=1)
     nodes.put(b"k", b"v")
-    leader, others = nodes.leader(b"k"), nodes.others(b"k")
+    leader, others = nodes.leader(b"k"), nodes.followers(b"k")
     nodes.request(ExpireRequest("default", [b"k"], [500]), leader)
     nodes.pass_ms(480)
     for other in others:
         nodes.hold_disk(other)
     renewed = nodes.submit(ExpireRequest("default", [b"k"], [60_000], timeout_ms=8_000), leader)
     nodes.run()
-    nodes.pass_ms(50)  # the former deadline passes before the renewal is decided
+    nodes.pass_ms(50)  # The old expiry passes before the extension is committed.
     call = nodes.submit(GetRequest("default", [b"k"], timeout_ms=8_000), leader)
     nodes.run()
     for other in others:
@@ -165,7 +164,7 @@ def test_who_was_given_longer_in_time_is_never_read_as_gone() -> None:
     assert found.records[0] is not None
 
 
-def test_who_was_given_longer_while_another_key_is_read_again_is_not_gone() -> None:
+def test_a_key_extended_while_another_key_is_reread_is_not_read_as_absent() -> None:
     nodes = RaftNodes(groups=1, config={"cache_bytes_max": 0})
     for key, ttl_ms in ((b"a", 500), (b"b", 600)):
         nodes.put(key, b"v", ttls_ms=[ttl_ms])
@@ -176,25 +175,25 @@ def test_who_was_given_longer_while_another_key_is_read_again_is_not_gone() -> N
     nodes.run()
     held, reads = nodes.held_disks[leader], 0
     while True:
-        ask = held.popleft()
-        reads += isinstance(ask.message, ReadRecords)
-        if reads == 2:  # of `a`, once group time has passed its deadline
+        request = held.popleft()
+        reads += isinstance(request.message, ReadRecords)
+        if reads == 2:  # This is the reread of `a`, after group time has passed its expiry.
             break
-        nodes._serve(leader, ask)
+        nodes._serve(leader, request)
         nodes.run()
     nodes.release_disk(leader)
     (renewed,) = nodes.request(ExpireRequest("default", [b"b"], [60_000]), leader)
     assert isinstance(renewed, ExpireResponse)
     nodes.pass_ms(200)
-    nodes.put(b"c", b"v")  # group time passes the former deadline
-    nodes._serve(leader, ask)
+    nodes.put(b"c", b"v")  # Group time passes the old expiry of `b`.
+    nodes._serve(leader, request)
     nodes.pass_ms(100)
     (found,) = nodes.responses_to(call)
     assert isinstance(found, GetResponse)
     assert [record and record.value for record in found.records] == [None, b"v"]
 
 
-def test_a_group_time_far_ahead_proves_no_freshness() -> None:
+def test_a_group_time_far_ahead_does_not_prove_freshness() -> None:
     nodes = RaftNodes(groups=1)
     nodes.pass_ms(3_000)
     nodes.skew_ms.update(dict.fromkeys(nodes.nodes, 3_600_000))
@@ -202,13 +201,13 @@ def test_a_group_time_far_ahead_proves_no_freshness() -> None:
     nodes.put(b"k", b"old")
     nodes.skew_ms.update(dict.fromkeys(nodes.nodes, 0))
     nodes.pass_ms(6_000)
-    follower = nodes.others(b"k")[0]
+    follower = nodes.followers(b"k")[0]
     nodes.sent.clear()
     nodes.request(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
     assert nodes.requests_sent(ForwardReadRequest) == [(follower, nodes.leader(b"k"))]
 
 
-def test_what_expires_meanwhile_is_read_once_more() -> None:
+def test_rows_that_expire_during_a_read_are_reread_at_most_once() -> None:
     nodes = RaftNodes(config={"cache_bytes_max": 0})
     keys, value = same_group(nodes, 12), bytes(limits.coordinator.READ_RESPONSE_BYTES_MAX // 4)
     for key in keys:
@@ -228,13 +227,13 @@ def test_what_expires_meanwhile_is_read_once_more() -> None:
     assert disk.bytes_read <= 2 * 12 * len(value)
 
 
-def test_a_large_read_does_not_keep_a_small_one_waiting() -> None:
+def test_a_large_read_does_not_delay_a_small_one() -> None:
     nodes = RaftNodes(config={"cache_bytes_max": 0})
     small_key, *large = same_group(nodes, 21)
     for key in large:
         nodes.put(key, bytes(limits.defaults.VALUE_BYTES_MAX))
     nodes.put(small_key, b"small")
-    leader, others = nodes.leader(small_key), nodes.others(small_key)
+    leader, others = nodes.leader(small_key), nodes.followers(small_key)
     nodes.hold_disk(leader)
     nodes.submit(GetRequest("default", large, timeout_ms=60_000), leader)
     nodes.run()
@@ -243,21 +242,22 @@ def test_a_large_read_does_not_keep_a_small_one_waiting() -> None:
     small = nodes.submit(GetRequest("default", [small_key], timeout_ms=60_000), leader)
     nodes.run()
     nodes._serve(leader, nodes.held_disks[leader].popleft())
-    for other in others:  # it is confirmed in the turn in which a part of the large one came
-        for sender, ask in nodes.held_requests.pop(other):
-            nodes._deliver(sender, ask)
+    # Confirm the small read in the iteration in which a part of the large one arrives.
+    for other in others:
+        for sender, request in nodes.held_requests.pop(other):
+            nodes._deliver(sender, request)
     nodes.run()
-    looks = 1
+    disk_reads = 1
     while not nodes.responses_to(small):
         nodes._serve(leader, nodes.held_disks[leader].popleft())
         nodes.run()
-        looks += 1
-    assert looks <= 3
+        disk_reads += 1
+    assert disk_reads <= 3
 
 
 @pytest.mark.parametrize("lists", [True, False])
-def test_what_a_member_held_is_not_read_as_gone_when_it_stops_meanwhile(*, lists: bool) -> None:
-    """It empties what it has of the group before it comes back."""
+def test_keys_are_not_read_as_absent_when_the_member_stops_during_the_read(*, lists: bool) -> None:
+    """A stopped member deletes its rows of the group before it rejoins."""
     nodes = RaftNodes(groups=1, config={"cache_bytes_max": 0})
     keys = [b"%d" % i for i in range(6)]
     for key in keys:
@@ -268,9 +268,10 @@ def test_what_a_member_held_is_not_read_as_gone_when_it_stops_meanwhile(*, lists
     call = nodes.submit(structs.replace(message, timeout_ms=60_000), leader)
     nodes.run()
     if not lists:
-        nodes._serve(leader, nodes.held_disks[leader].popleft())  # the first part
+        # Serve the first part of the read.
+        nodes._serve(leader, nodes.held_disks[leader].popleft())
         nodes.run()
-    nodes.nodes[leader].raft.host.handle_data_loss("its directory was set back")
+    nodes.nodes[leader].raft.host.handle_data_loss("its data directory was rolled back")
     rows = nodes.disks[leader].rows
     for where in [where for where in rows if where[2] in keys]:
         del rows[where]

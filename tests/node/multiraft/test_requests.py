@@ -1,8 +1,4 @@
-"""Claims about `dynakv.node.multiraft.requests`: messages of a turn go together, answers come
-apart.
-
-Claims about `dynakv.node.multiraft.requests`: the plain messages keep their meaning in Raft mode.
-"""
+"""Tests for batching client requests, and for puts, gets and expiry in Raft keyspaces."""
 
 from dynakv import limits
 from dynakv.core.record import Record
@@ -27,15 +23,15 @@ from tests.support.raft_cluster import RaftNodes
 
 
 def same_group(nodes: RaftNodes, count: int) -> list[bytes]:
-    """Return keys of one group, which n1 does not lead."""
+    """Return `count` keys of one group that n1 does not lead."""
     first = next(b"key%d" % i for i in range(100) if nodes.leader(b"key%d" % i) != "n1")
     keys = (b"key%d" % i for i in range(10_000))
     group = nodes.group_of(first)
-    # the keys do not end
+    # There are more keys than needed, so the lengths differ.
     return [key for key, _ in zip((k for k in keys if nodes.group_of(k) == group), range(count))]  # noqa: B905
 
 
-def test_clients_of_one_turn_share_a_message_and_each_gets_its_own_answer() -> None:
+def test_clients_of_one_iteration_share_a_message_and_get_their_own_responses() -> None:
     nodes = RaftNodes()
     keys = same_group(nodes, 4)
     nodes.sent.clear()
@@ -56,7 +52,7 @@ def test_clients_of_one_turn_share_a_message_and_each_gets_its_own_answer() -> N
         assert [r and r.value for r in found.records] == [value]
 
 
-def test_too_much_for_one_message_becomes_several() -> None:
+def test_a_batch_that_is_too_large_is_split_into_several_messages() -> None:
     nodes = RaftNodes()
     keys = same_group(nodes, 3)
     half = b"x" * (limits.coordinator.BATCH_BYTES_MAX // 2)
@@ -72,8 +68,8 @@ def test_a_failure_names_each_callers_own_entries() -> None:
     keys = same_group(nodes, 3)
     nodes.cut_off("n1")
     calls = [
-        nodes.submit(PutRequest("default", some, [b"v"] * len(some)), "n1")
-        for some in (keys[:1], keys)
+        nodes.submit(PutRequest("default", batch, [b"v"] * len(batch)), "n1")
+        for batch in (keys[:1], keys)
     ]
     nodes.pass_ms(limits.defaults.REQUEST_TIMEOUT_MS + 2_000)
     for call, count in zip(calls, (1, 3), strict=True):
@@ -83,7 +79,7 @@ def test_a_failure_names_each_callers_own_entries() -> None:
         assert refused.failure.kind in (ErrorKind.UNKNOWN, ErrorKind.UNAVAILABLE)
 
 
-def test_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
+def test_values_that_do_not_fit_in_one_response_are_fetched_by_another_request() -> None:
     nodes = RaftNodes()
     keys = same_group(
         nodes, limits.coordinator.READ_RESPONSE_BYTES_MAX // limits.defaults.VALUE_BYTES_MAX + 1
@@ -103,8 +99,8 @@ def test_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
     assert found == list(enumerate(keys))
 
 
-def test_removed_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
-    """More of them than a client's session remembers: asked again, they could not be told."""
+def test_deleted_values_that_do_not_fit_in_one_response_are_fetched_by_a_retry() -> None:
+    """The values exceed what a client's session keeps, so the session cannot serve the retry."""
     nodes = RaftNodes()
     together = limits.raft.SESSION_RESULT_BYTES_MAX + limits.coordinator.READ_RESPONSE_BYTES_MAX
     keys = same_group(nodes, together // limits.defaults.VALUE_BYTES_MAX + 1)
@@ -129,7 +125,7 @@ def test_removed_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
     assert removed == {i: b"%d" % i for i in range(len(keys))}
 
 
-def test_a_wave_that_finds_more_than_one_transaction_may_is_applied_in_several() -> None:
+def test_commands_that_read_too_much_for_one_transaction_are_applied_in_several() -> None:
     nodes = RaftNodes()
     size = limits.defaults.VALUE_BYTES_MAX
     keys = same_group(nodes, 2 * limits.storage.REPLACED_BYTES_MAX // size + 5)
@@ -137,7 +133,7 @@ def test_a_wave_that_finds_more_than_one_transaction_may_is_applied_in_several()
         nodes.put(key, bytes(size))
     parts = nodes.request(ExpireRequest("default", keys, [100_000] * len(keys)))
     assert [one for part in parts for one in part.applied] == [True] * len(keys)  # type: ignore[attr-defined]
-    nodes.pass_ms(1_000)  # followers hear that it is decided
+    nodes.pass_ms(1_000)  # The followers learn the commit index.
     for key in keys:
         rows = list(nodes.rows(key).values())
         assert rows == rows[:1] * 3
@@ -145,14 +141,14 @@ def test_a_wave_that_finds_more_than_one_transaction_may_is_applied_in_several()
         assert rows[0].expiry_ms
 
 
-def test_group_time_goes_on_with_writes_where_nobody_confirms_the_leaders_clock() -> None:
+def test_writes_advance_group_time_while_the_leaders_clock_is_unconfirmed() -> None:
     nodes = RaftNodes(groups=1)
     nodes.put(b"k", b"v")
-    leader, other = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, other = nodes.leader(b"k"), nodes.followers(b"k")[0]
     nodes.skew_ms[leader] = 2_000
     nodes.restart(leader)
     nodes.pass_ms(60_000)
-    assert nodes.leader(b"k") == leader  # it was given back
+    assert nodes.leader(b"k") == leader  # Leadership was transferred back.
     assert not nodes.nodes[leader].context.clock.monitor.ever_in_sync
     nodes.request(PutRequest("default", [b"k"], [b"v"], [30_000]), other)
     nodes.skew_ms[leader] = 0
@@ -164,33 +160,35 @@ def test_group_time_goes_on_with_writes_where_nobody_confirms_the_leaders_clock(
 
 
 def commands_for(nodes: RaftNodes, message: PutRequest | ExecuteRequest) -> list[int]:
-    """Return how many operations each of the commands has that n1 makes of a message."""
+    """Return the number of operations in each command that n1 builds from a request."""
     nodes.sent.clear()
     nodes.submit(message, "n1")
     nodes.run()
     (forward,) = [
-        ask.message for _, ask in nodes.sent if isinstance(ask.message, ForwardProposeRequest)
+        request.message
+        for _, request in nodes.sent
+        if isinstance(request.message, ForwardProposeRequest)
     ]
     return [len(command.operations) for command in forward.commands]
 
 
-def test_small_plain_puts_are_bundled_and_overtake_nothing() -> None:
+def test_small_plain_puts_are_bundled_in_order() -> None:
     nodes = RaftNodes()
     (key,) = same_group(nodes, 1)
-    large, most = bytes(limits.raft.BUNDLE_VALUE_BYTES_MAX + 1), limits.raft.BUNDLE_PUTS_MAX
-    values = [b"a", b"b", None, b"c", large, *[b"d"] * most, b"e", b"last"]
+    large, bundle_max = bytes(limits.raft.BUNDLE_VALUE_BYTES_MAX + 1), limits.raft.BUNDLE_PUTS_MAX
+    values = [b"a", b"b", None, b"c", large, *[b"d"] * bundle_max, b"e", b"last"]
     assert commands_for(nodes, PutRequest("default", [key] * len(values), values)) == [
         2,
         1,
         1,
         1,
-        most,
+        bundle_max,
         2,
     ]
     assert nodes.value(key) == b"last"
 
 
-def test_puts_that_show_records_may_fail_or_have_a_request_id_stay_apart() -> None:
+def test_puts_with_previous_values_conditions_or_request_ids_are_not_bundled() -> None:
     nodes = RaftNodes()
     (key,) = same_group(nodes, 1)
     assert commands_for(nodes, PutRequest("default", [key] * 2, [b"a", b"b"], previous=True)) == [
@@ -203,7 +201,7 @@ def test_puts_that_show_records_may_fail_or_have_a_request_id_stay_apart() -> No
     assert commands_for(nodes, ExecuteRequest("default", [(plain,)] * 2, *ids)) == [1, 1]
 
 
-def test_each_put_of_a_bundle_is_told_its_own_stamp() -> None:
+def test_each_put_of_a_bundle_gets_its_own_stamp() -> None:
     nodes = RaftNodes()
     keys = same_group(nodes, 3)
     put = nodes.submit(PutRequest("default", keys, [b"v"] * 3), "n1")
@@ -218,7 +216,7 @@ def test_each_put_of_a_bundle_is_told_its_own_stamp() -> None:
 KEYS = [b"a", b"b", b"c", b"d"]
 
 
-def test_every_entry_is_answered_once_whatever_group_it_is_of() -> None:
+def test_every_entry_gets_one_response_across_groups() -> None:
     nodes = RaftNodes()
     parts = nodes.request(PutRequest("default", KEYS, [b"1", b"2", b"3", None]))
     stored = [part for part in parts if isinstance(part, PutResponse)]
@@ -232,7 +230,7 @@ def test_every_entry_is_answered_once_whatever_group_it_is_of() -> None:
     assert [values[i] and values[i].value for i in range(4)] == [b"1", b"2", b"3", None]  # type: ignore[union-attr]
 
 
-def test_the_value_before_is_shown_where_it_is_wanted_and_is_exact() -> None:
+def test_the_previous_value_is_returned_only_if_requested() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"old")
     (shown,) = nodes.put(b"k", b"new", at="n2", previous=True)
@@ -245,7 +243,7 @@ def test_the_value_before_is_shown_where_it_is_wanted_and_is_exact() -> None:
     assert hidden.previous is None
 
 
-def test_deletions_are_counted_without_what_they_removed() -> None:
+def test_an_existence_only_delete_does_not_return_the_value() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"old")
     (part,) = nodes.request(
@@ -262,7 +260,7 @@ def test_deletions_are_counted_without_what_they_removed() -> None:
     assert part.previous == [None]
 
 
-def test_entries_of_one_key_apply_in_order() -> None:
+def test_entries_for_one_key_apply_in_order() -> None:
     nodes = RaftNodes()
     nodes.request(PutRequest("default", [b"k", b"k", b"k"], [b"1", None, b"3"]))
     assert nodes.value(b"k") == b"3"
@@ -280,7 +278,7 @@ def test_expiry_is_set_kept_and_removed() -> None:
     assert nodes.value(b"k") == b"w"
 
 
-def test_a_node_that_doubts_its_clock_takes_no_command_and_still_reads() -> None:
+def test_a_node_whose_clock_is_out_of_sync_rejects_writes_and_serves_reads() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
     nodes.skew_ms["n2"] = 3_600_000
@@ -295,7 +293,7 @@ def test_a_node_that_doubts_its_clock_takes_no_command_and_still_reads() -> None
     assert nodes.value(b"k", at="n2") == b"v"
 
 
-def test_a_full_disk_refuses_and_nothing_is_done() -> None:
+def test_a_full_disk_rejects_a_put_without_applying_it() -> None:
     nodes = RaftNodes()
     for node in nodes.nodes.values():
         node.set_disk_usage(DiskUsage.ALMOST_FULL)

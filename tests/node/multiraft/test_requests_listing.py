@@ -1,6 +1,4 @@
-"""Claims about `dynakv.node.multiraft.requests`: pages in key order over all groups, nothing
-missing.
-"""
+"""Tests for listing a Raft keyspace in key order across all of its groups."""
 
 from dynakv.node.messages.client import ErrorResponse, ListRequest, ListResponse, PutRequest
 from tests.support.raft_cluster import RaftNodes
@@ -20,7 +18,7 @@ def pages(nodes: RaftNodes, **options: object) -> list[list[bytes]]:
         after = page.next
 
 
-def test_pages_together_are_all_keys_in_order() -> None:
+def test_the_pages_contain_all_keys_in_order() -> None:
     nodes = RaftNodes()
     nodes.request(PutRequest("default", KEYS, [b"v"] * len(KEYS)))
     found = pages(nodes, limit=7)
@@ -28,7 +26,7 @@ def test_pages_together_are_all_keys_in_order() -> None:
     assert all(len(page) <= 7 for page in found)
 
 
-def test_large_values_of_many_groups_do_not_share_a_page() -> None:
+def test_large_values_from_many_groups_are_split_across_pages() -> None:
     nodes = RaftNodes()
     keys = list({nodes.group_of(key): key for key in KEYS}.values())
     assert len(keys) > 4
@@ -39,7 +37,7 @@ def test_large_values_of_many_groups_do_not_share_a_page() -> None:
     assert max(map(len, found)) == 4
 
 
-def test_a_range_and_keys_only() -> None:
+def test_a_range_can_be_listed_without_values() -> None:
     nodes = RaftNodes()
     nodes.request(PutRequest("default", KEYS, [b"v"] * len(KEYS)))
     (page,) = nodes.request(ListRequest("default", start=b"key010", end=b"key013", keys_only=True))
@@ -47,14 +45,14 @@ def test_a_range_and_keys_only() -> None:
     assert [(r.key, r.value) for r in page.records] == [(k, b"") for k in KEYS[10:13]]
 
 
-def test_deleted_keys_are_not_shown() -> None:
+def test_deleted_keys_are_not_listed() -> None:
     nodes = RaftNodes()
     nodes.request(PutRequest("default", KEYS[:4], [b"v"] * 4))
     nodes.put(KEYS[1], None)
     assert pages(nodes) == [[KEYS[0], KEYS[2], KEYS[3]]]
 
 
-def test_a_list_that_some_group_cannot_answer_is_refused_once() -> None:
+def test_a_list_fails_once_if_some_groups_are_unavailable() -> None:
     nodes = RaftNodes()
     nodes.unreachable.update(("n2", "n3"))
     call = nodes.submit(ListRequest("default"), "n1")

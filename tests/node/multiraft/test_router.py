@@ -1,7 +1,4 @@
-"""Claims about `dynakv.node.multiraft.router`: a request finds the leader, or ends at its deadline.
-
-Claims about `dynakv.node.multiraft.router`: no id twice, and none beyond what is remembered.
-"""
+"""Tests for routing requests to the leader, for their retries, and for request IDs."""
 
 from typing import TypeVar
 from weakref import ref
@@ -28,15 +25,15 @@ from dynakv.node.multiraft.router import AttemptCallback, LeaderRequest, Request
 from tests.support.raft_cluster import RaftNodes
 
 
-def test_a_follower_forwards_in_one_ask() -> None:
+def test_a_follower_forwards_a_write_with_one_request() -> None:
     nodes = RaftNodes()
-    follower = nodes.others(b"k")[0]
+    follower = nodes.followers(b"k")[0]
     nodes.sent.clear()
     nodes.put(b"k", b"v", at=follower)
     assert nodes.requests_sent(ForwardProposeRequest) == [(follower, nodes.leader(b"k"))]
 
 
-def test_a_node_without_a_member_finds_the_leader_and_remembers_it() -> None:
+def test_a_node_without_a_member_finds_the_leader_and_caches_it() -> None:
     nodes = RaftNodes(nodes=4)
     key = nodes.key_on(absent=("n4",))
     call = nodes.submit(PutRequest("default", [key], [b"v"]), "n4")
@@ -51,7 +48,7 @@ def test_a_node_without_a_member_finds_the_leader_and_remembers_it() -> None:
 def test_a_request_waits_for_a_new_leader() -> None:
     nodes = RaftNodes()
     leader = nodes.leader(b"k")
-    other = nodes.others(b"k")[0]
+    other = nodes.followers(b"k")[0]
     nodes.cut_off(leader)
     execute = ExecuteRequest("default", [(Append(b"k", b"x"),)], timeout_ms=10_000)
     call = nodes.submit(execute, other)
@@ -61,7 +58,7 @@ def test_a_request_waits_for_a_new_leader() -> None:
     assert nodes.value(b"k", at=other) == b"x"
 
 
-def test_nothing_was_done_where_no_leader_was_reached() -> None:
+def test_a_write_is_unavailable_if_no_leader_was_reached() -> None:
     nodes = RaftNodes()
     nodes.unreachable.update(("n2", "n3"))
     nodes.pass_ms(6_000)
@@ -73,9 +70,9 @@ def test_nothing_was_done_where_no_leader_was_reached() -> None:
     assert part.failure.kind is ErrorKind.UNAVAILABLE
 
 
-def test_an_ask_that_may_have_arrived_leaves_the_outcome_unknown() -> None:
+def test_the_outcome_is_unknown_if_a_forwarded_write_may_have_arrived() -> None:
     nodes = RaftNodes()
-    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, follower = nodes.leader(b"k"), nodes.followers(b"k")[0]
     nodes.failing[leader, ForwardProposeRequest] = FailureReason.CONNECTION_LOST
     call = nodes.submit(PutRequest("default", [b"k"], [b"v"]), follower)
     nodes.pass_ms(2_500)
@@ -85,21 +82,29 @@ def test_an_ask_that_may_have_arrived_leaves_the_outcome_unknown() -> None:
     assert part.leader == leader
 
 
-def test_after_an_attempt_without_an_answer_the_next_has_twice_as_long() -> None:
+def test_each_unanswered_attempt_doubles_the_timeout() -> None:
     nodes = RaftNodes()
-    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, follower = nodes.leader(b"k"), nodes.followers(b"k")[0]
     nodes.failing[leader, ForwardProposeRequest] = FailureReason.CONNECTION_LOST
     nodes.sent.clear()
     begin_ms = nodes.now.mono_ms
     nodes.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=10_000), follower)
     nodes.pass_ms(1_000)
-    forwards = [ask for _, ask in nodes.sent if isinstance(ask.message, ForwardProposeRequest)]
-    assert [(ask.deadline_ms - begin_ms) // 1_000 for ask in forwards[:5]] == [1, 2, 4, 8, 10]
+    forwards = [
+        request for _, request in nodes.sent if isinstance(request.message, ForwardProposeRequest)
+    ]
+    assert [(request.deadline_ms - begin_ms) // 1_000 for request in forwards[:5]] == [
+        1,
+        2,
+        4,
+        8,
+        10,
+    ]
 
 
-def test_an_answer_lost_on_its_way_is_asked_for_again_and_done_once() -> None:
+def test_a_write_whose_response_was_lost_is_retried_and_applied_once() -> None:
     nodes = RaftNodes()
-    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, follower = nodes.leader(b"k"), nodes.followers(b"k")[0]
     lost = [True]
 
     def lose(node_id: str, reply: object) -> object:
@@ -116,9 +121,9 @@ def test_an_answer_lost_on_its_way_is_asked_for_again_and_done_once() -> None:
     assert nodes.value(b"k") == b"x"
 
 
-def test_a_busy_leader_is_asked_less_and_less_often() -> None:
+def test_retries_to_a_busy_remote_leader_back_off() -> None:
     nodes = RaftNodes()
-    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, follower = nodes.leader(b"k"), nodes.followers(b"k")[0]
 
     def busy(node_id: str, reply: object) -> object:
         if isinstance(reply, ForwardProposeResponse) and node_id == leader:
@@ -141,17 +146,17 @@ def test_a_busy_leader_is_asked_less_and_less_often() -> None:
 E = TypeVar("E", bound=LeaderRequest)
 
 
-def sent(nodes: RaftNodes, kind: type[E]) -> E:
-    """Send an errand to the leader of a group, from its own node."""
+def submit_at_leader(nodes: RaftNodes, kind: type[E]) -> E:
+    """Submit a request of the given class on the node that leads its group."""
     node = nodes.nodes[nodes.leader(b"k")]
     placement = node.context.topology.by_name["default"]
-    errand = kind(placement, nodes.group_of(b"k"), nodes.now.mono_ms + 10_000)
-    node.raft.router.submit(errand)
-    return errand
+    leader_request = kind(placement, nodes.group_of(b"k"), nodes.now.mono_ms + 10_000)
+    node.raft.router.submit(leader_request)
+    return leader_request
 
 
-class NoRoom(LeaderRequest):
-    """What its leader always refuses."""
+class AlwaysBusy(LeaderRequest):
+    """A request that the leader always rejects as busy."""
 
     tries = 0
 
@@ -160,31 +165,31 @@ class NoRoom(LeaderRequest):
         on_done(RaftResult.BUSY)
 
 
-def test_where_no_payload_travels_a_busy_leader_is_asked_at_every_look() -> None:
+def test_retries_to_a_busy_local_leader_do_not_back_off() -> None:
     nodes = RaftNodes()
-    errand = sent(nodes, NoRoom)
+    leader_request = submit_at_leader(nodes, AlwaysBusy)
     nodes.pass_ms(10 * limits.raft.RETRY_MS)
-    assert errand.tries == 11
+    assert leader_request.tries == 11
 
 
-class Easy(LeaderRequest):
-    """What its leader does at once."""
+class AlwaysSucceeds(LeaderRequest):
+    """A request that succeeds immediately."""
 
     def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
         on_done(RaftResult.OK)
 
 
-def test_what_is_done_is_not_kept_until_its_deadline() -> None:
+def test_a_finished_request_is_freed_before_its_deadline() -> None:
     nodes = RaftNodes()
-    errand = sent(nodes, Easy)
-    assert errand.finished
-    kept = ref(errand)
-    del errand
+    leader_request = submit_at_leader(nodes, AlwaysSucceeds)
+    assert leader_request.finished
+    kept = ref(leader_request)
+    del leader_request
     assert kept() is None
 
 
-def set_back(nodes: RaftNodes, *, restart: bool = False) -> None:
-    """Set all clocks right, which were an hour ahead."""
+def correct_clocks(nodes: RaftNodes, *, restart: bool = False) -> None:
+    """Set all clocks back by an hour, as if they had been ahead and were corrected."""
     nodes.now = Now(nodes.now.wall_ms - 3_600_000, nodes.now.mono_ms)
     if restart:
         for node_id in nodes.nodes:
@@ -200,11 +205,11 @@ def append(nodes: RaftNodes, sequence: int, issued_ms: int, *, first: bool) -> E
 
 
 @pytest.mark.parametrize("restart", [False, True])
-def test_new_requests_are_run_though_all_clocks_were_ahead(restart: bool) -> None:
+def test_new_requests_are_applied_after_all_clocks_were_ahead(restart: bool) -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"")
     early_ms, ahead_ms = nodes.now.wall_ms - 3_600_000, nodes.now.wall_ms
-    set_back(nodes, restart=restart)
+    correct_clocks(nodes, restart=restart)
     for at in nodes.nodes:
         (stored,) = nodes.put(b"k", b"", at=at)
         assert isinstance(stored, PutResponse)
@@ -218,25 +223,25 @@ def test_new_requests_are_run_though_all_clocks_were_ahead(restart: bool) -> Non
     assert nodes.value(b"k") == b"xxx"
 
 
-def test_what_may_have_run_before_the_clocks_were_set_right_is_not_run_again() -> None:
+def test_a_request_from_before_a_clock_correction_is_not_applied_again() -> None:
     nodes = RaftNodes()
     issued_ms = nodes.now.wall_ms
     nodes.request(append(nodes, 1, issued_ms, first=True))
     nodes.now = Now(nodes.now.wall_ms + 3_600_000, nodes.now.mono_ms)
     nodes.pass_ms(4_000)
-    nodes.put(b"k", b"new")  # group time follows, and the session is forgotten
-    set_back(nodes)
+    nodes.put(b"k", b"new")  # Group time follows the clock, and the session expires.
+    correct_clocks(nodes)
     (part,) = nodes.request(append(nodes, 1, issued_ms, first=False))
     assert isinstance(part, ExecuteResponse)
     assert part.results == [(SessionExpired(),)]
     assert nodes.value(b"k") == b"new"
 
 
-def test_a_node_without_a_member_learns_how_late_it_is_there() -> None:
+def test_a_node_without_a_member_learns_the_group_time_from_the_leader() -> None:
     nodes = RaftNodes(nodes=4)
     key = nodes.key_on(absent=("n4",))
     nodes.put(key, b"v")
-    set_back(nodes, restart=True)
+    correct_clocks(nodes, restart=True)
     (refused,) = nodes.put(key, b"w", at="n4")
     assert isinstance(refused, ErrorResponse)
     assert refused.failure.kind is ErrorKind.UNKNOWN
@@ -245,7 +250,7 @@ def test_a_node_without_a_member_learns_how_late_it_is_there() -> None:
 
 
 @given(st.lists(st.integers(0, 9), max_size=600))
-def test_no_id_comes_twice_and_none_is_further_ahead_than_outcomes_are_kept(
+def test_request_ids_are_unique_and_stay_within_the_session_window(
     steps: list[int],
 ) -> None:
     ids = RequestIds(7)
@@ -253,24 +258,24 @@ def test_no_id_comes_twice_and_none_is_further_ahead_than_outcomes_are_kept(
     seen: set[tuple[int, int]] = set()
     for step in steps:
         if step < 7 or not open_ids:
-            client, sequence, settled = ids.allocate()
+            client, sequence, settled_below = ids.allocate()
             assert (client, sequence) not in seen
             seen.add((client, sequence))
             open_ids.append((client, sequence))
             mine = [s for c, s in open_ids if c == client]
-            assert settled == min(mine)
-            assert sequence - settled < limits.raft.SESSION_RESULTS_MAX
+            assert settled_below == min(mine)
+            assert sequence - settled_below < limits.raft.SESSION_RESULTS_MAX
         else:
             ids.release(*open_ids.pop(step % len(open_ids)))
 
 
-def test_lives_and_nodes_have_clients_of_their_own() -> None:
-    clients = {RequestIds(life).allocate()[0] for life in range(4)}
+def test_each_run_has_its_own_client_ids() -> None:
+    clients = {RequestIds(run_id).allocate()[0] for run_id in range(4)}
     assert len(clients) == 4
     assert 0 not in clients
 
 
-def test_one_slow_request_holds_up_its_lane_only() -> None:
+def test_a_slow_request_blocks_only_its_own_client_id() -> None:
     ids = RequestIds(1)
     slow = ids.allocate()
     used = {slow[0]}
@@ -280,4 +285,4 @@ def test_one_slow_request_holds_up_its_lane_only() -> None:
         ids.release(client, sequence)
     assert len(used) == 2
     ids.release(*slow[:2])
-    ids.release(99, 1)  # of somebody else
+    ids.release(99, 1)  # An ID that was not allocated here is ignored.

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.multiraft.router`: what is decided is answered, what is left goes on."""
+"""Tests for `ProposeRequest`: completed commands are reported, and the others are retried."""
 
 from dynakv.core.statemachine.commands import OperationResult, Put, RaftCommand
 from dynakv.errors import ErrorKind, Failure
@@ -24,49 +24,49 @@ class Caller:
         self.failures.append((entries, failure.kind))
 
 
-def errand(caller: Caller) -> ProposeRequest:
+def make_request(caller: Caller) -> ProposeRequest:
     commands = {entry: RaftCommand(0, 0, (Put(b"k", b"v"),), 1, entry) for entry in (3, 5, 8)}
     return ProposeRequest(CONTEXT, PLACEMENT, 4, 1_000, commands, caller.done, caller.failed)
 
 
-def test_only_what_was_not_decided_is_asked_again() -> None:
+def test_only_commands_without_a_result_are_retried() -> None:
     caller = Caller()
-    mine = errand(caller)
-    assert len(mine.build_message().commands) == 3
-    verdicts = [RaftResult.OK, RaftResult.BUSY, RaftResult.UNKNOWN]
-    assert mine.handle_response(ForwardProposeResponse(verdicts, [(), (), ()], "n2")) == (
+    request = make_request(caller)
+    assert len(request.build_message().commands) == 3
+    statuses = [RaftResult.OK, RaftResult.BUSY, RaftResult.UNKNOWN]
+    assert request.handle_response(ForwardProposeResponse(statuses, [(), (), ()], "n2")) == (
         RaftResult.UNKNOWN,
         "n2",
     )
     assert caller.ran == [3]
-    again = mine.build_message()
+    again = request.build_message()
     assert isinstance(again, ForwardProposeRequest)
     assert [command.sequence for command in again.commands] == [5, 8]
     assert (
-        mine.handle_response(ForwardProposeResponse([RaftResult.OK] * 2, [(), ()], "n2"))[0]
+        request.handle_response(ForwardProposeResponse([RaftResult.OK] * 2, [(), ()], "n2"))[0]
         is RaftResult.OK
     )
     assert caller.ran == [3, 5, 8]
 
 
-def test_the_failure_says_whether_anything_may_have_been_done() -> None:
-    for perhaps, last, kind in (
+def test_the_failure_says_whether_the_commands_may_have_been_applied() -> None:
+    for maybe_applied, last, kind in (
         (True, RaftResult.BUSY, ErrorKind.UNKNOWN),
         (False, RaftResult.BUSY, ErrorKind.EXHAUSTED),
         (False, RaftResult.NOT_LEADER, ErrorKind.UNAVAILABLE),
         (False, None, ErrorKind.UNAVAILABLE),
     ):
         caller = Caller()
-        mine = errand(caller)
-        mine.maybe_applied, mine.last_status = perhaps, last
-        mine.fail("n3")
+        request = make_request(caller)
+        request.maybe_applied, request.last_status = maybe_applied, last
+        request.fail("n3")
         assert caller.failures == [([3, 5, 8], kind)]
 
 
-def test_what_is_decided_after_the_deadline_is_told_to_nobody() -> None:
+def test_results_after_the_deadline_are_not_reported() -> None:
     caller = Caller()
-    mine = errand(caller)
-    mine.build_message()
-    mine.finished = True
-    mine.handle_response(ForwardProposeResponse([RaftResult.OK] * 3, [(), (), ()], ""))
+    request = make_request(caller)
+    request.build_message()
+    request.finished = True
+    request.handle_response(ForwardProposeResponse([RaftResult.OK] * 3, [(), (), ()], ""))
     assert caller.ran == []

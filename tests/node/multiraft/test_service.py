@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.multiraft.service`: a whole keyspace in Raft mode, as clients see it."""
+"""End-to-end tests of a Raft keyspace, from the point of view of its clients."""
 
 from dynakv import limits
 from dynakv.core.statemachine.commands import Append, Applied, ConditionFailed, IfAbsent, Increment
@@ -14,14 +14,14 @@ from tests.support.cluster import warm_cluster
 from tests.support.raft_cluster import RaftNodes
 
 
-def test_what_one_node_confirms_every_node_reads() -> None:
+def test_an_acknowledged_write_is_visible_through_every_node() -> None:
     nodes = RaftNodes()
     for i, at in enumerate(("n1", "n2", "n3")):
         nodes.put(b"k", b"%d" % i, at=at)
         assert [nodes.value(b"k", at=other) for other in nodes.nodes] == [b"%d" % i] * 3
 
 
-def test_a_request_is_done_once_however_often_and_wherever_it_is_asked() -> None:
+def test_a_request_is_applied_once_even_if_it_is_sent_to_several_nodes() -> None:
     nodes = RaftNodes()
     ids = {"clients": [7], "sequences": [1], "issued_ms": [nodes.now.wall_ms]}
     execute = ExecuteRequest("default", [(Append(b"k", b"x"),)], **ids)  # type: ignore[arg-type]
@@ -32,7 +32,7 @@ def test_a_request_is_done_once_however_often_and_wherever_it_is_asked() -> None
     }
 
 
-def test_a_request_id_from_the_future_is_refused() -> None:
+def test_a_request_id_from_the_future_is_rejected() -> None:
     nodes = RaftNodes()
     issued_ms = nodes.now.wall_ms + limits.raft.REQUEST_WINDOW_MS + 10
     execute = ExecuteRequest("default", [(Append(b"k", b"x"),)], [7], [1], None, [issued_ms])
@@ -43,7 +43,7 @@ def test_a_request_id_from_the_future_is_refused() -> None:
     assert nodes.value(b"k") is None
 
 
-def test_a_batch_takes_place_as_a_whole_or_not_at_all() -> None:
+def test_a_batch_is_atomic() -> None:
     nodes = RaftNodes()
     batch = (Increment(b"k", 5), PutOne(b"k", b"w", condition=IfAbsent()))
     (part,) = nodes.request(ExecuteRequest("default", [batch]))
@@ -52,7 +52,7 @@ def test_a_batch_takes_place_as_a_whole_or_not_at_all() -> None:
     assert nodes.value(b"k") is None
 
 
-def test_an_acknowledged_write_survives_every_node_at_once() -> None:
+def test_an_acknowledged_write_survives_a_restart_of_all_nodes() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v", at="n2")
     for node_id in nodes.nodes:
@@ -62,36 +62,36 @@ def test_an_acknowledged_write_survives_every_node_at_once() -> None:
     assert nodes.value(b"k", at="n3") == b"v"
 
 
-def test_a_minority_answers_nothing_and_the_majority_goes_on() -> None:
+def test_a_minority_serves_nothing_and_the_majority_continues() -> None:
     nodes = RaftNodes()
     leader = nodes.leader(b"k")
     nodes.put(b"k", b"old")
     nodes.cut_off(leader)
     nodes.pass_ms(5_000)
-    other = nodes.others(b"k")[0]
-    other = other if other != leader else nodes.others(b"k")[1]
+    other = nodes.followers(b"k")[0]
+    other = other if other != leader else nodes.followers(b"k")[1]
     nodes.put(b"k", b"new", at=other)
     assert nodes.value(b"k", at=other) == b"new"
     call = nodes.submit(ExecuteRequest("default", [(Append(b"k", b"!"),)]), leader)
     nodes.pass_ms(3_000)
     (part,) = nodes.responses_to(call)
     assert isinstance(part, ErrorResponse)
-    nodes.join_again(leader)
+    nodes.reconnect(leader)
     nodes.pass_ms(3_000)
     assert nodes.value(b"k", at=leader) == b"new"
 
 
-def test_the_leader_is_named_with_the_result() -> None:
+def test_the_response_names_the_leader() -> None:
     nodes = RaftNodes()
     (part,) = nodes.request(
-        ExecuteRequest("default", [(Increment(b"k", 1),)]), nodes.others(b"k")[0]
+        ExecuteRequest("default", [(Increment(b"k", 1),)]), nodes.followers(b"k")[0]
     )
     assert isinstance(part, ExecuteResponse)
     assert part.leader == nodes.leader(b"k")
     assert isinstance(part.results[0][0], Applied)
 
 
-def test_a_snapshot_that_nobody_offered_is_gone() -> None:
+def test_a_chunk_of_an_unknown_snapshot_is_reported_as_gone() -> None:
     nodes = RaftNodes()
     replies: list[object] = []
     nodes.nodes["n1"].raft.handle(
@@ -100,7 +100,7 @@ def test_a_snapshot_that_nobody_offered_is_gone() -> None:
     assert replies == [SnapshotChunkResponse(True, [], [], last=False)]
 
 
-def test_a_keyspace_is_made_and_dropped_while_nodes_serve() -> None:
+def test_a_keyspace_is_created_and_dropped_while_nodes_serve() -> None:
     nodes = warm_cluster()
     nodes.request(CreateKeyspace(KeyspaceSettings("r", mode=Mode.RAFT, groups=2)), "n2")
     nodes.pass_ms(3_000)

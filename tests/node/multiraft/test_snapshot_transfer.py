@@ -1,12 +1,4 @@
-"""Claims about `dynakv.node.multiraft.snapshot_transfer`: everything of a place goes, and nothing
-else.
-
-Claims about `dynakv.node.multiraft.snapshot_transfer`: a follower far behind becomes equal, in one
-step.
-
-Claims about `dynakv.node.multiraft.snapshot_transfer`: pages in order, each again if its answer was
-lost.
-"""
+"""Tests for sending, receiving and installing Raft snapshots, and for the cleanup after them."""
 
 from collections import deque
 
@@ -22,31 +14,31 @@ from dynakv.node.messages.effects import STORE, SendRequest
 from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
 from dynakv.node.multiraft.snapshot import OutgoingSnapshot, create_snapshot
 from dynakv.node.multiraft.snapshot_transfer import SNAPSHOT_GONE, GenerationCleanup
-from tests.node.multiraft.test_membership import until_back, wipe
+from tests.node.multiraft.test_membership import wait_until_voter, wipe
 from tests.support.raft_cluster import RaftNodes
 
-PLACE, OTHER = 1_001, 1_002
+KEYSPACE, OTHER = 1_001, 1_002
 
 
-def test_every_row_of_the_places_goes_damaged_ones_too() -> None:
+def test_cleanup_deletes_all_rows_of_the_group_including_corrupt_ones() -> None:
     nodes = RaftNodes()
     rows = nodes.disks["n1"].rows
-    for place in (PLACE, OTHER):
+    for place in (KEYSPACE, OTHER):
         for group in (0, 1):
             for i in range(300):
                 rows[place, group, b"%d" % i] = make_record(b"%d" % i, b"v", 0, 1, 1)
-    rows[PLACE, 0, b"7"] = operations.Record(b"7", b"w", 1, 1, 0, 1, 1, 99)
+    rows[KEYSPACE, 0, b"7"] = operations.Record(b"7", b"w", 1, 1, 0, 1, 1, 99)
     done: list[int] = []
-    clearing = GenerationCleanup(nodes.nodes["n1"].context)
-    clearing.clear([PLACE, OTHER], 0, lambda: done.append(1))
-    clearing.clear([PLACE], 0, lambda: done.append(2))
+    cleanup = GenerationCleanup(nodes.nodes["n1"].context)
+    cleanup.clear([KEYSPACE, OTHER], 0, lambda: done.append(1))
+    cleanup.clear([KEYSPACE], 0, lambda: done.append(2))
     nodes.run()
     assert sorted(done) == [1, 2]
-    left = {where[:2] for where in rows if where[0] in (PLACE, OTHER)}
-    assert left == {(PLACE, 1), (OTHER, 1)}
+    left = {where[:2] for where in rows if where[0] in (KEYSPACE, OTHER)}
+    assert left == {(KEYSPACE, 1), (OTHER, 1)}
 
 
-def test_nothing_to_clear_is_done_at_once() -> None:
+def test_a_cleanup_of_no_keyspaces_finishes_immediately() -> None:
     done: list[int] = []
     GenerationCleanup(RaftNodes().nodes["n1"].context).clear([], 0, lambda: done.append(1))
     assert done == [1]
@@ -56,13 +48,13 @@ SMALL = {"raft_log_entries_max": 10, "raft_log_entries_kept": 2, "raft_page_rows
 KEYS = [b"{k}%03d" % i for i in range(600)]
 
 
-def behind() -> tuple[RaftNodes, str, str]:
-    """Return nodes of which one follower of b"k" lacks what was compacted meanwhile."""
+def lagging_follower() -> tuple[RaftNodes, str, str]:
+    """Return a cluster, the leader of b"k", and a cut-off follower that needs compacted entries."""
     nodes = RaftNodes(config=SMALL)
     leader = nodes.leader(b"k")
-    follower = nodes.others(b"k")[0]
+    follower = nodes.followers(b"k")[0]
     nodes.put(b"k", b"old")
-    nodes.pass_ms(200)  # applied there, too
+    nodes.pass_ms(200)  # Wait until the follower has applied it.
     nodes.cut_off(follower)
     for i in range(40):
         nodes.put(b"k", b"%d" % i, at=leader)
@@ -79,21 +71,21 @@ def values(nodes: RaftNodes, node_id: str) -> dict[bytes, bytes | None]:
     }
 
 
-def test_a_follower_behind_the_log_receives_what_the_others_have() -> None:
-    nodes, leader, follower = behind()
-    nodes.join_again(follower)
+def test_a_follower_behind_the_compacted_log_catches_up_with_a_snapshot() -> None:
+    nodes, leader, follower = lagging_follower()
+    nodes.reconnect(follower)
     nodes.pass_ms(3_000)
     assert nodes.requests_sent(SnapshotChunkRequest)
     assert values(nodes, follower) == values(nodes, leader)
     mine, theirs = nodes.member(follower, b"k").state, nodes.member(leader, b"k").state
     assert (mine.applied, mine.time) == (theirs.applied, theirs.time)
     assert mine.generation == 1
-    assert any(note.event == "raft_snapshot_received" for note in nodes.events)
+    assert any(entry.event == "raft_snapshot_received" for entry in nodes.events)
     nodes.put(b"k", b"after", at=follower)
     assert nodes.value(b"k", at=follower) == b"after"
 
 
-def test_the_log_is_bounded_in_bytes_too() -> None:
+def test_the_log_is_also_limited_in_bytes() -> None:
     nodes = RaftNodes(config={"raft_log_bytes_max": 10_000})
     for i in range(60):
         nodes.put(b"k", b"x" * 1_000)
@@ -105,24 +97,24 @@ def test_the_log_is_bounded_in_bytes_too() -> None:
     assert nodes.value(b"k") == b"59"
 
 
-def test_the_generation_before_is_removed() -> None:
-    nodes, _, follower = behind()
+def test_the_previous_generation_is_deleted() -> None:
+    nodes, _, follower = lagging_follower()
     group = nodes.group_of(b"k")
-    nodes.join_again(follower)
+    nodes.reconnect(follower)
     nodes.pass_ms(3_000)
     left = [w for w in nodes.disks[follower].rows if w[:2] == (nodes.keyspace_id, group)]
     assert left == []
 
 
-def unused(nodes: RaftNodes, node_id: str) -> list[bytes]:
-    """Return the keys that lie in the generation that is not the state of b"k"'s group."""
+def unused_generation_keys(nodes: RaftNodes, node_id: str) -> list[bytes]:
+    """Return the keys in the unused generation of the group of b"k"."""
     group = nodes.member(node_id, b"k")
     place = data_keyspace(nodes.keyspace_id, group.state.generation + 1), group.id[1]
     return [where[2] for where in nodes.disks[node_id].rows if where[:2] == place]
 
 
-def test_nothing_is_left_of_a_snapshot_that_did_not_fit() -> None:
-    nodes, _, follower = behind()
+def test_the_chunks_of_a_snapshot_that_filled_the_disk_are_deleted() -> None:
+    nodes, _, follower = lagging_follower()
     seen: list[int] = []
 
     def fill(node_id: str, reply: object) -> object:
@@ -132,30 +124,30 @@ def test_nothing_is_left_of_a_snapshot_that_did_not_fit() -> None:
         return reply
 
     nodes.alter = fill
-    nodes.join_again(follower)
+    nodes.reconnect(follower)
     nodes.pass_ms(2_000)
-    assert seen == [1]  # of two pages
-    assert unused(nodes, follower) == []
+    assert seen == [1]  # Only the first of two chunks was fetched.
+    assert unused_generation_keys(nodes, follower) == []
 
 
-def test_what_a_crash_left_of_another_generation_is_removed_when_the_group_is_loaded() -> None:
+def test_an_unused_generation_left_by_a_crash_is_deleted_on_load() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
     nodes.pass_ms(200)
     group = nodes.member("n1", b"k").id[1]
     row = make_record(b"old", b"v", 0, 1, 1)
     nodes.disks["n1"].rows[data_keyspace(nodes.keyspace_id, 1), group, b"old"] = row
-    assert unused(nodes, "n1") == [b"old"]
+    assert unused_generation_keys(nodes, "n1") == [b"old"]
     nodes.restart("n1")
-    assert unused(nodes, "n1") == []
+    assert unused_generation_keys(nodes, "n1") == []
     assert values(nodes, "n1") == {b"k": b"v"}
 
 
-def test_a_member_that_dies_while_it_receives_is_as_it_was() -> None:
-    nodes, leader, follower = behind()
+def test_a_member_that_crashes_while_receiving_keeps_its_old_state() -> None:
+    nodes, leader, follower = lagging_follower()
     before = nodes.member(follower, b"k").state
     nodes.hold(leader, SnapshotChunkRequest)
-    nodes.join_again(follower)
+    nodes.reconnect(follower)
     nodes.pass_ms(1_000)
     assert nodes.held_requests[leader]
     nodes.cut_off(follower)
@@ -164,19 +156,19 @@ def test_a_member_that_dies_while_it_receives_is_as_it_was() -> None:
     assert (after.applied, after.generation) == (before.applied, before.generation)
     nodes.held_requests.pop(leader)
     nodes.held_kinds.pop(leader)
-    nodes.join_again(follower)
+    nodes.reconnect(follower)
     nodes.pass_ms(16_000)
     assert values(nodes, follower) == values(nodes, leader)
 
 
-def test_a_snapshot_of_many_pages_is_one_moment_while_writes_go_on() -> None:
-    nodes, leader, follower = behind()
+def test_a_snapshot_of_many_chunks_is_consistent_under_concurrent_writes() -> None:
+    nodes, leader, follower = lagging_follower()
     group = nodes.group_of(b"k")
     mine = [k for k in (b"key%d" % i for i in range(60_000)) if nodes.group_of(k) == group][:700]
     for start in range(0, len(mine), 100):
         part = mine[start : start + 100]
         nodes.request(PutRequest("default", part, [b"v"] * len(part)), leader)
-    nodes.join_again(follower)
+    nodes.reconnect(follower)
     for i in range(300):
         nodes.pass_ms(10)
         nodes.put(mine[i], b"new%d" % i, at=leader)
@@ -185,15 +177,15 @@ def test_a_snapshot_of_many_pages_is_one_moment_while_writes_go_on() -> None:
     assert values(nodes, follower) == values(nodes, leader)
 
 
-def test_states_as_rows_are_what_they_were() -> None:
+def test_a_group_state_survives_encoding_as_a_row() -> None:
     nodes = RaftNodes()
     state = nodes.member("n1", b"k").state
     assert state_from_row(state_to_row(state)) == state
 
 
-def test_an_offer_is_ignored_while_another_one_becomes_the_state() -> None:
+def test_a_snapshot_is_ignored_while_another_one_is_being_installed() -> None:
     nodes = RaftNodes()
-    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, follower = nodes.leader(b"k"), nodes.followers(b"k")[0]
     group = nodes.member(follower, b"k")
     member = group.raft.member
     data = create_snapshot(group.state, 1).data
@@ -209,9 +201,9 @@ def test_an_offer_is_ignored_while_another_one_becomes_the_state() -> None:
     assert node.take_effects() != []
 
 
-def test_the_offer_of_a_later_leader_replaces_one_of_more() -> None:
+def test_a_newer_leaders_snapshot_replaces_one_with_a_higher_index() -> None:
     nodes = RaftNodes()
-    leader, (follower, later) = nodes.leader(b"k"), nodes.others(b"k")
+    leader, (follower, later) = nodes.leader(b"k"), nodes.followers(b"k")
     group = nodes.member(follower, b"k")
     state, member = group.state, group.raft.member
     nodes.hold(leader, SnapshotChunkRequest)
@@ -230,8 +222,8 @@ def test_the_offer_of_a_later_leader_replaces_one_of_more() -> None:
     assert nodes.requests_sent(SnapshotChunkRequest) == [(follower, leader), (follower, later)]
 
 
-def test_nothing_is_left_of_a_snapshot_whose_leader_was_replaced_meanwhile() -> None:
-    nodes, _, follower = behind()
+def test_the_chunks_are_deleted_if_the_leader_changes_during_the_transfer() -> None:
+    nodes, _, follower = lagging_follower()
     seen: list[SnapshotChunkResponse] = []
 
     def replace_leader(node_id: str, reply: object) -> object:
@@ -241,15 +233,15 @@ def test_nothing_is_left_of_a_snapshot_whose_leader_was_replaced_meanwhile() -> 
         return reply
 
     nodes.alter = replace_leader
-    nodes.join_again(follower)
+    nodes.reconnect(follower)
     while not (seen and seen[-1].last):
         nodes.pass_ms(10)
-    assert unused(nodes, follower) == []
-    assert not received(nodes)
+    assert unused_generation_keys(nodes, follower) == []
+    assert not snapshot_received(nodes)
 
 
 class SlowDisk(RaftNodes):
-    """Nodes one of which (`slow`) needs 200 ms for every page of a snapshot."""
+    """A cluster in which the node `slow` takes 200 ms to write each snapshot chunk."""
 
     def __init__(self, **settings: object) -> None:
         self.slow = ""
@@ -261,8 +253,8 @@ class SlowDisk(RaftNodes):
         if node_id != self.slow or not isinstance(effect, SendRequest) or effect.to != STORE:
             super()._perform(node_id, effect)
             return
-        took_ms = 200 if isinstance(effect.message, MergeRecords) else 1
-        self._free_ms = max(self._free_ms, self.now.mono_ms) + took_ms
+        duration_ms = 200 if isinstance(effect.message, MergeRecords) else 1
+        self._free_ms = max(self._free_ms, self.now.mono_ms) + duration_ms
         self._queue.append((self._free_ms, effect))
 
     def run(self) -> None:
@@ -271,37 +263,37 @@ class SlowDisk(RaftNodes):
         super().run()
 
 
-def received(nodes: RaftNodes) -> bool:
-    return any(note.event == "raft_snapshot_received" for note in nodes.events)
+def snapshot_received(nodes: RaftNodes) -> bool:
+    return any(entry.event == "raft_snapshot_received" for entry in nodes.events)
 
 
-def test_a_snapshot_is_finished_on_a_slow_disk_while_writes_go_on() -> None:
+def test_a_snapshot_finishes_on_a_slow_disk_under_concurrent_writes() -> None:
     nodes = SlowDisk(groups=1, config={**SMALL, "raft_page_rows": 50})
-    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, follower = nodes.leader(b"k"), nodes.followers(b"k")[0]
     nodes.cut_off(follower)
     for i in range(200):
         nodes.put(b"%d" % i, b"v", at=leader)
-    nodes.join_again(follower)
+    nodes.reconnect(follower)
     nodes.slow = follower
     for i in range(500):
         nodes.submit(PutRequest("default", [b"%d" % (i % 200)], [b"w"]), leader)
         nodes.pass_ms(10)
-        if received(nodes):
+        if snapshot_received(nodes):
             return
     raise AssertionError
 
 
-def test_a_full_disk_takes_neither_entries_nor_snapshots_until_it_has_room() -> None:
-    nodes, leader, follower = behind()
+def test_a_full_disk_accepts_neither_entries_nor_snapshots_until_it_has_space() -> None:
+    nodes, leader, follower = lagging_follower()
     term = nodes.member(leader, b"k").raft.member.term
     nodes.nodes[follower].set_disk_usage(DiskUsage.ALMOST_FULL)
-    nodes.join_again(follower)
+    nodes.reconnect(follower)
     nodes.pass_ms(2_000)
-    assert not received(nodes)
+    assert not snapshot_received(nodes)
     nodes.nodes[follower].set_disk_usage(DiskUsage.NORMAL)
-    for _ in range(60):  # until the leader gives the first offer up
+    for _ in range(60):  # Wait until the leader abandons the first snapshot.
         nodes.pass_ms(1_000)
-    assert received(nodes)
+    assert snapshot_received(nodes)
     nodes.nodes[follower].set_disk_usage(DiskUsage.ALMOST_FULL)
     nodes.put(b"k", b"later", at=leader)
     nodes.pass_ms(500)
@@ -313,10 +305,10 @@ def test_a_full_disk_takes_neither_entries_nor_snapshots_until_it_has_room() -> 
     assert nodes.member(leader, b"k").raft.member.term == term
 
 
-def offered() -> tuple[RaftNodes, str, str, SnapshotChunkRequest]:
+def start_snapshot() -> tuple[RaftNodes, str, str, SnapshotChunkRequest]:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
-    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, follower = nodes.leader(b"k"), nodes.followers(b"k")[0]
     group = nodes.member(leader, b"k")
     member = next(m for m, node in group.nodes.items() if node == follower)
     group.outgoing_snapshots[member] = OutgoingSnapshot(
@@ -333,8 +325,8 @@ def fetch(nodes: RaftNodes, at: str, sender: str, message: SnapshotChunkRequest)
     return reply
 
 
-def test_pages_come_in_order_and_the_last_one_again() -> None:
-    nodes, leader, follower, first = offered()
+def test_chunks_are_served_in_order_and_only_the_last_can_be_repeated() -> None:
+    nodes, leader, follower, first = start_snapshot()
     page = fetch(nodes, leader, follower, first)
     assert isinstance(page, SnapshotChunkResponse)
     assert [record.key for record in page.records] == [b"k"]
@@ -347,12 +339,12 @@ def test_pages_come_in_order_and_the_last_one_again() -> None:
     assert fetch(nodes, leader, follower, first) == SNAPSHOT_GONE
 
 
-def test_a_page_that_is_asked_for_twice_at_once_is_read_once() -> None:
-    nodes, leader, follower, first = offered()
+def test_a_chunk_that_is_requested_twice_concurrently_is_read_once() -> None:
+    nodes, leader, follower, first = start_snapshot()
     fetch(nodes, leader, follower, first)
     sessions = SnapshotChunkRequest(first.keyspace, first.group, first.index, 1)
     replies: list[object] = []
-    nodes.put(b"k", b"w", at=leader)  # what was before is kept for the snapshot, and given once
+    nodes.put(b"k", b"w", at=leader)  # The old row is saved for the snapshot, and sent once.
     for _ in range(2):
         nodes.nodes[leader].raft.handle(follower, sessions, replies.append)
     nodes.run()
@@ -360,8 +352,8 @@ def test_a_page_that_is_asked_for_twice_at_once_is_read_once() -> None:
     assert replies[0] == replies[1]
 
 
-def test_nobody_else_and_no_other_snapshot_is_served() -> None:
-    nodes, leader, follower, first = offered()
+def test_chunks_are_served_only_to_the_recipient_and_for_the_right_index() -> None:
+    nodes, leader, follower, first = start_snapshot()
     other = next(n for n in nodes.nodes if n not in (leader, follower))
     assert fetch(nodes, leader, other, first) == SNAPSHOT_GONE
     assert fetch(nodes, leader, "n9", first) == SNAPSHOT_GONE
@@ -369,29 +361,29 @@ def test_nobody_else_and_no_other_snapshot_is_served() -> None:
     assert fetch(nodes, leader, follower, wrong) == SNAPSHOT_GONE
 
 
-def test_a_damaged_row_is_not_passed_on() -> None:
-    nodes, leader, follower, first = offered()
+def test_a_corrupt_row_is_not_sent() -> None:
+    nodes, leader, follower, first = start_snapshot()
     nodes.corrupt_row(leader, b"k")
     assert fetch(nodes, leader, follower, first) == SNAPSHOT_GONE
     assert nodes.member(leader, b"k").outgoing_snapshots == {}
     assert not nodes.member(leader, b"k").paused
 
 
-def test_a_leader_with_a_damaged_row_lets_another_one_send_the_snapshot() -> None:
+def test_a_leader_with_a_corrupt_row_lets_another_member_send_the_snapshot() -> None:
     nodes = RaftNodes(groups=1)
     nodes.put(b"k", b"v")
     nodes.pass_ms(3_000)
-    leader, lost = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, lost = nodes.leader(b"k"), nodes.followers(b"k")[0]
     nodes.corrupt_row(leader, b"k")
     wipe(nodes, lost)
-    until_back(nodes, lost)
+    wait_until_voter(nodes, lost)
 
 
-def test_leaders_that_all_have_damaged_rows_do_not_hand_over_again_and_again() -> None:
+def test_transfers_are_rate_limited_if_all_members_have_corrupt_rows() -> None:
     nodes = RaftNodes(groups=1)
     nodes.put(b"k", b"v")
     nodes.pass_ms(3_000)
-    leader, (lost, other) = nodes.leader(b"k"), nodes.others(b"k")
+    leader, (lost, other) = nodes.leader(b"k"), nodes.followers(b"k")
     for name in (leader, other):
         nodes.corrupt_row(name, b"k")
     term = nodes.member(leader, b"k").raft.member.term
@@ -401,15 +393,15 @@ def test_leaders_that_all_have_damaged_rows_do_not_hand_over_again_and_again() -
     nodes.put(b"other", b"v", at=leader)
 
 
-def test_the_group_goes_on_after_a_page() -> None:
-    nodes, leader, follower, first = offered()
+def test_the_group_resumes_after_a_chunk_is_read() -> None:
+    nodes, leader, follower, first = start_snapshot()
     fetch(nodes, leader, follower, first)
     nodes.put(b"k", b"w", at=leader)
     assert nodes.value(b"k", at=follower) == b"w"
 
 
-def test_what_is_kept_for_all_snapshots_of_a_node_is_bounded() -> None:
-    nodes, leader, _, _ = offered()
+def test_the_memory_of_all_snapshots_of_a_node_is_limited() -> None:
+    nodes, leader, _, _ = start_snapshot()
     group = nodes.member(leader, b"k")
     ((member, offer),) = group.outgoing_snapshots.items()
     nodes.put(b"k", b"w" * 1_000, at=leader)
@@ -429,11 +421,11 @@ def test_what_is_kept_for_all_snapshots_of_a_node_is_bounded() -> None:
     assert other.outgoing_snapshots
 
 
-def test_the_next_page_is_read_before_it_is_asked_for_and_shows_the_same_moment() -> None:
-    nodes, leader, follower, first = offered()
+def test_the_next_chunk_is_prefetched_and_is_consistent() -> None:
+    nodes, leader, follower, first = start_snapshot()
     nodes.sent.clear()
     fetch(nodes, leader, follower, first)
-    scans = [a.message for who, a in nodes.sent if who == leader and a.to == STORE]
+    scans = [a.message for source, a in nodes.sent if source == leader and a.to == STORE]
     assert sum(isinstance(scan, ScanRecords) for scan in scans) == 2
     nodes.put(b"other", b"w", at=leader)
     nodes.sent.clear()

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.multiraft.startup`: a member comes back as it was, or not at all."""
+"""Tests for loading groups: a member restarts with all its state, or does not start."""
 
 from collections import deque
 
@@ -18,7 +18,7 @@ from tests.node.topology.test_changes import changed_of
 from tests.support.raft_cluster import RaftNodes
 
 
-def test_term_vote_and_log_come_back_from_disk() -> None:
+def test_term_vote_and_log_are_loaded_from_disk() -> None:
     nodes = RaftNodes()
     for i in range(10):
         nodes.put(b"k", b"%d" % i)
@@ -31,23 +31,23 @@ def test_term_vote_and_log_come_back_from_disk() -> None:
     assert entries[0] == entries[1]
 
 
-def test_a_member_whose_log_or_state_is_damaged_stays_out() -> None:
+def test_a_member_with_a_corrupt_log_or_state_is_not_started() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
     group = nodes.group_of(b"k")
     for place in (state_keyspace(nodes.keyspace_id), log_keyspace(nodes.keyspace_id)):
         rows = nodes.disks["n3"].rows
         where = next(w for w in rows if w[0] == place and w[1] == group)
-        whole = rows[where]
-        assert isinstance(whole, Record)
-        rows[where] = replace(whole, checksum=whole.checksum ^ 1)
+        intact = rows[where]
+        assert isinstance(intact, Record)
+        rows[where] = replace(intact, checksum=intact.checksum ^ 1)
         nodes.restart("n3")
         assert (nodes.keyspace_id, group) not in nodes.nodes["n3"].raft.host.groups
         assert nodes.value(b"k", at="n3") == b"v"
-        rows[where] = whole
+        rows[where] = intact
 
 
-def test_a_missing_entry_is_damage() -> None:
+def test_a_member_with_a_missing_log_entry_is_not_started() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
     group = nodes.group_of(b"k")
@@ -58,34 +58,34 @@ def test_a_missing_entry_is_damage() -> None:
     assert (nodes.keyspace_id, group) not in nodes.nodes["n3"].raft.host.groups
 
 
-def test_members_of_different_keyspaces_are_different() -> None:
+def test_member_ids_differ_between_keyspaces_and_nodes() -> None:
     assert len({member_id(k, n) for k in (1, 2) for n in ("n1", "n2")}) == 4
     assert STATE_KEY
 
 
-def test_who_forgot_while_its_groups_were_being_loaded_is_nobody_in_its_next_life() -> None:
+def test_data_loss_detected_during_loading_still_stops_the_members_after_a_restart() -> None:
     nodes = RaftNodes(groups=1)
     nodes.put(b"k", b"v")
     nodes.pass_ms(1_500)
     image = copy_of(nodes.disks["n3"])
     nodes.put(b"k", b"w")
-    nodes.pass_ms(1_500)  # what is remembered of peers is on disk
+    nodes.pass_ms(1_500)  # Wait until the peers' progress is persisted.
     nodes.disks["n3"] = image
     nodes.hold_disk("n3")
     nodes.nodes["n3"] = nodes.start("n3", starts=2)
-    for _ in range(20):  # it writes, and no read of its disk ends
+    for _ in range(20):  # Its disk completes writes but no reads.
         nodes.pass_ms(10)
-        asks, nodes.held_disks["n3"] = nodes.held_disks["n3"], deque()
-        for ask in asks:
-            if not isinstance(ask.message, ReadRecords | ScanRecords):
-                nodes._serve("n3", ask)
+        requests, nodes.held_disks["n3"] = nodes.held_disks["n3"], deque()
+        for request in requests:
+            if not isinstance(request.message, ReadRecords | ScanRecords):
+                nodes._serve("n3", request)
     assert metadata.LOST_RUNS in image.metadata
     nodes.cut_off("n3")
     nodes.restart("n3", starts=3)
     assert not nodes.nodes["n3"].raft.host.groups
 
 
-def test_who_forgot_founds_no_group_that_it_may_have_known() -> None:
+def test_a_node_that_lost_data_does_not_bootstrap_a_group_that_it_may_have_joined() -> None:
     nodes = RaftNodes(groups=1)
     nodes.pass_ms(1_500)
     image = copy_of(nodes.disks["n3"])
@@ -97,12 +97,12 @@ def test_who_forgot_founds_no_group_that_it_may_have_known() -> None:
         nodes.failing[peer, FetchLayoutRequest] = FailureReason.CONNECTION_LOST
     nodes.restart("n3")
     nodes.pass_ms(500)
-    nodes.restart("n3", starts=3)  # in this life nobody tells it again that it has forgotten
+    nodes.restart("n3", starts=3)  # No peer reports the data loss again in this run.
     nodes.failing.clear()
     while nodes.nodes["n3"].layout.keyspace("later") is None:
         nodes.pass_ms(10)
-    consensus = nodes.nodes["n3"].raft.host
-    assert (keyspace_id, 0) in consensus.stopped
+    host = nodes.nodes["n3"].raft.host
+    assert (keyspace_id, 0) in host.stopped
     nodes.pass_ms(10_000)
-    mine = consensus.groups[keyspace_id, 0].raft.member.id
-    assert mine != member_id(keyspace_id, "n3")
+    own_id = host.groups[keyspace_id, 0].raft.member.id
+    assert own_id != member_id(keyspace_id, "n3")

@@ -1,8 +1,4 @@
-"""Claims about `dynakv.node.multiraft.transport`: who is told what, and what a lost frame means.
-
-Claims about `dynakv.node.multiraft.transport`: whoever lost its directory does not vote in its
-name.
-"""
+"""Tests for sending Raft messages, and for rejecting peers that lost their data directory."""
 
 from dynakv.core.raft.messages import Entry, Message, MessageType
 from dynakv.core.raft.tracker import ProgressState
@@ -18,9 +14,9 @@ from tests.support.cluster import Disk
 from tests.support.raft_cluster import RaftNodes
 
 
-def test_a_leader_stops_sending_ahead_to_a_peer_that_hears_nothing() -> None:
+def test_a_leader_stops_pipelining_to_an_unreachable_peer() -> None:
     nodes = RaftNodes()
-    leader, lost = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, lost = nodes.leader(b"k"), nodes.followers(b"k")[0]
     nodes.put(b"k", b"v")
     group = nodes.member(leader, b"k")
     (member,) = [m for m, node in group.nodes.items() if node == lost]
@@ -34,14 +30,14 @@ def test_a_leader_stops_sending_ahead_to_a_peer_that_hears_nothing() -> None:
     assert group.raft.member.tracker.progress[member].match == group.raft.member.log.last
 
 
-def test_a_snapshot_that_is_being_fetched_is_not_offered_anew_when_an_answer_is_lost() -> None:
+def test_a_lost_response_does_not_restart_a_snapshot_that_is_being_fetched() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
-    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    leader, follower = nodes.leader(b"k"), nodes.followers(b"k")[0]
     group = nodes.member(leader, b"k")
     member = next(m for m, node in group.nodes.items() if node == follower)
     progress = group.raft.member.tracker.progress[member]
-    frames = RaftTransport(
+    transport = RaftTransport(
         nodes.nodes[leader].context.runtime,
         nodes.nodes[leader].context.store,
         nodes.nodes[leader].context.config,
@@ -49,27 +45,27 @@ def test_a_snapshot_that_is_being_fetched_is_not_offered_anew_when_an_answer_is_
         lambda _: None,
         lambda *_: None,
     )
-    for pages, flow in ((0, ProgressState.PROBE), (1, ProgressState.SNAPSHOT)):
+    for chunks, state in ((0, ProgressState.PROBE), (1, ProgressState.SNAPSHOT)):
         progress.become_snapshot(group.state.applied)
         group.outgoing_snapshots[member] = OutgoingSnapshot(group.state.applied, 0, 0, 0)
-        group.outgoing_snapshots[member].chunks_sent = pages
+        group.outgoing_snapshots[member].chunks_sent = chunks
         message = Message(MessageType.SNAPSHOT, member, group.raft.member.id)
-        frames.send(group, (message,))
-        frames.flush()
-        ask = nodes.nodes[leader].context.runtime.effects.pop()
-        assert isinstance(ask, SendRequest)
+        transport.send(group, (message,))
+        transport.flush()
+        request = nodes.nodes[leader].context.runtime.effects.pop()
+        assert isinstance(request, SendRequest)
         nodes.nodes[leader].context.peers.handle_response(
-            ask.call_id, PeerFailure(FailureReason.CONNECTION_LOST)
+            request.call_id, PeerFailure(FailureReason.CONNECTION_LOST)
         )
-        assert progress.state is flow
+        assert progress.state is state
 
 
-def test_heartbeats_do_not_travel_with_many_bytes_of_another_group() -> None:
+def test_heartbeats_are_not_batched_with_large_appends_of_another_group() -> None:
     nodes = RaftNodes()
     node = nodes.nodes[nodes.leader(b"k")]
     ctx, groups = node.context, node.raft.host.groups
     full, calm = list(groups.values())[:2]
-    frames = RaftTransport(
+    transport = RaftTransport(
         ctx.runtime, ctx.store, ctx.config, groups, lambda _: None, lambda *_: None
     )
     for size, steps in (
@@ -81,30 +77,30 @@ def test_heartbeats_do_not_travel_with_many_bytes_of_another_group() -> None:
             (calm, MessageType.HEARTBEAT),
             (full, MessageType.HEARTBEAT),
         ):
-            to = next(m for m, peer in group.nodes.items() if peer == nodes.others(b"k")[0])
+            to = next(m for m, peer in group.nodes.items() if peer == nodes.followers(b"k")[0])
             entries = (Entry(1, 1, data=bytes(size)),) if kind is MessageType.APPEND else ()
-            frames.send(group, (Message(kind, to, entries=entries),))
+            transport.send(group, (Message(kind, to, entries=entries),))
         ctx.runtime.effects.clear()
-        frames.flush()
+        transport.flush()
         sent = [effect.message for effect in ctx.runtime.effects if isinstance(effect, SendRequest)]
         assert [
             [m.kind for m in s.messages] for s in sent if isinstance(s, RaftBatchRequest)
         ] == steps
 
 
-def test_everybody_is_told_that_a_group_sleeps() -> None:
+def test_all_followers_are_notified_when_a_group_quiesces() -> None:
     nodes = RaftNodes()
     nodes.pass_ms(10_000)
-    told = [a.message for _, a in nodes.sent if isinstance(a.message, RaftBatchRequest)]
-    slept = {
+    batches = [a.message for _, a in nodes.sent if isinstance(a.message, RaftBatchRequest)]
+    quiesced = {
         (to.to, where[:2])
         for _, to in nodes.sent
         if isinstance(to.message, RaftBatchRequest)
         for where in to.message.quiesced
     }
-    assert told
+    assert batches
     groups = len(nodes.nodes["n1"].raft.host.groups)
-    assert len(slept) == 2 * groups
+    assert len(quiesced) == 2 * groups
 
 
 def test_peers_are_bound_durably() -> None:
@@ -115,16 +111,16 @@ def test_peers_are_bound_durably() -> None:
         assert len(bound) == len(nodes.nodes) - 1, node_id
 
 
-def test_a_node_that_comes_back_empty_is_no_member_and_nothing_is_lost() -> None:
+def test_a_node_that_returns_empty_is_not_a_member_and_no_write_is_lost() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
     nodes.disks["n3"] = Disk()
     nodes.incarnations["n3"] = 77
     nodes.hold("n1", RaftJoinRequest)
-    nodes.hold("n2", RaftJoinRequest)  # so it stays out, for as long as this test takes
+    nodes.hold("n2", RaftJoinRequest)  # This keeps n3 from rejoining during the test.
     nodes.restart("n3", starts=1)
     nodes.pass_ms(4_000)
-    assert any(note.event == "data_loss_detected" for note in nodes.events)
+    assert any(entry.event == "data_loss_detected" for entry in nodes.events)
     leader = nodes.leader(b"k")
     assert leader != "n3"
     assert nodes.value(b"k", at="n3") == b"v"
@@ -132,36 +128,36 @@ def test_a_node_that_comes_back_empty_is_no_member_and_nothing_is_lost() -> None
     other = next(n for n in ("n1", "n2") if n != leader)
     nodes.cut_off(other)
     nodes.pass_ms(5_000)
-    # The empty node does not stand in for the member that it was: no majority is left.
+    # The empty node does not count as its old member, so the leader has no majority.
     assert not nodes.member(leader, b"k").is_leader
     where = (nodes.keyspace_id, nodes.group_of(b"k"))
     assert where in nodes.nodes["n3"].raft.host.stopped
 
 
-def test_what_a_peer_says_before_it_is_bound_waits_for_that() -> None:
+def test_a_batch_from_an_unexpected_incarnation_is_still_acknowledged() -> None:
     nodes = RaftNodes()
-    consensus = nodes.nodes["n1"].raft.host
+    host = nodes.nodes["n1"].raft.host
     replies: list[object] = []
     sender = member_id(nodes.keyspace_id, "n2")
     message = Message(MessageType.HEARTBEAT, sender=sender, term=9)
-    step = RaftBatchRequest([nodes.keyspace_id], [0], [message], [], 5)
-    consensus.handle_batch("n2", step, replies.append)
+    batch = RaftBatchRequest([nodes.keyspace_id], [0], [message], [], 5)
+    host.handle_batch("n2", batch, replies.append)
     assert len(replies) == 1
 
 
-def test_who_says_the_impossible_is_reported_once_and_not_believed() -> None:
+def test_an_invalid_message_is_ignored_and_logged_once() -> None:
     nodes = RaftNodes()
     leader = nodes.leader(b"k")
-    follower = nodes.others(b"k")[0]
+    follower = nodes.followers(b"k")[0]
     group = nodes.member(leader, b"k")
     member, sender = group.raft.member, nodes.member(follower, b"k").raft.member.id
     more = Message(
         MessageType.APPEND_RESPONSE, member.id, sender, member.term, index=member.log.last + 1
     )
-    step = RaftBatchRequest([group.id[0]], [group.id[1]], [more], [], int(follower[1:]) * 1_000)
+    batch = RaftBatchRequest([group.id[0]], [group.id[1]], [more], [], int(follower[1:]) * 1_000)
     for _ in range(2):
-        nodes.nodes[leader].raft.host.handle_batch(follower, step, lambda _: None)
+        nodes.nodes[leader].raft.host.handle_batch(follower, batch, lambda _: None)
     nodes.run()
-    said = [note.fields for note in nodes.events if note.event == "raft_invalid_message"]
-    assert said == [{"peer": follower}]
+    logged = [entry.fields for entry in nodes.events if entry.event == "raft_invalid_message"]
+    assert logged == [{"peer": follower}]
     assert member.tracker.progress[sender].match <= member.log.last

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.topology.changes`: a change is whole, durable everywhere, or not there."""
+"""Tests that a layout change is atomic, and durable on all members before it succeeds."""
 
 from collections import deque
 from random import Random
@@ -49,8 +49,8 @@ def epochs(cluster: Cluster) -> list[int]:
     return [cluster.nodes[node].layout.epoch for node in NODES]
 
 
-def agreed(cluster: Cluster) -> Layout:
-    """Return the layout that all nodes have in force and on disk."""
+def agreed_layout(cluster: Cluster) -> Layout:
+    """Assert that all nodes have applied and persisted the same layout, and return it."""
     layout = cluster.nodes["n1"].layout
     for node in NODES:
         assert cluster.nodes[node].layout == layout
@@ -58,8 +58,8 @@ def agreed(cluster: Cluster) -> Layout:
     return layout
 
 
-def holders(cluster: Cluster, key: bytes) -> list[str]:
-    """Return the nodes whose disk has a row of that key in any keyspace."""
+def nodes_with_key(cluster: Cluster, key: bytes) -> list[str]:
+    """Return the nodes that store a row with this key in any keyspace."""
     return [n for n, disk in cluster.disks.items() if any(w[2] == key for w in disk.rows)]
 
 
@@ -68,10 +68,10 @@ def names(layout: Layout) -> list[str]:
 
 
 @pytest.mark.parametrize("at", NODES)
-def test_any_node_takes_a_change_and_answers_when_all_have_it_on_disk(at: str) -> None:
+def test_any_node_accepts_a_change_and_responds_when_all_have_persisted_it(at: str) -> None:
     cluster = led_by_n1()
     changed = changed_of(cluster.request(create(), at))
-    layout = agreed(cluster)
+    layout = agreed_layout(cluster)
     assert changed.epoch == layout.epoch == 2
     keyspace = layout.keyspace("x")
     assert keyspace is not None
@@ -85,7 +85,7 @@ def test_any_node_takes_a_change_and_answers_when_all_have_it_on_disk(at: str) -
 
 
 @pytest.mark.parametrize("slow", NODES)
-def test_nothing_is_answered_before_every_disk_has_the_layout(slow: str) -> None:
+def test_there_is_no_response_before_every_disk_has_the_layout(slow: str) -> None:
     cluster = led_by_n1()
     cluster.hold_disk(slow)
     call = cluster.submit(create(), "n2")
@@ -94,24 +94,25 @@ def test_nothing_is_answered_before_every_disk_has_the_layout(slow: str) -> None
     assert cluster.nodes[slow].layout.epoch == 1
     cluster.release_disk(slow)
     assert changed_of(cluster.responses_to(call)).epoch == 2
-    agreed(cluster)
+    agreed_layout(cluster)
 
 
-def test_no_member_sees_a_layout_that_its_maker_may_forget() -> None:
+def test_the_meta_leader_pushes_no_layout_before_it_is_durable() -> None:
     cluster = led_by_n1()
     cluster.hold_disk("n1")
     cluster.submit(create(), "n1")
     cluster.run()
     assert cluster.requests_sent(PushLayoutRequest) == []
-    cluster.restart("n1")  # its disk had not done it yet
+    cluster.restart("n1")  # The write had not reached its disk.
     cluster.pass_ms(2_000)
     cluster.pass_ms(3_000)
-    before = names(agreed(cluster))  # the followers have the entry, so it is committed after all
+    # The followers have the entry, so it is committed anyway.
+    before = names(agreed_layout(cluster))
     changed_of(cluster.request(create("y"), "n1"))
-    assert names(agreed(cluster)) == [*before, "y"] == ["default", "x", "y"]
+    assert names(agreed_layout(cluster)) == [*before, "y"] == ["default", "x", "y"]
 
 
-def test_a_crash_of_the_maker_behind_its_own_disk_is_finished_on_its_return() -> None:
+def test_a_change_completes_after_the_meta_leader_crashes_before_pushing_it() -> None:
     cluster = led_by_n1()
     cluster.hold("n2", PushLayoutRequest)
     cluster.hold("n3", PushLayoutRequest)
@@ -120,11 +121,11 @@ def test_a_crash_of_the_maker_behind_its_own_disk_is_finished_on_its_return() ->
     cluster.run()
     assert epochs(cluster) == [2, 1, 1]
     cluster.failing.clear()
-    cluster.held_requests.clear()  # what it had sent is lost with it
+    cluster.held_requests.clear()  # Its messages are lost in the crash.
     cluster.restart("n1")
     cluster.pass_ms(2_000)
-    assert agreed(cluster).epoch == 2
-    assert names(agreed(cluster)) == ["default", "x"]
+    assert agreed_layout(cluster).epoch == 2
+    assert names(agreed_layout(cluster)) == ["default", "x"]
 
 
 def test_a_member_that_crashed_before_it_confirmed_is_brought_up_to_date() -> None:
@@ -134,76 +135,76 @@ def test_a_member_that_crashed_before_it_confirmed_is_brought_up_to_date() -> No
     cluster.run()
     cluster.restart("n3")
     cluster.pass_ms(1_500)
-    assert agreed(cluster).epoch == 2
+    assert agreed_layout(cluster).epoch == 2
     assert changed_of(cluster.responses_to(call)).epoch == 2
 
 
-def test_layouts_and_epochs_survive_restarts_of_all() -> None:
+def test_layouts_and_epochs_survive_a_restart_of_all_nodes() -> None:
     cluster = led_by_n1()
     changed_of(cluster.request(create(), "n3"))
     for node in NODES:
         cluster.restart(node)
     cluster.pass_ms(200)
-    assert agreed(cluster).epoch == 2
+    assert agreed_layout(cluster).epoch == 2
     put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n2"))
 
 
-def refused(cluster: Cluster, change: KeyspaceChange, at: str = "n1") -> Failure:
+def failure_of_change(cluster: Cluster, change: KeyspaceChange, at: str = "n1") -> Failure:
     return failure_of(cluster.request(change, at))
 
 
-def test_bad_input_is_named_even_while_a_member_is_down() -> None:
+def test_invalid_settings_are_reported_even_while_a_member_is_down() -> None:
     cluster = led_by_n1()
     cluster.unreachable.add("n3")
     cluster.pass_ms(1_200)
-    failure = refused(cluster, create(replicas=0), "n2")
+    failure = failure_of_change(cluster, create(replicas=0), "n2")
     assert (failure.kind, failure.reason) == (
         ErrorKind.INVALID,
         "replicas must be between 1 and 16, not 0",
     )
 
 
-def test_without_the_member_that_makes_changes_nothing_is_done() -> None:
+def test_a_change_is_unavailable_if_the_meta_leader_is_unreachable() -> None:
     cluster = led_by_n1()
     cluster.failing["n1", ProposeLayoutRequest] = FailureReason.UNREACHABLE
-    failure = refused(cluster, create(), "n2")
+    failure = failure_of_change(cluster, create(), "n2")
     assert failure.kind is ErrorKind.UNAVAILABLE
-    assert "member n1, which makes the layouts, is down" in failure.reason
+    assert "the meta leader, node n1, is down" in failure.reason
 
 
-def test_a_deadline_that_passes_leaves_an_unknown_outcome_and_the_change_goes_on() -> None:
+def test_a_change_that_times_out_has_an_unknown_outcome_and_continues() -> None:
     cluster = led_by_n1()
     cluster.hold_disk("n3")
     call = cluster.submit(CreateKeyspace(KeyspaceSettings("x"), timeout_ms=1_000), "n2")
     cluster.pass_ms(1_200)
     failure = failure_of(cluster.responses_to(call))
     assert failure.kind is ErrorKind.UNKNOWN
-    assert "layout epoch 2 is made, and not confirmed by n3 yet" in failure.reason
-    failure = refused(cluster, create("y"))
+    assert "layout epoch 2 was created, but is not confirmed by n3 yet" in failure.reason
+    failure = failure_of_change(cluster, create("y"))
     assert failure.kind is ErrorKind.UNAVAILABLE
-    assert "member n3 has layout epoch 1, not 2 yet" in failure.reason
+    assert "member n3 has layout epoch 1 and has not fetched epoch 2 yet" in failure.reason
     cluster.release_disk("n3")
     cluster.pass_ms(1_200)
-    assert names(agreed(cluster)) == ["default", "x"]
+    assert names(agreed_layout(cluster)) == ["default", "x"]
 
 
-def test_an_answer_lost_on_the_way_is_an_unknown_outcome() -> None:
+def test_a_lost_response_is_an_unknown_outcome() -> None:
     cluster = led_by_n1()
     cluster.failing["n1", ProposeLayoutRequest] = FailureReason.CONNECTION_LOST
-    assert refused(cluster, create(), "n2").kind is ErrorKind.UNKNOWN
+    assert failure_of_change(cluster, create(), "n2").kind is ErrorKind.UNKNOWN
 
 
-def test_changes_asked_for_at_once_are_made_one_after_the_other() -> None:
+def test_concurrent_changes_are_applied_one_at_a_time() -> None:
     cluster = led_by_n1()
     calls = [cluster.submit(create(f"k{i}"), NODES[i % 3]) for i in range(6)]
     cluster.run()
     assert sorted(changed_of(cluster.responses_to(call)).epoch for call in calls) == list(
         range(2, 8)
     )
-    assert len(agreed(cluster).keyspaces) == 7
+    assert len(agreed_layout(cluster).keyspaces) == 7
 
 
-def test_only_one_of_two_changes_for_the_same_epoch_is_made() -> None:
+def test_only_one_of_two_changes_for_the_same_epoch_is_applied() -> None:
     cluster = led_by_n1()
     settings = [KeyspaceSettings(name, groups=16) for name in ("a", "b")]
     calls = [cluster.submit(CreateKeyspace(s, if_epoch=1), "n2") for s in settings]
@@ -211,10 +212,10 @@ def test_only_one_of_two_changes_for_the_same_epoch_is_made() -> None:
     kinds = [type(cluster.responses_to(call)[0]) for call in calls]
     assert kinds == [ChangeResponse, ErrorResponse]
     assert failure_of(cluster.responses_to(calls[1])).kind is ErrorKind.PRECONDITION
-    assert names(agreed(cluster)) == ["a", "default"]
+    assert names(agreed_layout(cluster)) == ["a", "default"]
 
 
-def test_more_changes_than_may_wait_are_refused_at_once() -> None:
+def test_changes_above_the_queue_limit_are_rejected_immediately() -> None:
     cluster = led_by_n1()
     cluster.hold_disk("n2")
     calls = [cluster.submit(create(f"k{i}"), "n1") for i in range(18)]
@@ -226,29 +227,30 @@ def test_more_changes_than_may_wait_are_refused_at_once() -> None:
     assert kinds == [ErrorKind.UNKNOWN] + [ErrorKind.UNAVAILABLE] * 16
 
 
-def test_a_recreated_keyspace_is_empty_and_the_old_rows_go() -> None:
+def test_a_recreated_keyspace_is_empty_and_the_old_rows_are_deleted() -> None:
     cluster = led_by_n1()
     changed_of(cluster.request(create(), "n2"))
     put_response_of(cluster.request(PutRequest("x", [b"k"], [b"old"]), "n3"))
     assert value_of(cluster.request(GetRequest("x", [b"k"]), "n1")) == b"old"
-    assert len(holders(cluster, b"k")) >= 2
+    assert len(nodes_with_key(cluster, b"k")) >= 2
     changed_of(cluster.request(DropKeyspace("x"), "n3"))
-    assert refused(cluster, DropKeyspace("x")).kind is ErrorKind.INVALID
+    assert failure_of_change(cluster, DropKeyspace("x")).kind is ErrorKind.INVALID
     assert failure_of(cluster.request(GetRequest("x", [b"k"]), "n2")).kind is ErrorKind.INVALID
     changed_of(cluster.request(create(), "n2"))
     for node in NODES:
         assert value_of(cluster.request(GetRequest("x", [b"k"]), node)) is None
     cluster.pass_ms(500)
-    assert holders(cluster, b"k") == []
+    assert nodes_with_key(cluster, b"k") == []
 
 
-def test_altering_is_in_force_at_once_and_on_every_node() -> None:
+def test_altered_settings_apply_immediately_on_every_node() -> None:
     cluster = led_by_n1()
     changed_of(
         cluster.request(AlterKeyspace("default", ConsistencyLevel.ALL, default_ttl_ms=60_000), "n2")
     )
     cluster.unreachable.add("n3")
-    assert failure_of(cluster.put(b"k", b"v")).kind is not ErrorKind.INVALID  # all are wanted now
+    # The default level is now ALL.
+    assert failure_of(cluster.put(b"k", b"v")).kind is not ErrorKind.INVALID
     cluster.unreachable.clear()
     cluster.pass_ms(1_200)
     put_response_of(cluster.put(b"k", b"v"))
@@ -275,7 +277,7 @@ def test_other_keyspaces_are_served_at_every_step_of_a_change() -> None:
             assert value_of(cluster.request(GetRequest("default", [b"k"]), node)) == b"v"
 
 
-def test_a_node_that_is_behind_refuses_an_unknown_keyspace_for_now_only() -> None:
+def test_a_node_with_an_old_layout_reports_an_unknown_keyspace_as_unavailable() -> None:
     cluster = led_by_n1()
     cluster.hold_disk("n3")
     cluster.submit(create(), "n1")
@@ -290,7 +292,7 @@ def test_a_node_that_is_behind_refuses_an_unknown_keyspace_for_now_only() -> Non
     )
 
 
-def test_a_node_that_was_just_started_refuses_an_unknown_keyspace_for_now_only() -> None:
+def test_a_node_that_just_started_reports_an_unknown_keyspace_as_unavailable() -> None:
     cluster = led_by_n1()
     cluster.unreachable |= set(NODES)
     cluster.restart("n3")
@@ -298,7 +300,7 @@ def test_a_node_that_was_just_started_refuses_an_unknown_keyspace_for_now_only()
     assert failure.kind is ErrorKind.UNAVAILABLE
 
 
-def test_replicas_that_do_not_know_a_keyspace_yet_leave_nothing_behind() -> None:
+def test_a_write_fails_while_the_other_replicas_do_not_know_the_keyspace() -> None:
     cluster = led_by_n1()
     cluster.hold("n2", PushLayoutRequest)
     cluster.hold("n3", PushLayoutRequest)
@@ -310,7 +312,7 @@ def test_replicas_that_do_not_know_a_keyspace_yet_leave_nothing_behind() -> None
     assert failure.kind in (ErrorKind.UNAVAILABLE, ErrorKind.UNKNOWN)
 
 
-def test_a_stray_layout_is_adopted_by_nobody() -> None:
+def test_stale_conflicting_and_malformed_layouts_are_not_applied() -> None:
     cluster = led_by_n1()
     changed_of(cluster.request(create(), "n1"))
     node, layout = cluster.nodes["n2"], cluster.nodes["n2"].layout
@@ -333,7 +335,7 @@ def test_a_stray_layout_is_adopted_by_nobody() -> None:
     assert node.layout == layout
 
 
-def test_memory_of_a_dropped_keyspace_is_let_go_of() -> None:
+def test_the_cached_rows_of_a_dropped_keyspace_are_evicted() -> None:
     cluster = led_by_n1()
     keyspace_id = changed_of(cluster.request(create(), "n1")).keyspace_id
     put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))
@@ -344,14 +346,14 @@ def test_memory_of_a_dropped_keyspace_is_let_go_of() -> None:
     assert all(cache.get(cluster.keyspace_id, b"warm") is not MISS for cache in caches)
 
 
-def test_nothing_of_a_dropped_keyspace_stays_in_the_memory_of_a_node() -> None:
+def test_a_node_keeps_no_reference_to_a_dropped_keyspace() -> None:
     cluster = warm_cluster(config={"gc_interval_ms": 200, "merkle_checkpoint_delay_ms": 500})
     for node in NODES:
         cluster.nodes[node].repair_scheduler.repair()
     keyspace_id = changed_of(cluster.request(create(), "n1")).keyspace_id
     put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))
     cluster.nodes["n2"].repair_scheduler.repair(keyspace_id)
-    cluster.pass_ms(3_000)  # groups were compared and flushed, and looked at for collection
+    cluster.pass_ms(3_000)  # Anti-entropy, Merkle checkpoints and tombstone GC have run.
     context = cluster.nodes["n2"].context
     assert context.store.pending_writes.has_checkpoint(
         keyspace_id, context.topology.by_id[keyspace_id].groups_of([b"k"])[0]
@@ -365,7 +367,7 @@ def test_nothing_of_a_dropped_keyspace_stays_in_the_memory_of_a_node() -> None:
 
 
 def _plain(value: object, seen: set[int]) -> object:
-    """Return everything that an object reaches inside the node, as containers of plain values."""
+    """Return everything that is reachable from a DynaKV object, as nested lists of plain values."""
     if isinstance(value, str | bytes | int | float | None):
         return value
     if id(value) in seen:
@@ -382,7 +384,7 @@ def _plain(value: object, seen: set[int]) -> object:
     return [_plain(getattr(value, name, None), seen) for name in names]
 
 
-def test_a_write_of_a_dropped_keyspace_that_waits_for_the_disk_is_removed_as_well() -> None:
+def test_a_pending_write_to_a_dropped_keyspace_is_also_deleted() -> None:
     cluster = led_by_n1()
     keyspace_id = changed_of(cluster.request(create(), "n1")).keyspace_id
     cluster.hold("n2", ReplicaWriteRequest)
@@ -397,16 +399,16 @@ def test_a_write_of_a_dropped_keyspace_that_waits_for_the_disk_is_removed_as_wel
     cluster.release("n2")
     cluster.pass_ms(500)
     assert [where for where in cluster.disks["n3"].rows if where[0] == keyspace_id] == []
-    assert holders(cluster, b"k") == []
+    assert nodes_with_key(cluster, b"k") == []
 
 
-def test_an_only_node_changes_its_keyspaces_alone() -> None:
+def test_a_single_node_can_change_its_keyspaces() -> None:
     cluster = warm_cluster(1, replicas=1)
     assert changed_of(cluster.request(create(), "n1")).epoch == 2
     put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))
 
 
-def test_ids_of_keyspaces_are_random() -> None:
+def test_keyspace_ids_are_random() -> None:
     found = []
     for seed in (1, 2):
         cluster = led_by_n1()
@@ -415,8 +417,8 @@ def test_ids_of_keyspaces_are_random() -> None:
     assert found[0] != found[1]
 
 
-def test_a_wrong_timeout_is_refused() -> None:
+def test_an_invalid_timeout_is_rejected() -> None:
     cluster = led_by_n1()
-    failure = refused(cluster, CreateKeyspace(KeyspaceSettings("x"), timeout_ms=60_001))
+    failure = failure_of_change(cluster, CreateKeyspace(KeyspaceSettings("x"), timeout_ms=60_001))
     assert failure.kind is ErrorKind.INVALID
     assert failure.reason == "timeout is 60001 ms: 1 to 60000 is allowed"

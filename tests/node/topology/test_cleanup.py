@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.topology.cleanup`: dropped rows go in small steps, across restarts."""
+"""Tests that the rows of dropped keyspaces are deleted in small steps, also across restarts."""
 
 from dynakv import limits
 from dynakv.core.record import make_record
@@ -14,8 +14,8 @@ from tests.support.cluster import Cluster, warm_cluster
 ROWS = 3 * limits.topology.CLEANUP_ROWS_MAX
 
 
-def filled() -> tuple[Cluster, int]:
-    """Return a cluster whose keyspace `x` has many rows on every disk, and its id."""
+def filled_cluster() -> tuple[Cluster, int]:
+    """Return a cluster whose keyspace `x` has many rows on every disk, and the keyspace's ID."""
     cluster = warm_cluster()
     cluster.request(CreateKeyspace(KeyspaceSettings("x", groups=4)))
     keyspace = cluster.nodes["n1"].context.topology.by_name["x"].keyspace_id
@@ -25,29 +25,29 @@ def filled() -> tuple[Cluster, int]:
     return cluster, keyspace
 
 
-def left(cluster: Cluster, keyspace: int) -> list[int]:
+def row_counts(cluster: Cluster, keyspace: int) -> list[int]:
     return [sum(w[0] == keyspace for w in disk.rows) for disk in cluster.disks.values()]
 
 
 def test_rows_are_removed_step_by_step_with_pauses() -> None:
-    cluster, keyspace = filled()
+    cluster, keyspace = filled_cluster()
     others = [len(cluster.data_rows(node)) - ROWS for node in cluster.nodes]
     cluster.request(DropKeyspace("x"))
-    assert left(cluster, keyspace) == [ROWS - limits.topology.CLEANUP_ROWS_MAX] * 3
+    assert row_counts(cluster, keyspace) == [ROWS - limits.topology.CLEANUP_ROWS_MAX] * 3
     cluster.pass_ms(limits.topology.CLEANUP_PAUSE_MS - 20)
-    assert left(cluster, keyspace) == [ROWS - limits.topology.CLEANUP_ROWS_MAX] * 3
+    assert row_counts(cluster, keyspace) == [ROWS - limits.topology.CLEANUP_ROWS_MAX] * 3
     cluster.pass_ms(5 * limits.topology.CLEANUP_PAUSE_MS)
-    assert left(cluster, keyspace) == [0, 0, 0]
+    assert row_counts(cluster, keyspace) == [0, 0, 0]
     assert [len(cluster.data_rows(node)) for node in cluster.nodes] == others
     assert all(
-        len(ask.message.keys) <= limits.topology.CLEANUP_ROWS_MAX
-        for _, ask in cluster.sent
-        if isinstance(ask.message, operations.RemoveRows)
+        len(request.message.keys) <= limits.topology.CLEANUP_ROWS_MAX
+        for _, request in cluster.sent
+        if isinstance(request.message, operations.RemoveRows)
     )
 
 
 def test_operators_see_how_many_rows_were_removed() -> None:
-    cluster, _ = filled()
+    cluster, _ = filled_cluster()
     cluster.request(DropKeyspace("x"))
     context = cluster.nodes["n1"].context
     (task,) = [t for t in context.tasks.statuses(0) if t.kind == TaskKind.CLEANUP.value]
@@ -58,17 +58,17 @@ def test_operators_see_how_many_rows_were_removed() -> None:
     assert (task.state, task.done) == (TaskState.DONE.value, ROWS)
 
 
-def test_a_restart_goes_on_where_the_last_life_ended() -> None:
-    cluster, keyspace = filled()
+def test_cleanup_resumes_after_a_restart() -> None:
+    cluster, keyspace = filled_cluster()
     cluster.request(DropKeyspace("x"))
     for node in cluster.nodes:
         cluster.restart(node)
     cluster.pass_ms(10 * limits.topology.CLEANUP_PAUSE_MS)
-    assert left(cluster, keyspace) == [0, 0, 0]
+    assert row_counts(cluster, keyspace) == [0, 0, 0]
 
 
 def test_a_second_drop_during_the_first_is_not_missed() -> None:
-    cluster, keyspace = filled()
+    cluster, keyspace = filled_cluster()
     cluster.request(CreateKeyspace(KeyspaceSettings("y", groups=4)))
     other = cluster.nodes["n1"].context.topology.by_name["y"].keyspace_id
     for disk in cluster.disks.values():
@@ -76,10 +76,10 @@ def test_a_second_drop_during_the_first_is_not_missed() -> None:
     cluster.request(DropKeyspace("x"))
     cluster.request(DropKeyspace("y"))
     cluster.pass_ms(20 * limits.topology.CLEANUP_PAUSE_MS)
-    assert left(cluster, keyspace) == left(cluster, other) == [0, 0, 0]
+    assert row_counts(cluster, keyspace) == row_counts(cluster, other) == [0, 0, 0]
 
 
-def test_a_start_without_strays_removes_nothing() -> None:
+def test_a_start_without_orphaned_rows_removes_nothing() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
     rows = [len(cluster.data_rows(node)) for node in cluster.nodes]
@@ -89,43 +89,45 @@ def test_a_start_without_strays_removes_nothing() -> None:
     assert [len(cluster.data_rows(node)) for node in cluster.nodes] == rows
 
 
-def test_rows_of_a_keyspace_that_was_made_while_the_disk_looked_stay() -> None:
+def test_rows_of_a_keyspace_created_during_the_search_are_kept() -> None:
     cluster = warm_cluster()
     cluster.request(CreateKeyspace(KeyspaceSettings("x", groups=4)))
     cluster.request(PutRequest("x", [b"k"], [b"v"], w=3))
     keyspace = cluster.nodes["n1"].context.topology.by_name["x"].keyspace_id
-    sweeper = cluster.nodes["n1"]._layout_sync.cleanup
-    sweeper._on_orphans_found(operations.FindOrphanedRowsResult(keyspace, [0], [b"k"]))
+    cleanup = cluster.nodes["n1"]._layout_sync.cleanup
+    cleanup._on_orphans_found(operations.FindOrphanedRowsResult(keyspace, [0], [b"k"]))
     cluster.pass_ms(1_000)
     assert [sum(w[2] == b"k" for w in disk.rows) for disk in cluster.disks.values()] == [1, 1, 1]
 
 
-def test_facts_about_the_groups_of_a_dropped_keyspace_are_forgotten() -> None:
-    cluster, keyspace = filled()
+def test_the_group_metadata_of_a_dropped_keyspace_is_deleted() -> None:
+    cluster, keyspace = filled_cluster()
     for disk in cluster.disks.values():
         disk.metadata[metadata.group_key(metadata.GC_STATE, keyspace, 2)] = b"\x93\x00\x00\x00"
     cluster.request(DropKeyspace("x"))
-    known = [name for disk in cluster.disks.values() for name in disk.metadata]
-    assert not [name for name in known if f"{keyspace:016x}" in name]
+    names = [name for disk in cluster.disks.values() for name in disk.metadata]
+    assert not [name for name in names if f"{keyspace:016x}" in name]
 
 
-def test_hints_of_living_keyspaces_are_no_strays() -> None:
+def test_hints_of_existing_keyspaces_are_kept() -> None:
     cluster = warm_cluster()
-    hidden = hint_keyspace_id(
+    system_keyspace = hint_keyspace_id(
         NodeId("n2"), cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
     )
-    cluster.disks["n1"].rows[hidden, 0, b"h"] = make_record(b"h", b"v", 0, 1 << 40, 1)
+    cluster.disks["n1"].rows[system_keyspace, 0, b"h"] = make_record(b"h", b"v", 0, 1 << 40, 1)
     cluster.nodes["n1"]._layout_sync.cleanup._start_scan()
     cluster.pass_ms(10)
-    assert (hidden, 0, b"h") in cluster.disks["n1"].rows
+    assert (system_keyspace, 0, b"h") in cluster.disks["n1"].rows
 
 
-def test_the_rows_of_raft_groups_stay_as_long_as_their_keyspace() -> None:
+def test_the_system_keyspaces_of_existing_raft_keyspaces_are_kept() -> None:
     cluster = Cluster(mode=Mode.RAFT)
-    unloaded = 1_000  # a group removes its unused rows itself when it is loaded
+    unloaded = 1_000  # Use a group that is never loaded, because loading deletes unused rows.
     for disk in cluster.disks.values():
-        for hidden in system_keyspaces(cluster.keyspace_id):
-            disk.rows[hidden, unloaded, b"kept"] = make_record(b"kept", b"v", 0, 1 << 40, 1)
+        for system_keyspace in system_keyspaces(cluster.keyspace_id):
+            disk.rows[system_keyspace, unloaded, b"kept"] = make_record(
+                b"kept", b"v", 0, 1 << 40, 1
+            )
         disk.rows[7, 0, b"stray"] = make_record(b"stray", b"v", 0, 1 << 40, 1)
     for node in cluster.nodes:
         cluster.restart(node)

@@ -1,4 +1,4 @@
-"""What a node held of groups that left it goes to who holds them now, then from its disk."""
+"""Tests that a former replica hands off its rows to the current replicas before deleting them."""
 
 from collections import deque
 
@@ -18,8 +18,8 @@ from tests.support.cluster import START, Cluster, put_response_of, values, warm_
 NEW = Member(NodeId("n4"), "127.0.0.1:4")
 
 
-def leaving(groups: int = 64, **config: int) -> Cluster:
-    """Let n4 take the place of n3, up to where n3 holds rows that nobody takes from it."""
+def blocked_handoff(groups: int = 64, **config: int) -> Cluster:
+    """Start to replace n3 with n4, and block the handoff so that n3 still has its rows."""
     cluster = warm_cluster(
         config={"repair_pause_ms": 0, "cache_bytes_max": 0} | config, groups=groups
     )
@@ -41,22 +41,22 @@ def finish(cluster: Cluster) -> None:
         cluster.pass_ms(1_000)
 
 
-def left(cluster: Cluster) -> list[str]:
+def former_group_markers(cluster: Cluster) -> list[str]:
     return [name for name in cluster.disks["n3"].metadata if name.startswith(metadata.FORMER_GROUP)]
 
 
-def maimed(cluster: Cluster) -> bool:
-    """Say whether n3 ever removed a row that nobody could read."""
-    asked = [ask.message for node, ask in cluster.sent if node == "n3"]
+def lost_corrupt_row(cluster: Cluster) -> bool:
+    """Return True if n3 has recorded that it deleted a corrupt row."""
+    requests = [request.message for node, request in cluster.sent if node == "n3"]
     return any(
         isinstance(m, PutMetadata) and metadata.LOST_CORRUPT_ROW in m.entries.values()
-        for m in asked
+        for m in requests
     )
 
 
-def test_nothing_is_removed_and_nobody_goes_while_nobody_can_take_it() -> None:
-    cluster = leaving()
-    assert left(cluster)
+def test_the_node_keeps_its_rows_and_its_membership_while_no_replica_accepts_them() -> None:
+    cluster = blocked_handoff()
+    assert former_group_markers(cluster)
     assert cluster.disks["n3"].rows
     cluster.pass_ms(10_000)
     assert cluster.disks["n3"].rows
@@ -66,90 +66,91 @@ def test_nothing_is_removed_and_nobody_goes_while_nobody_can_take_it() -> None:
     assert "n3" not in {member.node_id for member in cluster.nodes["n1"].layout.members}
 
 
-def test_what_only_the_leaver_has_goes_to_the_others_first() -> None:
-    cluster = leaving()
-    key = next(where for where in cluster.disks["n3"].rows)[2]  # of a group that it has left
+def test_a_row_that_only_the_leaving_node_has_is_handed_off() -> None:
+    cluster = blocked_handoff()
+    key = next(where for where in cluster.disks["n3"].rows)[2]  # A key of a group that n3 has left.
     placement = cluster.nodes["n3"].context.topology.by_name["default"]
     (group,) = placement.groups_of([key])
-    newer = make_record(key, b"taken by n3 alone", 0, (START.wall_ms + 1_000) << 16, 1)
+    newer = make_record(key, b"only on n3", 0, (START.wall_ms + 1_000) << 16, 1)
     cluster.disks["n3"].rows[cluster.keyspace_id, group, key] = newer
     finish(cluster)
     cluster.pass_ms(1_000)
     found = cluster.get(key)
     assert found is not None
-    assert found.value == b"taken by n3 alone"
+    assert found.value == b"only on n3"
 
 
-def test_what_is_large_goes_in_several_messages() -> None:
-    cluster = leaving()
+def test_large_rows_are_handed_off_in_several_messages() -> None:
+    cluster = blocked_handoff()
     key = next(where for where in cluster.disks["n3"].rows)[2]
     placement = cluster.nodes["n3"].context.topology.by_name["default"]
     (group,) = placement.groups_of([key])
-    alike = [k for i in range(9_999) if placement.groups_of([k := b"%d" % i]) == [group]][:7]
-    for large in alike:
+    same_group = [k for i in range(9_999) if placement.groups_of([k := b"%d" % i]) == [group]][:7]
+    for large in same_group:
         row = make_record(large, bytes(1 << 20), 0, (START.wall_ms + 1_000) << 16, 1)
         cluster.disks["n3"].rows[cluster.keyspace_id, group, large] = row
     cluster.sent.clear()
     cluster.disks["n3"].bytes_read = 0
     finish(cluster)
     assert cluster.disks["n3"].bytes_read < 8 << 20
-    saves = [ask.message for sender, ask in cluster.sent if sender == "n3"]
+    messages = [request.message for sender, request in cluster.sent if sender == "n3"]
     sizes = [
         sum(len(r.value or b"") for r in s.records)
-        for s in saves
+        for s in messages
         if isinstance(s, ReplicaWriteRequest)
     ]
     assert 0 < max(sizes) <= limits.coordinator.READ_RESPONSE_BYTES_MAX
     assert sum(sizes) >= 7 << 20
-    assert not left(cluster)
+    assert not former_group_markers(cluster)
 
 
-def test_a_restart_goes_on_where_the_last_life_ended() -> None:
-    cluster = leaving()
+def test_handoff_resumes_after_a_restart() -> None:
+    cluster = blocked_handoff()
     cluster.restart("n3")
-    assert left(cluster)
+    assert former_group_markers(cluster)
     finish(cluster)
     assert not cluster.disks["n3"].rows
-    assert not left(cluster)
+    assert not former_group_markers(cluster)
 
 
-def test_a_row_that_nobody_can_read_any_more_holds_nobody_up() -> None:
-    cluster = leaving()
+def test_a_corrupt_row_does_not_block_the_handoff() -> None:
+    cluster = blocked_handoff()
     cluster.corrupt_row("n3", next(iter(cluster.data_rows("n3")))[2])
     finish(cluster)
     assert not cluster.disks["n3"].rows
-    assert maimed(cluster)
+    assert lost_corrupt_row(cluster)
 
 
-def test_a_row_without_an_outline_holds_nobody_up() -> None:
-    cluster = leaving()
+def test_a_row_without_a_readable_key_digest_does_not_block_the_handoff() -> None:
+    cluster = blocked_handoff()
     rows = cluster.disks["n3"].rows
     rows[next(iter(rows))] = CORRUPT
     finish(cluster)
     assert not rows
 
 
-def test_a_row_that_was_swept_meanwhile_was_not_damaged() -> None:
-    cluster = leaving()
+def test_a_row_that_was_purged_during_the_handoff_does_not_count_as_corrupt() -> None:
+    cluster = blocked_handoff()
     rows = cluster.disks["n3"].rows
 
-    def sweep(_: str, reply: object) -> object:
+    def purge(_: str, reply: object) -> object:
         if isinstance(reply, KeyDigestsResponse):
             for record in reply.records:
                 for where in [where for where in rows if where[2] == record.key]:
                     del rows[where]
         return reply
 
-    cluster.alter = sweep
+    cluster.alter = purge
     finish(cluster)
     assert not rows
-    assert not maimed(cluster)
+    assert not lost_corrupt_row(cluster)
 
 
-def test_what_was_taken_at_the_last_moment_goes_with_the_rest() -> None:
-    """A write that waits for the disk when its group is left cannot be seen there yet.
+def test_a_write_that_was_accepted_at_the_last_moment_is_handed_off() -> None:
+    """A write that is still queued for the disk when its group moves away is invisible to a scan.
 
-    The layout waits for what was taken before it was durable, but not for what came meanwhile.
+    Applying a layout waits for the writes that were accepted before the layout was durable, but not
+    for those that were accepted during that wait.
     """
     cluster = warm_cluster(config={"repair_pause_ms": 0, "cache_bytes_max": 0})
     cluster.request(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
@@ -157,26 +158,30 @@ def test_what_was_taken_at_the_last_moment_goes_with_the_rest() -> None:
     for _ in range(100):
         cluster.hold_disk("n3")
         cluster.pass_ms(100)
-        coming = [ask for ask in cluster.held_disks["n3"] if metadata.LAYOUT in changed(ask)]
-        if coming and taken(changed(coming[-1])[metadata.LAYOUT]):
+        coming = [
+            request
+            for request in cluster.held_disks["n3"]
+            if metadata.LAYOUT in metadata_entries(request)
+        ]
+        if coming and groups_moved_from_n3(metadata_entries(coming[-1])[metadata.LAYOUT]):
             break
         cluster.release_disk("n3")
-    group = taken(changed(coming[-1])[metadata.LAYOUT])[0]
+    group = groups_moved_from_n3(metadata_entries(coming[-1])[metadata.LAYOUT])[0]
     placement = cluster.nodes["n3"].context.topology.by_name["default"]
     key = next(k for i in range(9_999) if placement.groups_of([k := b"%d" % i]) == [group])
     for i in (1, 2):
         row = make_record(key, b"late", 0, i << 16, 1)
-        save = ReplicaWriteRequest(cluster.keyspace_id, placement.epoch, [row])
-        cluster.nodes["n3"].handle_request(i << 30, save, cluster.now, "n2")
+        write = ReplicaWriteRequest(cluster.keyspace_id, placement.epoch, [row])
+        cluster.nodes["n3"].handle_request(i << 30, write, cluster.now, "n2")
         cluster._peer_calls[i << 30] = "n2", 0
         cluster.run()
-        asked = cluster.held_disks["n3"]
-        late = [ask for ask in asked if isinstance(ask.message, MergeRecords)]
+        requests = cluster.held_disks["n3"]
+        late = [request for request in requests if isinstance(request.message, MergeRecords)]
         assert len(late) == i
         cluster.held_disks["n3"] = deque(late)
-        for ask in asked:
-            if ask not in late:
-                cluster._serve("n3", ask)
+        for request in requests:
+            if request not in late:
+                cluster._serve("n3", request)
         cluster.run()
     assert cluster.nodes["n3"].context.topology.by_name["default"].is_leaderless_replica[group]
     cluster._serve("n3", cluster.held_disks["n3"].popleft())
@@ -188,23 +193,23 @@ def test_what_was_taken_at_the_last_moment_goes_with_the_rest() -> None:
     assert not cluster.disks["n3"].rows
 
 
-def changed(ask: SendRequest) -> dict[str, bytes | None]:
-    return ask.message.entries if isinstance(ask.message, PutMetadata) else {}
+def metadata_entries(request: SendRequest) -> dict[str, bytes | None]:
+    return request.message.entries if isinstance(request.message, PutMetadata) else {}
 
 
-def taken(raw: bytes | None) -> list[int]:
-    """Return the groups that a layout has just taken from n3."""
+def groups_moved_from_n3(raw: bytes | None) -> list[int]:
+    """Return the groups that an encoded layout has just moved away from n3."""
     assert raw is not None
     (keyspace,) = decode(raw).keyspaces
-    moves = [
+    transitions = [
         m
         for m in keyspace.transitions
         if m.since_epoch == keyspace.epoch and "n3" in m.previous_replicas
     ]
-    return [m.group for m in moves if "n3" not in keyspace.placement[m.group]]
+    return [m.group for m in transitions if "n3" not in keyspace.placement[m.group]]
 
 
-def test_a_group_that_came_back_is_not_emptied_though_the_directory_says_that_it_was_left() -> None:
+def test_a_stale_former_group_marker_is_ignored_for_a_current_replica() -> None:
     cluster = warm_cluster(config={"repair_pause_ms": 0, "cache_bytes_max": 0}, groups=4)
     for i in range(60):
         put_response_of(cluster.put(b"%d" % i, b"v"))
@@ -217,22 +222,22 @@ def test_a_group_that_came_back_is_not_emptied_though_the_directory_says_that_it
     assert cluster.data_rows("n3") == before
 
 
-def test_a_page_that_shows_only_what_was_removed_is_no_end() -> None:
-    """The database lists removed rows until it has followed the log."""
-    cluster = leaving(groups=4, repair_page_rows=4)
+def test_an_empty_page_of_deleted_rows_does_not_end_the_scan() -> None:
+    """The database lists deleted rows until the commit log has been flushed to it."""
+    cluster = blocked_handoff(groups=4, repair_page_rows=4)
     own = {}
     for where, row in cluster.data_rows("n3").items():
         assert isinstance(row, Record)
-        own[where] = make_record(row.key, b"taken by n3 alone", 0, row.value_time + 1, 1)
+        own[where] = make_record(row.key, b"only on n3", 0, row.value_time + 1, 1)
     cluster.disks["n3"].rows.update(own)
     finish(cluster)
     assert not cluster.disks["n3"].rows
     for _, _, key in own:
-        assert b"taken by n3 alone" in values(cluster, key).values()
+        assert b"only on n3" in values(cluster, key).values()
 
 
-def test_a_row_that_was_damaged_only_on_disk_is_forgotten_by_the_cache_too() -> None:
-    cluster = leaving(cache_bytes_max=1 << 20)
+def test_a_deleted_corrupt_row_is_also_evicted_from_the_cache() -> None:
+    cluster = blocked_handoff(cache_bytes_max=1 << 20)
     rows, context = cluster.disks["n3"].rows, cluster.nodes["n3"].context
     where = next(
         w

@@ -1,4 +1,4 @@
-"""Layouts are decided by the meta group: whoever leads it, once, and never lost."""
+"""Tests that the meta group commits each layout exactly once, under any leader."""
 
 import pytest
 from msgspec.structs import replace
@@ -36,7 +36,7 @@ def create(name: str = "x") -> CreateKeyspace:
 
 
 def members(cluster: Cluster) -> dict[str, RaftGroup]:
-    """Return the members of the meta group that take part, by their nodes."""
+    """Return the running members of the meta group, by node."""
     found = {}
     for name, node in cluster.nodes.items():
         meta = node.layout.meta
@@ -62,14 +62,14 @@ def lose(cluster: Cluster, name: str) -> None:
     cluster.held_disks.pop(name, None)
 
 
-def test_no_keyspace_shows_the_meta_group() -> None:
+def test_the_meta_group_is_not_visible_as_a_keyspace() -> None:
     cluster = cluster_of()
     assert [k.settings.name for k in cluster.nodes["n1"].layout.keyspaces] == ["default"]
     assert list(cluster.nodes["n1"].context.topology.by_name) == ["default"]
     assert failure_of(cluster.request(create("(meta)"))).kind is ErrorKind.INVALID
 
 
-def test_the_ring_changes_whoever_is_down() -> None:
+def test_the_ring_can_change_while_any_one_node_is_down() -> None:
     cluster = cluster_of()
     for gone in ("n1", "n3"):
         cluster = cluster_of()
@@ -83,67 +83,68 @@ def test_the_ring_changes_whoever_is_down() -> None:
         assert [m.node_id for m in layout.members] == [n for n in ("n1", "n2", "n3") if n != gone]
 
 
-def test_who_ceases_to_lead_while_it_is_found_is_looked_for_again() -> None:
+def test_the_search_for_the_leader_is_retried_if_it_steps_down_during_the_read() -> None:
     cluster = cluster_of()
-    asked = next(name for name in cluster.nodes if name != leader(cluster))
+    follower = next(name for name in cluster.nodes if name != leader(cluster))
     replies = []
 
-    def nobody_leads(node: str, reply: object) -> object:
+    def drop_leader(node: str, reply: object) -> object:
         if not isinstance(reply, ForwardReadResponse) or replies:
             return reply
         replies.append(reply)
         return replace(reply, leader="")
 
-    cluster.alter = nobody_leads
-    call = cluster.submit(create(), asked)
+    cluster.alter = drop_leader
+    call = cluster.submit(create(), follower)
     cluster.pass_ms(2_000)
     assert replies
     (changed,) = cluster.responses_to(call)
     assert isinstance(changed, ChangeResponse), changed
 
 
-def test_a_layout_whose_maker_died_at_once_is_in_force_all_the_same() -> None:
+def test_a_committed_layout_is_applied_even_if_its_author_dies_immediately() -> None:
     cluster = cluster_of()
-    maker = leader(cluster)
-    cluster.hold_disk(maker)  # it sends the entry, and never learns that it is decided
-    call = cluster.submit(create(), maker)
+    meta_leader = leader(cluster)
+    cluster.hold_disk(meta_leader)  # The leader sends the entry, but never applies it.
+    call = cluster.submit(create(), meta_leader)
     cluster.run()
     assert cluster.responses_to(call) == []
     assert epochs(cluster) == {1}
-    lose(cluster, maker)
+    lose(cluster, meta_leader)
     cluster.pass_ms(8_000)
     assert epochs(cluster) == {2}
     assert all(node.layout.keyspace("x") for node in cluster.nodes.values())
 
 
-def test_a_layout_that_nobody_else_heard_of_never_was() -> None:
+def test_a_layout_that_reached_no_other_member_is_discarded() -> None:
     cluster = cluster_of()
-    maker = leader(cluster)
-    others = [name for name in cluster.nodes if name != maker]
+    meta_leader = leader(cluster)
+    others = [name for name in cluster.nodes if name != meta_leader]
     cluster.unreachable |= set(others)
-    cluster.submit(create("lost"), maker)
+    cluster.submit(create("lost"), meta_leader)
     cluster.run()
     cluster.pass_ms(500)
-    cluster.unreachable = {maker}
-    cluster.cut_pairs = {(maker, other) for other in others}
+    cluster.unreachable = {meta_leader}
+    cluster.cut_pairs = {(meta_leader, other) for other in others}
     cluster.pass_ms(8_000)
-    assert leader(cluster) != maker
+    assert leader(cluster) != meta_leader
     cluster.unreachable.clear()
     cluster.cut_pairs.clear()
     cluster.pass_ms(8_000)
-    (changed,) = cluster.request(create("x"), maker)
+    (changed,) = cluster.request(create("x"), meta_leader)
     assert isinstance(changed, ChangeResponse), changed
     assert changed.epoch == 2
     assert epochs(cluster) == {2}
-    assert cluster.nodes[maker].layout.keyspace("lost") is None
+    assert cluster.nodes[meta_leader].layout.keyspace("lost") is None
 
 
-def test_a_layout_is_in_force_only_when_it_is_decided() -> None:
+def test_a_layout_is_applied_only_after_it_is_committed() -> None:
     cluster = cluster_of()
-    maker = leader(cluster)
-    cluster.unreachable = {name for name in cluster.nodes if name != maker}
-    node = cluster.nodes[maker]
-    node._layout_changes.publish(replace(node.layout, epoch=2))  # as a step of the ring is made
+    meta_leader = leader(cluster)
+    cluster.unreachable = {name for name in cluster.nodes if name != meta_leader}
+    node = cluster.nodes[meta_leader]
+    # The rebalancer publishes its steps this way.
+    node._layout_changes.publish(replace(node.layout, epoch=2))
     cluster.run()
     assert epochs(cluster) == {1}
     cluster.unreachable.clear()
@@ -151,7 +152,7 @@ def test_a_layout_is_in_force_only_when_it_is_decided() -> None:
     assert epochs(cluster) == {2}
 
 
-def test_without_a_majority_nothing_changes_and_data_is_served() -> None:
+def test_without_a_majority_the_layout_cannot_change_but_data_is_served() -> None:
     cluster = cluster_of()
     for name in [n for n in cluster.nodes if n != "n2"]:
         lose(cluster, name)
@@ -161,52 +162,52 @@ def test_without_a_majority_nothing_changes_and_data_is_served() -> None:
     cluster.pass_ms(2_200)
     failure = failure_of(cluster.responses_to(call))
     assert failure.kind is ErrorKind.UNAVAILABLE
-    assert "nothing was done: no majority of the members that decide layouts" in failure.reason
+    assert "nothing was done: a majority of the meta group" in failure.reason
     assert "'dynakv unsafe-recover'" in failure.reason
     record = cluster.get(b"warm", "n2", ConsistencyLevel.ONE)
     assert record is not None
 
 
-def test_a_leader_that_could_not_hand_over_decides_again() -> None:
+def test_a_leader_is_ready_again_after_a_failed_transfer() -> None:
     cluster = cluster_of()
     name = leader(cluster)
     other = next(n for n in cluster.nodes if n != name)
-    deciding = cluster.nodes[name]._layout_changes._meta_group
+    meta_group = cluster.nodes[name]._layout_changes._meta_group
     group = members(cluster)[name]
     cluster.unreachable.add(other)
     to = next(member for member, node in group.nodes.items() if node == other)
     cluster.nodes[name].raft.host.schedule(group.id)
     group.raft.transfer_leader(to)
     assert not group.is_leader
-    deciding._caught_up_term = (0, 0)  # as after a decision that was refused meanwhile
-    deciding._catch_up()
+    meta_group._caught_up_term = (0, 0)  # Simulate a commit that has just failed.
+    meta_group._catch_up()
     cluster.pass_ms(5_000)
     assert leader(cluster) == name
-    assert deciding.is_ready
+    assert meta_group.is_ready
 
 
-def test_a_leader_that_was_elected_again_while_it_read_reads_again() -> None:
+def test_a_leader_that_was_reelected_during_its_read_reads_again() -> None:
     cluster = cluster_of()
-    deciding = cluster.nodes[leader(cluster)]._layout_changes._meta_group
-    keyspace, term = deciding._caught_up_term
-    deciding._reading = True
-    deciding._on_layout_applied((keyspace, term - 1), 0)
+    meta_group = cluster.nodes[leader(cluster)]._layout_changes._meta_group
+    keyspace, term = meta_group._caught_up_term
+    meta_group._reading = True
+    meta_group._on_layout_applied((keyspace, term - 1), 0)
     cluster.pass_ms(1_000)
-    assert deciding.is_ready
+    assert meta_group.is_ready
 
 
-def test_of_two_members_one_alone_is_told_how_to_go_on() -> None:
+def test_with_one_of_two_members_down_the_error_names_unsafe_recovery() -> None:
     cluster = cluster_of(2)
-    maker = leader(cluster)
-    (gone,) = (name for name in cluster.nodes if name != maker)
+    meta_leader = leader(cluster)
+    (gone,) = (name for name in cluster.nodes if name != meta_leader)
     lose(cluster, gone)
     cluster.pass_ms(8_000)
-    failure = failure_of(cluster.request(ChangeRing((Leave(NodeId(gone)),)), maker))
-    assert "1 of 2 members are down, and a majority has to know the layout" in failure.reason
+    failure = failure_of(cluster.request(ChangeRing((Leave(NodeId(gone)),)), meta_leader))
+    assert "1 of 2 members are down, and a layout change needs a majority" in failure.reason
     assert "'dynakv unsafe-recover'" in failure.reason
 
 
-def test_of_two_operators_at_once_one_is_told_to_look_again() -> None:
+def test_only_one_of_two_concurrent_conditional_changes_succeeds() -> None:
     cluster = cluster_of()
     joins = [Join(Member(NodeId(f"n{i}"), f"127.0.0.1:{i}")) for i in (4, 5)]
     calls = [
@@ -219,7 +220,7 @@ def test_of_two_operators_at_once_one_is_told_to_look_again() -> None:
     assert len(cluster.nodes["n3"].layout.staged) == 1
 
 
-def test_the_group_follows_the_members() -> None:
+def test_the_meta_group_follows_ring_changes() -> None:
     cluster = cluster_of()
     joins = [Join(Member(NodeId(f"n{i}"), f"127.0.0.1:{i}")) for i in (4, 5)]
     (changed,) = cluster.request(ChangeRing(tuple(joins), apply=True))
@@ -243,7 +244,7 @@ def test_the_group_follows_the_members() -> None:
     assert gone not in layout.meta.placement[0]
 
 
-def test_who_is_cut_off_hears_of_a_decided_layout_later() -> None:
+def test_a_member_that_was_cut_off_gets_the_committed_layout_later() -> None:
     cluster = cluster_of()
     other = next(name for name in cluster.nodes if name != leader(cluster))
     cluster.hold(other, PushLayoutRequest, FetchLayoutRequest)
@@ -254,11 +255,11 @@ def test_who_is_cut_off_hears_of_a_decided_layout_later() -> None:
     assert epochs(cluster) == {2}
 
 
-def test_a_leader_that_proves_itself_too_late_does_nothing_more() -> None:
+def test_a_leader_that_is_confirmed_after_the_deadline_does_not_start_the_change() -> None:
     cluster = cluster_of()
-    maker = leader(cluster)
-    cluster.unreachable = {name for name in cluster.nodes if name != maker}
-    call = cluster.submit(CreateKeyspace(KeyspaceSettings("x"), timeout_ms=200), maker)
+    meta_leader = leader(cluster)
+    cluster.unreachable = {name for name in cluster.nodes if name != meta_leader}
+    call = cluster.submit(CreateKeyspace(KeyspaceSettings("x"), timeout_ms=200), meta_leader)
     cluster.run()
     cluster.pass_ms(300)
     assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNAVAILABLE
@@ -268,7 +269,7 @@ def test_a_leader_that_proves_itself_too_late_does_nothing_more() -> None:
     assert epochs(cluster) == {1}
 
 
-def test_no_keyspace_is_made_of_which_some_groups_could_not_work() -> None:
+def test_a_keyspace_is_not_created_if_some_of_its_groups_would_have_no_quorum() -> None:
     cluster = cluster_of(5)
     lose(cluster, "n4")
     lose(cluster, "n5")
@@ -280,7 +281,7 @@ def test_no_keyspace_is_made_of_which_some_groups_could_not_work() -> None:
 
 
 @pytest.mark.parametrize("mode", [Mode.LEADERLESS, Mode.RAFT])
-def test_a_keyspace_made_while_one_of_three_is_down_works_though_that_one_lost_all(
+def test_a_keyspace_created_while_a_node_is_down_works_after_that_node_lost_its_disk(
     mode: Mode,
 ) -> None:
     cluster = cluster_of()
@@ -302,10 +303,10 @@ def test_a_keyspace_made_while_one_of_three_is_down_works_though_that_one_lost_a
     ("mode", "replicas", "force"),
     [(Mode.LEADERLESS, 1, True), (Mode.RAFT, 1, True), (Mode.RAFT, 2, False)],
 )
-def test_a_dead_member_can_be_removed_though_a_keyspace_has_lost_groups_with_it(
+def test_a_dead_member_can_be_removed_after_dropping_a_keyspace_that_lost_groups_with_it(
     mode: Mode, replicas: int, force: bool
 ) -> None:
-    """Two members of a Raft group need each other, so one that is away answers nobody."""
+    """A Raft group of two needs both members, so the unreachable one cannot serve on its own."""
     cluster = cluster_of()
     settings = KeyspaceSettings("x", mode, replicas, groups=4)
     assert isinstance(cluster.request(CreateKeyspace(settings))[0], ChangeResponse)
@@ -316,7 +317,7 @@ def test_a_dead_member_can_be_removed_though_a_keyspace_has_lost_groups_with_it(
     assert cluster.nodes["n1"].layout.change is not None
     if force:
         failure = failure_of(cluster.request(DropKeyspace("x")))
-        assert "could go on answering for keyspace 'x': n3; start them, or" in failure.reason
+        assert "could still be serving keyspace 'x': n3. Start them, or" in failure.reason
     assert isinstance(cluster.request(DropKeyspace("x", force=force))[0], ChangeResponse)
     cluster.pass_ms(10_000)
     layout = cluster.nodes["n1"].layout
@@ -324,7 +325,7 @@ def test_a_dead_member_can_be_removed_though_a_keyspace_has_lost_groups_with_it(
     assert [m.node_id for m in layout.members] == ["n1", "n2"]
 
 
-def test_layouts_are_decided_though_all_clocks_were_ahead() -> None:
+def test_layouts_are_committed_after_all_clocks_were_ahead() -> None:
     cluster = cluster_of()
     cluster.request(create("before"))
     cluster.now = Now(cluster.now.wall_ms - 3_600_000, cluster.now.mono_ms)

@@ -1,4 +1,4 @@
-"""A meta group that can never decide again is made anew, and only such a one."""
+"""Tests that the meta group is re-bootstrapped if, and only if, it has lost its majority."""
 
 from copy import deepcopy
 
@@ -17,15 +17,15 @@ from tests.support.cluster import Cluster, Disk, failure_of, put_response_of, va
 LONG_MS = 25_000
 
 
-def forget(cluster: Cluster, *names: str) -> None:
-    """Bring nodes back as they are after a restore: on their disks, as another incarnation."""
+def restore(cluster: Cluster, *names: str) -> None:
+    """Restart nodes as if they had been restored: with their disks, but as a new incarnation."""
     for name in names:
         cluster.incarnations[name] = cluster.incarnations.get(name, 0) + 7_000 + int(name[1:])
     for name in names:
         cluster.restart(name)
 
 
-def created(cluster: Cluster, name: str, at: str) -> int:
+def create_keyspace(cluster: Cluster, name: str, at: str) -> int:
     (changed,) = cluster.request(create(name), at)
     assert isinstance(changed, ChangeResponse), changed
     return changed.epoch
@@ -33,35 +33,35 @@ def created(cluster: Cluster, name: str, at: str) -> int:
 
 def test_a_single_node_that_was_restored_can_change_its_keyspaces() -> None:
     cluster = cluster_of(1)
-    assert created(cluster, "x", "n1") == 2
-    forget(cluster, "n1")
+    assert create_keyspace(cluster, "x", "n1") == 2
+    restore(cluster, "n1")
     cluster.pass_ms(LONG_MS)
-    assert created(cluster, "y", "n1") > 1_000_000
+    assert create_keyspace(cluster, "y", "n1") > 1_000_000
     layout = cluster.nodes["n1"].layout
     assert [k.settings.name for k in layout.keyspaces] == ["default", "x", "y"]
 
 
-def test_a_cluster_that_was_restored_as_a_whole_decides_again() -> None:
+def test_a_fully_restored_cluster_commits_layouts_again() -> None:
     cluster = cluster_of()
-    created(cluster, "x", "n2")
-    forget(cluster, "n1", "n2", "n3")
+    create_keyspace(cluster, "x", "n2")
+    restore(cluster, "n1", "n2", "n3")
     cluster.pass_ms(LONG_MS)
     assert len(epochs(cluster)) == 1
     assert len(members(cluster)) == 3
-    created(cluster, "y", "n3")
+    create_keyspace(cluster, "y", "n3")
 
 
-def test_who_is_admitted_again_makes_nothing_anew() -> None:
+def test_members_that_can_rejoin_cause_no_rebootstrap() -> None:
     cluster = cluster_of()
     before = cluster.nodes["n1"].layout.meta
     for name in ("n2", "n1", "n3"):
-        forget(cluster, name)
+        restore(cluster, name)
         cluster.pass_ms(LONG_MS)
         assert len(members(cluster)[leader(cluster)].state.membership.voters) == 3
     assert cluster.nodes["n1"].layout.meta == before
 
 
-def test_members_that_are_only_away_are_waited_for() -> None:
+def test_members_that_are_only_down_cause_no_rebootstrap() -> None:
     cluster = cluster_of()
     before = cluster.nodes["n1"].layout.meta
     away = {name: cluster.nodes.pop(name) for name in ("n2", "n3")}
@@ -70,31 +70,31 @@ def test_members_that_are_only_away_are_waited_for() -> None:
     for name in away:
         cluster.restart(name)
     cluster.pass_ms(LONG_MS)
-    created(cluster, "x", "n1")
+    create_keyspace(cluster, "x", "n1")
 
 
-def test_one_that_is_away_may_remember_more_and_is_waited_for() -> None:
+def test_rebootstrap_waits_for_a_member_that_may_have_a_newer_layout() -> None:
     cluster = cluster_of()
-    created(cluster, "x", "n2")
+    create_keyspace(cluster, "x", "n2")
     before = cluster.nodes["n1"].layout.meta
     cluster.nodes.pop("n3")
-    forget(cluster, "n1", "n2")
+    restore(cluster, "n1", "n2")
     cluster.pass_ms(LONG_MS)
     assert cluster.nodes["n1"].layout.meta == before
     cluster.restart("n3")
     cluster.pass_ms(LONG_MS)
     assert cluster.nodes["n1"].layout.meta != before
-    created(cluster, "y", "n3")
+    create_keyspace(cluster, "y", "n3")
 
 
-def test_a_keyspace_that_only_a_member_outside_the_group_remembers_stays() -> None:
-    """Of four nodes n1, n2 and n3 decide layouts."""
+def test_a_keyspace_that_only_a_node_outside_the_meta_group_knows_is_kept() -> None:
+    """There are four nodes, and n1, n2 and n3 form the meta group."""
     cluster = cluster_of(4)
     assert cluster.nodes["n1"].layout.meta.placement == (("n1", "n2", "n3"),)
     images = {name: deepcopy(cluster.disks[name]) for name in ("n2", "n3")}
     cluster.nodes.pop("n1")
     cluster.pass_ms(8_000)
-    created(cluster, "x", "n4")
+    create_keyspace(cluster, "x", "n4")
     keyspace = cluster.nodes["n4"].context.topology.by_name["x"]
     key = next(
         key
@@ -107,30 +107,30 @@ def test_a_keyspace_that_only_a_member_outside_the_group_remembers_stays() -> No
         image.metadata.update(metadata.entries_for_restore(cluster.layout, name, "restored"))
         cluster.disks[name] = image
     cluster.restart("n1")
-    forget(cluster, "n2", "n3")
+    restore(cluster, "n2", "n3")
     cluster.pass_ms(LONG_MS)
     cluster.restart("n4")
     cluster.pass_ms(3 * LONG_MS)
     assert len(epochs(cluster)) == 1
     assert value_of(cluster.request(GetRequest("x", [key]), "n1")) == b"v"
-    created(cluster, "y", "n3")
+    create_keyspace(cluster, "y", "n3")
 
 
-def test_for_one_that_is_gone_for_good_an_empty_directory_answers() -> None:
+def test_an_empty_directory_can_stand_in_for_a_permanently_lost_node() -> None:
     cluster = cluster_of(4)
     before = cluster.nodes["n1"].layout.meta
     cluster.nodes.pop("n4")
-    forget(cluster, "n1", "n2", "n3")
+    restore(cluster, "n1", "n2", "n3")
     cluster.pass_ms(LONG_MS)
     assert cluster.nodes["n1"].layout.meta == before
     cluster.disks["n4"] = Disk()
-    forget(cluster, "n4")
+    restore(cluster, "n4")
     cluster.pass_ms(LONG_MS)
     assert cluster.nodes["n1"].layout.meta != before
-    created(cluster, "x", "n4")
+    create_keyspace(cluster, "x", "n4")
 
 
-def test_a_cluster_that_was_restored_while_its_ring_changed_ends_the_change() -> None:
+def test_a_cluster_that_was_restored_during_a_ring_change_finishes_the_change() -> None:
     cluster = cluster_of()
     (changed,) = cluster.request(
         ChangeRing((Join(Member(NodeId("n4"), "127.0.0.1:4")),), apply=True)
@@ -139,19 +139,19 @@ def test_a_cluster_that_was_restored_while_its_ring_changed_ends_the_change() ->
     cluster.admit("n4")
     cluster.pass_ms(300)
     assert cluster.nodes["n1"].layout.change is not None
-    forget(cluster, "n1", "n2", "n3", "n4")
+    restore(cluster, "n1", "n2", "n3", "n4")
     for node in cluster.nodes.values():
         node.recovery.accept_loss(None)
     cluster.pass_ms(3 * LONG_MS)
     layout = cluster.nodes["n1"].layout
     assert layout.change is None
     assert [m.node_id for m in layout.members] == ["n1", "n2", "n3", "n4"]
-    created(cluster, "x", "n4")
+    create_keyspace(cluster, "x", "n4")
 
 
 @pytest.mark.parametrize("steps", [1, 2])
-def test_a_cluster_that_was_restored_while_its_meta_group_moved_decides_again(steps: int) -> None:
-    """It goes from one replica to three."""
+def test_a_cluster_that_was_restored_while_its_meta_group_moved_commits_again(steps: int) -> None:
+    """The meta group grows from one replica to three."""
     cluster = cluster_of(2)
     (changed,) = cluster.request(
         ChangeRing((Join(Member(NodeId("n3"), "127.0.0.1:3")),), apply=True)
@@ -165,20 +165,20 @@ def test_a_cluster_that_was_restored_while_its_meta_group_moved_decides_again(st
         assert meta is not None
         if meta.transitions and meta.transitions not in seen:
             seen.append(meta.transitions)
-    forget(cluster, "n1", "n2", "n3")
+    restore(cluster, "n1", "n2", "n3")
     for node in cluster.nodes.values():
         node.recovery.accept_loss(None)
     cluster.pass_ms(4 * LONG_MS)
     assert cluster.nodes["n1"].layout.change is None
-    created(cluster, "x", "n3")
+    create_keyspace(cluster, "x", "n3")
 
 
 OTHERS = ("n2", "n3")
-CUTS = {pair for other in OTHERS for pair in (("n1", other), (other, "n1"))}
+N1_PARTITION = {pair for other in OTHERS for pair in (("n1", other), (other, "n1"))}
 
 
-def restored_from_when_it_was_alone(cut: set[tuple[str, str]]) -> Cluster:
-    """Return three nodes with a value in keyspace x; the first has its snapshot of before again."""
+def cluster_with_n1_restored(cut: set[tuple[str, str]]) -> Cluster:
+    """Return three nodes with a value in keyspace x, after restoring n1 to its single-node state."""
     cluster = cluster_of(1)
     image = deepcopy(cluster.disks["n1"])
     alone = cluster.nodes["n1"].layout
@@ -189,32 +189,32 @@ def restored_from_when_it_was_alone(cut: set[tuple[str, str]]) -> Cluster:
     cluster.admit("n3")
     cluster.pass_ms(2 * LONG_MS)
     assert cluster.nodes["n1"].layout.change is None
-    created(cluster, "x", "n2")
+    create_keyspace(cluster, "x", "n2")
     put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n2"))
     cluster.cut_pairs |= cut
     image.metadata.update(metadata.entries_for_restore(alone, "n1", "restored"))
     image.metadata[metadata.LAYOUT] = encode(alone)
     cluster.disks["n1"] = image
-    forget(cluster, "n1")
+    restore(cluster, "n1")
     return cluster
 
 
-@pytest.mark.parametrize("cut", [set(), CUTS])
-def test_a_node_restored_from_when_it_was_alone_comes_back_to_its_cluster(
+@pytest.mark.parametrize("cut", [set(), N1_PARTITION])
+def test_a_node_restored_to_its_single_node_state_rejoins_its_cluster(
     cut: set[tuple[str, str]],
 ) -> None:
-    cluster = restored_from_when_it_was_alone(cut)
+    cluster = cluster_with_n1_restored(cut)
     cluster.pass_ms(20_000)
     cluster.cut_pairs.clear()
     cluster.pass_ms(15_000)
     assert len(epochs(cluster)) == 1
     assert value_of(cluster.request(GetRequest("x", [b"k"]), "n2")) == b"v"
     x = cluster.nodes["n1"].context.topology.by_name["x"]
-    assert recovering(cluster, "n1", x.keyspace_id)  # it may have held more of it
+    assert recovering(cluster, "n1", x.keyspace_id)  # It may have lost data of this keyspace.
 
 
-def test_who_hears_of_a_newer_layout_makes_none_of_its_own() -> None:
-    cluster = restored_from_when_it_was_alone(set())
+def test_a_node_that_has_seen_a_newer_epoch_does_not_rebootstrap() -> None:
+    cluster = cluster_with_n1_restored(set())
     cluster.failing["n1", PushLayoutRequest] = FailureReason.CONNECTION_LOST
     before = cluster.nodes["n1"].layout
     cluster.nodes["n1"].recovery.accept_loss(None)
@@ -225,37 +225,37 @@ def test_who_hears_of_a_newer_layout_makes_none_of_its_own() -> None:
     assert len(epochs(cluster)) == 1
 
 
-def refused_after_going_on_alone() -> Cluster:
-    """Return such three nodes, the first of which was told to decide by itself meanwhile."""
-    cluster = restored_from_when_it_was_alone(CUTS)
+def cluster_with_conflicting_n1() -> Cluster:
+    """Return such a cluster after n1 has re-bootstrapped on its own and has been reconnected."""
+    cluster = cluster_with_n1_restored(N1_PARTITION)
     before = cluster.nodes["n2"].layout
     cluster.nodes["n1"].recovery.accept_loss(None)
     cluster.pass_ms(LONG_MS)
-    assert created(cluster, "mine", "n1") > 1_000_000
+    assert create_keyspace(cluster, "mine", "n1") > 1_000_000
     cluster.cut_pairs.clear()
     cluster.pass_ms(LONG_MS)
     assert cluster.nodes["n2"].layout == cluster.nodes["n3"].layout == before
     return cluster
 
 
-def test_what_a_node_decides_that_was_told_to_go_on_alone_is_refused_by_the_others() -> None:
-    cluster = refused_after_going_on_alone()
+def test_the_others_reject_the_layouts_of_a_node_that_rebootstrapped_alone() -> None:
+    cluster = cluster_with_conflicting_n1()
     assert value_of(cluster.request(GetRequest("x", [b"k"]), "n2")) == b"v"
-    refused = [note.fields["peer"] for note in cluster.events if note.event == "layout_conflict"]
-    assert refused == ["n1", "n1"]  # said once by each
-    created(cluster, "y", "n3")  # they go on without it
+    refused = [entry.fields["peer"] for entry in cluster.events if entry.event == "layout_conflict"]
+    assert refused == ["n1", "n1"]  # Each of the other nodes logs it once.
+    create_keyspace(cluster, "y", "n3")  # The others continue without n1.
     cluster.disks["n1"] = Disk()
     cluster.layout = cluster.nodes["n2"].layout
-    forget(cluster, "n1")
+    restore(cluster, "n1")
     cluster.pass_ms(LONG_MS)
     assert len(epochs(cluster)) == 1
     assert value_of(cluster.request(GetRequest("x", [b"k"]), "n1")) == b"v"
 
 
-def test_who_may_have_been_alone_takes_no_writes_before_it_knows() -> None:
-    cluster = restored_from_when_it_was_alone(CUTS)
+def test_a_restored_single_node_accepts_no_writes_until_it_finds_its_cluster() -> None:
+    cluster = cluster_with_n1_restored(N1_PARTITION)
     cluster.pass_ms(5_000)
-    refused = failure_of(cluster.request(PutRequest("default", [b"k"], [b"nobody else's"]), "n1"))
+    refused = failure_of(cluster.request(PutRequest("default", [b"k"], [b"only on n1"]), "n1"))
     assert "has no other members" in refused.reason
     cluster.cut_pairs.clear()
     cluster.pass_ms(LONG_MS)
@@ -263,48 +263,48 @@ def test_who_may_have_been_alone_takes_no_writes_before_it_knows() -> None:
     assert value_of(cluster.request(GetRequest("default", [b"k"]), "n2")) == b"v"
 
 
-def test_a_snapshot_of_two_meta_groups_ago_comes_back_to_its_cluster() -> None:
+def test_a_snapshot_from_two_rebootstraps_ago_rejoins_its_cluster() -> None:
     cluster = cluster_of(2)
     old = deepcopy(cluster.disks["n2"])
-    for _ in range(2):  # the one replica of the meta group is restored
-        forget(cluster, "n1")
+    for _ in range(2):  # Restore the only replica of the meta group.
+        restore(cluster, "n1")
         cluster.pass_ms(LONG_MS)
     assert cluster.nodes["n2"].layout.epoch > 2_000_000
     cluster.disks["n2"] = old
-    forget(cluster, "n2")
+    restore(cluster, "n2")
     cluster.pass_ms(LONG_MS)
     assert len(epochs(cluster)) == 1
-    assert not [note for note in cluster.events if note.event == "layout_conflict"]
-    created(cluster, "x", "n2")
+    assert not [entry for entry in cluster.events if entry.event == "layout_conflict"]
+    create_keyspace(cluster, "x", "n2")
 
 
-def test_who_was_refused_holds_nothing_up_when_it_is_removed() -> None:
-    cluster = refused_after_going_on_alone()
+def test_a_node_with_a_conflicting_layout_can_be_removed() -> None:
+    cluster = cluster_with_conflicting_n1()
     (changed,) = cluster.request(ChangeRing((Leave(NodeId("n1")),), apply=True), "n3")
     assert isinstance(changed, ChangeResponse), changed
     cluster.pass_ms(LONG_MS)
     assert [m.node_id for m in cluster.nodes["n3"].layout.members] == ["n2", "n3"]
     for name in OTHERS:
         assert cluster.nodes[name].context.topology.newest_epoch < 1_000_000
-    created(cluster, "y", "n3")
-    for name in OTHERS:  # which then do not remember that they refused it
+    create_keyspace(cluster, "y", "n3")
+    for name in OTHERS:  # After a restart, they no longer know that they rejected its layout.
         cluster.restart(name)
     cluster.pass_ms(LONG_MS)
     for name in OTHERS:
         assert not cluster.nodes[name].handle_header(cluster.nodes["n1"].header(), cluster.now)
-    created(cluster, "z", "n3")
+    create_keyspace(cluster, "z", "n3")
 
 
-def test_a_cluster_of_one_that_was_restored_goes_on_when_its_operator_accepts_the_loss() -> None:
+def test_a_restored_single_node_continues_once_the_operator_accepts_the_loss() -> None:
     cluster = cluster_of(1)
     cluster.disks["n1"].metadata.update(
         metadata.entries_for_restore(cluster.layout, "n1", "restored")
     )
-    forget(cluster, "n1")
+    restore(cluster, "n1")
     cluster.pass_ms(LONG_MS)
     assert "accept-data-loss --node n1" in failure_of(cluster.request(create())).reason
     assert cluster.nodes["n1"].layout == cluster.layout
     cluster.nodes["n1"].recovery.accept_loss(None)
     cluster.pass_ms(LONG_MS)
-    created(cluster, "x", "n1")
+    create_keyspace(cluster, "x", "n1")
     assert value_of(cluster.request(GetRequest("default", [b"warm"]))) == b"up"

@@ -1,4 +1,4 @@
-"""Members come, go and are replaced, while the others serve."""
+"""Tests for joining, removing and replacing members while the cluster serves requests."""
 
 import pytest
 
@@ -25,7 +25,7 @@ from tests.support.cluster import Cluster, Disk, failure_of, put_response_of, va
 KEYS = [b"key%d" % i for i in range(150)]
 
 
-def new(node_id: str) -> Member:
+def new_member(node_id: str) -> Member:
     return Member(NodeId(node_id), f"127.0.0.1:{node_id[1:]}")
 
 
@@ -35,33 +35,33 @@ def apply(cluster: Cluster, *changes: object, at: str = "n1", force: bool = Fals
 
 
 def finish(cluster: Cluster, seconds: int = 60) -> Layout:
-    """Let time pass until the change has ended everywhere."""
+    """Advance time until the ring change has finished on every node."""
     for _ in range(seconds):
         layout = cluster.nodes["n1"].layout
         here = {node.layout.epoch for name, node in cluster.nodes.items() if name not in GONE}
         if layout.change is None and here == {layout.epoch}:
             return layout
         cluster.pass_ms(1_000)
-    raise AssertionError(f"not over after {seconds} s: {layout}")
+    raise AssertionError(f"the change has not finished after {seconds} s: {layout}")
 
 
 GONE: set[str] = set()
 
 
 @pytest.fixture(autouse=True)
-def _nobody_gone() -> None:
+def _reset_gone_nodes() -> None:
     GONE.clear()
 
 
-def filled(nodes: int = 3, **config: object) -> Cluster:
+def filled_cluster(nodes: int = 3, **config: object) -> Cluster:
     cluster = warm_cluster(nodes, config={"repair_pause_ms": 0, **config})
     for key in KEYS:
         put_response_of(cluster.put(key, b"v" + key))
     return cluster
 
 
-def all_there(cluster: Cluster, at: str = "n1", keys: list[bytes] = KEYS) -> None:
-    """Every key is read at a quorum, and lies on its replicas and nowhere else."""
+def assert_all_keys_placed(cluster: Cluster, at: str = "n1", keys: list[bytes] = KEYS) -> None:
+    """Assert that a quorum read finds each key, and that exactly its replicas store it."""
     for key in keys:
         record = cluster.get(key, at)
         assert record is not None
@@ -69,45 +69,45 @@ def all_there(cluster: Cluster, at: str = "n1", keys: list[bytes] = KEYS) -> Non
         assert set(cluster.rows(key)) == set(cluster.replicas_of(key))
 
 
-def test_a_node_that_joins_gets_its_share_and_the_others_give_theirs_away() -> None:
-    cluster = filled()
-    apply(cluster, Join(new("n4")))
+def test_a_joining_node_gets_its_quota_and_the_others_hand_off_their_rows() -> None:
+    cluster = filled_cluster()
+    apply(cluster, Join(new_member("n4")))
     cluster.admit("n4")
     layout = finish(cluster)
     assert [m.node_id for m in layout.members] == ["n1", "n2", "n3", "n4"]
-    held = cluster.nodes["n4"].context.topology.by_name["default"].is_leaderless_replica
-    assert 40 <= sum(held) <= 56  # of 64 groups, three quarters
+    is_replica = cluster.nodes["n4"].context.topology.by_name["default"].is_leaderless_replica
+    assert 40 <= sum(is_replica) <= 56  # About three quarters of the 64 groups.
     cluster.pass_ms(5_000)
-    all_there(cluster, "n4")
+    assert_all_keys_placed(cluster, "n4")
 
 
-def test_a_node_that_leaves_hands_over_first() -> None:
-    cluster = filled(4)
+def test_a_leaving_node_hands_off_its_rows_first() -> None:
+    cluster = filled_cluster(4)
     apply(cluster, Leave(NodeId("n2")), at="n3")
     GONE.add("n2")
     layout = finish(cluster)
     assert [m.node_id for m in layout.members] == ["n1", "n3", "n4"]
     del cluster.nodes["n2"]
     assert not cluster.disks["n2"].rows
-    all_there(cluster, "n3")
+    assert_all_keys_placed(cluster, "n3")
 
 
-def test_each_change_begins_at_once_also_beside_requests() -> None:
-    cluster = filled(5)
+def test_each_change_starts_immediately_even_under_client_load() -> None:
+    cluster = filled_cluster(5)
     for gone in ("n5", "n4"):
         cluster.events.clear()
         apply(cluster, Leave(NodeId(gone)))
         cluster.nodes["n1"].context.runtime.throttle.requests += 1_000_000
         cluster.pass_ms(1_000)
-        assert [note for note in cluster.events if note.event == "rebalance_progress"]
+        assert [entry for entry in cluster.events if entry.event == "rebalance_progress"]
         finish(cluster)
         cluster.pass_ms(20_000)
         GONE.add(gone)
 
 
-def test_who_is_removed_hears_it_from_the_member_that_made_the_layout() -> None:
-    cluster = filled(4)
-    apply(cluster, Leave(NodeId("n1")))  # which made the layouts until now
+def test_a_removed_node_receives_the_layout_that_removes_it() -> None:
+    cluster = filled_cluster(4)
+    apply(cluster, Leave(NodeId("n1")))  # Until now, n1 may have been the meta leader.
     for _ in range(60):
         cluster.pass_ms(1_000)
         if all(node.layout.change is None for node in cluster.nodes.values()):
@@ -116,8 +116,8 @@ def test_who_is_removed_hears_it_from_the_member_that_made_the_layout() -> None:
         assert [m.node_id for m in node.layout.members] == ["n2", "n3", "n4"]
 
 
-def test_who_was_removed_while_it_was_away_learns_it_when_it_is_back() -> None:
-    cluster = filled(4)
+def test_a_node_removed_while_it_was_down_learns_of_it_when_it_returns() -> None:
+    cluster = filled_cluster(4)
     away = cluster.nodes.pop("n4")
     cluster.unreachable.add("n4")
     cluster.pass_ms(6_000)
@@ -131,54 +131,56 @@ def test_who_was_removed_while_it_was_away_learns_it_when_it_is_back() -> None:
 
 
 @pytest.mark.parametrize("killed", [False, True])
-def test_who_was_away_does_not_take_new_members_for_those_who_had_their_names(killed: bool) -> None:
-    """Else it tells them what those had committed, and they believe that they have forgotten it."""
-    cluster = filled(4)
-    cluster.pass_ms(1_500)  # what is remembered of peers is on disk
+def test_a_returning_node_does_not_confuse_new_members_with_old_ones_of_the_same_name(
+    killed: bool,
+) -> None:
+    """Otherwise it would report the old members' progress, and the new ones would detect data loss."""
+    cluster = filled_cluster(4)
+    cluster.pass_ms(1_500)  # Wait until the peers' progress is persisted.
     disk = cluster.disks["n4"]
     disk.metadata[metadata.LAYOUT] = encode(cluster.layout)
-    known = {name: fact for name, fact in disk.metadata.items() if name.startswith(metadata.PEER)}
+    known = {name: value for name, value in disk.metadata.items() if name.startswith(metadata.PEER)}
     late = cluster.nodes["n2"].header()
     away = cluster.nodes.pop("n4")
     cluster.pass_ms(6_000)
     # The stand-in sorts before n4, so that the meta group does not move to the absent node.
     for old, by in (("n2", "n0"), ("n0", "n2"), ("n3", "n0"), ("n0", "n3")):
-        apply(cluster, Replace(NodeId(old), new(by)))
+        apply(cluster, Replace(NodeId(old), new_member(by)))
         GONE.add(old)
         GONE.discard(by)
         cluster.incarnations[by] = cluster.now.wall_ms
         cluster.admit(by)
         finish(cluster)
         del cluster.nodes[old]
-    if killed:  # it asks everybody before it has the new layout
+    if killed:  # It contacts its peers before it has the new layout.
         cluster.restart("n4")
-    else:  # it has the new layout before it asks those who are new
+    else:  # It has the new layout before it contacts the new members.
         cluster.cut_pairs = {(a, b) for a in ("n2", "n3", "n4") for b in ("n2", "n3", "n4")}
         cluster.nodes["n4"] = away
         cluster.pass_ms(1_000)
         cluster.cut_pairs.clear()
     cluster.pass_ms(3_000)
-    all_there(cluster, "n4")
+    assert_all_keys_placed(cluster, "n4")
 
-    disk.metadata |= known  # it was killed before it had removed what it knew of the former ones
+    disk.metadata |= known  # Simulate a crash before the old members' metadata was deleted.
     cluster.cut_pairs = {("n4", "n2"), ("n2", "n4")}
     cluster.restart("n4", starts=3)
-    cluster.nodes["n4"].handle_header(late, cluster.now)  # from the former n2
+    cluster.nodes["n4"].handle_header(late, cluster.now)  # A delayed frame from the old n2.
     cluster.cut_pairs.clear()
     cluster.pass_ms(3_000)
-    all_there(cluster, "n4")
-    assert not any(note.event == "data_loss_detected" for note in cluster.events)
+    assert_all_keys_placed(cluster, "n4")
+    assert not any(entry.event == "data_loss_detected" for entry in cluster.events)
 
 
-def test_who_comes_back_with_its_old_directory_brings_back_nothing_that_was_deleted() -> None:
-    """It was removed while it was away, and its name is that of a member again when it starts."""
-    collects = {"gc_interval_ms": 500, "gc_pause_ms": 0, "gc_grace_ms": 2_000}
-    cluster = filled(4, **collects)
+def test_a_node_that_returns_with_its_old_directory_resurrects_no_deleted_keys() -> None:
+    """The node was removed while it was down, and its name has joined again when it starts."""
+    gc_config = {"gc_interval_ms": 500, "gc_pause_ms": 0, "gc_grace_ms": 2_000}
+    cluster = filled_cluster(4, **gc_config)
     disk = cluster.disks["n4"]
     disk.metadata[metadata.LAYOUT] = encode(cluster.layout)
     del cluster.nodes["n4"]
     cluster.pass_ms(6_000)
-    apply(cluster, Replace(NodeId("n4"), new("n5")))
+    apply(cluster, Replace(NodeId("n4"), new_member("n5")))
     cluster.admit("n5")
     finish(cluster)
     deleted = KEYS[::2]
@@ -186,20 +188,20 @@ def test_who_comes_back_with_its_old_directory_brings_back_nothing_that_was_dele
         put_response_of(cluster.put(key, None))
     cluster.pass_ms(10_000)
     assert {node for key in deleted for node in cluster.rows(key)} == {"n4"}
-    apply(cluster, Replace(NodeId("n5"), new("n4")))
+    apply(cluster, Replace(NodeId("n5"), new_member("n4")))
     cluster.restart("n4")
     GONE.add("n5")
     finish(cluster)
     assert not any(cluster.rows(key) for key in deleted)
-    all_there(cluster, "n4", KEYS[1::2])
+    assert_all_keys_placed(cluster, "n4", KEYS[1::2])
 
 
 def test_a_dead_node_is_replaced_while_the_others_serve() -> None:
-    cluster = filled()
+    cluster = filled_cluster()
     cluster.unreachable.add("n3")
     cluster.nodes.pop("n3")
     cluster.pass_ms(6_000)
-    apply(cluster, Replace(NodeId("n3"), new("n4")))
+    apply(cluster, Replace(NodeId("n3"), new_member("n4")))
     cluster.admit("n4")
     for i in range(50):
         put_response_of(cluster.put(b"during%d" % i, b"x"))
@@ -207,17 +209,17 @@ def test_a_dead_node_is_replaced_while_the_others_serve() -> None:
         cluster.pass_ms(50)
     finish(cluster)
     cluster.disks.pop("n3")
-    all_there(cluster, "n4")
+    assert_all_keys_placed(cluster, "n4")
 
 
-def test_a_lost_node_whose_name_joins_before_it_is_removed_gets_its_groups_anew() -> None:
-    """Most of them had not moved yet: nobody would notice that its new disk has nothing of them."""
-    cluster = filled(recover_after_ms=500)
+def test_a_lost_node_that_rejoins_before_its_removal_ends_recovers_its_groups() -> None:
+    """Most of its groups had not moved yet, so their missing data could otherwise go unnoticed."""
+    cluster = filled_cluster(recover_after_ms=500)
     cluster.failing["n2", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     for key in KEYS:
         put_response_of(cluster.put(key, b"v" + key + b"2"))
     cluster.failing.clear()
-    cluster.pass_ms(1_500)  # what is remembered of peers is on disk
+    cluster.pass_ms(1_500)  # Wait until the peers' progress is persisted.
     cluster.unreachable.add("n3")
     del cluster.nodes["n3"]
     cluster.pass_ms(6_000)
@@ -239,8 +241,8 @@ def test_a_lost_node_whose_name_joins_before_it_is_removed_gets_its_groups_anew(
 
 
 def test_a_change_is_reverted_half_way() -> None:
-    cluster = filled()
-    apply(cluster, Join(new("n4")))
+    cluster = filled_cluster()
+    apply(cluster, Join(new_member("n4")))
     cluster.admit("n4")
     while not any(cluster.nodes["n4"].context.topology.by_name["default"].is_leaderless_replica):
         cluster.pass_ms(100)
@@ -251,12 +253,12 @@ def test_a_change_is_reverted_half_way() -> None:
     assert [m.node_id for m in layout.members] == ["n1", "n2", "n3"]
     del cluster.nodes["n4"]
     assert not cluster.disks["n4"].rows
-    all_there(cluster)
+    assert_all_keys_placed(cluster)
 
 
 def test_a_cluster_grows_from_one_node_to_three() -> None:
-    cluster = filled(1)
-    apply(cluster, Join(new("n2")), Join(new("n3")))
+    cluster = filled_cluster(1)
+    apply(cluster, Join(new_member("n2")), Join(new_member("n3")))
     cluster.admit("n2")
     cluster.admit("n3")
     layout = finish(cluster, 120)
@@ -267,10 +269,12 @@ def test_a_cluster_grows_from_one_node_to_three() -> None:
     assert cluster.get(KEYS[0], "n2", ConsistencyLevel.QUORUM) is not None
 
 
-def test_staged_changes_are_applied_together_or_forgotten() -> None:
+def test_staged_changes_accumulate_and_can_be_discarded() -> None:
     cluster = warm_cluster()
-    assert isinstance(cluster.request(ChangeRing((Join(new("n4")),)))[0], ChangeResponse)
-    assert isinstance(cluster.request(ChangeRing((Join(new("n5")),)), "n2")[0], ChangeResponse)
+    assert isinstance(cluster.request(ChangeRing((Join(new_member("n4")),)))[0], ChangeResponse)
+    assert isinstance(
+        cluster.request(ChangeRing((Join(new_member("n5")),)), "n2")[0], ChangeResponse
+    )
     assert len(cluster.nodes["n3"].layout.staged) == 2
     assert cluster.nodes["n3"].layout.change is None
     assert isinstance(cluster.request(RevertRing())[0], ChangeResponse)
@@ -278,19 +282,19 @@ def test_staged_changes_are_applied_together_or_forgotten() -> None:
     assert "nothing is staged" in failure_of(cluster.request(ChangeRing(apply=True))).reason
 
 
-def test_nobody_changes_what_somebody_else_has_changed_meanwhile() -> None:
+def test_a_conditional_change_fails_if_the_layout_has_changed() -> None:
     cluster = warm_cluster()
     assert isinstance(
-        cluster.request(ChangeRing((Join(new("n4")),), if_epoch=1))[0], ChangeResponse
+        cluster.request(ChangeRing((Join(new_member("n4")),), if_epoch=1))[0], ChangeResponse
     )
-    failure = failure_of(cluster.request(ChangeRing((Join(new("n5")),), if_epoch=1), "n2"))
+    failure = failure_of(cluster.request(ChangeRing((Join(new_member("n5")),), if_epoch=1), "n2"))
     assert "if_epoch is 1, but the layout has epoch 2" in failure.reason
 
 
-def test_more_can_be_changed_and_all_be_reverted_while_groups_move() -> None:
-    """Also at a moment at which the next step is on its way to a disk, here or there."""
-    cluster = filled()
-    apply(cluster, Join(new("n4")))
+def test_further_changes_can_be_applied_while_groups_move() -> None:
+    """This also works while the next step is being written to a local or remote disk."""
+    cluster = filled_cluster()
+    apply(cluster, Join(new_member("n4")))
     cluster.admit("n4")
     while not any(cluster.nodes["n4"].context.topology.by_name["default"].is_leaderless_replica):
         cluster.pass_ms(10)
@@ -303,18 +307,18 @@ def test_more_can_be_changed_and_all_be_reverted_while_groups_move() -> None:
         cluster.pass_ms(100)
         assert isinstance(cluster.responses_to(call)[0], ChangeResponse)
     finish(cluster)
-    all_there(cluster)
+    assert_all_keys_placed(cluster)
 
 
-def test_a_node_that_recovers_does_not_count_as_having_the_layout() -> None:
-    cluster = filled()
+def test_a_recovering_node_does_not_count_as_having_the_layout() -> None:
+    cluster = filled_cluster()
     node = cluster.nodes["n2"]
     assert node._rebalancer.local_status().epoch == 1
-    node.recovery.mark_recovering([(cluster.keyspace_id, 0)], "a test says so")
+    node.recovery.mark_recovering([(cluster.keyspace_id, 0)], "marked by a test")
     assert node._rebalancer.local_status().epoch == 0
 
 
-def test_a_leaver_that_is_slow_to_answer_is_not_taken_for_gone() -> None:
+def test_a_leaving_node_that_responds_slowly_is_not_removed_early() -> None:
     cluster = warm_cluster(
         4, config={"repair_pause_ms": 10, "cache_bytes_max": 0, "repair_page_rows": 1}
     )
@@ -340,8 +344,8 @@ def test_a_leaver_that_is_slow_to_answer_is_not_taken_for_gone() -> None:
     assert all(set(cluster.rows(key)) - {"n4"} for key in mine)
 
 
-def test_a_leaver_that_is_slow_to_follow_hands_over_all_the_same() -> None:
-    """Its disk hangs for longer than the others wait for it before they go on."""
+def test_a_leaving_node_that_applies_layouts_slowly_still_hands_off_its_rows() -> None:
+    """Its disk hangs for longer than the rebalancer waits for a lagging member."""
     cluster = warm_cluster(4, config={"repair_pause_ms": 0, "cache_bytes_max": 0})
     mine = [key for key in KEYS if "n4" in cluster.replicas_of(key)]
     cluster.failing = {
@@ -359,7 +363,7 @@ def test_a_leaver_that_is_slow_to_follow_hands_over_all_the_same() -> None:
     assert all(set(cluster.rows(key)) - {"n4"} for key in mine)
 
 
-def test_who_is_dead_can_be_removed_though_another_member_has_forgotten() -> None:
+def test_a_dead_node_can_be_removed_after_another_member_lost_data() -> None:
     cluster = warm_cluster(5, config={"repair_pause_ms": 0, "recover_after_ms": 500}, groups=8)
     cluster.pass_ms(8_000)
     cluster.unreachable.add("n5")
@@ -369,7 +373,7 @@ def test_who_is_dead_can_be_removed_though_another_member_has_forgotten() -> Non
     cluster.restart("n1")
     cluster.pass_ms(30_000)
     apply(cluster, Leave(NodeId("n5")), at="n2")
-    # Two replicas of some groups are lost: they wait until somebody accepts that.
+    # Some groups have lost two replicas, and wait until an operator accepts the loss.
     assert cluster.nodes["n1"].recovery.accept_loss(None)
     GONE.add("n5")
     finish(cluster)
@@ -384,19 +388,19 @@ _CORRUPT_ROW_UNNOTICED = pytest.mark.xfail(
 
 
 @pytest.mark.parametrize("second_source", ["n2", pytest.param("n1", marks=_CORRUPT_ROW_UNNOTICED)])
-def test_a_change_that_waits_for_a_damaged_row_goes_on_when_its_loss_is_accepted(
+def test_a_change_blocked_by_a_corrupt_row_continues_when_the_loss_is_accepted(
     second_source: str,
 ) -> None:
-    cluster = filled(repair=True, corruption_repair_delay_ms=1_000)
+    cluster = filled_cluster(repair=True, corruption_repair_delay_ms=1_000)
     cluster.failing["n1", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(KEYS[0], b"new", at="n2")
     GONE.add("n3")
     del cluster.nodes["n3"]
     cluster.unreachable.add("n3")
-    cluster.corrupt_row("n2", KEYS[0])  # the only copy that is left of what was acknowledged
+    cluster.corrupt_row("n2", KEYS[0])  # This is the last copy of the acknowledged write.
     cluster.failing.clear()
     cluster.pass_ms(6_000)
-    apply(cluster, Replace(NodeId("n3"), new("n4")))
+    apply(cluster, Replace(NodeId("n3"), new_member("n4")))
     cluster.failing[second_source, MerkleCompareRequest] = FailureReason.CONNECTION_LOST
     cluster.admit("n4")
     cluster.pass_ms(3_000)
@@ -410,19 +414,19 @@ def test_a_change_that_waits_for_a_damaged_row_goes_on_when_its_loss_is_accepted
     ]
 
 
-def test_a_damaged_row_does_not_keep_a_dead_node_from_being_replaced() -> None:
-    """It needs two others to heal, and one of them is dead: the change must not wait for it."""
-    cluster = filled(repair=True)
-    damaged = next(key for key in KEYS if "n2" in cluster.rows(key))
+def test_a_corrupt_row_does_not_block_the_replacement_of_a_dead_node() -> None:
+    """The repair needs two other replicas, and one is dead, so the change must not wait for it."""
+    cluster = filled_cluster(repair=True)
+    corrupt_key = next(key for key in KEYS if "n2" in cluster.rows(key))
     cluster.nodes["n2"].context.store.corrupt_rows.record(
-        cluster.keyspace_id, damaged, cluster.now.mono_ms
+        cluster.keyspace_id, corrupt_key, cluster.now.mono_ms
     )
-    cluster.corrupt_row("n2", damaged)
+    cluster.corrupt_row("n2", corrupt_key)
     GONE.add("n3")
     del cluster.nodes["n3"]
     cluster.unreachable.add("n3")
     cluster.pass_ms(6_000)
-    apply(cluster, Replace(NodeId("n3"), new("n4")))
+    apply(cluster, Replace(NodeId("n3"), new_member("n4")))
     cluster.admit("n4")
     finish(cluster)
     assert all(cluster.get(key, "n4") is not None for key in KEYS)

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.topology.sync`: what is adopted, and what a restored node doubts."""
+"""Tests for fetching and applying layouts, and for the behaviour of restored nodes."""
 
 from dynakv import limits
 from dynakv.core.store import metadata
@@ -13,29 +13,29 @@ from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.messages.topology import FetchLayoutRequest, PushLayoutRequest
 from dynakv.node.replica.replica import placement_for
 from tests.node.topology.test_changes import (
-    agreed,
+    agreed_layout,
     changed_of,
     create,
     epochs,
+    failure_of_change,
     led_by_n1,
     names,
-    refused,
 )
 from tests.support.cluster import Cluster, failure_of, put_response_of, values, warm_cluster
 from tests.support.repair import record
 
 
-def test_only_an_equal_epoch_with_another_digest_is_foreign() -> None:
+def test_a_peer_with_an_older_epoch_is_not_incompatible() -> None:
     cluster = led_by_n1()
     cluster.hold_disk("n3")
     cluster.submit(create(), "n1")
     cluster.pass_ms(3_000)
     assert epochs(cluster) == [2, 2, 1]
-    assert [note for note in cluster.events if note.event == "peer_incompatible"] == []
+    assert [entry for entry in cluster.events if entry.event == "peer_incompatible"] == []
     assert cluster.nodes["n3"].context.peers.reachability.states() == {"n1": True, "n2": True}
 
 
-def test_a_layout_is_fetched_again_after_a_fetch_that_failed() -> None:
+def test_a_failed_fetch_is_retried() -> None:
     cluster = led_by_n1()
     cluster.failing["n1", FetchLayoutRequest] = FailureReason.CONNECTION_LOST
     cluster.failing["n3", PushLayoutRequest] = FailureReason.CONNECTION_LOST
@@ -48,9 +48,9 @@ def test_a_layout_is_fetched_again_after_a_fetch_that_failed() -> None:
     assert epochs(cluster) == [2, 2, 2]
 
 
-def test_a_layout_on_its_way_to_the_disk_is_not_fetched_again() -> None:
+def test_a_layout_that_is_being_persisted_is_not_fetched_again() -> None:
     cluster = led_by_n1()
-    # so that n3 has to fetch it
+    # The push fails, so n3 has to fetch the layout.
     cluster.failing["n3", PushLayoutRequest] = FailureReason.CONNECTION_LOST
     cluster.hold_disk("n3")
     cluster.submit(create(), "n1")
@@ -63,8 +63,8 @@ def test_a_layout_on_its_way_to_the_disk_is_not_fetched_again() -> None:
     assert epochs(cluster) == [2, 2, 2]
 
 
-def set_back(cluster: Cluster, node: str, layout: bytes) -> None:
-    """Let a node return on a directory that was restored: no rows, and an older layout."""
+def restore_with_layout(cluster: Cluster, node: str, layout: bytes) -> None:
+    """Restart a node on a restored directory that has no rows and an older layout."""
     disk = cluster.disks[node]
     disk.rows.clear()
     disk.metadata.clear()
@@ -79,27 +79,29 @@ def recovering(cluster: Cluster, node: str, keyspace_id: int) -> int:
     )
 
 
-def test_a_restored_node_answers_nothing_of_a_keyspace_that_it_may_have_known_before() -> None:
+def test_a_restored_node_does_not_serve_a_keyspace_that_it_may_have_held_before() -> None:
     cluster = warm_cluster(config={"recover_after_ms": 1_000})
     before = encode(cluster.layout)
     keyspace_id = changed_of(cluster.request(create(), "n1")).keyspace_id
     cluster.hold("n3", ReplicaWriteRequest)
-    put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))  # n1 and n2 confirm it
-    set_back(cluster, "n2", before)
+    # n1 and n2 acknowledge the write.
+    put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))
+    restore_with_layout(cluster, "n2", before)
     cluster.pass_ms(500)
     assert epochs(cluster) == [2, 2, 2]
     assert recovering(cluster, "n2", keyspace_id) == 16
     names_ = {name for name in cluster.disks["n2"].metadata if name.startswith(metadata.RECOVERING)}
     assert metadata.group_key(metadata.RECOVERING, keyspace_id, 0) in names_
-    # n3 has not got the write, n2 has lost it: the two may not say together that it never was.
+    # n3 never got the write and n2 has lost it, so they must not form a quorum that reports it
+    # absent.
     cluster.unreachable = {"n1"}
     answers = cluster.request(GetRequest("x", [b"k"]), "n3")
     assert failure_of(answers).kind is ErrorKind.UNAVAILABLE
 
 
-def test_a_restored_node_trusts_new_keyspaces_once_all_members_have_answered() -> None:
+def test_a_restored_node_treats_keyspaces_as_new_once_all_members_have_responded() -> None:
     cluster = warm_cluster(config={"recover_after_ms": 1_000})
-    set_back(cluster, "n2", encode(cluster.layout))
+    restore_with_layout(cluster, "n2", encode(cluster.layout))
     assert cluster.disks["n2"].metadata[metadata.RESTORED]
     cluster.pass_ms(3_000)
     assert metadata.RESTORED not in cluster.disks["n2"].metadata
@@ -109,29 +111,29 @@ def test_a_restored_node_trusts_new_keyspaces_once_all_members_have_answered() -
     assert recovering(cluster, "n2", keyspace_id) == 0
 
 
-def test_a_maker_that_was_restored_makes_nothing_before_all_members_have_answered() -> None:
+def test_a_restored_meta_leader_creates_no_layout_before_the_members_have_responded() -> None:
     cluster = led_by_n1()
     before = encode(cluster.layout)
     changed_of(cluster.request(create(), "n1"))
     for peer in ("n2", "n3"):
         cluster.failing[peer, PeerHeartbeatRequest] = FailureReason.CONNECTION_LOST
-    set_back(cluster, "n1", before)
+    restore_with_layout(cluster, "n1", before)
     context = cluster.nodes["n1"].context
-    for peer in ("n2", "n3"):  # frames that were sent before the change, and come only now
+    for peer in ("n2", "n3"):  # Simulate delayed frames that were sent before the change.
         context.peers.clear_epoch(peer)
         context.peers.record_epoch(peer, int(peer[1:]) * 1000, 1)
         context.peers.record_response(peer)
     cluster.move_meta_leader("n1")
-    failure = refused(cluster, create("y"))
+    failure = failure_of_change(cluster, create("y"))
     assert failure.kind is ErrorKind.UNAVAILABLE
-    assert "member n1 was restored, and has not heard yet from every member" in failure.reason
+    assert "node n1 was restored from a backup, and is still checking" in failure.reason
     cluster.failing.clear()
     cluster.pass_ms(3_000)
-    assert names(agreed(cluster)) == ["default", "x"]
+    assert names(agreed_layout(cluster)) == ["default", "x"]
     assert changed_of(cluster.request(create("y"), "n1")).epoch == 3
 
 
-def test_the_trees_of_a_new_keyspace_are_known_from_the_beginning_on_nodes_with_rows() -> None:
+def test_the_merkle_trees_of_a_new_keyspace_are_valid_from_the_start() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
     for node in cluster.nodes:
@@ -151,8 +153,8 @@ def test_the_trees_of_a_new_keyspace_are_known_from_the_beginning_on_nodes_with_
     assert roots[0] != trees.root(keyspace_id, (group + 1) % 16)
 
 
-def steps(cluster: Cluster) -> None:
-    """Replace n3 by n4, up to the layout that gives n4 its first groups."""
+def start_replacement(cluster: Cluster) -> None:
+    """Start to replace n3 with n4, and wait for the layout that gives n4 its first groups."""
     new = Member(NodeId("n4"), "127.0.0.1:4")
     changed_of(cluster.request(ChangeRing((Replace(NodeId("n3"), new),), apply=True)))
     cluster.admit("n4")
@@ -160,10 +162,10 @@ def steps(cluster: Cluster) -> None:
         cluster.pass_ms(10)
 
 
-def test_what_a_coming_layout_refuses_is_refused_before_it_is_in_force() -> None:
-    """Else it could be stored after a new replica has looked for all that its peers hold."""
+def test_an_old_epoch_is_rejected_while_the_next_layout_is_being_persisted() -> None:
+    """Otherwise a write could be stored after a new replica has copied its peers' rows."""
     cluster = warm_cluster()
-    steps(cluster)
+    start_replacement(cluster)
     context = cluster.nodes["n2"].context
     (keyspace,) = context.topology.layout.keyspaces
     assert keyspace.oldest_accepted_epoch < keyspace.epoch
@@ -173,22 +175,23 @@ def test_what_a_coming_layout_refuses_is_refused_before_it_is_in_force() -> None
         context.topology.oldest_accepted_epoch(context.topology.by_id[cluster.keyspace_id])
         == keyspace.epoch
     )
-    assert context.topology.layout.keyspaces == (keyspace,)  # the coming one waits for the disk
+    # The next layout is still being persisted.
+    assert context.topology.layout.keyspaces == (keyspace,)
     group = next(
         i
-        for i, held in enumerate(context.topology.by_name["default"].is_leaderless_replica)
-        if held
+        for i, is_replica in enumerate(context.topology.by_name["default"].is_leaderless_replica)
+        if is_replica
     )
-    ask = KeyDigestsRequest(
+    request = KeyDigestsRequest(
         cluster.keyspace_id, keyspace.oldest_accepted_epoch, group, [0], None, 1
     )
     replies: list[object] = []
-    assert placement_for(context.topology, ask.keyspace, ask.epoch, replies.append) is None
+    assert placement_for(context.topology, request.keyspace, request.epoch, replies.append) is None
     assert replies == [PeerFailure(FailureReason.WRONG_EPOCH)]
 
 
-def test_a_layout_waits_for_all_parts_of_what_was_taken_before_it() -> None:
-    """To replace large values takes several transactions."""
+def test_a_layout_waits_for_all_transactions_of_earlier_writes() -> None:
+    """Overwriting large values takes several transactions."""
     cluster = warm_cluster()
     keyspace, epoch, keys = cluster.keyspace_id, cluster.layout.epoch, (b"0", b"1", b"2", b"3")
     large = bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1)
@@ -201,14 +204,14 @@ def test_a_layout_waits_for_all_parts_of_what_was_taken_before_it() -> None:
     cluster.submit(create(), "n1")
     cluster.pass_ms(100)
     found: list[bytes | None] = []
-    hear = cluster.nodes["n2"].context.topology.subscribe
-    hear(lambda: found.extend(values(cluster, key)["n2"] for key in keys))
+    subscribe = cluster.nodes["n2"].context.topology.subscribe
+    subscribe(lambda: found.extend(values(cluster, key)["n2"] for key in keys))
     cluster.release_disk("n2")
     assert epochs(cluster) == [2, 2, 2]
     assert found == [None] * len(keys)
 
 
-def test_a_restored_node_answers_nothing_of_groups_that_it_may_have_come_to_before() -> None:
+def test_a_restored_node_recovers_the_groups_that_it_may_have_joined_before() -> None:
     cluster = warm_cluster(config={"recover_after_ms": 60_000, "repair_pause_ms": 0})
     new = Member(NodeId("n4"), "127.0.0.1:4")
     changed_of(cluster.request(ChangeRing((Join(new),), apply=True)))
@@ -216,7 +219,7 @@ def test_a_restored_node_answers_nothing_of_groups_that_it_may_have_come_to_befo
     joined = cluster.nodes["n4"].context.store.persisted.layout
     while cluster.nodes["n1"].layout.change is not None:
         cluster.pass_ms(1_000)
-    set_back(cluster, "n4", joined)
+    restore_with_layout(cluster, "n4", joined)
     cluster.pass_ms(500)
     context = cluster.nodes["n4"].context
     assert context.topology.layout.epoch == cluster.nodes["n1"].layout.epoch
