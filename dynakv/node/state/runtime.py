@@ -183,7 +183,7 @@ def make_run_id(persisted: PersistedState, now: Now) -> int:
     data directory, whose start counter repeats an earlier value.
     """
     start = (persisted.incarnation, persisted.starts, now.wall_ms, now.mono_ms)
-    return xxh3_64_intdigest(b"life\0%016x\0%d\0%d\0%d" % start) or 1
+    return xxh3_64_intdigest(b"run\0%016x\0%d\0%d\0%d" % start) or 1
 
 
 def _round_up(mono_ms: int, bucket_ms: int) -> int:
