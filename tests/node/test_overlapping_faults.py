@@ -13,7 +13,7 @@ from dynakv.core.topology.layout import Join, Member, NodeId, Replace, SetWeight
 from dynakv.node.messages.client import GetRequest, GetResponse
 from tests.support.cluster import Cluster, Disk, put_response_of, warm_cluster
 from tests.support.repair import keys_of
-from tests.support.tombstone_gc import CONFIG, Cutter
+from tests.support.tombstone_gc import CONFIG, GCDriver
 
 GROUPS = 4
 # Slow repair, so that the processes overlap.
@@ -40,7 +40,7 @@ def run_tombstone_gc(cluster: Cluster) -> None:
     cluster.pass_ms(30_000)
     cutoff = make_timestamp(cluster.now.wall_ms - 20_000)
     for group in range(GROUPS):
-        Cutter(cluster, keys_of(cluster, group, 1)[0]).collect(cut=cutoff)
+        GCDriver(cluster, keys_of(cluster, group, 1)[0]).run_gc(cutoff=cutoff)
     cluster.pass_ms(2_000)
 
 

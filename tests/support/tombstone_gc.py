@@ -1,4 +1,4 @@
-"""Fences and floors for node tests, put up by hand."""
+"""Helpers that raise GC fences and GC watermarks manually in node tests."""
 
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record
@@ -16,9 +16,9 @@ from dynakv.node.messages.replica import (
 )
 from tests.support.cluster import START, Cluster, warm_cluster
 
-OLD_MS = START.wall_ms - 100_000  # older than the cut
-CUT = make_timestamp(START.wall_ms - 50_000)
-LATER_CUT = make_timestamp(START.wall_ms - 40_000)
+OLD_MS = START.wall_ms - 100_000  # Older than `CUTOFF`.
+CUTOFF = make_timestamp(START.wall_ms - 50_000)
+LATER_CUTOFF = make_timestamp(START.wall_ms - 40_000)
 CONFIG: dict[str, object] = {
     "gc_grace_ms": 20_000,
     "stamp_age_ms_max": 10_000_000,
@@ -26,13 +26,13 @@ CONFIG: dict[str, object] = {
 }
 
 
-def old_cluster(nodes: int = 3, **config: object) -> Cluster:
-    """Return a cluster that cuts at 20 s and takes stamps of clients however old."""
+def gc_cluster(nodes: int = 3, **config: object) -> Cluster:
+    """Return a cluster with a GC grace period of 20 s that accepts very old client stamps."""
     return warm_cluster(nodes, config={**CONFIG, **config})
 
 
-class Cutter:
-    """Asks the nodes of a cluster about the group of one key, as a peer would."""
+class GCDriver:
+    """Sends GC and replica requests for the shard group of one key, as a peer would."""
 
     def __init__(self, cluster: Cluster, key: bytes = b"k") -> None:
         self.cluster = cluster
@@ -41,37 +41,39 @@ class Cutter:
         (self.group,) = placement.groups_of([key])
         self.key = key
 
-    def fence(self, node: str, cut: int = CUT) -> bool:
-        (reply,) = self.cluster.request(
-            GCFenceRequest(self.keyspace, self.epoch, [self.group], cut), node
+    def raise_fence(self, node: str, cutoff: int = CUTOFF) -> bool:
+        (response,) = self.cluster.request(
+            GCFenceRequest(self.keyspace, self.epoch, [self.group], cutoff), node
         )
-        assert isinstance(reply, GCFenceResponse)
-        return reply.accepted[0]
+        assert isinstance(response, GCFenceResponse)
+        return response.accepted[0]
 
-    def raise_floor(self, node: str, floor: int = CUT) -> bool:
-        (reply,) = self.cluster.request(
-            GCWatermarkRequest(self.keyspace, self.epoch, [self.group], floor), node
+    def raise_watermark(self, node: str, watermark: int = CUTOFF) -> bool:
+        (response,) = self.cluster.request(
+            GCWatermarkRequest(self.keyspace, self.epoch, [self.group], watermark), node
         )
-        assert isinstance(reply, GCWatermarkResponse)
-        return reply.accepted[0]
+        assert isinstance(response, GCWatermarkResponse)
+        return response.accepted[0]
 
-    def collect(self, *nodes: str, cut: int = CUT) -> None:
-        """Fence everywhere, then raise the floor of these nodes (none: all) and let them drop."""
+    def run_gc(self, *nodes: str, cutoff: int = CUTOFF) -> None:
+        """Fence all replicas, raise the watermark on `nodes` (default: all), and let them purge."""
         replicas = self.cluster.replicas_of(self.key)
-        assert all(self.fence(node, cut) for node in replicas)
-        assert all(self.raise_floor(node, cut) for node in nodes or replicas)
+        assert all(self.raise_fence(node, cutoff) for node in replicas)
+        assert all(self.raise_watermark(node, cutoff) for node in nodes or replicas)
         self.cluster.pass_ms(200)
 
-    def save(self, node: str, record: Record, floor: int | None = None) -> ReplicaWriteResponse:
-        floors = None if floor is None else [floor]
-        save = ReplicaWriteRequest(self.keyspace, self.epoch, [record], watermarks=floors)
-        (reply,) = self.cluster.request(save, node)
-        assert isinstance(reply, ReplicaWriteResponse)
-        return reply
+    def write(
+        self, node: str, record: Record, watermark: int | None = None
+    ) -> ReplicaWriteResponse:
+        watermarks = None if watermark is None else [watermark]
+        save = ReplicaWriteRequest(self.keyspace, self.epoch, [record], watermarks=watermarks)
+        (response,) = self.cluster.request(save, node)
+        assert isinstance(response, ReplicaWriteResponse)
+        return response
 
-    def load(self, node: str) -> ReplicaReadResponse:
-        (reply,) = self.cluster.request(
+    def read(self, node: str) -> ReplicaReadResponse:
+        (response,) = self.cluster.request(
             ReplicaReadRequest(self.keyspace, self.epoch, [self.key]), node
         )
-        assert isinstance(reply, ReplicaReadResponse)
-        return reply
+        assert isinstance(response, ReplicaReadResponse)
+        return response

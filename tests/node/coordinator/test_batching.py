@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.coordinator.batching`: many callers of a turn form one operation."""
+"""Tests for combining the requests of one driver iteration into batches."""
 
 from dynakv import limits
 from dynakv.core.store.operations import MergeRecords
@@ -9,19 +9,19 @@ from tests.node.test_node import entries_of
 from tests.support.cluster import get_response_of, put_response_of, value_of, values, warm_cluster
 
 
-def test_puts_of_one_turn_become_one_operation_with_an_ask_per_peer() -> None:
+def test_concurrent_puts_share_one_request_per_peer() -> None:
     cluster = warm_cluster()
-    calls = [cluster.submit(PutRequest("default", [b"k%d" % i], [b"%d" % i])) for i in range(64)]
+    call_ids = [cluster.submit(PutRequest("default", [b"k%d" % i], [b"%d" % i])) for i in range(64)]
     cluster.run()
     assert sorted(cluster.requests_sent(ReplicaWriteRequest)) == [("n1", "n2"), ("n1", "n3")]
     assert len(cluster.requests_sent(MergeRecords)) == 3
-    times = [put_response_of(cluster.responses_to(call)).times for call in calls]
+    times = [put_response_of(cluster.responses_to(call_id)).times for call_id in call_ids]
     assert times == sorted(times)
     for i in range(64):
         assert set(values(cluster, b"k%d" % i).values()) == {b"%d" % i}
 
 
-def test_gets_of_one_turn_become_one_operation_and_each_gets_its_own() -> None:
+def test_concurrent_gets_share_one_read_and_get_their_own_results() -> None:
     cluster = warm_cluster()
     cluster.request(PutRequest("default", [b"a", b"b", b"c"], [b"1", b"2", b"3"]))
     cluster.sent.clear()
@@ -38,16 +38,16 @@ def test_gets_of_one_turn_become_one_operation_and_each_gets_its_own() -> None:
     assert get_response_of(cluster.responses_to(none)).records == [None]
 
 
-def test_puts_of_one_key_in_one_turn_apply_in_the_order_they_came() -> None:
+def test_concurrent_puts_of_one_key_apply_in_arrival_order() -> None:
     cluster = warm_cluster()
-    calls = [cluster.submit(PutRequest("default", [b"k"], [b"%d" % i])) for i in range(10)]
+    call_ids = [cluster.submit(PutRequest("default", [b"k"], [b"%d" % i])) for i in range(10)]
     cluster.run()
-    times = [put_response_of(cluster.responses_to(call)).times[0] for call in calls]
+    times = [put_response_of(cluster.responses_to(call_id)).times[0] for call_id in call_ids]
     assert times == sorted(set(times))
     assert set(values(cluster, b"k").values()) == {b"9"}
 
 
-def test_what_differs_in_shape_does_not_share_an_operation() -> None:
+def test_puts_with_different_options_are_not_batched_together() -> None:
     cluster = warm_cluster()
     messages = [
         PutRequest("default", [b"a"], [b"1"]),
@@ -57,17 +57,17 @@ def test_what_differs_in_shape_does_not_share_an_operation() -> None:
         PutRequest("default", [b"e"], [b"1"], previous=True),
         PutRequest("default", [b"f"], [b"1"], timeout_ms=700),
     ]
-    calls = [cluster.submit(message) for message in messages]
+    call_ids = [cluster.submit(message) for message in messages]
     cluster.run()
     assert cluster.requests_sent(ReplicaWriteRequest).count(("n1", "n2")) == len(messages)
-    assert [put_response_of(cluster.responses_to(call)).previous for call in calls] == [
+    assert [put_response_of(cluster.responses_to(call_id)).previous for call_id in call_ids] == [
         *[None] * 4,
         [None],
         None,
     ]
 
 
-def test_a_level_and_the_number_it_means_share_an_operation() -> None:
+def test_a_level_is_batched_with_the_equivalent_explicit_w() -> None:
     cluster = warm_cluster()
     cluster.submit(PutRequest("default", [b"a"], [b"1"], level=ConsistencyLevel.QUORUM))
     cluster.submit(PutRequest("default", [b"b"], [b"1"], w=2))
@@ -76,7 +76,7 @@ def test_a_level_and_the_number_it_means_share_an_operation() -> None:
     assert cluster.requests_sent(ReplicaWriteRequest).count(("n1", "n2")) == 1
 
 
-def test_an_explicit_r_does_not_share_with_a_quorum_read_that_promises_more() -> None:
+def test_an_explicit_r_is_not_batched_with_a_quorum_read() -> None:
     cluster = warm_cluster()
     cluster.submit(GetRequest("default", [b"a"]))
     cluster.submit(GetRequest("default", [b"b"], r=2))
@@ -84,43 +84,43 @@ def test_an_explicit_r_does_not_share_with_a_quorum_read_that_promises_more() ->
     assert len(cluster.requests_sent(ReplicaReadRequest)) == 2
 
 
-def test_an_operation_is_bounded_in_keys() -> None:
+def test_a_batch_is_limited_in_keys() -> None:
     cluster = warm_cluster()
-    calls = [
+    call_ids = [
         cluster.submit(PutRequest("default", [b"%d/%d" % (c, i) for i in range(100)], [b"v"] * 100))
         for c in range(12)
     ]
     cluster.run()
     sizes = [
-        len(ask.message.records)
-        for _, ask in cluster.sent
-        if isinstance(ask.message, ReplicaWriteRequest) and ask.to == "n2"
+        len(request.message.records)
+        for _, request in cluster.sent
+        if isinstance(request.message, ReplicaWriteRequest) and request.to == "n2"
     ]
     assert sizes == [500, 500, 200]
     assert max(sizes) <= limits.coordinator.BATCH_KEYS_MAX
-    for call in calls:
-        assert entries_of(cluster, call) == list(range(100))
+    for call_id in call_ids:
+        assert entries_of(cluster, call_id) == list(range(100))
 
 
-def test_an_operation_is_bounded_in_bytes() -> None:
+def test_a_batch_is_limited_in_bytes() -> None:
     cluster = warm_cluster()
     third = b"x" * (limits.coordinator.BATCH_BYTES_MAX // 3)
-    calls = [cluster.submit(PutRequest("default", [b"k%d" % i], [third])) for i in range(8)]
+    call_ids = [cluster.submit(PutRequest("default", [b"k%d" % i], [third])) for i in range(8)]
     large = cluster.submit(
         PutRequest("default", [b"large"], [b"x" * (limits.coordinator.BATCH_BYTES_MAX + 1)])
     )
     cluster.run()
     sizes = [
-        len(ask.message.records)
-        for _, ask in cluster.sent
-        if isinstance(ask.message, ReplicaWriteRequest) and ask.to == "n2"
+        len(request.message.records)
+        for _, request in cluster.sent
+        if isinstance(request.message, ReplicaWriteRequest) and request.to == "n2"
     ]
     assert sizes == [3, 3, 2, 1]
-    for call in (*calls, large):
-        assert put_response_of(cluster.responses_to(call)).entries == [0]
+    for call_id in (*call_ids, large):
+        assert put_response_of(cluster.responses_to(call_id)).entries == [0]
 
 
-def test_puts_of_different_shape_in_one_turn_are_stamped_in_the_order_they_came() -> None:
+def test_puts_in_different_batches_get_timestamps_in_arrival_order() -> None:
     cluster = warm_cluster()
     first = cluster.submit(PutRequest("default", [b"k"], [b"first"]))
     second = cluster.submit(PutRequest("default", [b"k"], [b"second"], ttls_ms=[60_000]))
@@ -132,7 +132,7 @@ def test_puts_of_different_shape_in_one_turn_are_stamped_in_the_order_they_came(
     assert set(values(cluster, b"k").values()) == {b"second"}
 
 
-def test_a_refused_message_does_not_touch_those_it_came_with() -> None:
+def test_an_invalid_request_does_not_affect_concurrent_requests() -> None:
     cluster = warm_cluster()
     good = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     bad = cluster.submit(PutRequest("default", [b""], [b"v"]))
@@ -142,7 +142,7 @@ def test_a_refused_message_does_not_touch_those_it_came_with() -> None:
     assert isinstance(refused, ErrorResponse)
 
 
-def test_callers_of_one_operation_are_answered_by_the_replicas_of_their_own_keys() -> None:
+def test_callers_in_one_batch_succeed_or_fail_by_their_own_keys() -> None:
     cluster = warm_cluster(5)
     good, bad = cluster.key_on("n1", absent=("n4", "n5")), cluster.key_on("n4", "n5")
     cluster.unreachable |= {"n4", "n5"}
@@ -152,7 +152,7 @@ def test_callers_of_one_operation_are_answered_by_the_replicas_of_their_own_keys
     third = cluster.submit(PutRequest("default", [good, bad, good], [b"3"] * 3))
     cluster.run()
     expected = {first: ([1], [0]), second: ([0], []), third: ([0, 2], [1])}
-    for call, (done, failed) in expected.items():
-        parts = cluster.responses_to(call)
+    for call_id, (done, failed) in expected.items():
+        parts = cluster.responses_to(call_id)
         assert [p.entries for p in parts if isinstance(p, PutResponse)] == [done]
         assert [i for p in parts if isinstance(p, ErrorResponse) for i in p.entries] == failed

@@ -1,4 +1,4 @@
-"""Levels and explicit numbers, and requests whose keys differ in their quorums."""
+"""Tests for consistency levels, explicit replica counts and groups with different quorums."""
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ def test_an_explicit_number_overrides_the_level() -> None:
     assert Consistency(ConsistencyLevel.ALL, 1).write_quorum(placement) == 1
 
 
-def test_only_quorum_and_all_want_holders_of_what_they_return() -> None:
+def test_only_quorum_and_all_require_blocking_read_repair() -> None:
     placement = Cluster().nodes["n1"].context.topology.by_name["default"]
     assert Consistency(ConsistencyLevel.QUORUM).read_quorums(placement) == (2, 2)
     assert Consistency(ConsistencyLevel.ALL).read_quorums(placement) == (3, 2)
@@ -27,8 +27,8 @@ def test_only_quorum_and_all_want_holders_of_what_they_return() -> None:
     assert Consistency(ConsistencyLevel.QUORUM, 3).read_quorums(placement) == (3, 0)
 
 
-def test_a_number_that_is_a_quorum_is_also_one_of_a_group_on_the_move() -> None:
-    # Of a, b, c and d, c is replaced: who reads a, b and d next has to find what was acknowledged.
+def test_an_explicit_quorum_is_raised_for_a_group_in_transition() -> None:
+    # Replica d replaces c. A later read of a, b and d must find every acknowledged write.
     keyspace = Cluster().nodes["n1"].context.topology.by_name["default"].keyspace
     before = keyspace.placement[0]
     moving = replace(
@@ -47,7 +47,7 @@ def test_a_number_that_is_a_quorum_is_also_one_of_a_group_on_the_move() -> None:
     ]
 
 
-def test_a_number_counts_copies_also_where_a_group_has_lost_replicas_for_good() -> None:
+def test_an_explicit_w_is_not_lowered_for_a_group_that_lost_replicas() -> None:
     cluster = Cluster()
     (keyspace,) = cluster.layout.keyspaces
     left = replace(keyspace, placement=((NodeId("n1"),),) * len(keyspace.placement))

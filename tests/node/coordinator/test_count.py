@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.coordinator.count`: when replicas' counts are the number of keys."""
+"""Tests for counting keys from the counts that replicas report."""
 
 from dynakv.core.topology.layout import Mode
 from dynakv.node.messages.client import (
@@ -16,34 +16,34 @@ from tests.support.cluster import Cluster, warm_cluster
 
 
 def count(cluster: Cluster, at: str = "n1", first: int = 0) -> CountResponse:
-    """Return the answer to one message."""
+    """Return the response to one count request."""
     (part,) = cluster.request(CountRequest("default", first), at)
     assert isinstance(part, CountResponse)
     return part
 
 
 def total(cluster: Cluster, at: str = "n1") -> tuple[int, list[int]]:
-    """Return the keys of all groups that replicas agree on, and the other groups."""
-    keys, unlike, first = 0, list[int](), 0
+    """Return the key count of the groups whose replicas agree, and the list of the other groups."""
+    keys, diverged, first = 0, list[int](), 0
     while True:
         part = count(cluster, at, first)
         keys += part.keys
-        unlike += part.diverged_groups
+        diverged += part.diverged_groups
         if part.next is None:
-            return keys, unlike
+            return keys, diverged
         assert part.next == first + 32
         first = part.next
 
 
-def listed(cluster: Cluster, groups: list[int]) -> list[bytes]:
+def list_keys(cluster: Cluster, groups: list[int]) -> list[bytes]:
     """Return the keys of some groups."""
     (part,) = cluster.request(ListRequest("default", groups=groups, keys_only=True))
     assert isinstance(part, ListResponse)
     return [record.key for record in part.records]
 
 
-def filled(nodes: int = 3) -> Cluster:
-    """Return a cluster with 100 keys, and `warm`."""
+def cluster_with_keys(nodes: int = 3) -> Cluster:
+    """Return a cluster with 100 keys, plus the key that `warm_cluster` writes."""
     cluster = warm_cluster(nodes)
     keys = [b"k%d" % i for i in range(100)]
     assert all(
@@ -55,7 +55,7 @@ def filled(nodes: int = 3) -> Cluster:
 
 def test_deleted_and_expired_keys_are_not_counted() -> None:
     for nodes in (1, 3, 5):
-        cluster = filled(nodes)
+        cluster = cluster_with_keys(nodes)
         assert total(cluster) == (101, [])
         cluster.put(b"k1", None)
         cluster.put(b"k2", b"v", ttls_ms=[500])
@@ -64,29 +64,29 @@ def test_deleted_and_expired_keys_are_not_counted() -> None:
         assert total(cluster) == (99, [])
 
 
-def test_no_key_travels() -> None:
-    cluster = filled()
+def test_counting_transfers_no_keys() -> None:
+    cluster = cluster_with_keys()
     cluster.sent.clear()
     total(cluster)
-    peers = [ask.message for sender, ask in cluster.sent if ask.to not in ("", sender)]
+    peers = [request.message for sender, request in cluster.sent if request.to not in ("", sender)]
     assert {type(message) for message in peers} == {ReplicaCountRequest}
-    assert len(peers) == 2  # 64 groups, two times 32
+    assert len(peers) == 2  # 64 groups in two requests of 32.
 
 
-def test_a_group_whose_replicas_differ_is_named_and_can_be_listed() -> None:
-    cluster = filled()
+def test_a_group_whose_replicas_differ_is_reported_and_can_be_listed() -> None:
+    cluster = cluster_with_keys()
     (group,) = cluster.nodes["n1"].context.topology.by_name["default"].groups_of([b"new"])
     cluster.failing["n2", ReplicaWriteRequest] = cluster.failing["n3", ReplicaWriteRequest] = (
         FailureReason.CONNECTION_LOST
     )
     cluster.put(b"new", b"v", w=1)
-    keys, unlike = total(cluster)
-    assert unlike == [group]
-    assert keys + len(listed(cluster, unlike)) == 102
-    assert b"new" in listed(cluster, unlike)
+    keys, diverged = total(cluster)
+    assert diverged == [group]
+    assert keys + len(list_keys(cluster, diverged)) == 102
+    assert b"new" in list_keys(cluster, diverged)
 
 
-def test_as_many_other_keys_are_no_agreement() -> None:
+def test_equal_counts_of_different_keys_do_not_count_as_agreement() -> None:
     cluster = warm_cluster()
     placement = cluster.nodes["n1"].context.topology.by_name["default"]
     (group,) = placement.groups_of([b"a"])
@@ -96,12 +96,12 @@ def test_as_many_other_keys_are_no_agreement() -> None:
             cluster.failing[silent, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
         cluster.put(key, b"v", at=node, w=1)
         cluster.failing.clear()
-    cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # so that n2 is asked
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # Makes n1 choose n2.
     assert group in total(cluster)[1]
 
 
-def test_groups_of_a_replica_that_fails_or_is_silent_are_left_to_a_list() -> None:
-    cluster = filled()
+def test_groups_without_enough_responses_must_be_listed() -> None:
+    cluster = cluster_with_keys()
     cluster.failing["n2", ReplicaCountRequest] = cluster.failing["n3", ReplicaCountRequest] = (
         FailureReason.UNSUPPORTED
     )
@@ -109,37 +109,37 @@ def test_groups_of_a_replica_that_fails_or_is_silent_are_left_to_a_list() -> Non
     cluster.failing.clear()
     cluster.hold("n2")
     cluster.hold("n3")
-    call = cluster.submit(CountRequest("default", timeout_ms=300))
+    call_id = cluster.submit(CountRequest("default", timeout_ms=300))
     cluster.run()
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.pass_ms(400)
-    assert cluster.responses_to(call) == [CountResponse([0], 0, list(range(32)), 32)]
+    assert cluster.responses_to(call_id) == [CountResponse([0], 0, list(range(32)), 32)]
 
 
-def test_of_a_raft_keyspace_all_groups_are_left_to_a_list() -> None:
+def test_all_groups_of_a_raft_keyspace_must_be_listed() -> None:
     cluster = Cluster(mode=Mode.RAFT, groups=4)
     assert total(cluster) == (0, [0, 1, 2, 3])
 
 
-def test_of_a_replica_that_recovers_another_one_counts() -> None:
-    cluster = filled()
+def test_a_recovering_replica_is_replaced_by_another() -> None:
+    cluster = cluster_with_keys()
     cluster.nodes["n1"].context.store.recovering[cluster.keyspace_id, 5] = None
     assert total(cluster) == (101, [])
 
 
-def test_in_place_of_a_replica_that_has_just_gone_the_third_counts() -> None:
-    cluster = filled()
+def test_an_unreachable_replica_is_replaced_by_another() -> None:
+    cluster = cluster_with_keys()
     cluster.unreachable.add("n2")
     assert total(cluster) == (101, [])
 
 
-def test_in_place_of_a_replica_that_is_silent_but_up_the_third_counts() -> None:
-    cluster = filled()
-    whole = count(cluster)
+def test_a_silent_replica_is_replaced_by_another() -> None:
+    cluster = cluster_with_keys()
+    expected = count(cluster)
     cluster.hold("n2", ReplicaCountRequest)
-    call = cluster.submit(CountRequest("default", timeout_ms=2_000))
+    call_id = cluster.submit(CountRequest("default", timeout_ms=2_000))
     cluster.run()
     assert cluster.held_requests["n2"]
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.pass_ms(1_050)
-    assert cluster.responses_to(call) == [whole]
+    assert cluster.responses_to(call_id) == [expected]

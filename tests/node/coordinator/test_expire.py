@@ -1,6 +1,4 @@
-"""Claims about `dynakv.node.coordinator.expire`: only the expiry register is written, only of live
-keys.
-"""
+"""Tests for expire and persist, which write only the expiry register of live keys."""
 
 from dynakv.core.record import NO_EXPIRY, Record
 from dynakv.errors import ErrorKind
@@ -56,9 +54,9 @@ def test_persist_never_revives_an_expired_value() -> None:
     assert cluster.rows(b"k") == before
 
 
-def test_a_stamp_at_or_above_the_deadline_changes_nothing_though_the_clock_lags() -> None:
-    # The coordinator's wall clock stands before the deadline, but the stamps it issues do not:
-    # others may have found the value expired before that stamp.
+def test_a_timestamp_after_the_expiry_changes_nothing_even_if_the_wall_clock_lags() -> None:
+    # The coordinator's wall clock is before the expiry, but its HLC timestamps are after it. Other
+    # readers may have seen the value as expired before that timestamp.
     cluster = warm_cluster()
     deadline_ms = START.wall_ms + 200
     cluster.put(b"k", b"v", expiries_ms=[deadline_ms])
@@ -69,7 +67,7 @@ def test_a_stamp_at_or_above_the_deadline_changes_nothing_though_the_clock_lags(
     assert {row.expiry_ms for row in rows if isinstance(row, Record)} == {deadline_ms}
 
 
-def test_a_node_that_doubts_its_clock_refuses() -> None:
+def test_expire_is_refused_while_the_clock_is_out_of_sync() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.skew_ms["n1"] = 3_600_000
@@ -78,7 +76,7 @@ def test_a_node_that_doubts_its_clock_refuses() -> None:
     assert failure.kind is ErrorKind.UNAVAILABLE
 
 
-def test_a_read_that_fails_writes_nothing() -> None:
+def test_nothing_is_written_if_the_read_fails() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.unreachable |= {"n2", "n3"}
@@ -90,28 +88,28 @@ def test_a_read_that_fails_writes_nothing() -> None:
     assert cluster.requests_sent(ReplicaWriteRequest) == []
 
 
-def test_an_expiry_that_too_few_replicas_took_is_of_unknown_outcome() -> None:
+def test_an_expire_with_too_few_acknowledgements_has_an_unknown_outcome() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.hold("n3", ReplicaWriteRequest)
-    call = cluster.submit(ExpireRequest("default", [b"k"], [5000]))
+    call_id = cluster.submit(ExpireRequest("default", [b"k"], [5000]))
     cluster.run()
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.pass_ms(2100)
-    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
+    assert failure_of(cluster.responses_to(call_id)).kind is ErrorKind.UNKNOWN
 
 
-def test_expire_is_answered_when_w_disks_have_it() -> None:
+def test_expire_succeeds_when_w_replicas_have_it_on_disk() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.hold("n3", ReplicaWriteRequest)
-    call = cluster.submit(ExpireRequest("default", [b"k"], [5000]))
+    call_id = cluster.submit(ExpireRequest("default", [b"k"], [5000]))
     cluster.run()
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.release("n2")
-    assert applied_of(cluster.responses_to(call)) == {0: True}
+    assert applied_of(cluster.responses_to(call_id)) == {0: True}
 
 
 def test_expire_writes_only_the_expiry() -> None:
@@ -131,14 +129,14 @@ def test_a_sliding_ttl_never_brings_an_older_value_back() -> None:
     cluster.hold("n1", ReplicaWriteRequest)
     put_response_of(cluster.put(b"k", b"new", at="n2"))
     cluster.pass_ms(10)
-    expire(cluster, b"k", ttl_ms=5000, at="n1")  # n1 itself holds the old value still
+    expire(cluster, b"k", ttl_ms=5000, at="n1")  # n1 still has the old value.
     cluster.release("n1")
     assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"new"
     assert set(values(cluster, b"k").values()) == {b"new"}
     assert all(isinstance(r, Record) and r.expiry_ms for r in cluster.rows(b"k").values())
 
 
-def test_persist_removes_the_expiry_in_time() -> None:
+def test_persist_before_the_expiry_keeps_the_value() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v", ttls_ms=[200])
     assert persist(cluster, b"k")
@@ -154,7 +152,7 @@ def test_persist_of_a_key_without_expiry_applies() -> None:
     assert persist(cluster, b"k")
 
 
-def test_a_value_that_outlived_a_spent_deadline_can_be_given_a_new_one() -> None:
+def test_a_value_written_after_an_old_expiry_can_get_a_new_expiry() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"1", ttls_ms=[50])
     cluster.pass_ms(100)
@@ -174,7 +172,7 @@ def test_an_expiry_in_the_past_deletes() -> None:
     assert set(values(cluster, b"k").values()) == {None}
 
 
-def test_an_absolute_expiry_goes_before_a_ttl() -> None:
+def test_an_absolute_expiry_takes_precedence_over_a_ttl() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.request(ExpireRequest("default", [b"k"], [500], [START.wall_ms + 60_000]))
@@ -183,8 +181,11 @@ def test_an_absolute_expiry_goes_before_a_ttl() -> None:
     assert record.expiry_ms == START.wall_ms + 60_000
 
 
-def overtaken() -> tuple[Cluster, bytes]:
-    """A cluster of five, a key that a client ahead of n5's clock wrote, and an ordinary one."""
+def cluster_with_future_key() -> tuple[Cluster, bytes]:
+    """Return five nodes and a key whose timestamp is ahead of the clock of n5.
+
+    The cluster also has the ordinary key `other`.
+    """
     cluster = warm_cluster(5)
     key = cluster.key_on("n1", absent=("n5",))
     cluster.put(b"other", b"v", at="n5")
@@ -192,12 +193,12 @@ def overtaken() -> tuple[Cluster, bytes]:
     return cluster, key
 
 
-def test_an_expire_overtaken_by_a_newer_stamp_is_refused_and_its_retry_applies() -> None:
-    cluster, key = overtaken()
+def test_an_expire_older_than_the_key_is_refused_and_its_retry_applies() -> None:
+    cluster, key = cluster_with_future_key()
     before = cluster.rows(key)
     failure = failure_of(cluster.request(ExpireRequest("default", [key], [5_000]), "n5"))
     assert failure.kind is ErrorKind.UNAVAILABLE
-    assert failure.reason.startswith("nothing was written: whoever wrote the key had a clock ahead")
+    assert failure.reason.startswith("nothing was written: the key's timestamp is ahead")
     assert cluster.rows(key) == before
     assert expire(cluster, key, ttl_ms=5_000, at="n5") == {0: True}
     record = cluster.get(key)
@@ -205,17 +206,18 @@ def test_an_expire_overtaken_by_a_newer_stamp_is_refused_and_its_retry_applies()
     assert record.expiry_ms > START.wall_ms
 
 
-def test_an_expire_into_the_past_that_says_applied_deletes() -> None:
-    cluster, key = overtaken()
+def test_a_retried_expire_into_the_past_deletes_the_key() -> None:
+    cluster, key = cluster_with_future_key()
     message = ExpireRequest("default", [key], expiries_ms=[1])
     assert failure_of(cluster.request(message, "n5")).kind is ErrorKind.UNAVAILABLE
     assert applied_of(cluster.request(message, "n5")) == {0: True}
     assert set(values(cluster, key).values()) == {None}
 
 
-def test_the_retry_stands_above_what_overtook_it_though_no_node_remembers_that_clock() -> None:
-    cluster, key = overtaken()
-    cluster.nodes = {node: cluster.start(node, starts=2) for node in cluster.nodes}  # all at once
+def test_the_retry_gets_a_higher_timestamp_even_after_all_nodes_restarted() -> None:
+    cluster, key = cluster_with_future_key()
+    # Restart all nodes at once.
+    cluster.nodes = {node: cluster.start(node, starts=2) for node in cluster.nodes}
     cluster.run()
     assert max(node.header().hlc for node in cluster.nodes.values()) < (START.wall_ms + 400) << 16
     assert (
@@ -225,7 +227,7 @@ def test_the_retry_stands_above_what_overtook_it_though_no_node_remembers_that_c
     assert expire(cluster, key, ttl_ms=5_000, at="n5") == {0: True}
 
 
-def test_an_expire_into_the_past_overtaken_by_the_value_alone_is_refused() -> None:
+def test_an_expire_into_the_past_is_refused_if_only_the_value_is_newer() -> None:
     cluster = warm_cluster(5)
     key = cluster.key_on("n1", absent=("n5",))
     cluster.put(key, b"old")
@@ -238,15 +240,15 @@ def test_an_expire_into_the_past_overtaken_by_the_value_alone_is_refused() -> No
     assert set(values(cluster, key).values()) == {None}
 
 
-def test_only_the_overtaken_keys_of_an_expire_are_refused() -> None:
-    cluster, key = overtaken()
+def test_only_the_keys_with_newer_timestamps_are_refused() -> None:
+    cluster, key = cluster_with_future_key()
     parts = cluster.request(ExpireRequest("default", [b"absent", key, b"other"], [5_000] * 3), "n5")
     assert [part.entries for part in parts if isinstance(part, ErrorResponse)] == [[1]]
     rest = [part for part in parts if isinstance(part, ExpireResponse)]
     assert applied_of(list(rest)) == {0: False, 2: True}
 
 
-def test_each_key_is_answered_once_for_itself() -> None:
+def test_each_key_gets_exactly_one_result() -> None:
     cluster = warm_cluster(5)
     there, absent = cluster.key_on("n1", absent=("n4", "n5")), b"absent"
     while not {"n4", "n5"}.isdisjoint(cluster.replicas_of(absent)):
@@ -262,9 +264,9 @@ def test_each_key_is_answered_once_for_itself() -> None:
     assert applied_of(list(rest)) == {0: False, 1: True, 3: True}
 
 
-def test_expire_reads_at_a_quorum_whatever_its_own_level() -> None:
+def test_expire_reads_at_quorum_regardless_of_its_write_level() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.sent.clear()
     cluster.request(ExpireRequest("default", [b"k"], [500], w=1))
-    assert len(cluster.requests_sent(ReplicaReadRequest)) == 1  # and the own replica
+    assert len(cluster.requests_sent(ReplicaReadRequest)) == 1  # The other read is local.

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.coordinator.get`: what a reader is shown."""
+"""Tests for the results that a get returns to clients."""
 
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.node.messages.client import GetRequest
@@ -23,7 +23,7 @@ def test_an_absent_key_is_none_and_a_deleted_one_a_tombstone() -> None:
     assert (record.value, record.value_time) == (None, time)
 
 
-def test_an_expired_record_reads_as_a_tombstone_and_stays_as_it_is_on_disk() -> None:
+def test_an_expired_record_reads_as_a_tombstone_and_is_unchanged_on_disk() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v", ttls_ms=[100])
     before = cluster.rows(b"k")
@@ -34,7 +34,7 @@ def test_an_expired_record_reads_as_a_tombstone_and_stays_as_it_is_on_disk() -> 
     assert cluster.rows(b"k") == before
 
 
-def test_levels_and_r_say_how_many_replicas_are_asked() -> None:
+def test_the_level_and_r_determine_how_many_replicas_are_read() -> None:
     cases = (
         (ConsistencyLevel.ONE, 0, 0),
         (ConsistencyLevel.QUORUM, 0, 1),
@@ -50,7 +50,7 @@ def test_levels_and_r_say_how_many_replicas_are_asked() -> None:
         assert len(cluster.requests_sent(ReplicaReadRequest)) == others
 
 
-def test_level_one_may_answer_what_others_have_overwritten() -> None:
+def test_level_one_may_return_a_stale_value() -> None:
     cluster = diverged_cluster("n2")
     assert value_of(cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ONE))) == b"old"
     assert (
@@ -59,12 +59,12 @@ def test_level_one_may_answer_what_others_have_overwritten() -> None:
     )
 
 
-def test_level_all_reads_what_only_one_replica_has() -> None:
+def test_level_all_returns_a_value_that_only_one_replica_has() -> None:
     cluster = diverged_cluster("n3")
     assert value_of(cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ALL))) == b"new"
 
 
-def test_registers_of_different_replicas_are_merged_before_the_answer() -> None:
+def test_registers_of_different_replicas_are_merged() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old", w=3, ttls_ms=[60_000])
     for node in ("n1", "n3"):

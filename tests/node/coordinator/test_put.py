@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.coordinator.put`: stamps, expiries and previous values of puts."""
+"""Tests for the timestamps, expiries and previous values of puts."""
 
 from dynakv import limits
 from dynakv.core.record import NO_EXPIRY, Record
@@ -23,22 +23,22 @@ from tests.support.cluster import START, failure_of, put_response_of, values, wa
 # --- the previous value ----------------------------------------------------------------------
 
 
-def test_previous_is_the_newest_value_observed_before() -> None:
+def test_previous_is_the_newest_value_before_the_put() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"1")
     cluster.hold("n3", ReplicaWriteRequest)
-    cluster.put(b"k", b"2")  # n3 has 1 still
+    cluster.put(b"k", b"2")  # n3 still has the value 1.
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.held_requests.pop("n3")
-    call = cluster.submit(PutRequest("default", [b"k"], [b"3"], previous=True))
+    call_id = cluster.submit(PutRequest("default", [b"k"], [b"3"], previous=True))
     cluster.run()
-    previous = put_response_of(cluster.responses_to(call)).previous
+    previous = put_response_of(cluster.responses_to(call_id)).previous
     assert previous is not None
     assert previous[0] is not None
     assert previous[0].value == b"2"
 
 
-def test_a_put_whose_former_value_nobody_tells_in_time_was_not_done() -> None:
+def test_nothing_is_written_if_reading_the_previous_value_times_out() -> None:
     cluster = warm_cluster()
     for node in ("n2", "n3"):
         cluster.hold(node, ReplicaReadRequest)
@@ -46,15 +46,15 @@ def test_a_put_whose_former_value_nobody_tells_in_time_was_not_done() -> None:
         PutRequest("default", [b"k"], [b"v"], previous=True),
         ExpireRequest("default", [b"k"], ttls_ms=[50]),
     ):
-        call = cluster.submit(write)
+        call_id = cluster.submit(write)
         cluster.pass_ms(3_000)
-        failure = failure_of(cluster.responses_to(call))
+        failure = failure_of(cluster.responses_to(call_id))
         assert failure.kind is ErrorKind.UNAVAILABLE
         assert failure.reason.startswith("nothing was written: too few replicas answered in time")
     assert cluster.rows(b"k") == {}
 
 
-def test_previous_shows_neither_tombstones_nor_expired_values() -> None:
+def test_previous_omits_tombstones_and_expired_values() -> None:
     cluster = warm_cluster()
     assert put_response_of(cluster.put(b"k", b"1", previous=True)).previous == [None]
     cluster.put(b"k", None)
@@ -64,7 +64,7 @@ def test_previous_shows_neither_tombstones_nor_expired_values() -> None:
     assert put_response_of(cluster.put(b"k", b"4")).previous is None
 
 
-def test_values_that_an_answer_has_no_room_for_are_not_replaced() -> None:
+def test_a_key_is_not_written_if_its_previous_value_does_not_fit_in_the_response() -> None:
     cluster = warm_cluster()
     keys = [b"%02d" % i for i in range(17)]
     for key in keys:
@@ -81,49 +81,50 @@ def test_values_that_an_answer_has_no_room_for_are_not_replaced() -> None:
     ] == [1 << 20] * 3
 
 
-def test_values_that_others_are_shown_take_no_room() -> None:
+def test_each_caller_has_its_own_response_budget() -> None:
     cluster = warm_cluster()
     keys = [b"%02d" % i for i in range(17)]
     for key in keys:
         cluster.put(key, key + bytes((1 << 20) - 2))
-    calls = [cluster.submit(PutRequest("default", [key], [None], previous=True)) for key in keys]
+    call_ids = [cluster.submit(PutRequest("default", [key], [None], previous=True)) for key in keys]
     cluster.run()
-    for key, call in zip(keys, calls, strict=True):
-        (before,) = put_response_of(cluster.responses_to(call)).previous or ()
+    for key, call_id in zip(keys, call_ids, strict=True):
+        (before,) = put_response_of(cluster.responses_to(call_id)).previous or ()
         assert before is not None
         assert (before.value or b"")[:2] == key
 
 
-def test_messages_that_share_an_answer_share_its_room() -> None:
+def test_requests_can_share_one_response_budget() -> None:
     cluster = warm_cluster()
     keys = [b"%02d" % i for i in range(18)]
     for key in keys:
         cluster.put(key, key + bytes((1 << 20) - 2))
-    room = ResponseBudget()
+    budget = ResponseBudget()
     gone = [
-        PutRequest("default", keys[i::2], [None] * 9, previous=True, budget=room) for i in range(2)
+        PutRequest("default", keys[i::2], [None] * 9, previous=True, budget=budget)
+        for i in range(2)
     ]
-    calls = [cluster.submit(put) for put in gone]
+    call_ids = [cluster.submit(put) for put in gone]
     cluster.run()
-    parts = [part for call in calls for part in cluster.responses_to(call)]
+    parts = [part for call_id in call_ids for part in cluster.responses_to(call_id)]
     assert sum(len(part.entries) for part in parts if isinstance(part, PutResponse)) == 16
     assert sum(len(part.entries) for part in parts if isinstance(part, ErrorResponse)) == 2
 
 
-def test_deletions_are_counted_without_the_large_values_that_they_removed() -> None:
+def test_an_existence_only_delete_does_not_transfer_previous_values() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", bytes(limits.defaults.DIGEST_THRESHOLD_BYTES + 1))
-    replies: list[ReplicaWriteResponse] = []
-    cluster.alter = lambda _, reply: replies.append(reply) or reply  # type: ignore[func-returns-value, arg-type]
+    responses: list[ReplicaWriteResponse] = []
+    cluster.alter = lambda _, response: responses.append(response) or response  # type: ignore[func-returns-value, arg-type]
     for there in (True, False):
         counted = cluster.put(b"k", None, previous=True, existence_only=True)
         previous = put_response_of(counted).previous
         assert previous is not None
         assert (previous[0] is not None) is there
     before = [
-        reply.previous[0]
-        for reply in replies
-        if isinstance(reply, ReplicaWriteResponse) and reply.previous
+        response.previous[0]
+        for response in responses
+        if isinstance(response, ReplicaWriteResponse) and response.previous
     ]
     assert [record.value for record in before if record is not None and record.value] == []
 
@@ -139,7 +140,7 @@ def test_all_replicas_store_the_same_absolute_expiry() -> None:
     assert [row.expiry_ms for row in rows if isinstance(row, Record)] == [wall_ms + 5000] * 3
 
 
-def test_an_absolute_expiry_goes_before_a_ttl() -> None:
+def test_an_absolute_expiry_takes_precedence_over_a_ttl() -> None:
     cluster = warm_cluster()
     deadline_ms = START.wall_ms + 60_000
     cluster.put(b"k", b"v", ttls_ms=[5000], expiries_ms=[deadline_ms])
@@ -157,7 +158,7 @@ def test_a_put_with_an_expiry_in_the_past_is_a_delete() -> None:
     assert (record.value, record.expiry_ms) == (None, NO_EXPIRY)
 
 
-def test_an_expiry_one_ms_above_the_stamp_is_kept() -> None:
+def test_an_expiry_one_ms_after_the_timestamp_is_kept() -> None:
     cluster = warm_cluster()
     time = (START.wall_ms + 20) << 16
     cluster.put(b"a", b"v", expiries_ms=[START.wall_ms + 21], times=[time], writers=[7])
@@ -166,7 +167,7 @@ def test_an_expiry_one_ms_above_the_stamp_is_kept() -> None:
     assert set(values(cluster, b"b").values()) == {None}
 
 
-def test_a_put_that_keeps_the_ttl_keeps_it() -> None:
+def test_keep_expiry_preserves_the_expiry_register() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"1", ttls_ms=[5000])
     before = cluster.get(b"k")
@@ -178,7 +179,7 @@ def test_a_put_that_keeps_the_ttl_keeps_it() -> None:
     assert (after.expiry_ms, after.expiry_time) == (before.expiry_ms, before.expiry_time)
 
 
-def test_a_value_written_after_a_spent_deadline_stays_visible() -> None:
+def test_a_value_written_after_an_old_expiry_stays_visible() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"1", ttls_ms=[50])
     cluster.pass_ms(100)
@@ -192,7 +193,7 @@ def test_a_value_written_after_a_spent_deadline_stays_visible() -> None:
     assert back.value == b"2"
 
 
-def test_the_keyspace_gives_a_ttl_to_puts_without_one() -> None:
+def test_the_keyspace_default_ttl_applies_to_puts_without_one() -> None:
     cluster = warm_cluster(default_ttl_ms=9000)
     wall_ms = put_response_of(cluster.put(b"k", b"v")).times[0] >> 16
     record = cluster.get(b"k")
@@ -206,10 +207,10 @@ def test_the_keyspace_gives_a_ttl_to_puts_without_one() -> None:
     assert {row.expiry_ms for row in cluster.rows(b"k").values() if isinstance(row, Record)} == {0}
 
 
-# --- stamps of clients -----------------------------------------------------------------------
+# --- client-supplied stamps ------------------------------------------------------------------
 
 
-def test_a_retry_with_the_same_stamp_leaves_one_write() -> None:
+def test_a_retry_with_the_same_stamp_is_idempotent() -> None:
     cluster = warm_cluster()
     times, writers = [(START.wall_ms + 5) << 16], [77]
     cluster.put(b"k", b"v", ttls_ms=[9000], times=times, writers=writers)
@@ -232,7 +233,7 @@ def test_a_retry_with_an_old_stamp_does_not_undo_a_later_write() -> None:
     assert set(values(cluster, b"k").values()) == {b"second"}
 
 
-def test_a_write_after_a_clients_stamp_stands_above_it() -> None:
+def test_a_write_after_a_client_stamp_gets_a_higher_timestamp() -> None:
     cluster = warm_cluster()
     time = (START.wall_ms + 450) << 16
     cluster.put(b"k", b"client", times=[time], writers=[77])
@@ -244,7 +245,7 @@ def test_a_write_after_a_clients_stamp_stands_above_it() -> None:
     assert found.records[0].value == b"node"
 
 
-def test_a_clients_stamp_that_a_lagging_replica_refuses_reaches_the_others() -> None:
+def test_a_client_stamp_rejected_by_a_lagging_replica_reaches_the_others() -> None:
     cluster = warm_cluster()
     cluster.skew_ms["n3"] = -200
     cluster.run()

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.coordinator.read`: whom a read asks, and when it may answer."""
+"""Tests for the quorum read: which replicas it contacts, and when it may respond."""
 
 from collections.abc import Callable
 
@@ -30,10 +30,10 @@ from tests.support.cluster import (
     warm_cluster,
 )
 
-# --- too few answers -------------------------------------------------------------------------
+# --- too few responses -----------------------------------------------------------------------
 
 
-def test_a_quorum_read_fails_when_too_few_replicas_answer() -> None:
+def test_a_quorum_read_fails_when_too_few_replicas_respond() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.unreachable |= {"n2", "n3"}
@@ -42,34 +42,34 @@ def test_a_quorum_read_fails_when_too_few_replicas_answer() -> None:
     assert failure.reason == "too few replicas answered: 2 of 3 are needed (keyspace default)"
 
 
-def test_silence_until_the_deadline_is_a_timeout() -> None:
+def test_a_read_without_responses_times_out_at_the_deadline() -> None:
     cluster = warm_cluster()
     cluster.hold("n2")
     cluster.hold("n3")
-    call = cluster.submit(GetRequest("default", [b"k"], timeout_ms=300))
+    call_id = cluster.submit(GetRequest("default", [b"k"], timeout_ms=300))
     cluster.run()
     cluster.pass_ms(250)
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.pass_ms(100)
-    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.TIMEOUT
+    assert failure_of(cluster.responses_to(call_id)).kind is ErrorKind.TIMEOUT
     cluster.release("n2")
     cluster.release("n3")
-    assert len(cluster.responses_to(call)) == 1
+    assert len(cluster.responses_to(call_id)) == 1
 
 
-def test_the_own_disk_after_the_deadline_changes_nothing() -> None:
+def test_a_local_disk_response_after_the_deadline_is_ignored() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.hold_disk("n1")
-    call = cluster.submit(GetRequest("default", [b"k"], ConsistencyLevel.ONE, timeout_ms=300))
+    call_id = cluster.submit(GetRequest("default", [b"k"], ConsistencyLevel.ONE, timeout_ms=300))
     cluster.hold("n2")
     cluster.hold("n3")
     cluster.run()
     cluster.pass_ms(400)
     cluster.release_disk("n1")
-    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.TIMEOUT
+    assert failure_of(cluster.responses_to(call_id)).kind is ErrorKind.TIMEOUT
 
 
-def test_keys_are_answered_and_refused_by_their_own_replicas() -> None:
+def test_each_key_succeeds_or_fails_by_its_own_replicas() -> None:
     cluster = warm_cluster(5)
     good, bad = cluster.key_on("n1", absent=("n4", "n5")), cluster.key_on("n4", "n5")
     cluster.put(good, b"v")
@@ -89,29 +89,29 @@ def test_a_replica_of_another_epoch_does_not_count() -> None:
     assert failure_of(cluster.request(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
 
 
-# --- whom to ask -----------------------------------------------------------------------------
+# --- replica selection -----------------------------------------------------------------------
 
 
-def test_a_silent_replica_is_hedged_and_50_ms_after_the_question() -> None:
+def test_a_read_is_hedged_50_ms_after_the_request() -> None:
     cluster = warm_cluster()
-    cluster.pass_ms(10)  # off the grid of the deadlines
+    cluster.pass_ms(10)  # Move away from the times to which deadlines are rounded.
     cluster.put(b"k", b"v")
     cluster.sent.clear()
     cluster.hold("n2", ReplicaReadRequest)
     cluster.hold("n3", ReplicaReadRequest)
-    call = cluster.submit(GetRequest("default", [b"k"]))
+    call_id = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     cluster.pass_ms(40)
     assert len(cluster.requests_sent(ReplicaReadRequest)) == 1
     cluster.pass_ms(10)
     assert sorted(cluster.requests_sent(ReplicaReadRequest)) == [("n1", "n2"), ("n1", "n3")]
     cluster.release("n3")
-    assert value_of(cluster.responses_to(call)) == b"v"
+    assert value_of(cluster.responses_to(call_id)) == b"v"
     assert cluster.nodes["n1"].context.metrics.hedged_reads == 1
 
 
-def without_hedges() -> Cluster:
-    """Return a cluster whose replicas are silent when n1 has no hedge left."""
+def cluster_without_hedge_budget() -> Cluster:
+    """Return a cluster in which n1 has no hedge budget and its peers do not respond to reads."""
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
     assert cluster.nodes["n1"].context.runtime.latency.try_hedge(
@@ -122,20 +122,20 @@ def without_hedges() -> Cluster:
     return cluster
 
 
-def test_a_read_without_a_hedge_left_asks_all_replicas_after_a_quarter_of_its_time() -> None:
-    cluster = without_hedges()  # nobody else reads, and so nobody pays for another one
-    call = cluster.submit(GetRequest("default", [b"k"], timeout_ms=2_000))
+def test_a_read_without_hedge_budget_is_hedged_after_a_quarter_of_its_timeout() -> None:
+    cluster = cluster_without_hedge_budget()  # There are no other reads to replenish the budget.
+    call_id = cluster.submit(GetRequest("default", [b"k"], timeout_ms=2_000))
     cluster.run()
     cluster.pass_ms(450)
     assert len(cluster.requests_sent(ReplicaReadRequest)) == 1
     cluster.pass_ms(150)
     assert sorted(cluster.requests_sent(ReplicaReadRequest)) == [("n1", "n2"), ("n1", "n3")]
     cluster.release("n3")
-    assert value_of(cluster.responses_to(call)) == b"v"
+    assert value_of(cluster.responses_to(call_id)) == b"v"
 
 
-def test_when_all_answers_are_late_few_reads_ask_all_replicas_unpaid() -> None:
-    cluster = without_hedges()
+def test_forced_hedges_are_rate_limited() -> None:
+    cluster = cluster_without_hedge_budget()
     for _ in range(100):
         cluster.submit(GetRequest("default", [b"k"], timeout_ms=2_000))
         cluster.run()
@@ -143,7 +143,7 @@ def test_when_all_answers_are_late_few_reads_ask_all_replicas_unpaid() -> None:
     assert 1 <= cluster.nodes["n1"].context.metrics.hedged_reads <= 30
 
 
-def test_a_read_that_was_answered_is_not_hedged() -> None:
+def test_a_completed_read_is_not_hedged() -> None:
     cluster = warm_cluster()
     cluster.get(b"k")
     cluster.pass_ms(200)
@@ -159,7 +159,7 @@ def test_a_failed_replica_is_replaced_at_once() -> None:
         assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"v"
 
 
-def test_a_replica_that_is_down_is_asked_last() -> None:
+def test_a_replica_that_is_down_is_tried_last() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.nodes["n1"].context.peers.reachability.mark_down("n2")
@@ -169,20 +169,20 @@ def test_a_replica_that_is_down_is_asked_last() -> None:
     assert set(cluster.requests_sent(ReplicaReadRequest)) == {("n1", "n3")}
 
 
-# --- more than one reply can carry -----------------------------------------------------------
+# --- results larger than one response --------------------------------------------------------
 
 
-def large(
+def cluster_with_large_values(
     keys: int,
     *,
     cache_bytes_max: int = 0,
-    whole_max: int = limits.coordinator.READ_RESPONSE_BYTES_MAX,
+    digest_threshold_bytes: int = limits.coordinator.READ_RESPONSE_BYTES_MAX,
 ) -> tuple[Cluster, list[bytes], bytes]:
-    """A cluster with keys of which one reply carries four; large values, all the same."""
+    """Return a cluster, its keys and their common value, of which four fit into one response."""
     cluster = warm_cluster(
         config={
             "cache_bytes_max": cache_bytes_max,
-            "digest_threshold_bytes": whole_max,  # no digests, if it is that of a reply
+            "digest_threshold_bytes": digest_threshold_bytes,  # The default disables digests.
         }
     )
     value = b"x" * (limits.coordinator.READ_RESPONSE_BYTES_MAX // 4)
@@ -193,14 +193,14 @@ def large(
     return cluster, names, value
 
 
-def test_what_a_full_reply_left_out_is_asked_for_again_until_all_is_there() -> None:
-    cluster, keys, value = large(10)
+def test_keys_that_did_not_fit_in_a_response_are_requested_again() -> None:
+    cluster, keys, value = cluster_with_large_values(10)
     sizes = []
 
-    def measure(_: str, reply: object) -> object:
-        if isinstance(reply, ReplicaReadResponse):
-            sizes.append(sum(len(r.value or b"") for r in reply.records if r is not None))
-        return reply
+    def measure(_: str, response: object) -> object:
+        if isinstance(response, ReplicaReadResponse):
+            sizes.append(sum(len(r.value or b"") for r in response.records if r is not None))
+        return response
 
     cluster.alter = measure
     parts = cluster.request(GetRequest("default", keys))
@@ -216,8 +216,8 @@ def test_what_a_full_reply_left_out_is_asked_for_again_until_all_is_there() -> N
     assert max(sizes) <= limits.coordinator.READ_RESPONSE_BYTES_MAX
 
 
-def test_the_own_replica_gives_what_it_has_in_memory_at_once_since_nothing_travels() -> None:
-    cluster, keys, _ = large(10, cache_bytes_max=1 << 30)
+def test_the_local_replica_returns_cached_values_without_a_size_limit() -> None:
+    cluster, keys, _ = cluster_with_large_values(10, cache_bytes_max=1 << 30)
     found = get_response_of(cluster.request(GetRequest("default", keys, ConsistencyLevel.ONE)))
     assert found.entries == list(range(10))
 
@@ -226,13 +226,15 @@ def test_the_own_replica_gives_what_it_has_in_memory_at_once_since_nothing_trave
     ("level", "replicas"), [(ConsistencyLevel.ONE, 1), (ConsistencyLevel.QUORUM, 2)]
 )
 @pytest.mark.parametrize(
-    "whole_max",
+    "digest_threshold_bytes",
     [limits.coordinator.READ_RESPONSE_BYTES_MAX, limits.defaults.DIGEST_THRESHOLD_BYTES],
 )
-def test_disks_read_as_much_at_once_as_a_reply_carries_and_nothing_twice(
-    level: ConsistencyLevel, replicas: int, whole_max: int
+def test_disks_read_one_response_worth_of_data_at_a_time_and_nothing_twice(
+    level: ConsistencyLevel, replicas: int, digest_threshold_bytes: int
 ) -> None:
-    cluster, keys, value = large(18, whole_max=whole_max)
+    cluster, keys, value = cluster_with_large_values(
+        18, digest_threshold_bytes=digest_threshold_bytes
+    )
     parts = [
         part
         for part in cluster.request(GetRequest("default", keys, level))
@@ -244,34 +246,34 @@ def test_disks_read_as_much_at_once_as_a_reply_carries_and_nothing_twice(
     assert len([to for sender, to in cluster.requests_sent(ReadRecords) if sender == "n1"]) == 5
 
 
-def test_keys_of_a_full_reply_are_answered_before_the_rest_has_come() -> None:
-    cluster, keys, _ = large(5)
+def test_keys_of_a_full_response_are_returned_before_the_rest_arrives() -> None:
+    cluster, keys, _ = cluster_with_large_values(5)
     held: list[object] = []
 
-    def hold_back(_: str, reply: object) -> object:
-        if isinstance(reply, ReplicaReadResponse) and reply.statuses is not None and not held:
-            held.append(reply)
+    def hold_back(_: str, response: object) -> object:
+        if isinstance(response, ReplicaReadResponse) and response.statuses is not None and not held:
+            held.append(response)
             for node in ("n2", "n3"):
                 cluster.hold(node, ReplicaReadRequest)
-        return reply
+        return response
 
     cluster.alter = hold_back
-    call = cluster.submit(GetRequest("default", keys, timeout_ms=300))
+    call_id = cluster.submit(GetRequest("default", keys, timeout_ms=300))
     cluster.run()
-    assert get_response_of(cluster.responses_to(call)).entries == [0, 1, 2, 3]
+    assert get_response_of(cluster.responses_to(call_id)).entries == [0, 1, 2, 3]
     cluster.pass_ms(350)
-    _, refused = cluster.responses_to(call)
+    _, refused = cluster.responses_to(call_id)
     assert isinstance(refused, ErrorResponse)
     assert (refused.entries, refused.failure.kind) == ([4], ErrorKind.TIMEOUT)
 
 
-def test_a_replica_that_fails_when_asked_for_the_rest_is_replaced() -> None:
-    cluster, keys, _ = large(5)
+def test_a_replica_that_fails_on_the_follow_up_request_is_replaced() -> None:
+    cluster, keys, _ = cluster_with_large_values(5)
 
-    def fail_after_first(node: str, reply: object) -> object:
-        if isinstance(reply, ReplicaReadResponse) and reply.statuses is not None:
+    def fail_after_first(node: str, response: object) -> object:
+        if isinstance(response, ReplicaReadResponse) and response.statuses is not None:
             cluster.failing[node, ReplicaReadRequest] = FailureReason.CONNECTION_LOST
-        return reply
+        return response
 
     cluster.alter = fail_after_first
     first, second = cluster.request(GetRequest("default", keys))
@@ -281,91 +283,91 @@ def test_a_replica_that_fails_when_asked_for_the_rest_is_replaced() -> None:
     assert len({to for _, to in cluster.requests_sent(ReplicaReadRequest)}) == 2
 
 
-def test_a_late_full_reply_is_not_asked_about_what_was_answered_meanwhile() -> None:
-    cluster, keys, _ = large(5)
+def test_a_late_full_response_causes_no_request_for_completed_keys() -> None:
+    cluster, keys, _ = cluster_with_large_values(5)
     cluster.hold("n2", ReplicaReadRequest)
     cluster.hold("n3", ReplicaReadRequest)
-    call = cluster.submit(GetRequest("default", keys))
+    call_id = cluster.submit(GetRequest("default", keys))
     cluster.run()
-    cluster.pass_ms(100)  # the hedge
+    cluster.pass_ms(100)  # Wait for the hedge.
     cluster.release("n3")
-    assert get_response_of([cluster.responses_to(call)[0]]).entries == [0, 1, 2, 3]
-    assert len(cluster.responses_to(call)) == 2
-    asked = len(cluster.requests_sent(ReplicaReadRequest))
+    assert get_response_of([cluster.responses_to(call_id)[0]]).entries == [0, 1, 2, 3]
+    assert len(cluster.responses_to(call_id)) == 2
+    request_count = len(cluster.requests_sent(ReplicaReadRequest))
     cluster.release("n2")
-    assert len(cluster.requests_sent(ReplicaReadRequest)) == asked
+    assert len(cluster.requests_sent(ReplicaReadRequest)) == request_count
 
 
-# --- corrupted under way ---------------------------------------------------------------------
+# --- corruption in transit -------------------------------------------------------------------
 
 
-def altered(change: Callable[[Record], Record], node: str) -> Callable[[str, object], object]:
-    """Return an `alter` that changes the records that this node answers."""
+def alter_records(change: Callable[[Record], Record], node: str) -> Callable[[str, object], object]:
+    """Return an `alter` function that changes the records in one node's read responses."""
 
-    def alter(replying: str, reply: object) -> object:
-        if replying != node or not isinstance(reply, ReplicaReadResponse):
-            return reply
-        return ReplicaReadResponse(reply.statuses, [r and change(r) for r in reply.records])
+    def alter(replying: str, response: object) -> object:
+        if replying != node or not isinstance(response, ReplicaReadResponse):
+            return response
+        return ReplicaReadResponse(response.statuses, [r and change(r) for r in response.records])
 
     return alter
 
 
-def test_a_record_corrupted_under_way_is_neither_merged_nor_counted() -> None:
+def test_a_record_corrupted_in_transit_is_neither_merged_nor_counted() -> None:
     for node in ("n2", "n3"):
         cluster = warm_cluster()
         cluster.put(b"k", b"good", w=3)
-        cluster.alter = altered(lambda r: replace(r, value_time=r.value_time + 1), node)
+        cluster.alter = alter_records(lambda r: replace(r, value_time=r.value_time + 1), node)
         assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"good"
         assert set(values(cluster, b"k").values()) == {b"good"}
 
 
-def test_corrupt_answers_of_two_replicas_leave_too_few() -> None:
+def test_corrupt_responses_from_two_replicas_fail_the_read() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"good", w=3)
-    both = [altered(lambda r: replace(r, value=b"evil"), node) for node in ("n2", "n3")]
-    cluster.alter = lambda node, reply: both[1](node, both[0](node, reply))
+    both = [alter_records(lambda r: replace(r, value=b"evil"), node) for node in ("n2", "n3")]
+    cluster.alter = lambda node, response: both[1](node, both[0](node, response))
     assert failure_of(cluster.request(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
 
 
-def test_the_record_of_another_key_is_not_an_answer() -> None:
+def test_a_record_of_another_key_is_rejected() -> None:
     evil = make_record(b"other", b"evil", 0, (START.wall_ms + 100) << 16, 5)
-    for nodes, answered in ((("n2",), True), (("n2", "n3"), False)):
+    for nodes, succeeds in ((("n2",), True), (("n2", "n3"), False)):
         cluster = warm_cluster()
         cluster.put(b"k", b"good", w=3)
-        cluster.alter = lambda node, reply, nodes=nodes: (
+        cluster.alter = lambda node, response, nodes=nodes: (
             ReplicaReadResponse(None, [evil])  # type: ignore[misc]
-            if isinstance(reply, ReplicaReadResponse) and node in nodes
-            else reply
+            if isinstance(response, ReplicaReadResponse) and node in nodes
+            else response
         )
         parts = cluster.request(GetRequest("default", [b"k"]))
-        if answered:
+        if succeeds:
             assert value_of(parts) == b"good"
         else:
             assert failure_of(parts).kind is ErrorKind.UNAVAILABLE
 
 
-def test_a_corrupted_answer_does_not_count_as_a_holder_of_the_winner() -> None:
-    # n2 holds `old`, but its answer was corrupted into one that seems to cover `new`.
+def test_a_corrupt_response_does_not_count_as_a_copy_of_the_winner() -> None:
+    # n2 has `old`, but its response is corrupted so that it appears to cover `new`.
     cluster = diverged_cluster("n1")
     later = 1 << 40
-    cluster.alter = altered(
+    cluster.alter = alter_records(
         lambda r: replace(r, value_time=r.value_time + later, expiry_time=r.expiry_time + later),
         "n2",
     )
-    cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # so that n2 is asked first
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # Makes n1 choose n2 first.
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.hold("n3", ReplicaWriteRequest)
-    call = cluster.submit(GetRequest("default", [b"k"]))
+    call_id = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.release("n3")
-    assert value_of(cluster.responses_to(call)) == b"new"
+    assert value_of(cluster.responses_to(call_id)) == b"new"
 
 
 # --- memory ----------------------------------------------------------------------------------
 
 
-def test_a_finished_get_keeps_no_value_until_its_deadline() -> None:
+def test_a_finished_get_releases_its_value_before_the_deadline() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     value = b"v" * 1000
     cluster.put(b"k", value)
@@ -374,7 +376,7 @@ def test_a_finished_get_keeps_no_value_until_its_deadline() -> None:
     assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
-def test_a_get_that_wrote_back_or_lost_a_replica_keeps_no_value_either() -> None:
+def test_a_get_with_read_repair_or_a_failed_replica_releases_its_value() -> None:
     for failing in (
         None,
         ("n2", ReplicaReadRequest),
@@ -391,7 +393,7 @@ def test_a_get_that_wrote_back_or_lost_a_replica_keeps_no_value_either() -> None
         assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
-def test_an_unfinished_get_keeps_what_it_has_and_gives_it_up_at_the_deadline() -> None:
+def test_an_unfinished_get_releases_its_value_at_the_deadline() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     value = b"v" * 1000
     cluster.put(b"k", value)
@@ -399,12 +401,13 @@ def test_an_unfinished_get_keeps_what_it_has_and_gives_it_up_at_the_deadline() -
     cluster.hold("n2", ReplicaReadRequest)
     cluster.hold("n3", ReplicaReadRequest)
     cluster.request(GetRequest("default", [b"k"], timeout_ms=1_000))
-    assert value in bytes_referenced_by(cluster.nodes["n1"])  # so that this test can find it at all
+    # Shows that the test can detect the value.
+    assert value in bytes_referenced_by(cluster.nodes["n1"])
     cluster.pass_ms(1_100)
     assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
-def test_reads_go_around_an_own_disk_that_stopped_and_return_to_it() -> None:
+def test_reads_avoid_a_stalled_local_disk_until_it_recovers() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"v", w=3)
     cluster.hold_disk("n1")
@@ -415,10 +418,12 @@ def test_reads_go_around_an_own_disk_that_stopped_and_return_to_it() -> None:
     cluster.release_disk("n1")
     cluster.sent.clear()
     assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"v"
-    assert any(isinstance(ask.message, ReadRecords) for name, ask in cluster.sent if name == "n1")
+    assert any(
+        isinstance(request.message, ReadRecords) for name, request in cluster.sent if name == "n1"
+    )
 
 
-def test_a_replica_whose_disk_is_behind_takes_nothing_more() -> None:
+def test_a_replica_with_a_disk_backlog_rejects_writes() -> None:
     cluster = warm_cluster()
     cluster.nodes["n1"].set_disk_backlogged(backlogged=True)
     put_response_of(cluster.put(b"k", b"v"))
@@ -427,18 +432,18 @@ def test_a_replica_whose_disk_is_behind_takes_nothing_more() -> None:
     put_response_of(cluster.put(b"k", b"v", w=3))
 
 
-def test_a_slow_replica_is_asked_before_one_that_is_down() -> None:
+def test_a_slow_replica_is_preferred_to_one_that_is_down() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"v", w=3)
     cluster.hold("n3")
     cluster.cut_pairs = {("n3", "n1"), ("n3", "n2")}
-    cluster.pass_ms(8_000)  # it is down, and leaves heartbeats unanswered
+    cluster.pass_ms(8_000)  # n3 is now down and has unanswered heartbeats.
     context = cluster.nodes["n1"].context
     context.runtime.latency.start_request(
         "n2", 1, cluster.now.mono_ms - limits.coordinator.SLOW_PEER_MS
     )
     assert not context.peers.is_up("n3")
     cluster.sent.clear()
-    for _ in range(3):  # whoever's turn it is
+    for _ in range(3):  # Try every rotation of the replicas.
         assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"v"
     assert cluster.requests_sent(ReplicaReadRequest) == 3 * [("n1", "n2")]

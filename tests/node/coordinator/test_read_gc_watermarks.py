@@ -1,4 +1,4 @@
-"""Claims about reads, lists and expires of keys that some replicas have already forgotten."""
+"""Tests for reads, scans and expires of keys that some replicas have already purged."""
 
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, make_record
@@ -23,151 +23,151 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
 )
 from tests.support.cluster import START, Cluster, failure_of, get_response_of, put_response_of
-from tests.support.tombstone_gc import CUT, OLD_MS, Cutter, old_cluster
+from tests.support.tombstone_gc import CUTOFF, OLD_MS, GCDriver, gc_cluster
 
 T_OLD = make_timestamp(OLD_MS)
 VALUE = make_record(b"k", b"v", 0, T_OLD - 5, 9)
 TOMBSTONE = make_record(b"k", None, 0, T_OLD, 9)
 
 
-def some_forgot(*forgot: str, **config: object) -> Cutter:
-    """Return a cluster where all held a tombstone and these replicas have dropped it."""
-    cutter = Cutter(old_cluster(cache_bytes_max=0, **config))
-    for node in cutter.cluster.nodes:
-        cutter.save(node, TOMBSTONE)
-    cutter.collect(*forgot)
-    assert set(cutter.cluster.rows(b"k")) == set(cutter.cluster.nodes) - set(forgot)
-    cutter.cluster.sent.clear()
-    return cutter
+def purged_on(*purged_nodes: str, **config: object) -> GCDriver:
+    """Return a driver for a cluster in which the given replicas have purged a shared tombstone."""
+    gc = GCDriver(gc_cluster(cache_bytes_max=0, **config))
+    for node in gc.cluster.nodes:
+        gc.write(node, TOMBSTONE)
+    gc.run_gc(*purged_nodes)
+    assert set(gc.cluster.rows(b"k")) == set(gc.cluster.nodes) - set(purged_nodes)
+    gc.cluster.sent.clear()
+    return gc
 
 
-def stale_answers(cutter: Cutter, node: str, record: Record) -> None:
-    """Let a node's answers be those of before the collection."""
+def make_responses_stale(gc: GCDriver, node: str, record: Record) -> None:
+    """Make a node respond to reads as it would have before the GC."""
 
-    def alter(node_id: str, reply: object) -> object:
-        if node_id == node and isinstance(reply, ReplicaReadResponse):
+    def alter(node_id: str, response: object) -> object:
+        if node_id == node and isinstance(response, ReplicaReadResponse):
             return ReplicaReadResponse(None, [record], None)
-        return reply
+        return response
 
-    cutter.cluster.alter = alter
+    gc.cluster.alter = alter
 
 
-def test_a_tombstone_is_not_written_back_to_who_dropped_it() -> None:
+def test_a_tombstone_is_not_written_back_to_a_replica_that_purged_it() -> None:
     for level in (ConsistencyLevel.ALL, ConsistencyLevel.QUORUM):
-        cutter = some_forgot("n2")
-        for at in cutter.cluster.nodes:
-            assert cutter.cluster.get(b"k", at, level) in {None, TOMBSTONE}
-        assert cutter.cluster.requests_sent(ReplicaWriteRequest) == []
-        assert "n2" not in cutter.cluster.rows(b"k")
+        gc = purged_on("n2")
+        for at in gc.cluster.nodes:
+            assert gc.cluster.get(b"k", at, level) in {None, TOMBSTONE}
+        assert gc.cluster.requests_sent(ReplicaWriteRequest) == []
+        assert "n2" not in gc.cluster.rows(b"k")
 
 
-def test_absence_of_before_the_collection_holds_no_tombstone() -> None:
-    cutter = Cutter(old_cluster(cache_bytes_max=0))
-    cutter.save("n1", TOMBSTONE)
-    assert cutter.cluster.get(b"k", "n1", ConsistencyLevel.ALL) == TOMBSTONE
-    assert len(cutter.cluster.rows(b"k")) == 3
+def test_an_absent_key_without_a_watermark_gets_the_tombstone() -> None:
+    gc = GCDriver(gc_cluster(cache_bytes_max=0))
+    gc.write("n1", TOMBSTONE)
+    assert gc.cluster.get(b"k", "n1", ConsistencyLevel.ALL) == TOMBSTONE
+    assert len(gc.cluster.rows(b"k")) == 3
 
 
-def test_an_answer_that_is_older_than_the_collection_does_not_bring_a_value_back() -> None:
-    cutter = some_forgot("n1", "n2", "n3")
-    stale_answers(cutter, "n2", VALUE)
-    cutter.cluster.unreachable.add("n3")
-    assert cutter.cluster.get(b"k", "n1") is None
-    assert cutter.cluster.rows(b"k") == {}
+def test_a_response_from_before_the_gc_does_not_resurrect_a_value() -> None:
+    gc = purged_on("n1", "n2", "n3")
+    make_responses_stale(gc, "n2", VALUE)
+    gc.cluster.unreachable.add("n3")
+    assert gc.cluster.get(b"k", "n1") is None
+    assert gc.cluster.rows(b"k") == {}
 
 
-def test_a_late_stale_answer_repairs_nothing() -> None:
-    cutter = some_forgot("n1", "n2", "n3")
-    stale_answers(cutter, "n3", VALUE)
-    assert cutter.cluster.get(b"k", "n1", ConsistencyLevel.ALL) is None
-    assert cutter.cluster.get(b"k", "n1", ConsistencyLevel.ONE) is None
-    assert cutter.cluster.rows(b"k") == {}
+def test_a_late_stale_response_causes_no_repair() -> None:
+    gc = purged_on("n1", "n2", "n3")
+    make_responses_stale(gc, "n3", VALUE)
+    assert gc.cluster.get(b"k", "n1", ConsistencyLevel.ALL) is None
+    assert gc.cluster.get(b"k", "n1", ConsistencyLevel.ONE) is None
+    assert gc.cluster.rows(b"k") == {}
 
 
-def test_a_value_that_is_old_and_alive_is_written_back_under_its_floor() -> None:
-    cutter = Cutter(old_cluster(cache_bytes_max=0))
-    cutter.collect()  # all stand under one floor
-    cutter.save("n1", VALUE, floor=CUT)
-    found = cutter.cluster.get(b"k", "n1", ConsistencyLevel.ALL)
+def test_an_old_live_value_is_repaired_under_its_watermark() -> None:
+    gc = GCDriver(gc_cluster(cache_bytes_max=0))
+    gc.run_gc()  # All replicas now have the same watermark.
+    gc.write("n1", VALUE, watermark=CUTOFF)
+    found = gc.cluster.get(b"k", "n1", ConsistencyLevel.ALL)
     assert found == VALUE
-    assert len(cutter.cluster.rows(b"k")) == 3
+    assert len(gc.cluster.rows(b"k")) == 3
 
 
-def test_an_old_value_is_written_back_while_a_first_collection_is_under_way() -> None:
-    cutter = Cutter(old_cluster(cache_bytes_max=0))
-    cutter.save("n1", VALUE)
-    for node in cutter.cluster.nodes:
-        cutter.fence(node)
-    assert cutter.cluster.get(b"k", "n1", ConsistencyLevel.ALL) == VALUE
-    assert len(cutter.cluster.rows(b"k")) == 3
+def test_an_old_value_is_repaired_while_the_first_gc_is_in_progress() -> None:
+    gc = GCDriver(gc_cluster(cache_bytes_max=0))
+    gc.write("n1", VALUE)
+    for node in gc.cluster.nodes:
+        gc.raise_fence(node)
+    assert gc.cluster.get(b"k", "n1", ConsistencyLevel.ALL) == VALUE
+    assert len(gc.cluster.rows(b"k")) == 3
 
 
-def test_a_needed_write_back_that_is_refused_fails_the_read_and_asks_for_repair() -> None:
-    """Two answers under floor 0 differ, and the one that lacks the value has moved on since."""
-    cutter = Cutter(old_cluster(cache_bytes_max=0))
-    cluster = cutter.cluster
-    cutter.save("n1", VALUE)
+def test_a_rejected_blocking_read_repair_fails_the_read_and_queues_anti_entropy() -> None:
+    """Two responses with watermark 0 differ, and the stale replica then raises its watermark."""
+    gc = GCDriver(gc_cluster(cache_bytes_max=0))
+    cluster = gc.cluster
+    gc.write("n1", VALUE)
     cluster.unreachable.add("n3")
     cluster.hold("n2", ReplicaWriteRequest)
-    call = cluster.submit(GetRequest("default", [b"k"]))
+    call_id = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
-    cutter.fence("n2")
-    cutter.raise_floor("n2")
+    gc.raise_fence("n2")
+    gc.raise_watermark("n2")
     cluster.release("n2")
-    (part,) = cluster.responses_to(call)
+    (part,) = cluster.responses_to(call_id)
     assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.UNAVAILABLE
-    assert (cutter.keyspace, cutter.group, "n2") in cluster.nodes["n1"].context.tasks.repair_queue
+    assert (gc.keyspace, gc.group, "n2") in cluster.nodes["n1"].context.tasks.repair_queue
     assert list(cluster.rows(b"k")) == ["n1"]
 
 
-def test_a_row_read_before_the_floor_rose_is_not_shown_under_it() -> None:
-    cutter = Cutter(old_cluster(cache_bytes_max=0))
-    cluster = cutter.cluster
-    cutter.save("n1", VALUE)
-    cutter.fence("n1")
+def test_a_row_read_before_the_watermark_rose_is_not_reported_with_it() -> None:
+    gc = GCDriver(gc_cluster(cache_bytes_max=0))
+    cluster = gc.cluster
+    gc.write("n1", VALUE)
+    gc.raise_fence("n1")
     cluster.hold_disk("n1")
-    call = cluster.submit(ReplicaReadRequest(cutter.keyspace, cutter.epoch, [b"k"]))
+    call_id = cluster.submit(ReplicaReadRequest(gc.keyspace, gc.epoch, [b"k"]))
     cluster.run()
     (read,) = cluster.held_disks["n1"]
-    reply = cluster.disks["n1"].serve(read.message)
+    response = cluster.disks["n1"].serve(read.message)
     cluster.held_disks["n1"].clear()
     cluster.release_disk("n1")
-    cutter.save("n1", TOMBSTONE, floor=0)
-    cutter.raise_floor("n1")
-    cluster.nodes["n1"].handle_response(read.call_id, reply, cluster.clock_of("n1"))
+    gc.write("n1", TOMBSTONE, watermark=0)
+    gc.raise_watermark("n1")
+    cluster.nodes["n1"].handle_response(read.call_id, response, cluster.clock_of("n1"))
     cluster.run()
-    (loaded,) = cluster.responses_to(call)
+    (loaded,) = cluster.responses_to(call_id)
     assert isinstance(loaded, ReplicaReadResponse)
-    assert loaded.watermarks == [CUT]
+    assert loaded.watermarks == [CUTOFF]
     assert loaded.records != [VALUE]
 
 
-def test_expire_of_a_forgotten_key_applies_to_nothing() -> None:
-    cutter = some_forgot("n1", "n2", "n3")
-    parts = cutter.cluster.request(ExpireRequest("default", [b"k"], [60_000]))
+def test_expire_of_a_purged_key_does_not_apply() -> None:
+    gc = purged_on("n1", "n2", "n3")
+    parts = gc.cluster.request(ExpireRequest("default", [b"k"], [60_000]))
     assert parts == [ExpireResponse([0], [False])]
-    assert cutter.cluster.rows(b"k") == {}
+    assert gc.cluster.rows(b"k") == {}
 
 
-def test_a_scan_tells_the_floors_of_its_groups() -> None:
-    cutter = some_forgot("n1")
-    groups = [cutter.group, (cutter.group + 1) % 64]
-    scan = ReplicaScanRequest(cutter.keyspace, cutter.epoch, groups, b"", None, None, 10, False)
-    (page,) = cutter.cluster.request(scan)
+def test_a_scan_reports_the_watermarks_of_its_groups() -> None:
+    gc = purged_on("n1")
+    groups = [gc.group, (gc.group + 1) % 64]
+    scan = ReplicaScanRequest(gc.keyspace, gc.epoch, groups, b"", None, None, 10, False)
+    (page,) = gc.cluster.request(scan)
     assert isinstance(page, ReplicaScanResponse)
-    assert page.watermarks == [CUT, 0]
-    (page,) = cutter.cluster.request(scan, "n2")
+    assert page.watermarks == [CUTOFF, 0]
+    (page,) = gc.cluster.request(scan, "n2")
     assert isinstance(page, ReplicaScanResponse)
     assert page.watermarks is None
 
 
-def test_a_list_neither_shows_nor_spreads_what_is_void() -> None:
-    cutter = Cutter(old_cluster(cache_bytes_max=0))
-    cluster = cutter.cluster
-    cutter.collect("n1")
-    where = (cutter.keyspace, cutter.group, b"k")
-    cluster.disks["n2"].rows[where] = cluster.disks["n3"].rows[where] = VALUE
+def test_a_list_neither_returns_nor_repairs_obsolete_records() -> None:
+    gc = GCDriver(gc_cluster(cache_bytes_max=0))
+    cluster = gc.cluster
+    gc.run_gc("n1")
+    row_id = (gc.keyspace, gc.group, b"k")
+    cluster.disks["n2"].rows[row_id] = cluster.disks["n3"].rows[row_id] = VALUE
     for keys_only in (False, True):
         (listed,) = cluster.request(ListRequest("default", b"k", b"l", keys_only=keys_only))
         assert isinstance(listed, ListResponse)
@@ -175,22 +175,22 @@ def test_a_list_neither_shows_nor_spreads_what_is_void() -> None:
     assert cluster.requests_sent(ReplicaWriteRequest) == []
 
 
-def test_a_list_vouches_for_its_repairs() -> None:
-    cutter = Cutter(old_cluster(cache_bytes_max=0))
-    cluster = cutter.cluster
-    cutter.save("n1", make_record(b"k", b"older", 0, T_OLD - 9, 9))
-    cutter.save("n2", VALUE)
+def test_repairs_by_a_list_pass_the_gc_fence() -> None:
+    gc = GCDriver(gc_cluster(cache_bytes_max=0))
+    cluster = gc.cluster
+    gc.write("n1", make_record(b"k", b"older", 0, T_OLD - 9, 9))
+    gc.write("n2", VALUE)
     for node in cluster.nodes:
-        cutter.fence(node)
+        gc.raise_fence(node)
     cluster.unreachable.add("n3")
     (listed,) = cluster.request(ListRequest("default", b"k", b"l"))
     assert isinstance(listed, ListResponse)
     assert cluster.rows(b"k") == {"n1": VALUE, "n2": VALUE}
 
 
-def test_a_value_written_after_the_drop_is_read_as_ever() -> None:
-    cutter = some_forgot("n1", "n2")
-    cluster: Cluster = cutter.cluster
+def test_a_value_written_after_the_purge_is_read_normally() -> None:
+    gc = purged_on("n1", "n2")
+    cluster: Cluster = gc.cluster
     cluster.put(b"k", b"new")
     found = get_response_of(cluster.request(GetRequest("default", [b"k"])))
     assert found.records[0] is not None
@@ -198,51 +198,48 @@ def test_a_value_written_after_the_drop_is_read_as_ever() -> None:
     assert found.records[0].value_time > make_timestamp(START.wall_ms)
 
 
-def test_a_read_that_too_few_answer_still_fails() -> None:
-    cutter = some_forgot("n1", "n2", "n3")
-    cutter.cluster.failing["n2", ReplicaReadRequest] = FailureReason.CONNECTION_LOST
-    cutter.cluster.failing["n3", ReplicaReadRequest] = FailureReason.CONNECTION_LOST
+def test_a_read_of_a_purged_key_still_needs_a_quorum() -> None:
+    gc = purged_on("n1", "n2", "n3")
+    gc.cluster.failing["n2", ReplicaReadRequest] = FailureReason.CONNECTION_LOST
+    gc.cluster.failing["n3", ReplicaReadRequest] = FailureReason.CONNECTION_LOST
     assert (
-        failure_of(cutter.cluster.request(GetRequest("default", [b"k"]))).kind
-        is ErrorKind.UNAVAILABLE
+        failure_of(gc.cluster.request(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
     )
 
 
-def test_a_tombstone_that_is_not_swept_yet_is_not_sent_to_who_swept_already() -> None:
-    cutter = some_forgot("n1", "n2", "n3")
-    cutter.cluster.disks["n2"].rows[cutter.keyspace, cutter.group, b"k"] = TOMBSTONE
-    assert cutter.cluster.get(b"k", "n1", ConsistencyLevel.ALL) == TOMBSTONE
-    assert set(cutter.cluster.rows(b"k")) == {"n2"}
+def test_an_unpurged_tombstone_is_not_sent_to_replicas_that_purged_it() -> None:
+    gc = purged_on("n1", "n2", "n3")
+    gc.cluster.disks["n2"].rows[gc.keyspace, gc.group, b"k"] = TOMBSTONE
+    assert gc.cluster.get(b"k", "n1", ConsistencyLevel.ALL) == TOMBSTONE
+    assert set(gc.cluster.rows(b"k")) == {"n2"}
 
 
-def test_a_page_read_before_the_floor_rose_is_not_shown_under_it() -> None:
-    cutter = Cutter(old_cluster())
-    cluster = cutter.cluster
-    cutter.save("n1", TOMBSTONE)
-    cutter.fence("n1")
+def test_a_page_read_before_the_watermark_rose_is_not_reported_with_it() -> None:
+    gc = GCDriver(gc_cluster())
+    cluster = gc.cluster
+    gc.write("n1", TOMBSTONE)
+    gc.raise_fence("n1")
     cluster.hold_disk("n1")
-    scan = ReplicaScanRequest(
-        cutter.keyspace, cutter.epoch, [cutter.group], b"", None, None, 10, False
-    )
-    call = cluster.submit(scan)
+    scan = ReplicaScanRequest(gc.keyspace, gc.epoch, [gc.group], b"", None, None, 10, False)
+    call_id = cluster.submit(scan)
     cluster.run()
     (read,) = cluster.held_disks["n1"]
-    reply = cluster.disks["n1"].serve(read.message)
+    response = cluster.disks["n1"].serve(read.message)
     cluster.held_disks["n1"].clear()
     cluster.release_disk("n1")
-    cutter.raise_floor("n1")
+    gc.raise_watermark("n1")
     cluster.pass_ms(100)
-    cluster.nodes["n1"].handle_response(read.call_id, reply, cluster.clock_of("n1"))
+    cluster.nodes["n1"].handle_response(read.call_id, response, cluster.clock_of("n1"))
     cluster.run()
-    assert cluster.responses_to(call) == [ReplicaScanResponse([], None, [CUT])]
+    assert cluster.responses_to(call_id) == [ReplicaScanResponse([], None, [CUTOFF])]
 
 
-def test_what_a_new_replica_lacks_does_not_count_as_deleted() -> None:
-    """It may have heard a floor before it has copied what lives under it."""
-    cluster = old_cluster(cache_bytes_max=0)
+def test_a_joining_replica_reports_no_watermark() -> None:
+    """It may learn a watermark before it has streamed the live rows that are older than it."""
+    cluster = gc_cluster(cache_bytes_max=0)
     put_response_of(cluster.put(b"k", b"v"))
     for node in ("n1", "n2", "n3"):
-        # nothing is copied
+        # Prevent streaming.
         cluster.failing[node, KeyDigestsRequest] = FailureReason.CONNECTION_LOST
     new = Member(NodeId("n4"), "127.0.0.1:4")
     cluster.request(ChangeRing((Join(new),), apply=True))
@@ -255,9 +252,9 @@ def test_what_a_new_replica_lacks_does_not_count_as_deleted() -> None:
         if placement.is_joining(group, NodeId("n4")) and placement.is_leaderless_replica[group]
     )
     key = next(k for i in range(99_999) if placement.groups_of([k := b"%d" % i]) == [group])
-    cuts = cluster.nodes["n4"].context.store.gc_watermarks
-    cuts.request_watermark(placement.keyspace_id, group, CUT)
-    cuts.activate_watermark(placement.keyspace_id, group, CUT)
+    gc_watermarks = cluster.nodes["n4"].context.store.gc_watermarks
+    gc_watermarks.request_watermark(placement.keyspace_id, group, CUTOFF)
+    gc_watermarks.activate_watermark(placement.keyspace_id, group, CUTOFF)
     load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, [key])
     assert cluster.request(load, "n4") == [ReplicaReadResponse(None, [None], None)]
     scan = ReplicaScanRequest(

@@ -1,6 +1,4 @@
-"""Claims about `dynakv.node.coordinator.replica_selection`: whom an operation asks first, and for
-how long alone.
-"""
+"""Tests for the order in which replicas are contacted, and the time of a forced hedge."""
 
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
@@ -10,7 +8,7 @@ from tests.support.cluster import warm_cluster
 REPLICAS = (NodeId("n2"), NodeId("n1"), NodeId("n4"), NodeId("n3"))
 
 
-def test_the_own_replica_comes_first_and_the_others_take_turns() -> None:
+def test_the_local_replica_comes_first_and_the_others_rotate() -> None:
     ctx = warm_cluster(4).nodes["n1"].context
     orders = []
     for ctx.metrics.gets in range(4):
@@ -31,7 +29,7 @@ def test_slow_replicas_come_after_the_others_and_those_down_last() -> None:
         assert others == ["n1", "n2"]
 
 
-def test_patience_ends_long_before_the_deadline() -> None:
+def test_the_forced_hedge_comes_long_before_the_deadline() -> None:
     ctx = warm_cluster().nodes["n1"].context
     now_ms = ctx.runtime.now.mono_ms
     assert forced_hedge_at_ms(ctx.runtime, now_ms + 2_000) == now_ms + 500

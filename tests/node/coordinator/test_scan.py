@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.coordinator.scan`: pages over all shard groups, in order and complete."""
+"""Tests for listing keys in order, page by page, across all shard groups."""
 
 from collections.abc import Callable
 
@@ -31,8 +31,8 @@ from tests.support.cluster import (
 )
 
 
-def filled(keys: int, nodes: int = 5) -> tuple[Cluster, list[bytes]]:
-    """A cluster with `keys` keys over all its groups and nodes, in order."""
+def cluster_with_keys(keys: int, nodes: int = 5) -> tuple[Cluster, list[bytes]]:
+    """Return a cluster with `keys` keys spread over its groups and nodes, and the sorted keys."""
     cluster = Cluster(nodes, config={"cache_bytes_max": 0})
     names = [b"key%04d" % i for i in range(keys)]
     for i, name in enumerate(names):
@@ -57,7 +57,7 @@ def keys_of(listed: ListResponse) -> list[bytes]:
 
 
 def pages(cluster: Cluster, at: str = "n1", **options: object) -> list[ListResponse]:
-    """Read page by page to the end."""
+    """Read all pages of a list."""
     result = [page(cluster, at, **options)]
     while result[-1].next is not None:
         assert len(result) < 1_000
@@ -72,26 +72,28 @@ def all_keys(cluster: Cluster, at: str = "n1", **options: object) -> list[bytes]
 # --- pages -----------------------------------------------------------------------------------
 
 
-def test_pages_hold_every_key_of_all_groups_and_nodes_once_and_in_order() -> None:
-    cluster, names = filled(80)
+def test_pages_contain_every_key_once_and_in_order() -> None:
+    cluster, names = cluster_with_keys(80)
     for at in cluster.nodes:
         for limit in (0, 1, 7, 80, 1_000):
             assert all_keys(cluster, at, limit=limit) == names
 
 
-def test_each_node_gets_one_ask_for_all_its_groups_and_every_group_rq() -> None:
-    cluster, _ = filled(3)
+def test_each_node_gets_one_request_and_each_group_is_read_from_r_replicas() -> None:
+    cluster, _ = cluster_with_keys(3)
     page(cluster)
-    asks = [ask for _, ask in cluster.sent if isinstance(ask.message, ReplicaScanRequest)]
-    assert len({ask.to for ask in asks}) == len(asks)
+    requests = [
+        request for _, request in cluster.sent if isinstance(request.message, ReplicaScanRequest)
+    ]
+    assert len({request.to for request in requests}) == len(requests)
     placement = cluster.nodes["n1"].context.topology.by_name["default"]
-    own = [group for group, held in enumerate(placement.is_leaderless_replica) if held]
-    asked = own + [group for ask in asks for group in ask.message.groups]  # type: ignore[attr-defined]
-    assert sorted(asked) == sorted([*range(64)] * placement.keyspace.read_quorum)
+    own = [group for group, is_replica in enumerate(placement.is_leaderless_replica) if is_replica]
+    scanned = own + [group for request in requests for group in request.message.groups]  # type: ignore[attr-defined]
+    assert sorted(scanned) == sorted([*range(64)] * placement.keyspace.read_quorum)
 
 
-def test_a_page_ends_at_its_limit_and_the_next_begins_behind_it() -> None:
-    cluster, names = filled(10)
+def test_a_page_ends_at_its_limit_and_the_next_continues_after_it() -> None:
+    cluster, names = cluster_with_keys(10)
     first = page(cluster, limit=4)
     assert (keys_of(first), first.next) == (names[:4], names[3])
     second = page(cluster, limit=4, after=first.next)
@@ -99,38 +101,40 @@ def test_a_page_ends_at_its_limit_and_the_next_begins_behind_it() -> None:
 
 
 def test_the_last_page_has_no_next_even_if_it_is_full() -> None:
-    cluster, names = filled(8)
+    cluster, names = cluster_with_keys(8)
     for limit in (8, 9):
         last = page(cluster, limit=limit)
         assert (keys_of(last), last.next) == (names, None)
 
 
-def test_an_empty_keyspace_is_one_empty_last_page() -> None:
+def test_an_empty_keyspace_returns_one_empty_page() -> None:
     assert page(Cluster()) == ListResponse([0], [], None)
 
 
-def test_groups_that_do_not_exist_are_one_empty_last_page() -> None:
-    assert page(filled(3)[0], groups=[64, 99]) == ListResponse([0], [], None)
+def test_nonexistent_groups_return_one_empty_page() -> None:
+    assert page(cluster_with_keys(3)[0], groups=[64, 99]) == ListResponse([0], [], None)
 
 
-def test_a_page_ends_where_any_replica_was_not_heard_further() -> None:
-    # What one replica has in its page may lie behind the end of another's: it comes later.
-    cluster, names = filled(60)
-    cuts = {"n2": names[40], "n3": names[20]}
+def test_a_page_ends_at_the_smallest_cursor_of_any_replica() -> None:
+    # Keys beyond the end of another replica's page belong to a later page.
+    cluster, names = cluster_with_keys(60)
+    cursors = {"n2": names[40], "n3": names[20]}
 
-    def shorten(node: str, reply: object) -> object:
-        if node not in cuts or not isinstance(reply, ReplicaScanResponse):
-            return reply
-        cut = cuts[node]
-        return ReplicaScanResponse([record for record in reply.records if record.key <= cut], cut)
+    def shorten(node: str, response: object) -> object:
+        if node not in cursors or not isinstance(response, ReplicaScanResponse):
+            return response
+        cursor = cursors[node]
+        return ReplicaScanResponse(
+            [record for record in response.records if record.key <= cursor], cursor
+        )
 
     cluster.alter = shorten
     listed = page(cluster)
     assert (keys_of(listed), listed.next) == (names[:21], names[20])
 
 
-def test_a_page_without_live_keys_is_not_the_last_while_more_follows() -> None:
-    cluster, names = filled(30)
+def test_a_page_without_live_keys_has_a_cursor_if_more_keys_follow() -> None:
+    cluster, names = cluster_with_keys(30)
     for name in names[:20]:
         cluster.put(name, None)
     seen = pages(cluster, limit=5)
@@ -139,8 +143,8 @@ def test_a_page_without_live_keys_is_not_the_last_while_more_follows() -> None:
     assert [key for listed in seen for key in keys_of(listed)] == names[20:]
 
 
-def test_start_is_included_end_and_after_are_not() -> None:
-    cluster, names = filled(10)
+def test_start_is_inclusive_and_end_and_after_are_exclusive() -> None:
+    cluster, names = cluster_with_keys(10)
     assert all_keys(cluster, start=names[3]) == names[3:]
     assert all_keys(cluster, end=names[3]) == names[:3]
     assert all_keys(cluster, start=names[2], end=names[6], limit=1) == names[2:6]
@@ -148,8 +152,8 @@ def test_start_is_included_end_and_after_are_not() -> None:
     assert all_keys(cluster, start=names[5], end=names[5]) == []
 
 
-def test_a_page_is_bounded_whatever_its_limit_says() -> None:
-    cluster, names = filled(limits.storage.PAGE_ROWS_MAX + 10, nodes=3)
+def test_a_page_is_bounded_regardless_of_the_requested_limit() -> None:
+    cluster, names = cluster_with_keys(limits.storage.PAGE_ROWS_MAX + 10, nodes=3)
     for limit in (0, limits.api.LIST_KEYS_MAX):
         first = page(cluster, limit=limit)
         assert keys_of(first) == names[: limits.storage.PAGE_ROWS_MAX]
@@ -157,7 +161,7 @@ def test_a_page_is_bounded_whatever_its_limit_says() -> None:
 
 
 def test_keys_only_lists_the_same_keys_with_stamps_and_no_values() -> None:
-    cluster, names = filled(20)
+    cluster, names = cluster_with_keys(20)
     cluster.put(names[4], None)
     full = pages(cluster, limit=6)
     bare = pages(cluster, limit=6, keys_only=True)
@@ -170,7 +174,7 @@ def test_keys_only_lists_the_same_keys_with_stamps_and_no_values() -> None:
     assert names[4] not in all_keys(cluster, keys_only=True)
 
 
-def test_a_page_of_keys_only_is_not_bounded_by_the_values_behind_them() -> None:
+def test_a_keys_only_page_is_not_limited_by_value_sizes() -> None:
     cluster = Cluster()
     names = [b"key%02d" % i for i in range(20)]
     for name in names:
@@ -180,11 +184,11 @@ def test_a_page_of_keys_only_is_not_bounded_by_the_values_behind_them() -> None:
     assert keys_of(page(cluster)) == names[:1]
 
 
-# --- merged ----------------------------------------------------------------------------------
+# --- merging ---------------------------------------------------------------------------------
 
 
 def test_deleted_and_expired_keys_are_left_out() -> None:
-    cluster, names = filled(6)
+    cluster, names = cluster_with_keys(6)
     cluster.put(names[1], None)
     cluster.put(names[2], b"v", ttls_ms=[100])
     cluster.put(names[3], b"v", ttls_ms=[60_000])
@@ -194,7 +198,7 @@ def test_deleted_and_expired_keys_are_left_out() -> None:
 
 
 def partly_written(value: bytes | None, on: str, **options: object) -> Cluster:
-    """A cluster with b"old" under b"k", but on one node what was written later."""
+    """Return a cluster in which the key `k` has the value `old`, except on the node `on`."""
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old", w=3)
     cluster.put(b"warm", None, w=3)
@@ -234,25 +238,26 @@ def test_registers_of_different_replicas_are_merged() -> None:
     assert record.expiry_time < record.value_time
 
 
-def test_stale_copies_are_repaired_after_the_answer() -> None:
+def test_stale_replicas_are_repaired_after_the_response() -> None:
     for newest in ("n1", "n2"):
         cluster = diverged_cluster(newest)
         stale = "n2" if newest == "n1" else "n1"
         if stale == "n2":
             cluster.hold("n2", ReplicaWriteRequest)
-        call = cluster.submit(ListRequest("default", start=b"k", end=b"l"))
+        call_id = cluster.submit(ListRequest("default", start=b"k", end=b"l"))
         cluster.run()
-        (record,) = listed_of(cluster.responses_to(call)).records
+        (record,) = listed_of(cluster.responses_to(call_id)).records
         assert record.value == b"new"
         if stale == "n2":
-            assert values(cluster, b"k")["n2"] == b"old"  # the answer did not wait for it
+            # The response did not wait for the repair.
+            assert values(cluster, b"k")["n2"] == b"old"
             cluster.release("n2")
         assert values(cluster, b"k") == {"n1": b"new", "n2": b"new", "n3": b"old"}
         assert cluster.nodes["n1"].context.metrics.read_repairs == 1
 
 
 def with_registers_apart() -> Cluster:
-    """A cluster where n1 alone has the newest deadline of b"k", and n2 alone its newest value."""
+    """Return a cluster in which only n1 has the newest expiry of `k`, and only n2 its value."""
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old", w=3)
     deadline = ExpireRequest("default", [b"k"], [60_000], w=1)
@@ -269,7 +274,7 @@ def with_registers_apart() -> Cluster:
     return cluster
 
 
-def test_a_list_of_keys_repairs_nothing_since_it_has_no_values() -> None:
+def test_a_keys_only_list_repairs_nothing() -> None:
     for cluster in (diverged_cluster("n1"), diverged_cluster("n2"), with_registers_apart()):
         before = cluster.rows(b"k")
         for at in cluster.nodes:
@@ -284,24 +289,24 @@ def test_a_list_of_keys_repairs_nothing_since_it_has_no_values() -> None:
 
 def test_with_one_node_down_the_spare_replicas_serve_its_groups() -> None:
     for down in ("n2", "n5"):
-        cluster, names = filled(60)
+        cluster, names = cluster_with_keys(60)
         cluster.unreachable.add(down)
         assert all_keys(cluster, limit=11) == names
-        cluster.pass_ms(1_200)  # the heartbeats have noticed
+        cluster.pass_ms(1_200)  # The heartbeats have detected the failure.
         cluster.sent.clear()
         assert all_keys(cluster, limit=11) == names
         assert down not in [to for _, to in cluster.requests_sent(ReplicaScanRequest)]
 
 
-def test_every_way_to_fail_makes_the_spare_replicas_serve() -> None:
+def test_every_failure_reason_switches_to_the_spare_replicas() -> None:
     for reason in FailureReason:
-        cluster, names = filled(40)
+        cluster, names = cluster_with_keys(40)
         cluster.failing["n4", ReplicaScanRequest] = reason
         assert all_keys(cluster) == names
 
 
-def test_too_few_replicas_of_any_group_refuse_the_list() -> None:
-    cluster, _ = filled(10)
+def test_a_list_fails_if_any_group_has_too_few_replicas() -> None:
+    cluster, _ = cluster_with_keys(10)
     cluster.unreachable |= {"n4", "n5"}
     failure = failure_of(cluster.request(ListRequest("default")))
     assert failure.kind is ErrorKind.UNAVAILABLE
@@ -311,9 +316,9 @@ def test_too_few_replicas_of_any_group_refuse_the_list() -> None:
     )
 
 
-def test_a_page_with_a_damaged_row_is_served_by_another_replica() -> None:
+def test_a_page_with_a_corrupt_row_is_served_by_another_replica() -> None:
     for node in ("n1", "n2", "n3"):
-        cluster, names = filled(20, nodes=3)
+        cluster, names = cluster_with_keys(20, nodes=3)
         cluster.pass_ms(100)
         cluster.corrupt_row(node, names[7])
         listed = page(cluster)
@@ -321,26 +326,26 @@ def test_a_page_with_a_damaged_row_is_served_by_another_replica() -> None:
         assert listed.records[7].value == b"v7"
 
 
-def test_damaged_rows_of_two_replicas_leave_too_few() -> None:
-    cluster, names = filled(20, nodes=3)
+def test_corrupt_rows_on_two_replicas_fail_the_list() -> None:
+    cluster, names = cluster_with_keys(20, nodes=3)
     cluster.corrupt_row("n1", names[3])
     cluster.corrupt_row("n2", names[9])
     assert failure_of(cluster.request(ListRequest("default"))).kind is ErrorKind.UNAVAILABLE
 
 
-def altered(change: Callable[[Record], Record], node: str) -> Callable[[str, object], object]:
-    def alter(replying: str, reply: object) -> object:
-        if replying != node or not isinstance(reply, ReplicaScanResponse):
-            return reply
-        return ReplicaScanResponse([change(record) for record in reply.records], reply.next)
+def alter_records(change: Callable[[Record], Record], node: str) -> Callable[[str, object], object]:
+    def alter(replying: str, response: object) -> object:
+        if replying != node or not isinstance(response, ReplicaScanResponse):
+            return response
+        return ReplicaScanResponse([change(record) for record in response.records], response.next)
 
     return alter
 
 
-def test_a_page_corrupted_under_way_is_served_by_another_replica() -> None:
+def test_a_page_corrupted_in_transit_is_served_by_another_replica() -> None:
     for node in ("n2", "n3"):
-        cluster, _ = filled(10, nodes=3)
-        cluster.alter = altered(
+        cluster, _ = cluster_with_keys(10, nodes=3)
+        cluster.alter = alter_records(
             lambda r: replace(r, value=b"evil", value_time=r.value_time + 1), node
         )
         assert {record.value for record in page(cluster).records} == {b"v%d" % i for i in range(10)}
@@ -349,8 +354,8 @@ def test_a_page_corrupted_under_way_is_served_by_another_replica() -> None:
 # --- time ------------------------------------------------------------------------------------
 
 
-def test_a_node_that_doubts_its_clock_lists_nothing() -> None:
-    cluster, _ = filled(3)
+def test_a_list_is_refused_while_the_clock_is_out_of_sync() -> None:
+    cluster, _ = cluster_with_keys(3)
     cluster.skew_ms["n1"] = 3_600_000
     cluster.run()
     cluster.sent.clear()
@@ -360,51 +365,51 @@ def test_a_node_that_doubts_its_clock_lists_nothing() -> None:
     assert cluster.requests_sent(ReplicaScanRequest) == []
 
 
-def test_silence_until_the_deadline_is_a_timeout_and_what_comes_later_is_dropped() -> None:
-    cluster, _ = filled(10)
+def test_a_list_times_out_at_the_deadline_and_ignores_later_responses() -> None:
+    cluster, _ = cluster_with_keys(10)
     cluster.hold("n3", ReplicaScanRequest)
-    cluster.hold("n4", ReplicaScanRequest)  # there are groups that both hold
-    call = cluster.submit(ListRequest("default", timeout_ms=300))
+    cluster.hold("n4", ReplicaScanRequest)  # Some groups have replicas on both nodes.
+    call_id = cluster.submit(ListRequest("default", timeout_ms=300))
     cluster.run()
     cluster.pass_ms(250)
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.pass_ms(100)
-    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.TIMEOUT
+    assert failure_of(cluster.responses_to(call_id)).kind is ErrorKind.TIMEOUT
     cluster.release("n3")
     cluster.release("n4")
-    assert len(cluster.responses_to(call)) == 1
+    assert len(cluster.responses_to(call_id)) == 1
     assert len(cluster.nodes["n1"].context.runtime._requests) == 0
 
 
-def test_a_replica_that_is_silent_but_up_is_replaced_and_the_next_page_goes_around_it() -> None:
+def test_a_silent_replica_is_replaced_and_avoided_for_the_next_page() -> None:
     for nodes in (3, 5):
-        cluster, names = filled(40, nodes)
+        cluster, names = cluster_with_keys(40, nodes)
         cluster.hold("n2", ReplicaScanRequest)
-        call = cluster.submit(ListRequest("default", timeout_ms=2_000))
+        call_id = cluster.submit(ListRequest("default", timeout_ms=2_000))
         cluster.run()
         assert cluster.held_requests["n2"]
-        assert cluster.responses_to(call) == []
+        assert cluster.responses_to(call_id) == []
         cluster.pass_ms(550)
-        assert keys_of(listed_of(cluster.responses_to(call))) == names
+        assert keys_of(listed_of(cluster.responses_to(call_id))) == names
         assert cluster.nodes["n1"].context.peers.is_up("n2")
         cluster.sent.clear()
         assert keys_of(page(cluster)) == names
         assert ("n1", "n2") not in cluster.requests_sent(ReplicaScanRequest)
 
 
-def test_a_silent_replica_that_fails_after_it_was_replaced_is_not_missed() -> None:
-    cluster, names = filled(10, nodes=3)
+def test_the_failure_of_an_already_replaced_replica_is_harmless() -> None:
+    cluster, names = cluster_with_keys(10, nodes=3)
     cluster.hold("n2", ReplicaScanRequest)
     cluster.hold("n3", ReplicaScanRequest)
-    call = cluster.submit(ListRequest("default", timeout_ms=2_000))
+    call_id = cluster.submit(ListRequest("default", timeout_ms=2_000))
     cluster.pass_ms(550)
     cluster.fail_held("n2", FailureReason.CONNECTION_LOST)
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.release("n3")
-    assert keys_of(listed_of(cluster.responses_to(call))) == names
+    assert keys_of(listed_of(cluster.responses_to(call_id))) == names
 
 
-def test_a_finished_list_keeps_no_values_and_no_repairs_behind_its_deadline() -> None:
+def test_a_finished_list_releases_its_values_and_cancels_repairs_at_the_deadline() -> None:
     cluster = diverged_cluster("n1")
     cluster.pass_ms(3_000)
     cluster.hold("n2", ReplicaWriteRequest)
@@ -412,6 +417,6 @@ def test_a_finished_list_keeps_no_values_and_no_repairs_behind_its_deadline() ->
     assert record.value is not None
     cluster.pass_ms(10)
     assert record.value not in bytes_referenced_by(cluster.nodes["n1"])
-    assert len(cluster.nodes["n1"].context.runtime._requests) == 1  # the repair of n2
+    assert len(cluster.nodes["n1"].context.runtime._requests) == 1  # The read repair of n2.
     cluster.pass_ms(1_100)
     assert len(cluster.nodes["n1"].context.runtime._requests) == 0

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.coordinator.write`: acknowledged, refused, or unknown."""
+"""Tests for the three outcomes of a quorum write: acknowledged, refused and unknown."""
 
 from dynakv.core.record import CORRUPT
 from dynakv.core.store.disk_space import DiskUsage
@@ -21,7 +21,7 @@ from tests.support.cluster import (
 def test_a_put_is_refused_at_once_when_too_few_replicas_are_up() -> None:
     cluster = warm_cluster()
     cluster.unreachable |= {"n2", "n3"}
-    cluster.pass_ms(1200)  # the heartbeats notice
+    cluster.pass_ms(1200)  # The heartbeats detect the failures.
     cluster.sent.clear()
     failure = failure_of(cluster.put(b"k", b"v"))
     assert failure == Failure(
@@ -32,44 +32,46 @@ def test_a_put_is_refused_at_once_when_too_few_replicas_are_up() -> None:
     assert cluster.rows(b"k") == {}
 
 
-def test_a_put_that_no_replica_can_have_taken_is_refused() -> None:
+def test_a_put_that_no_replica_can_have_stored_is_refused() -> None:
     cluster = warm_cluster(5)
     key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
     cluster.unreachable |= {"n2", "n3", "n4"}
     failure = failure_of(cluster.put(key, b"v"))
     assert failure.kind is ErrorKind.UNAVAILABLE
-    assert failure.reason.startswith("nothing was written: 0 of 3 replicas are able to take it")
+    assert failure.reason.startswith(
+        "nothing was written: 0 of 3 replicas are able to accept the write"
+    )
     assert cluster.rows(key) == {}
 
 
-def test_a_put_that_no_disk_has_room_for_names_the_disks() -> None:
+def test_a_put_rejected_for_disk_space_names_the_nodes() -> None:
     cluster = warm_cluster()
     for name in ("n1", "n3", "n2"):
         cluster.nodes[name].set_disk_usage(DiskUsage.ALMOST_FULL)
-    cluster.pass_ms(2_000)  # they hear of each other
+    cluster.pass_ms(2_000)  # The nodes learn each other's disk usage.
     failure = failure_of(cluster.put(b"k", b"v"))
-    assert failure.reason.endswith("; nearly full disks, where room must be made: n1, n2, n3")
+    assert failure.reason.endswith("whose disks are nearly full: n1, n2, n3")
 
 
-def test_beside_a_deletion_a_put_that_no_disk_has_room_for_names_them_as_well() -> None:
+def test_a_put_batched_with_a_delete_also_names_the_full_disks() -> None:
     cluster = warm_cluster()
     for node in cluster.nodes.values():
         node.set_disk_usage(DiskUsage.ALMOST_FULL)
     parts = cluster.request(PutRequest("default", [b"k", b"j"], [b"v", None]))
     assert [part.entries for part in parts if isinstance(part, PutResponse)] == [[1]]
     failure = failure_of([part for part in parts if isinstance(part, ErrorResponse)])
-    assert failure.reason.endswith("; nearly full disks, where room must be made: n1, n2, n3")
+    assert failure.reason.endswith("whose disks are nearly full: n1, n2, n3")
 
 
-def test_a_put_that_only_the_own_replica_took_is_of_unknown_outcome() -> None:
+def test_a_put_stored_only_locally_has_an_unknown_outcome() -> None:
     cluster = warm_cluster()
     cluster.hold_disk("n1")
     cluster.unreachable |= {"n2", "n3"}
-    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
+    call_id = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
-    assert cluster.responses_to(call) == []  # the own disk decides
+    assert cluster.responses_to(call_id) == []  # The outcome depends on the local disk.
     cluster.release_disk("n1")
-    failure = failure_of(cluster.responses_to(call))  # at once, and not only at the deadline
+    failure = failure_of(cluster.responses_to(call_id))  # Reported before the deadline.
     assert failure.kind is ErrorKind.UNKNOWN
     assert failure.reason == (
         "the write may have happened: fewer than w=2 of 3 replicas confirmed it (keyspace"
@@ -78,7 +80,7 @@ def test_a_put_that_only_the_own_replica_took_is_of_unknown_outcome() -> None:
     assert values(cluster, b"k") == {"n1": b"v"}
 
 
-def test_one_broken_stream_makes_a_lost_quorum_unknown_and_not_refused() -> None:
+def test_one_lost_connection_makes_the_outcome_unknown_instead_of_refused() -> None:
     cluster = warm_cluster(5)
     key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
     cluster.unreachable |= {"n2", "n3"}
@@ -86,7 +88,7 @@ def test_one_broken_stream_makes_a_lost_quorum_unknown_and_not_refused() -> None
     assert failure_of(cluster.put(key, b"v")).kind is ErrorKind.UNKNOWN
 
 
-def test_each_refusal_of_a_whole_ask_counts_as_nothing_done() -> None:
+def test_a_request_that_replicas_reject_as_a_whole_is_refused() -> None:
     for reason in (
         FailureReason.OVERLOADED,
         FailureReason.WRONG_EPOCH,
@@ -100,62 +102,62 @@ def test_each_refusal_of_a_whole_ask_counts_as_nothing_done() -> None:
         assert failure_of(cluster.put(key, b"v")).kind is ErrorKind.UNAVAILABLE
 
 
-def test_the_own_acknowledgement_after_the_others_failed_is_unknown_at_once() -> None:
+def test_a_local_ack_after_the_others_failed_gives_an_unknown_outcome_at_once() -> None:
     cluster = warm_cluster()
     cluster.unreachable |= {"n2", "n3"}
-    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
+    call_id = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
-    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
+    assert failure_of(cluster.responses_to(call_id)).kind is ErrorKind.UNKNOWN
 
 
-def test_silence_until_the_deadline_is_unknown() -> None:
+def test_a_put_without_responses_has_an_unknown_outcome_at_the_deadline() -> None:
     cluster = warm_cluster()
     cluster.hold("n2")
     cluster.hold("n3")
-    call = cluster.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=300))
+    call_id = cluster.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=300))
     cluster.run()
     cluster.pass_ms(250)
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.pass_ms(100)
-    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
+    assert failure_of(cluster.responses_to(call_id)).kind is ErrorKind.UNKNOWN
 
 
 def test_an_acknowledgement_after_the_deadline_changes_nothing() -> None:
     cluster = warm_cluster()
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.hold("n3", ReplicaWriteRequest)
-    call = cluster.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=300))
+    call_id = cluster.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=300))
     cluster.run()
     cluster.pass_ms(400)
     cluster.release("n2")
     cluster.release("n3")
-    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
+    assert failure_of(cluster.responses_to(call_id)).kind is ErrorKind.UNKNOWN
     assert values(cluster, b"k") == {"n1": b"v", "n2": b"v", "n3": b"v"}
 
 
-def test_the_own_disk_after_the_deadline_changes_nothing() -> None:
+def test_a_local_disk_response_after_the_deadline_is_ignored() -> None:
     for w in (1, 2):
         cluster = warm_cluster()
         for node in ("n1", "n2", "n3"):
             cluster.hold_disk(node)
-        call = cluster.submit(PutRequest("default", [b"k"], [b"v"], w=w, timeout_ms=300))
+        call_id = cluster.submit(PutRequest("default", [b"k"], [b"v"], w=w, timeout_ms=300))
         cluster.run()
         cluster.pass_ms(400)
         for node in ("n1", "n2", "n3"):
             cluster.release_disk(node)
-        assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
+        assert failure_of(cluster.responses_to(call_id)).kind is ErrorKind.UNKNOWN
 
 
-def test_a_quorum_lost_after_one_replica_took_it_is_unknown_at_once() -> None:
+def test_losing_the_quorum_after_one_ack_gives_an_unknown_outcome_at_once() -> None:
     cluster = warm_cluster()
     for node in ("n2", "n3"):
         cluster.hold(node, ReplicaWriteRequest)
-    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
+    call_id = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     for node in ("n2", "n3"):
-        assert cluster.responses_to(call) == []
+        assert cluster.responses_to(call_id) == []
         cluster.fail_held(node, FailureReason.UNREACHABLE)
-    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
+    assert failure_of(cluster.responses_to(call_id)).kind is ErrorKind.UNKNOWN
 
 
 # --- acknowledged ----------------------------------------------------------------------------
@@ -165,13 +167,13 @@ def test_a_put_is_acknowledged_only_when_w_disks_have_it() -> None:
     cluster = warm_cluster()
     for node in ("n1", "n2", "n3"):
         cluster.hold_disk(node)
-    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
+    call_id = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.release_disk("n3")
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.release_disk("n1")
-    assert put_response_of(cluster.responses_to(call)).entries == [0]
+    assert put_response_of(cluster.responses_to(call_id)).entries == [0]
     assert values(cluster, b"k") == {"n1": b"v", "n3": b"v"}
 
 
@@ -186,36 +188,36 @@ def test_level_one_waits_for_one_disk_and_level_all_for_every_one() -> None:
         cluster = warm_cluster()
         for node in ("n1", "n2", "n3"):
             cluster.hold_disk(node)
-        call = cluster.submit(PutRequest("default", [b"k"], [b"v"], level=level, w=w))
+        call_id = cluster.submit(PutRequest("default", [b"k"], [b"v"], level=level, w=w))
         cluster.run()
         for released in (1, 2, 3):
             cluster.release_disk(f"n{released}")
-            assert bool(cluster.responses_to(call)) == (released >= disks)
+            assert bool(cluster.responses_to(call_id)) == (released >= disks)
 
 
-def test_the_third_acknowledgement_is_not_answered_again() -> None:
+def test_the_third_acknowledgement_causes_no_second_response() -> None:
     cluster = warm_cluster()
     cluster.hold("n3", ReplicaWriteRequest)
-    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
+    call_id = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
-    assert put_response_of(cluster.responses_to(call)).entries == [0]
+    assert put_response_of(cluster.responses_to(call_id)).entries == [0]
     cluster.release("n3")
     cluster.pass_ms(2500)
-    assert len(cluster.responses_to(call)) == 1
+    assert len(cluster.responses_to(call_id)) == 1
 
 
-def test_a_damaged_replica_does_not_count() -> None:
+def test_a_replica_with_a_corrupt_row_does_not_count() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old")
     cluster.corrupt_row("n2", b"k")
     cluster.hold("n3", ReplicaWriteRequest)
-    call = cluster.submit(PutRequest("default", [b"k"], [b"new"]))
+    call_id = cluster.submit(PutRequest("default", [b"k"], [b"new"]))
     cluster.run()
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.release("n3")
-    assert put_response_of(cluster.responses_to(call)).entries == [0]
+    assert put_response_of(cluster.responses_to(call_id)).entries == [0]
     disk = cluster.disks["n2"]
-    assert [disk.row(where) for where in disk.rows if where[2] == b"k"] == [CORRUPT]
+    assert [disk.row(row_id) for row_id in disk.rows if row_id[2] == b"k"] == [CORRUPT]
 
 
 # --- many keys -------------------------------------------------------------------------------
@@ -250,29 +252,31 @@ def test_keys_succeed_and_fail_by_their_own_replicas() -> None:
     assert values(cluster, bad) == {}
 
 
-def test_each_replica_gets_one_ask_with_only_its_keys() -> None:
+def test_each_replica_gets_one_request_with_only_its_keys() -> None:
     cluster = warm_cluster(5)
     keys = [b"key%d" % i for i in range(40)]
     cluster.request(PutRequest("default", keys, [b"v"] * 40))
-    saves = [ask for _, ask in cluster.sent if isinstance(ask.message, ReplicaWriteRequest)]
-    assert sorted(ask.to for ask in saves) == ["n2", "n3", "n4", "n5"]
-    for ask in saves:
-        assert isinstance(ask.message, ReplicaWriteRequest)
-        held = [key for key in keys if ask.to in cluster.replicas_of(key)]
-        assert [record.key for record in ask.message.records] == held
+    saves = [
+        request for _, request in cluster.sent if isinstance(request.message, ReplicaWriteRequest)
+    ]
+    assert sorted(request.to for request in saves) == ["n2", "n3", "n4", "n5"]
+    for request in saves:
+        assert isinstance(request.message, ReplicaWriteRequest)
+        held = [key for key in keys if request.to in cluster.replicas_of(key)]
+        assert [record.key for record in request.message.records] == held
 
 
 # --- memory ----------------------------------------------------------------------------------
 
 
-def test_a_decided_put_keeps_no_value_until_its_deadline() -> None:
+def test_a_finished_put_releases_its_value_before_the_deadline() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     value = b"v" * 1000
     put_response_of(cluster.put(b"k", value, previous=True, timeout_ms=60_000))
     assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
-def test_a_decided_put_keeps_its_values_while_a_replica_may_come_to_need_a_hint() -> None:
+def test_an_acknowledged_put_keeps_its_value_while_a_hint_may_be_needed() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     value = b"v" * 1000
     cluster.hold("n3", ReplicaWriteRequest)
@@ -286,7 +290,7 @@ def test_a_decided_put_keeps_its_values_while_a_replica_may_come_to_need_a_hint(
     assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
-def test_a_put_that_was_refused_keeps_no_value_until_its_deadline() -> None:
+def test_a_refused_put_releases_its_value_before_the_deadline() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     for node in ("n2", "n3"):
         cluster.nodes["n1"].context.peers.reachability.mark_down(node)
@@ -296,14 +300,15 @@ def test_a_put_that_was_refused_keeps_no_value_until_its_deadline() -> None:
     assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
-def test_an_undecided_put_keeps_its_value_and_gives_it_up_at_the_deadline() -> None:
+def test_an_undecided_put_releases_its_value_at_the_deadline() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     for node in ("n2", "n3"):
         cluster.hold(node, ReplicaWriteRequest)
     value = b"v" * 1000
-    call = cluster.submit(PutRequest("default", [b"k"], [value], timeout_ms=1_000))
+    call_id = cluster.submit(PutRequest("default", [b"k"], [value], timeout_ms=1_000))
     cluster.run()
-    assert value in bytes_referenced_by(cluster.nodes["n1"])  # so that this test can find it at all
+    # Shows that the test can detect the value.
+    assert value in bytes_referenced_by(cluster.nodes["n1"])
     cluster.pass_ms(1_100)
-    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
+    assert failure_of(cluster.responses_to(call_id)).kind is ErrorKind.UNKNOWN
     assert value not in bytes_referenced_by(cluster.nodes["n1"])

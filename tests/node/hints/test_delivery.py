@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.hints.delivery`: hints reach their targets, once those are back."""
+"""Tests for delivering hints to targets that have come back."""
 
 import pytest
 from msgspec.structs import replace
@@ -17,33 +17,35 @@ from dynakv.node.messages.replica import (
     ReplicaWriteResponse,
 )
 from dynakv.node.state.tasks import TaskStatus
-from tests.node.hints.test_service import counter, wanted
+from tests.node.hints.test_service import counter, drain_repair_queue
 from tests.support.cluster import Cluster, put_response_of, values, warm_cluster
 
 SECOND = 1_000
 
 
-def away(peer: str, keys: int = 1, nodes: int = 3, groups: int = 64, **config: object) -> Cluster:
-    """Return a cluster in which one node was away while keys were written through n1."""
+def cluster_with_hints(
+    peer: str, keys: int = 1, nodes: int = 3, groups: int = 64, **config: object
+) -> Cluster:
+    """Return a cluster in which `peer` is down and has missed keys written through n1."""
     config = {"hint_bytes_max": 1 << 20, "cache_bytes_max": 0, **config}
     cluster = warm_cluster(nodes, config=config, groups=groups)
-    leave(cluster, peer)
+    disconnect(cluster, peer)
     names = [b"key%d" % i for i in range(keys)]
     for start in range(0, keys, 500):
-        some = names[start : start + 500]
-        cluster.request(PutRequest("default", some, [b"v"] * len(some)))
+        batch = names[start : start + 500]
+        cluster.request(PutRequest("default", batch, [b"v"] * len(batch)))
     cluster.sent.clear()
     return cluster
 
 
-def leave(cluster: Cluster, peer: str) -> None:
-    """Cut a node off, and let the others notice."""
+def disconnect(cluster: Cluster, peer: str) -> None:
+    """Make a node unreachable, and wait until the others have detected it."""
     cluster.unreachable.add(peer)
     cluster.pass_ms(1_200)
 
 
-def held_by(cluster: Cluster, node: str) -> int:
-    """Return how many keys of the test a node has on disk."""
+def count_keys_on(cluster: Cluster, node: str) -> int:
+    """Return how many of the test's keys a node has on disk."""
     rows = cluster.disks[node].rows
     return sum(
         keyspace == cluster.keyspace_id and key.startswith(b"key") for keyspace, _, key in rows
@@ -51,7 +53,7 @@ def held_by(cluster: Cluster, node: str) -> int:
 
 
 def pages(cluster: Cluster, peer: str = "n3") -> list[ReplicaWriteRequest]:
-    """Return what was sent to a peer to be saved."""
+    """Return the write requests that were sent to a peer."""
     return [
         a.message
         for _, a in cluster.sent
@@ -59,24 +61,24 @@ def pages(cluster: Cluster, peer: str = "n3") -> list[ReplicaWriteRequest]:
     ]
 
 
-def test_a_target_that_is_back_gets_its_hints_without_any_read() -> None:
-    cluster = away("n3", keys=40)
+def test_a_target_that_comes_back_gets_its_hints_without_any_read() -> None:
+    cluster = cluster_with_hints("n3", keys=40)
     assert len(cluster.hints("n1", "n3")) == 40
-    assert held_by(cluster, "n3") == 0
+    assert count_keys_on(cluster, "n3") == 0
     cluster.unreachable.clear()
     cluster.pass_ms(4 * SECOND)
-    assert held_by(cluster, "n3") == 40
+    assert count_keys_on(cluster, "n3") == 40
     assert cluster.hints("n1", "n3") == {}
     assert cluster.nodes["n1"].hints.pending() == []
     assert cluster.requests_sent(ReplicaReadRequest) == []
     assert counter(cluster, "hints_delivered") == 40
-    assert wanted(cluster) == []
-    (note,) = [note for note in cluster.events if note.event == "hints_delivered"]
-    assert note.fields == {"peer": "n3", "rows": 40}
+    assert drain_repair_queue(cluster) == []
+    (event,) = [event for event in cluster.events if event.event == "hints_delivered"]
+    assert event.fields == {"peer": "n3", "rows": 40}
 
 
-def test_a_hint_is_sent_as_an_ordinary_save_that_nobody_vouches_for() -> None:
-    cluster = away("n3")
+def test_a_hint_is_sent_as_an_ordinary_write_without_watermarks() -> None:
+    cluster = cluster_with_hints("n3")
     cluster.unreachable.clear()
     cluster.pass_ms(4 * SECOND)
     (save,) = pages(cluster)
@@ -84,8 +86,8 @@ def test_a_hint_is_sent_as_an_ordinary_save_that_nobody_vouches_for() -> None:
     assert save.keyspace == cluster.keyspace_id
 
 
-def test_hints_come_in_bounded_pages_one_at_a_time() -> None:
-    cluster = away("n3", keys=1_000)
+def test_hints_are_sent_in_bounded_pages_one_at_a_time() -> None:
+    cluster = cluster_with_hints("n3", keys=1_000)
     cluster.unreachable.clear()
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(1_500)
@@ -93,16 +95,16 @@ def test_hints_come_in_bounded_pages_one_at_a_time() -> None:
     cluster.release("n3")
     cluster.pass_ms(3 * SECOND)
     sizes = [len(save.records) for save in pages(cluster)]
-    assert sum(sizes) == held_by(cluster, "n3") == 1_000
+    assert sum(sizes) == count_keys_on(cluster, "n3") == 1_000
     assert max(sizes) <= limits.storage.PAGE_ROWS_MAX
 
 
-def test_between_two_pages_there_is_a_pause_as_long_as_the_page_took_and_more() -> None:
-    cluster = away("n3", keys=1_000, hint_pause_ms=200)
+def test_the_pause_between_pages_is_longer_than_the_page_took() -> None:
+    cluster = cluster_with_hints("n3", keys=1_000, hint_pause_ms=200)
     cluster.unreachable.clear()
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(1_500)
-    cluster.release("n3")  # the page took some hundred milliseconds
+    cluster.release("n3")  # The page took a few hundred milliseconds.
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(200)
     assert len(pages(cluster)) == 1
@@ -110,8 +112,8 @@ def test_between_two_pages_there_is_a_pause_as_long_as_the_page_took_and_more() 
     assert len(pages(cluster)) == 2
 
 
-def test_the_pause_after_a_page_that_hung_is_short() -> None:
-    cluster = away("n3", keys=1_000)
+def test_the_pause_after_a_stalled_page_is_capped() -> None:
+    cluster = cluster_with_hints("n3", keys=1_000)
     cluster.unreachable.clear()
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(3_000)
@@ -120,24 +122,24 @@ def test_the_pause_after_a_page_that_hung_is_short() -> None:
     assert len(pages(cluster)) > 1
 
 
-def test_a_new_life_delivers_what_former_ones_kept() -> None:
-    cluster = away("n3", keys=20)
+def test_hints_are_delivered_after_a_restart() -> None:
+    cluster = cluster_with_hints("n3", keys=20)
     cluster.nodes["n1"] = cluster.start("n1", starts=2)
     cluster.unreachable.clear()
     cluster.pass_ms(5 * SECOND)
-    assert held_by(cluster, "n3") == 20
+    assert count_keys_on(cluster, "n3") == 20
     assert cluster.hints("n1", "n3") == {}
     assert cluster.nodes["n1"].hints.pending() == []
 
 
-def test_a_hint_merged_while_an_older_one_travels_stays_for_the_next_page() -> None:
-    cluster = away("n3")
+def test_a_hint_merged_during_the_delivery_of_an_older_one_is_kept() -> None:
+    cluster = cluster_with_hints("n3")
     cluster.unreachable.clear()
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(1_500)
     assert len(pages(cluster)) == 1
     put_response_of(cluster.put(b"key0", b"newer", timeout_ms=100))
-    cluster.pass_ms(200)  # that put is a hint now, too
+    cluster.pass_ms(200)  # That put has become a hint too.
     cluster.held_requests["n3"].pop()
     cluster.release("n3")
     assert values(cluster, b"key0")["n3"] == b"v"
@@ -148,22 +150,22 @@ def test_a_hint_merged_while_an_older_one_travels_stays_for_the_next_page() -> N
     assert cluster.nodes["n1"].hints.pending() == []
 
 
-@pytest.mark.parametrize("outcome", [KeyStatus.OK, KeyStatus.GC_FENCED, KeyStatus.NOT_REPLICA])
-def test_what_the_target_will_never_need_is_done(outcome: KeyStatus) -> None:
-    cluster = away("n3")
+@pytest.mark.parametrize("status", [KeyStatus.OK, KeyStatus.GC_FENCED, KeyStatus.NOT_REPLICA])
+def test_a_hint_is_removed_after_a_final_status(status: KeyStatus) -> None:
+    cluster = cluster_with_hints("n3")
     cluster.unreachable.clear()
-    cluster.alter = lambda node, reply: (
-        ReplicaWriteResponse([outcome], None)
-        if node == "n3" and isinstance(reply, ReplicaWriteResponse)
-        else reply
+    cluster.alter = lambda node, response: (
+        ReplicaWriteResponse([status], None)
+        if node == "n3" and isinstance(response, ReplicaWriteResponse)
+        else response
     )
     cluster.pass_ms(4 * SECOND)
     assert cluster.hints("n1", "n3") == {}
-    assert counter(cluster, "hints_delivered") == (outcome is KeyStatus.OK)
+    assert counter(cluster, "hints_delivered") == (status is KeyStatus.OK)
 
 
 @pytest.mark.parametrize(
-    "outcome",
+    "status",
     [
         KeyStatus.TIMESTAMP_IN_FUTURE,
         KeyStatus.CORRUPT,
@@ -171,44 +173,44 @@ def test_what_the_target_will_never_need_is_done(outcome: KeyStatus) -> None:
         KeyStatus.CHECKSUM_MISMATCH,
     ],
 )
-def test_what_the_target_cannot_take_now_is_tried_again_and_more_rarely(outcome: KeyStatus) -> None:
-    cluster = away("n3")
+def test_a_hint_with_a_temporary_error_is_retried_with_backoff(status: KeyStatus) -> None:
+    cluster = cluster_with_hints("n3")
     cluster.unreachable.clear()
-    cluster.alter = lambda node, reply: (
-        ReplicaWriteResponse([outcome], None)
-        if node == "n3" and isinstance(reply, ReplicaWriteResponse)
-        else reply
+    cluster.alter = lambda node, response: (
+        ReplicaWriteResponse([status], None)
+        if node == "n3" and isinstance(response, ReplicaWriteResponse)
+        else response
     )
     cluster.pass_ms(20 * SECOND)
     assert 3 <= len(pages(cluster)) <= 6
-    cluster.alter = lambda node, reply: reply
+    cluster.alter = lambda node, response: response
     cluster.pass_ms(17 * SECOND)
     assert cluster.hints("n1", "n3") == {}
-    assert held_by(cluster, "n3") == 1
+    assert count_keys_on(cluster, "n3") == 1
 
 
 @pytest.mark.parametrize(
     "reason", [FailureReason.NO_SPACE, FailureReason.CONNECTION_LOST, FailureReason.WRONG_EPOCH]
 )
-def test_an_ask_that_fails_as_a_whole_is_tried_again(reason: FailureReason) -> None:
-    cluster = away("n3", keys=30)
+def test_a_failed_request_is_retried(reason: FailureReason) -> None:
+    cluster = cluster_with_hints("n3", keys=30)
     cluster.unreachable.clear()
     cluster.failing["n3", ReplicaWriteRequest] = reason
     cluster.pass_ms(6 * SECOND)
     assert len(cluster.hints("n1", "n3")) == 30
     cluster.failing.clear()
     cluster.pass_ms(17 * SECOND)
-    assert held_by(cluster, "n3") == 30
+    assert count_keys_on(cluster, "n3") == 30
     assert cluster.hints("n1", "n3") == {}
 
 
-def test_a_hint_that_cannot_be_taken_does_not_hold_up_the_others() -> None:
-    cluster = away("n3", keys=30)
+def test_a_rejected_hint_does_not_block_the_others() -> None:
+    cluster = cluster_with_hints("n3", keys=30)
     cluster.unreachable.clear()
 
-    def alter(node: str, reply: object) -> object:
-        if node != "n3" or not isinstance(reply, ReplicaWriteResponse):
-            return reply
+    def alter(node: str, response: object) -> object:
+        if node != "n3" or not isinstance(response, ReplicaWriteResponse):
+            return response
         count = len(pages(cluster)[-1].records)
         return ReplicaWriteResponse(
             [KeyStatus.TIMESTAMP_IN_FUTURE] + [KeyStatus.OK] * (count - 1), None
@@ -219,11 +221,11 @@ def test_a_hint_that_cannot_be_taken_does_not_hold_up_the_others() -> None:
     assert len(cluster.hints("n1", "n3")) < 5
 
 
-def test_a_hint_too_large_for_the_way_does_not_hold_up_the_others() -> None:
-    cluster = away("n3", keys=40)
+def test_a_hint_too_large_for_the_link_does_not_block_the_others() -> None:
+    cluster = cluster_with_hints("n3", keys=40)
     cluster.put(
         b"a", bytes(limits.storage.PAGE_BYTES_MAX)
-    )  # the first of its groups, and a page of its own
+    )  # The first key of its groups, and large enough to fill a page.
     cluster.unreachable.clear()
     for _ in range(30):
         cluster.hold("n3", ReplicaWriteRequest)
@@ -234,20 +236,23 @@ def test_a_hint_too_large_for_the_way_does_not_hold_up_the_others() -> None:
         else:
             cluster.release("n3")
     assert list(cluster.hints("n1", "n3")) == [b"a"]
-    assert held_by(cluster, "n3") == 40
+    assert count_keys_on(cluster, "n3") == 40
 
 
-def test_a_page_of_hints_has_as_long_as_one_of_repair() -> None:
-    cluster = away("n3")
+def test_a_page_of_hints_has_the_repair_timeout() -> None:
+    cluster = cluster_with_hints("n3")
     cluster.unreachable.clear()
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(1_500)
-    ((_, ask),) = cluster.held_requests["n3"]
-    assert ask.deadline_ms - cluster.now.mono_ms > limits.defaults.REPAIR_REQUEST_TIMEOUT_MS - 1_500
+    ((_, request),) = cluster.held_requests["n3"]
+    assert (
+        request.deadline_ms - cluster.now.mono_ms
+        > limits.defaults.REPAIR_REQUEST_TIMEOUT_MS - 1_500
+    )
 
 
-def test_a_target_without_room_takes_the_deletions_of_a_page() -> None:
-    cluster = away("n3", keys=3, groups=1)
+def test_a_nearly_full_target_accepts_the_deletes_of_a_page() -> None:
+    cluster = cluster_with_hints("n3", keys=3, groups=1)
     cluster.put(b"key1", None)
     cluster.nodes["n3"].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.unreachable.clear()
@@ -256,8 +261,8 @@ def test_a_target_without_room_takes_the_deletions_of_a_page() -> None:
     assert values(cluster, b"key1")["n3"] is None
 
 
-def test_hints_that_became_too_old_are_handed_over_instead_of_sent() -> None:
-    cluster = away("n3", keys=5, hint_age_ms=5 * SECOND)
+def test_old_hints_are_replaced_by_anti_entropy() -> None:
+    cluster = cluster_with_hints("n3", keys=5, hint_age_ms=5 * SECOND)
     cluster.nodes["n1"].context.peers.reachability.mark_down("n3")
     cluster.sent.clear()
     cluster.pass_ms(6 * SECOND)
@@ -266,30 +271,30 @@ def test_hints_that_became_too_old_are_handed_over_instead_of_sent() -> None:
     assert pages(cluster) == []
     assert cluster.hints("n1", "n3") == {}
     assert counter(cluster, "hints_dropped_for_age") == 5
-    assert set(wanted(cluster)) == {"n3"}
+    assert set(drain_repair_queue(cluster)) == {"n3"}
 
 
-def test_hints_do_not_outlive_their_age_while_the_target_stays_away() -> None:
-    cluster = away("n3", keys=5, hint_age_ms=8 * SECOND)
+def test_old_hints_are_discarded_while_the_target_is_down() -> None:
+    cluster = cluster_with_hints("n3", keys=5, hint_age_ms=8 * SECOND)
     cluster.pass_ms(4 * SECOND)
     put_response_of(cluster.put(b"key-young", b"v"))
     cluster.pass_ms(6 * SECOND)
     assert set(cluster.hints("n1", "n3")) == {b"key-young"}
     assert counter(cluster, "hints_dropped_for_age") == 5
-    assert set(wanted(cluster)) == {"n3"}
-    (figures,) = cluster.nodes["n1"].hints.pending()
-    assert figures.rows == 1
+    assert set(drain_repair_queue(cluster)) == {"n3"}
+    (stats,) = cluster.nodes["n1"].hints.pending()
+    assert stats.rows == 1
 
 
-def test_hints_are_looked_through_a_few_times_per_age_and_not_before_one_can_be_old() -> None:
-    cluster = away("n3", keys=5, hint_age_ms=8 * SECOND)
+def test_hints_are_not_scanned_before_any_can_be_too_old() -> None:
+    cluster = cluster_with_hints("n3", keys=5, hint_age_ms=8 * SECOND)
     cluster.pass_ms(5 * SECOND)
     scans = [a for s, a in cluster.sent if s == "n1" and isinstance(a.message, ScanRecords)]
     assert scans == []
 
 
-def test_nothing_is_too_old_while_the_clock_is_in_doubt() -> None:
-    cluster = away("n3", keys=5, hint_age_ms=5 * SECOND)
+def test_no_hint_expires_while_the_clock_is_out_of_sync() -> None:
+    cluster = cluster_with_hints("n3", keys=5, hint_age_ms=5 * SECOND)
     cluster.unreachable.add("n2")
     cluster.skew_ms["n1"] = 3_600 * SECOND
     cluster.pass_ms(8 * SECOND)
@@ -297,28 +302,28 @@ def test_nothing_is_too_old_while_the_clock_is_in_doubt() -> None:
     assert len(cluster.hints("n1", "n3")) == 5
 
 
-def test_a_damaged_hint_is_removed_and_handed_over_and_the_others_are_delivered() -> None:
-    cluster = away("n3", keys=5)
+def test_a_corrupt_hint_is_replaced_by_anti_entropy_and_the_others_are_delivered() -> None:
+    cluster = cluster_with_hints("n3", keys=5)
     disk = cluster.disks["n1"]
-    where = next(w for w in disk.rows if w[0] != cluster.keyspace_id and w[2] == b"key3")
-    row = disk.rows[where]
+    row_id = next(w for w in disk.rows if w[0] != cluster.keyspace_id and w[2] == b"key3")
+    row = disk.rows[row_id]
     assert isinstance(row, Record)
-    disk.rows[where] = replace(row, value=b"x")
+    disk.rows[row_id] = replace(row, value=b"x")
     cluster.unreachable.clear()
     cluster.pass_ms(6 * SECOND)
     assert cluster.hints("n1", "n3") == {}
     assert set(values(cluster, b"key3")) == {"n1", "n2"}
-    assert held_by(cluster, "n3") == 4
-    assert wanted(cluster) == ["n3"]
+    assert count_keys_on(cluster, "n3") == 4
+    assert drain_repair_queue(cluster) == ["n3"]
     assert cluster.nodes["n1"].hints.pending() == []
 
 
-def test_hints_that_were_all_damaged_are_counted_as_gone_as_soon_as_they_are() -> None:
-    cluster = away("n3", keys=5)
+def test_corrupt_hints_leave_the_statistics_once_they_are_removed() -> None:
+    cluster = cluster_with_hints("n3", keys=5)
     disk = cluster.disks["n1"]
-    for where, row in list(disk.rows.items()):
-        if where[0] != cluster.keyspace_id and isinstance(row, Record) and row.value == b"v":
-            disk.rows[where] = replace(row, value=b"x")
+    for row_id, row in list(disk.rows.items()):
+        if row_id[0] != cluster.keyspace_id and isinstance(row, Record) and row.value == b"v":
+            disk.rows[row_id] = replace(row, value=b"x")
     cluster.unreachable.clear()
     while cluster.hints("n1", "n3"):
         cluster.pass_ms(10)
@@ -327,8 +332,8 @@ def test_hints_that_were_all_damaged_are_counted_as_gone_as_soon_as_they_are() -
 
 
 def test_targets_are_served_independently() -> None:
-    cluster = away("n5", keys=60, nodes=5)
-    leave(cluster, "n4")
+    cluster = cluster_with_hints("n5", keys=60, nodes=5)
+    disconnect(cluster, "n4")
     cluster.request(PutRequest("default", [b"key%d" % i for i in range(60)], [b"w"] * 60))
     assert cluster.hints("n1", "n4")
     cluster.unreachable.discard("n5")
@@ -337,8 +342,8 @@ def test_targets_are_served_independently() -> None:
     assert cluster.hints("n1", "n4")
 
 
-def test_the_hash_trees_and_the_cache_do_not_see_hints() -> None:
-    cluster = away("n3", keys=20, cache_bytes_max=1 << 20)
+def test_merkle_trees_and_the_cache_do_not_include_hints() -> None:
+    cluster = cluster_with_hints("n3", keys=20, cache_bytes_max=1 << 20)
     ctx = cluster.nodes["n1"].context
     other = cluster.nodes["n2"].context
     assert len(cluster.hints("n1", "n3")) == 20
@@ -348,10 +353,10 @@ def test_the_hash_trees_and_the_cache_do_not_see_hints() -> None:
     assert len(ctx.store.cache) == len(other.store.cache)
 
 
-def test_nobody_can_ask_for_the_hints_of_a_node() -> None:
-    cluster = away("n3")
-    hidden = next(k for k, _, _ in cluster.disks["n1"].rows if k != cluster.keyspace_id)
-    assert hidden not in cluster.nodes["n1"].context.topology.by_id
+def test_hint_keyspaces_are_not_in_the_layout() -> None:
+    cluster = cluster_with_hints("n3")
+    system_keyspace = next(k for k, _, _ in cluster.disks["n1"].rows if k != cluster.keyspace_id)
+    assert system_keyspace not in cluster.nodes["n1"].context.topology.by_id
     assert NodeId("n3") in cluster.nodes["n1"].context.peers.ids
 
 
@@ -361,8 +366,8 @@ def deliveries(cluster: Cluster) -> list[TaskStatus]:
 
 
 def test_a_delivery_is_a_task_that_counts_hints_and_bytes() -> None:
-    cluster = away("n3", keys=600)
-    assert deliveries(cluster) == []  # nobody works on them while their target is away
+    cluster = cluster_with_hints("n3", keys=600)
+    assert deliveries(cluster) == []  # There is no task while the target is down.
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.unreachable.clear()
     cluster.pass_ms(1_500)
@@ -375,19 +380,19 @@ def test_a_delivery_is_a_task_that_counts_hints_and_bytes() -> None:
     assert task.bytes == sum(len(b"key%d" % i) + 1 for i in range(600))
 
 
-def test_a_target_that_leaves_again_ends_the_task_and_says_so() -> None:
-    cluster = away("n3", keys=600)
+def test_the_task_fails_when_the_target_goes_down_again() -> None:
+    cluster = cluster_with_hints("n3", keys=600)
     cluster.failing["n3", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.unreachable.clear()
     cluster.pass_ms(2 * SECOND)
-    leave(cluster, "n3")
+    disconnect(cluster, "n3")
     cluster.pass_ms(20 * SECOND)
     (task,) = deliveries(cluster)
-    assert (task.state, task.reason, task.total) == ("failed", "n3 went away", 600)
+    assert (task.state, task.reason, task.total) == ("failed", "n3 is down", 600)
 
 
 def test_the_age_of_hints_is_that_of_the_oldest_and_unknown_after_a_restart() -> None:
-    cluster = away("n3", keys=3)
+    cluster = cluster_with_hints("n3", keys=3)
     cluster.pass_ms(5 * SECOND)
     (pending,) = cluster.nodes["n1"].hints.pending()
     assert pending.age_ms is not None

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.hints.service`: what is kept, for whom, within which bounds."""
+"""Tests for storing hints: which writes become hints, for which targets, within which limits."""
 
 import pytest
 
@@ -13,20 +13,20 @@ from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
 from tests.support.cluster import Cluster, failure_of, put_response_of, values, warm_cluster
 
-ROOM = 1 << 20
+HINT_BYTES_MAX = 1 << 20
 
 
-def hinting(nodes: int = 3, **config: object) -> Cluster:
-    """Return a warmed cluster whose nodes keep hints, none so far."""
-    config = {"hint_bytes_max": ROOM, "cache_bytes_max": 0, **config}
+def cluster_with_hinting(nodes: int = 3, **config: object) -> Cluster:
+    """Return a warm cluster that has hinted handoff enabled and no hints yet."""
+    config = {"hint_bytes_max": HINT_BYTES_MAX, "cache_bytes_max": 0, **config}
     return warm_cluster(nodes, config=config)
 
 
-def losing(
+def cluster_failing_writes_to(
     peer: str, reason: FailureReason = FailureReason.CONNECTION_LOST, **config: object
 ) -> Cluster:
-    """Return a cluster in which one node takes nothing that is to be saved."""
-    cluster = hinting(**config)
+    """Return a cluster in which all write requests to `peer` fail."""
+    cluster = cluster_with_hinting(**config)
     cluster.failing[peer, ReplicaWriteRequest] = reason
     return cluster
 
@@ -35,36 +35,36 @@ def counter(cluster: Cluster, name: str, node: str = "n1") -> int:
     return int(getattr(cluster.nodes[node].context.metrics, name))
 
 
-def wanted(cluster: Cluster, node: str = "n1") -> list[str]:
-    """Return the peers with which groups are marked for anti-entropy, and forget the marks."""
-    marks = cluster.nodes[node].context.tasks.repair_queue
+def drain_repair_queue(cluster: Cluster, node: str = "n1") -> list[str]:
+    """Empty a node's repair queue, and return the peer of each entry."""
+    queue = cluster.nodes[node].context.tasks.repair_queue
     found = []
-    while (mark := marks.take()) is not None:
-        found.append(str(mark[2]))
+    while (entry := queue.take()) is not None:
+        found.append(str(entry[2]))
     return found
 
 
-# --- what is kept ----------------------------------------------------------------------------
+# --- which writes become hints ---------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     "reason", [FailureReason.CONNECTION_LOST, FailureReason.UNREACHABLE, FailureReason.NO_SPACE]
 )
-def test_what_a_replica_missed_of_an_acknowledged_put_is_kept_for_it(reason: FailureReason) -> None:
-    cluster = losing("n3", reason)
+def test_a_replica_that_missed_an_acknowledged_put_gets_a_hint(reason: FailureReason) -> None:
+    cluster = cluster_failing_writes_to("n3", reason)
     put_response_of(cluster.put(b"k", b"v"))
     (row,) = cluster.hints("n1", "n3").values()
-    assert row == cluster.disks["n1"].rows[_where(cluster, b"k")]
+    assert row == cluster.disks["n1"].rows[_row_id(cluster, b"k")]
     assert cluster.hints("n1", "n2") == {}
     assert cluster.hints("n2", "n3") == {}
     assert counter(cluster, "hints_stored") == 1
-    (figures,) = cluster.nodes["n1"].hints.pending()
-    assert (figures.node_id, figures.rows) == ("n3", 1)
-    assert figures.bytes == 2 + limits.hints.ROW_OVERHEAD_BYTES
+    (stats,) = cluster.nodes["n1"].hints.pending()
+    assert (stats.node_id, stats.rows) == ("n3", 1)
+    assert stats.bytes == 2 + limits.hints.ROW_OVERHEAD_BYTES
 
 
-def test_deletes_and_changes_of_expiry_are_kept_as_well() -> None:
-    cluster = hinting()
+def test_deletes_and_expiry_changes_become_hints_too() -> None:
+    cluster = cluster_with_hinting()
     put_response_of(cluster.put(b"k", b"v"))
     put_response_of(cluster.put(b"d", b"v"))
     cluster.failing["n3", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
@@ -77,8 +77,8 @@ def test_deletes_and_changes_of_expiry_are_kept_as_well() -> None:
     assert hints[b"d"].value is None
 
 
-def test_a_replica_that_says_nothing_until_the_deadline_gets_a_hint() -> None:
-    cluster = hinting()
+def test_a_replica_that_is_silent_until_the_deadline_gets_a_hint() -> None:
+    cluster = cluster_with_hinting()
     cluster.hold("n3", ReplicaWriteRequest)
     put_response_of(cluster.put(b"k", b"v", timeout_ms=300))
     assert cluster.hints("n1", "n3") == {}
@@ -86,65 +86,65 @@ def test_a_replica_that_says_nothing_until_the_deadline_gets_a_hint() -> None:
     assert set(cluster.hints("n1", "n3")) == {b"k"}
 
 
-def test_each_outcome_but_misplaced_and_fenced_makes_a_hint() -> None:
-    for outcome in (
+def test_every_error_except_not_replica_and_gc_fenced_creates_a_hint() -> None:
+    for status in (
         KeyStatus.TIMESTAMP_IN_FUTURE,
         KeyStatus.CHECKSUM_MISMATCH,
         KeyStatus.CORRUPT,
         KeyStatus.RECOVERING,
     ):
-        cluster = answering("n3", outcome)
+        cluster = cluster_returning_status("n3", status)
         put_response_of(cluster.put(b"k", b"v"))
-        assert set(cluster.hints("n1", "n3")) == {b"k"}, outcome
-    cluster = answering("n3", KeyStatus.NOT_REPLICA)
+        assert set(cluster.hints("n1", "n3")) == {b"k"}, status
+    cluster = cluster_returning_status("n3", KeyStatus.NOT_REPLICA)
     put_response_of(cluster.put(b"k", b"v"))
-    assert (cluster.hints("n1", "n3"), wanted(cluster)) == ({}, [])
-    cluster = answering("n3", KeyStatus.GC_FENCED)
+    assert (cluster.hints("n1", "n3"), drain_repair_queue(cluster)) == ({}, [])
+    cluster = cluster_returning_status("n3", KeyStatus.GC_FENCED)
     put_response_of(cluster.put(b"k", b"v"))
-    assert (cluster.hints("n1", "n3"), wanted(cluster)) == ({}, ["n3"])
+    assert (cluster.hints("n1", "n3"), drain_repair_queue(cluster)) == ({}, ["n3"])
 
 
-def answering(peer: str, outcome: KeyStatus) -> Cluster:
-    cluster = hinting()
+def cluster_returning_status(peer: str, status: KeyStatus) -> Cluster:
+    cluster = cluster_with_hinting()
 
-    def alter(node: str, reply: object) -> object:
-        refused = node == peer and isinstance(reply, ReplicaWriteResponse)
-        return ReplicaWriteResponse([outcome], None) if refused else reply
+    def alter(node: str, response: object) -> object:
+        refused = node == peer and isinstance(response, ReplicaWriteResponse)
+        return ReplicaWriteResponse([status], None) if refused else response
 
     cluster.alter = alter
     return cluster
 
 
 def test_an_unknown_outcome_with_one_acknowledgement_makes_hints() -> None:
-    cluster = losing("n2")
+    cluster = cluster_failing_writes_to("n2")
     cluster.failing["n3", ReplicaWriteRequest] = FailureReason.UNREACHABLE
     failure_of(cluster.put(b"k", b"v"))
     assert set(cluster.hints("n1", "n2")) == set(cluster.hints("n1", "n3")) == {b"k"}
 
 
-def test_what_no_replica_took_is_never_kept() -> None:
-    # refused, and unknown
+def test_a_write_that_no_replica_stored_creates_no_hint() -> None:
+    # The first reason gives a refusal, and the second an unknown outcome.
     for reason in (FailureReason.UNREACHABLE, FailureReason.CONNECTION_LOST):
-        cluster = hinting(5)
+        cluster = cluster_with_hinting(5)
         key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
         for node in ("n2", "n3", "n4"):
             cluster.failing[node, ReplicaWriteRequest] = reason
         failure_of(cluster.put(key, b"v"))
         cluster.pass_ms(3_000)
         assert all(not cluster.hints("n1", node) for node in cluster.nodes)
-        assert wanted(cluster) == []
+        assert drain_repair_queue(cluster) == []
 
 
-def test_a_hint_counts_for_nothing() -> None:
-    cluster = losing("n3")
+def test_a_hint_does_not_count_towards_the_quorum() -> None:
+    cluster = cluster_failing_writes_to("n3")
     failure_of(cluster.put(b"k", b"v", level=ConsistencyLevel.ALL))
-    cluster = losing("n3")
+    cluster = cluster_failing_writes_to("n3")
     cluster.failing["n2", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     failure_of(cluster.put(b"k", b"v"))
 
 
-def test_the_answer_does_not_wait_for_the_hint() -> None:
-    cluster = hinting()
+def test_the_response_does_not_wait_for_the_hint() -> None:
+    cluster = cluster_with_hinting()
     cluster.hold("n3", ReplicaWriteRequest)
     parts = cluster.put(b"k", b"v", timeout_ms=300)
     cluster.hold_disk("n1")
@@ -155,19 +155,19 @@ def test_the_answer_does_not_wait_for_the_hint() -> None:
     assert set(cluster.hints("n1", "n3")) == {b"k"}
 
 
-def test_hints_of_one_key_become_one() -> None:
-    cluster = losing("n3")
+def test_hints_for_one_key_are_merged() -> None:
+    cluster = cluster_failing_writes_to("n3")
     for value in (b"1", b"22", b"333"):
         put_response_of(cluster.put(b"k", value))
     (row,) = cluster.hints("n1", "n3").values()
     assert isinstance(row, Record)
     assert row.value == b"333"
-    (figures,) = cluster.nodes["n1"].hints.pending()
-    assert (figures.rows, figures.bytes) == (1, 4 + limits.hints.ROW_OVERHEAD_BYTES)
+    (stats,) = cluster.nodes["n1"].hints.pending()
+    assert (stats.rows, stats.bytes) == (1, 4 + limits.hints.ROW_OVERHEAD_BYTES)
 
 
-def test_hints_that_replace_large_ones_are_written_in_parts_and_weigh_what_is_left() -> None:
-    cluster = losing("n3", hint_bytes_max=1 << 30)
+def test_hints_that_replace_large_ones_are_written_in_parts_and_counted_correctly() -> None:
+    cluster = cluster_failing_writes_to("n3", hint_bytes_max=1 << 30)
     keys = [b"%02d" % i for i in range(20)]
     for key in keys:
         cluster.put(key, bytes(1 << 20))
@@ -176,12 +176,12 @@ def test_hints_that_replace_large_ones_are_written_in_parts_and_weigh_what_is_le
     merges = [a.message for _, a in cluster.sent if isinstance(a.message, MergeRecords)]
     sizes = [len(m.records) for m in merges if m.keyspace != cluster.keyspace_id]
     assert sizes == [20, 4]
-    (figures,) = cluster.nodes["n1"].hints.pending()
-    assert (figures.rows, figures.bytes) == (20, 20 * (2 + limits.hints.ROW_OVERHEAD_BYTES))
+    (stats,) = cluster.nodes["n1"].hints.pending()
+    assert (stats.rows, stats.bytes) == (20, 20 * (2 + limits.hints.ROW_OVERHEAD_BYTES))
 
 
-def test_one_transaction_of_hints_is_under_way_at_a_time_and_what_waits_is_the_next() -> None:
-    cluster = losing("n3")
+def test_one_hint_transaction_is_in_flight_at_a_time_and_the_rest_is_buffered() -> None:
+    cluster = cluster_failing_writes_to("n3")
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.hold_disk("n1")
     for i in range(5):
@@ -192,54 +192,59 @@ def test_one_transaction_of_hints_is_under_way_at_a_time_and_what_waits_is_the_n
             None,
         )
     cluster.run()
-    hidden = [ask for ask in cluster.held_disks["n1"] if isinstance(ask.message, MergeRecords)]
-    assert len(hidden) == 1
+    merges = [
+        request for request in cluster.held_disks["n1"] if isinstance(request.message, MergeRecords)
+    ]
+    assert len(merges) == 1
     cluster.release_disk("n1")
     assert len(cluster.hints("n1", "n3")) == 5
     sizes = [
-        len(ask.message.records)
-        for _, ask in cluster.sent
-        if isinstance(ask.message, MergeRecords) and ask.message.keyspace != cluster.keyspace_id
+        len(request.message.records)
+        for _, request in cluster.sent
+        if isinstance(request.message, MergeRecords)
+        and request.message.keyspace != cluster.keyspace_id
     ]
     assert sizes == [1, 4]
 
 
-def test_what_the_own_disk_could_not_take_is_for_anti_entropy_with_the_others() -> None:
-    cluster = hinting()
+def test_a_write_missed_by_the_local_replica_queues_anti_entropy() -> None:
+    cluster = cluster_with_hinting()
     cluster.put(b"k", b"old")
     cluster.corrupt_row("n1", b"k")
     put_response_of(cluster.put(b"k", b"new"))
-    assert sorted(wanted(cluster)) == ["n2", "n3"]
+    assert sorted(drain_repair_queue(cluster)) == ["n2", "n3"]
     assert values(cluster, b"k")["n2"] == b"new"
 
 
 # --- bounds ----------------------------------------------------------------------------------
 
 
-def test_hints_beyond_the_bytes_are_handed_to_anti_entropy_and_that_is_said_once() -> None:
-    cluster = losing("n3", hint_bytes_max=3 * (limits.hints.ROW_OVERHEAD_BYTES + 4))
+def test_hints_beyond_the_byte_limit_queue_anti_entropy_and_are_logged_once() -> None:
+    cluster = cluster_failing_writes_to(
+        "n3", hint_bytes_max=3 * (limits.hints.ROW_OVERHEAD_BYTES + 4)
+    )
     for i in range(5):
         put_response_of(cluster.put(b"k%d" % i, b"vv"))
     assert len(cluster.hints("n1", "n3")) == 3
     assert counter(cluster, "hints_dropped_for_space") == 2
-    assert wanted(cluster) == ["n3", "n3"]
-    assert [note.event for note in cluster.events].count("hint_store_full") == 1
+    assert drain_repair_queue(cluster) == ["n3", "n3"]
+    assert [event.event for event in cluster.events].count("hint_store_full") == 1
 
 
 def test_no_hint_is_written_to_a_full_disk() -> None:
-    cluster = losing("n3")
+    cluster = cluster_failing_writes_to("n3")
     cluster.hold_disk("n2")
     call_parts = cluster.put(b"k", b"v", w=1)
     cluster.nodes["n1"].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.release_disk("n2")
     put_response_of(call_parts)
     assert cluster.hints("n1", "n3") == {}
-    assert wanted(cluster) == ["n3"]
+    assert drain_repair_queue(cluster) == ["n3"]
     assert counter(cluster, "hints_dropped_for_space") == 1
 
 
-def test_hints_that_wait_when_the_disk_becomes_full_are_handed_over() -> None:
-    cluster = losing("n3")
+def test_buffered_hints_are_replaced_by_anti_entropy_when_the_disk_fills_up() -> None:
+    cluster = cluster_failing_writes_to("n3")
     cluster.hold("n3", ReplicaWriteRequest)
     ctx = cluster.nodes["n1"].context
     cluster.hold_disk("n1")
@@ -251,36 +256,36 @@ def test_hints_that_wait_when_the_disk_becomes_full_are_handed_over() -> None:
     cluster.nodes["n1"].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.release_disk("n1")
     assert set(cluster.hints("n1", "n3")) == {b"k0"}
-    assert wanted(cluster) == ["n3", "n3"]
+    assert drain_repair_queue(cluster) == ["n3", "n3"]
 
 
-def test_what_is_too_old_already_is_not_kept() -> None:
-    cluster = losing("n3", hint_age_ms=5_000)
+def test_a_write_that_is_already_too_old_creates_no_hint() -> None:
+    cluster = cluster_failing_writes_to("n3", hint_age_ms=5_000)
     time = cluster.nodes["n1"].context.clock.hlc.last - (6_000 << 16)
     put_response_of(cluster.put(b"k", b"v", times=[time], writers=[7]))
     assert cluster.hints("n1", "n3") == {}
     assert counter(cluster, "hints_dropped_for_age") == 1
-    assert wanted(cluster) == ["n3"]
+    assert drain_repair_queue(cluster) == ["n3"]
 
 
-def test_a_damaged_hint_that_takes_no_other_is_handed_over() -> None:
-    cluster = losing("n3", heartbeat_interval_ms=100_000)
+def test_a_hint_blocked_by_a_corrupt_one_is_replaced_by_anti_entropy() -> None:
+    cluster = cluster_failing_writes_to("n3", heartbeat_interval_ms=100_000)
     cluster.hold("n3")
     put_response_of(cluster.put(b"k", b"1"))
     disk = cluster.disks["n1"]
-    (where,) = [w for w in disk.rows if w[2] == b"k" and w[0] != cluster.keyspace_id]
-    row = disk.rows[where]
+    (row_id,) = [w for w in disk.rows if w[2] == b"k" and w[0] != cluster.keyspace_id]
+    row = disk.rows[row_id]
     assert isinstance(row, Record)
-    disk.rows[where] = Record(b"k", b"2", *_fields(row))
+    disk.rows[row_id] = Record(b"k", b"2", *_fields(row))
     put_response_of(cluster.put(b"k", b"3"))
-    assert wanted(cluster) == ["n3"]
+    assert drain_repair_queue(cluster) == ["n3"]
 
 
-# --- across lives ----------------------------------------------------------------------------
+# --- restarts --------------------------------------------------------------------------------
 
 
-def test_a_new_life_counts_what_former_ones_kept_before_it_writes_more() -> None:
-    cluster = losing("n3")
+def test_existing_hints_are_counted_after_a_restart() -> None:
+    cluster = cluster_failing_writes_to("n3")
     put_response_of(cluster.put(b"k", b"v"))
     (before,) = cluster.nodes["n1"].hints.pending()
     cluster.unreachable.add("n3")
@@ -308,6 +313,6 @@ def _fields(row: Record) -> tuple[int, int, int, int, int, int]:
     )
 
 
-def _where(cluster: Cluster, key: bytes) -> tuple[int, int, bytes]:
-    (where,) = [w for w in cluster.disks["n1"].rows if w[2] == key and w[0] == cluster.keyspace_id]
-    return where
+def _row_id(cluster: Cluster, key: bytes) -> tuple[int, int, bytes]:
+    (row_id,) = [w for w in cluster.disks["n1"].rows if w[2] == key and w[0] == cluster.keyspace_id]
+    return row_id

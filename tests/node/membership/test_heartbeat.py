@@ -1,6 +1,4 @@
-"""Claims about `dynakv.node.membership.heartbeat`: who counts as up, and who belongs to another
-cluster.
-"""
+"""Tests for heartbeats: which peers count as up, and which are incompatible."""
 
 import pytest
 from msgspec.structs import replace
@@ -15,14 +13,14 @@ from tests.support.cluster import START, Cluster, failure_of, get_response_of, p
 
 
 def events(cluster: Cluster, name: str) -> list[str | int]:
-    return [note.fields["peer"] for note in cluster.events if note.event == name]
+    return [event.fields["peer"] for event in cluster.events if event.event == name]
 
 
 def up(cluster: Cluster, node: str = "n1") -> dict[str, bool]:
     return cluster.nodes[node].context.peers.reachability.states()
 
 
-def test_a_beat_of_another_cluster_or_layout_is_refused() -> None:
+def test_a_heartbeat_from_another_cluster_or_layout_is_rejected() -> None:
     cluster = Cluster()
     context = cluster.nodes["n1"].context
     right = PeerHeartbeatRequest(
@@ -36,10 +34,10 @@ def test_a_beat_of_another_cluster_or_layout_is_refused() -> None:
         cluster.run()
         assert cluster.responses_to(901) == [PeerFailure(FailureReason.CLUSTER_MISMATCH)]
         cluster.responses.clear()
-    assert events(cluster, "peer_incompatible") == ["n2"]  # said once
+    assert events(cluster, "peer_incompatible") == ["n2"]  # Logged only once.
 
 
-def test_a_foreign_peer_is_down_until_it_follows_the_same_layout() -> None:
+def test_an_incompatible_peer_is_down_until_it_has_the_same_layout() -> None:
     cluster = Cluster()
     node, context = cluster.nodes["n1"], cluster.nodes["n1"].context
     wrong = PeerHeartbeatRequest(context.topology.layout.cluster_id, 1, START.wall_ms)
@@ -47,22 +45,22 @@ def test_a_foreign_peer_is_down_until_it_follows_the_same_layout() -> None:
     assert not up(cluster)["n2"]
     node.handle_header(cluster.nodes["n2"].header(), cluster.now)
     assert not up(cluster)["n2"]
-    cluster.pass_ms(1_200)  # its true beats arrive
+    cluster.pass_ms(1_200)  # Its real heartbeats arrive.
     assert up(cluster)["n2"]
 
 
-def test_a_peer_that_calls_this_node_foreign_is_foreign() -> None:
+def test_a_peer_that_rejects_this_node_is_incompatible() -> None:
     cluster = Cluster()
-    cluster.alter = lambda node, reply: (
+    cluster.alter = lambda node, response: (
         PeerFailure(FailureReason.CLUSTER_MISMATCH)
-        if node == "n2" and isinstance(reply, PeerHeartbeatResponse)
-        else reply
+        if node == "n2" and isinstance(response, PeerHeartbeatResponse)
+        else response
     )
     cluster.pass_ms(1_200)
     assert "n2" in events(cluster, "peer_incompatible")
 
 
-def test_a_frame_of_a_stranger_is_not_used() -> None:
+def test_a_frame_from_an_unknown_peer_is_rejected() -> None:
     cluster = Cluster()
     node = cluster.nodes["n1"]
     good = cluster.nodes["n2"].header()
@@ -77,7 +75,7 @@ def test_a_frame_of_a_stranger_is_not_used() -> None:
 
 
 @pytest.mark.parametrize("version", [PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1])
-def test_a_peer_of_another_version_is_down_and_named_once_with_both_versions(version: int) -> None:
+def test_a_peer_with_another_protocol_version_is_down_and_logged_once(version: int) -> None:
     cluster = Cluster(settled=False)
     cluster.unreachable |= {"n1", "n2", "n3"}
     node = cluster.nodes["n1"]
@@ -85,33 +83,35 @@ def test_a_peer_of_another_version_is_down_and_named_once_with_both_versions(ver
     for _ in range(3):
         assert not node.handle_header(other, cluster.now)
     cluster.run()
-    (why,) = [note.fields["reason"] for note in cluster.events if note.event == "peer_incompatible"]
-    assert f"speaks version {version} of the nodes' protocol" in str(why)
-    assert f"this node version {PROTOCOL_VERSION}" in str(why)
+    (reason,) = [
+        event.fields["reason"] for event in cluster.events if event.event == "peer_incompatible"
+    ]
+    assert f"uses version {version} of the peer protocol" in str(reason)
+    assert f"this node uses version {PROTOCOL_VERSION}" in str(reason)
     refusal = failure_of(cluster.put(b"k", b"v")).reason
-    assert refusal == f"node n1 is not accepting requests because peer n2 is incompatible: {why}"
+    assert refusal == f"node n1 is not accepting requests because peer n2 is incompatible: {reason}"
     cluster.unreachable.clear()
-    cluster.pass_ms(3_000)  # it was started anew, with the same program as the others
+    cluster.pass_ms(3_000)  # The peer now runs the same version as the others.
     assert up(cluster)["n2"]
     put_response_of(cluster.put(b"k", b"v"))
 
 
-def test_who_only_goes_by_the_name_of_a_peer_does_not_take_it_down() -> None:
-    """As a staging cluster does that has the same names and an old address."""
+def test_another_process_with_a_peers_id_does_not_mark_it_as_down() -> None:
+    """This happens with a staging cluster that has the same node IDs and an outdated address."""
     cluster = Cluster()
     node, header = cluster.nodes["n1"], cluster.nodes["n2"].header()
-    twin = replace(header, version=PROTOCOL_VERSION + 1)
-    assert not node.handle_header(twin, cluster.now)
+    impostor = replace(header, version=PROTOCOL_VERSION + 1)
+    assert not node.handle_header(impostor, cluster.now)
     assert up(cluster)["n2"]
     node.context.peers.reachability.mark_down("n2")
-    assert not node.handle_header(replace(twin, cluster_id=header.cluster_id + 1), cluster.now)
+    assert not node.handle_header(replace(impostor, cluster_id=header.cluster_id + 1), cluster.now)
     assert not events(cluster, "peer_incompatible")
-    assert not node.handle_header(twin, cluster.now)
+    assert not node.handle_header(impostor, cluster.now)
     cluster.run()
     assert events(cluster, "peer_incompatible") == ["n2"]
 
 
-def test_a_frame_from_beyond_the_clock_bound_does_not_drag_the_clock_along() -> None:
+def test_a_frame_beyond_the_maximum_clock_offset_does_not_advance_the_clock() -> None:
     cluster = Cluster()
     node = cluster.nodes["n1"]
     good = cluster.nodes["n2"].header()
@@ -125,14 +125,14 @@ def test_a_frame_from_beyond_the_clock_bound_does_not_drag_the_clock_along() -> 
     assert node.header().hlc == inside
 
 
-def test_peers_are_down_until_they_are_heard_from() -> None:
+def test_peers_are_down_until_they_respond() -> None:
     cluster = Cluster(settled=False)
     assert up(cluster) == {"n2": False, "n3": False}
     cluster.run()
     assert up(cluster) == {"n2": True, "n3": True}
 
 
-def test_any_good_answer_shows_that_a_peer_is_up_before_it_answers_a_heartbeat() -> None:
+def test_any_successful_response_marks_a_peer_as_up() -> None:
     cluster = Cluster()
     for node in ("n2", "n3"):
         cluster.hold(node, PeerHeartbeatRequest)
@@ -144,7 +144,7 @@ def test_any_good_answer_shows_that_a_peer_is_up_before_it_answers_a_heartbeat()
     )
 
 
-def test_no_answer_makes_a_foreign_peer_count_as_up() -> None:
+def test_no_response_marks_an_incompatible_peer_as_up() -> None:
     cluster = Cluster()
     wrong = PeerHeartbeatRequest(
         cluster.nodes["n1"].context.topology.layout.cluster_id, 1, START.wall_ms
@@ -155,7 +155,7 @@ def test_no_answer_makes_a_foreign_peer_count_as_up() -> None:
     assert not up(cluster)["n2"]
 
 
-def test_a_silent_peer_is_down_after_suspect_ms_and_not_before() -> None:
+def test_a_silent_peer_is_down_after_the_suspect_timeout_and_not_before() -> None:
     cluster = Cluster()
     cluster.hold("n1")
     cluster.hold("n2")
@@ -164,28 +164,28 @@ def test_a_silent_peer_is_down_after_suspect_ms_and_not_before() -> None:
     assert up(cluster) == {"n2": True, "n3": True}
     cluster.pass_ms(200)
     assert up(cluster) == {"n2": False, "n3": False}
-    assert events(cluster, "peer_down").count("n2") == 2  # n1 and n3 say so, each once
+    assert events(cluster, "peer_down").count("n2") == 2  # n1 and n3 each log it once.
 
 
-def test_a_peer_behind_a_cut_link_is_down_with_the_next_beat() -> None:
+def test_an_unreachable_peer_is_down_after_the_next_heartbeat() -> None:
     cluster = Cluster()
     cluster.unreachable.add("n2")
-    cluster.hold("n1")  # nor does n2 reach n1
+    cluster.hold("n1")  # n2 cannot reach n1 either.
     cluster.pass_ms(limits.defaults.HEARTBEAT_INTERVAL_MS + 100)
     assert up(cluster) == {"n2": False, "n3": True}
 
 
-def test_a_peer_is_up_again_with_its_first_sign_of_life() -> None:
+def test_a_peer_is_up_again_after_its_first_response() -> None:
     cluster = Cluster()
     cluster.unreachable.add("n2")
     cluster.pass_ms(3_000)
     cluster.unreachable.clear()
-    cluster.pass_ms(300)  # a peer that is down is asked ten times as often
+    cluster.pass_ms(300)  # A peer that is down gets ten times as many heartbeats.
     assert up(cluster)["n2"]
     assert events(cluster, "peer_up").count("n2") > 1
 
 
-def test_a_node_that_paused_itself_does_not_call_its_peers_silent() -> None:
+def test_a_paused_node_does_not_mark_its_peers_as_down() -> None:
     cluster = Cluster()
     for node in ("n1", "n2", "n3"):
         cluster.hold(node)
@@ -196,21 +196,21 @@ def test_a_node_that_paused_itself_does_not_call_its_peers_silent() -> None:
     assert up(cluster) == {"n2": False, "n3": False}
 
 
-def test_a_healthy_peer_is_asked_once_per_interval() -> None:
+def test_a_healthy_peer_gets_one_heartbeat_per_interval() -> None:
     cluster = Cluster()
     cluster.pass_ms(10_000)
-    beats = cluster.requests_sent(PeerHeartbeatRequest)
-    assert 9 <= beats.count(("n1", "n2")) <= 10
+    heartbeats = cluster.requests_sent(PeerHeartbeatRequest)
+    assert 9 <= heartbeats.count(("n1", "n2")) <= 10
 
 
-def test_a_node_that_doubts_its_clock_asks_ten_times_as_often() -> None:
+def test_a_node_with_an_unsynchronized_clock_sends_ten_times_as_many_heartbeats() -> None:
     cluster = Cluster()
     cluster.skew_ms["n1"] = 3_600_000
     cluster.pass_ms(1_000)
     assert cluster.requests_sent(PeerHeartbeatRequest).count(("n1", "n2")) >= 8
 
 
-def test_a_beat_is_answered_with_the_own_wall_clock() -> None:
+def test_a_heartbeat_response_carries_the_wall_clock() -> None:
     cluster = Cluster()
     cluster.skew_ms["n2"] = 120
     cluster.run()
@@ -219,18 +219,18 @@ def test_a_beat_is_answered_with_the_own_wall_clock() -> None:
     assert cluster.nodes["n2"].context.clock.monitor.peer_offset_ms("n1") == -120
 
 
-def test_a_setting_that_differs_and_has_to_be_alike_is_named_once_with_both_values() -> None:
+def test_a_mismatched_shared_setting_is_logged_once_with_both_values() -> None:
     cluster = Cluster(settled=False)
     cluster.config["gc_grace_ms"] = 7_200_000
     cluster.nodes["n2"] = cluster.start("n2")
-    cluster.alter = lambda node, reply: (
+    cluster.alter = lambda node, response: (
         PeerFailure(FailureReason.CONNECTION_LOST)
-        if node == "n1" and isinstance(reply, PeerHeartbeatResponse)
-        else reply
-    )  # n2 tells n1 again and again
+        if node == "n1" and isinstance(response, PeerHeartbeatResponse)
+        else response
+    )  # n2 therefore keeps sending its settings to n1.
     cluster.run()
     cluster.pass_ms(5_000)
-    found = [note.fields for note in cluster.events if note.event == "config_mismatch"]
+    found = [event.fields for event in cluster.events if event.event == "config_mismatch"]
     name, ours, theirs = "gc.grace_ms", limits.defaults.GC_GRACE_MS, 7_200_000
     by_others = {"setting": name, "here": ours, "peer": "n2", "there": theirs}
     by_itself = [

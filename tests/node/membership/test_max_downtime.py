@@ -1,4 +1,4 @@
-"""Who was away for longer than the horizon rebuilds; time in which nobody ran does not count."""
+"""Tests that a node recovers after exceeding the maximum downtime while its peers were running."""
 
 import pytest
 
@@ -8,116 +8,117 @@ from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import MerkleCompareRequest
 from tests.support.cluster import Cluster, put_response_of, warm_cluster
 
-HORIZON_MS = 20_000
-CONFIG: dict[str, object] = {"downtime_ms_max": HORIZON_MS, "recover_after_ms": 0}
+DOWNTIME_MS_MAX = 20_000
+CONFIG: dict[str, object] = {"downtime_ms_max": DOWNTIME_MS_MAX, "recover_after_ms": 0}
 
 
-def let_run(cluster: Cluster, node: str, ms: int) -> None:
-    """Let time pass while a node is off."""
-    away = cluster.nodes.pop(node)
+def stop_for(cluster: Cluster, node: str, ms: int) -> None:
+    """Stop a node, let the others run for `ms` milliseconds, and restart it."""
+    stopped = cluster.nodes.pop(node)
     cluster.unreachable.add(node)
     cluster.pass_ms(ms)
     cluster.unreachable.discard(node)
-    cluster.nodes[node] = away
+    cluster.nodes[node] = stopped
     cluster.restart(node)
 
 
-def told(cluster: Cluster) -> list[str]:
-    return [str(note.fields["reason"]) for note in cluster.events if note.event == "recovering"]
+def recovery_reasons(cluster: Cluster) -> list[str]:
+    return [str(event.fields["reason"]) for event in cluster.events if event.event == "recovering"]
 
 
-def test_a_node_that_the_others_ran_without_for_too_long_rebuilds_and_then_answers() -> None:
+def test_a_node_that_was_down_too_long_recovers_and_then_serves_reads() -> None:
     cluster = warm_cluster(config=CONFIG)
     put_response_of(cluster.put(b"k", b"v", w=3))
     cluster.pass_ms(1_000)
-    let_run(cluster, "n2", HORIZON_MS + 2_000)
+    stop_for(cluster, "n2", DOWNTIME_MS_MAX + 2_000)
     cluster.pass_ms(200)
     assert cluster.nodes["n2"].context.store.recovering
-    (why, *_) = told(cluster)
-    assert why.startswith("the others ran 2")
-    assert why.endswith(f"ms without it, the horizon is {HORIZON_MS}")
+    (reason, *_) = recovery_reasons(cluster)
+    assert reason.startswith("other nodes ran for 2")
+    assert reason.endswith(f"this node was down; the maximum downtime is {DOWNTIME_MS_MAX} ms")
     cluster.pass_ms(20_000)
     assert not cluster.nodes["n2"].context.store.recovering
 
 
-@pytest.mark.parametrize("lives", [1, 3])
-def test_the_peers_former_lives_count(lives: int) -> None:
+@pytest.mark.parametrize("runs", [1, 3])
+def test_earlier_runs_of_the_peers_count(runs: int) -> None:
     cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(1_000)
-    away = cluster.nodes.pop("n2")
+    stopped = cluster.nodes.pop("n2")
     cluster.unreachable.add("n2")
-    for life in range(lives):
-        cluster.pass_ms(HORIZON_MS // lives + 1_500)
+    for run in range(runs):
+        cluster.pass_ms(DOWNTIME_MS_MAX // runs + 1_500)
         for node in ("n1", "n3"):
-            cluster.restart(node, starts=life + 2)
+            cluster.restart(node, starts=run + 2)
     cluster.unreachable.discard("n2")
-    cluster.nodes["n2"] = away
+    cluster.nodes["n2"] = stopped
     cluster.restart("n2")
     cluster.pass_ms(200)
-    assert told(cluster)
+    assert recovery_reasons(cluster)
 
 
-def test_a_shorter_absence_is_no_reason_however_long_all_ran_before() -> None:
+def test_a_short_downtime_causes_no_recovery_regardless_of_earlier_uptime() -> None:
     cluster = warm_cluster(config=CONFIG)
-    cluster.pass_ms(2 * HORIZON_MS)
-    let_run(cluster, "n2", HORIZON_MS // 2)
+    cluster.pass_ms(2 * DOWNTIME_MS_MAX)
+    stop_for(cluster, "n2", DOWNTIME_MS_MAX // 2)
     cluster.pass_ms(2_000)
-    assert told(cluster) == []
+    assert recovery_reasons(cluster) == []
 
 
-def test_a_cluster_that_was_switched_off_as_a_whole_goes_on() -> None:
+def test_a_cluster_that_was_completely_switched_off_needs_no_recovery() -> None:
     cluster = warm_cluster(config=CONFIG)
     put_response_of(cluster.put(b"k", b"v", w=3))
-    cluster.now = Now(cluster.now.wall_ms + 100 * HORIZON_MS, cluster.now.mono_ms + 10)
+    cluster.now = Now(cluster.now.wall_ms + 100 * DOWNTIME_MS_MAX, cluster.now.mono_ms + 10)
     for node in ("n1", "n2", "n3"):
         cluster.nodes[node] = cluster.start(node, starts=2)
     cluster.pass_ms(3_000)
-    assert told(cluster) == []
+    assert recovery_reasons(cluster) == []
     record = cluster.get(b"k")
     assert record is not None
     assert record.value == b"v"
 
 
-def test_one_long_runner_is_not_enough_to_rebuild_from() -> None:
+def test_one_long_running_peer_is_not_enough_to_recover_from() -> None:
     cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(1_000)
     for node in ("n2", "n3"):
         cluster.nodes.pop(node)
         cluster.unreachable.add(node)
-    cluster.pass_ms(HORIZON_MS + 2_000)
+    cluster.pass_ms(DOWNTIME_MS_MAX + 2_000)
     for node in ("n2", "n3"):
         cluster.unreachable.discard(node)
         cluster.restart(node)
     cluster.pass_ms(2_000)
-    assert told(cluster) == []
+    assert recovery_reasons(cluster) == []
 
 
-def test_nobody_rebuilds_from_a_node_that_rebuilds_itself() -> None:
+def test_no_node_recovers_from_a_peer_that_is_itself_recovering() -> None:
     cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(1_000)
     cluster.failing["n3", MerkleCompareRequest] = FailureReason.OVERLOADED
-    let_run(cluster, "n2", HORIZON_MS + 2_000)
-    let_run(cluster, "n1", HORIZON_MS + 2_000)
+    stop_for(cluster, "n2", DOWNTIME_MS_MAX + 2_000)
+    stop_for(cluster, "n1", DOWNTIME_MS_MAX + 2_000)
     cluster.pass_ms(1_000)
     assert cluster.nodes["n2"].context.store.recovering
     assert not cluster.nodes["n1"].context.store.recovering
 
 
-def test_two_that_were_away_one_after_the_other_do_not_both_rebuild() -> None:
+def test_two_nodes_that_were_down_one_after_the_other_do_not_both_recover() -> None:
     cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(1_000)
-    for gone, back in (("n2", ""), ("n3", "n2")):  # n2 and n3 never run at the same time
+    for gone, back in (("n2", ""), ("n3", "n2")):  # n2 and n3 never run at the same time.
         cluster.nodes.pop(gone)
         cluster.unreachable.add(gone)
         if back:
             cluster.unreachable.discard(back)
             cluster.restart(back)
-        cluster.pass_ms(HORIZON_MS + 2_000)
-    cluster.cut_pairs = {("n3", "n1"), ("n3", "n2")}  # so that n3 is judged before it judges
+        cluster.pass_ms(DOWNTIME_MS_MAX + 2_000)
+    # Makes n2 get a heartbeat response from n3 first.
+    cluster.cut_pairs = {("n3", "n1"), ("n3", "n2")}
     cluster.unreachable.clear()
     cluster.restart("n3")
     cluster.pass_ms(1_000)
-    assert told(cluster) == []
+    assert recovery_reasons(cluster) == []
     cluster.cut_pairs.clear()
     cluster.pass_ms(1_000)
     assert not cluster.nodes["n2"].context.store.recovering
@@ -126,38 +127,42 @@ def test_two_that_were_away_one_after_the_other_do_not_both_rebuild() -> None:
     assert not cluster.nodes["n3"].context.store.recovering
 
 
-def test_what_peers_ran_while_this_node_was_back_and_cut_off_does_not_count() -> None:
+def test_time_in_a_partition_after_the_restart_does_not_count() -> None:
     cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(1_000)
     others = ("n1", "n3")
     cluster.cut_pairs = {pair for node in others for pair in ((node, "n2"), ("n2", node))}
-    let_run(cluster, "n2", HORIZON_MS // 4)
-    cluster.pass_ms(HORIZON_MS * 7 // 8)
+    stop_for(cluster, "n2", DOWNTIME_MS_MAX // 4)
+    cluster.pass_ms(DOWNTIME_MS_MAX * 7 // 8)
     for node in others:
         cluster.restart(node)
     cluster.cut_pairs.clear()
     cluster.pass_ms(2_000)
-    assert told(cluster) == []
+    assert recovery_reasons(cluster) == []
 
 
-def test_an_idle_node_keeps_its_mark_young() -> None:
+def test_an_idle_node_keeps_its_last_alive_time_current() -> None:
     cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(30_000)
     for disk in cluster.disks.values():
         age_ms = cluster.now.wall_ms - disk.hlc_upper_bound_ms
-        assert age_ms < HORIZON_MS / 10
-    marks_per_s = 1_000 / (HORIZON_MS / limits.membership.ALIVE_MARKS_PER_DOWNTIME)
+        assert age_ms < DOWNTIME_MS_MAX / 10
+    updates_per_s = 1_000 / (DOWNTIME_MS_MAX / limits.membership.ALIVE_MARKS_PER_DOWNTIME)
     cluster.sent.clear()
     cluster.pass_ms(10_000)
-    raised = [ask for _, ask in cluster.sent if type(ask.message).__name__ == "RaiseClockBound"]
-    assert len(raised) <= 3 * 10 * marks_per_s
+    raised = [
+        request
+        for _, request in cluster.sent
+        if type(request.message).__name__ == "RaiseClockBound"
+    ]
+    assert len(raised) <= 3 * 10 * updates_per_s
 
 
-def test_a_new_node_was_never_away() -> None:
+def test_a_new_node_has_no_downtime() -> None:
     cluster = Cluster(config=CONFIG)
-    cluster.pass_ms(HORIZON_MS + 2_000)
+    cluster.pass_ms(DOWNTIME_MS_MAX + 2_000)
     cluster.nodes["n2"] = cluster.start("n2")
     cluster.disks["n2"].hlc_upper_bound_ms = 0
     cluster.restart("n2", starts=1)
     cluster.pass_ms(2_000)
-    assert told(cluster) == []
+    assert recovery_reasons(cluster) == []

@@ -1,4 +1,4 @@
-"""A node that comes back without what it had acknowledged is found out, and makes up for it."""
+"""Tests that a node that restarts without its acknowledged data is detected and recovers."""
 
 from dynakv import limits
 from dynakv.core.store.operations import PutMetadata
@@ -6,14 +6,14 @@ from dynakv.node.messages.membership import PeerHeartbeatRequest
 from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaReadResponse
 from tests.support.cluster import Cluster, Disk, put_response_of, warm_cluster
 
-KNOBS = {"recover_after_ms": 500, "repair_pause_ms": 0, "cache_bytes_max": 0}
+CONFIG = {"recover_after_ms": 500, "repair_pause_ms": 0, "cache_bytes_max": 0}
 
 
-def filled() -> Cluster:
-    cluster = warm_cluster(config=KNOBS)
+def cluster_with_keys() -> Cluster:
+    cluster = warm_cluster(config=CONFIG)
     for i in range(40):
         put_response_of(cluster.put(b"%d" % i, b"v"))
-    cluster.pass_ms(1_500)  # what is remembered of peers is on disk
+    cluster.pass_ms(1_500)  # The claims about peers are now on disk.
     return cluster
 
 
@@ -28,8 +28,8 @@ def copy_of(disk: Disk) -> Disk:
     return copied
 
 
-def test_a_healthy_restart_is_no_reason_for_doubt() -> None:
-    cluster = filled()
+def test_a_healthy_restart_causes_no_recovery() -> None:
+    cluster = cluster_with_keys()
     for _ in range(3):
         cluster.restart("n2")
         cluster.pass_ms(1_000)
@@ -39,8 +39,8 @@ def test_a_healthy_restart_is_no_reason_for_doubt() -> None:
         )
 
 
-def test_an_emptied_directory_recovers_before_it_answers() -> None:
-    cluster = filled()
+def test_a_wiped_directory_recovers_before_it_serves_reads() -> None:
+    cluster = cluster_with_keys()
     cluster.disks["n2"] = Disk()
     cluster.restart("n2")
     cluster.pass_ms(300)
@@ -50,8 +50,8 @@ def test_an_emptied_directory_recovers_before_it_answers() -> None:
     assert cluster.data_rows("n2").keys() == cluster.data_rows("n1").keys()
 
 
-def test_a_directory_that_was_set_back_recovers() -> None:
-    cluster = filled()
+def test_a_rolled_back_directory_recovers() -> None:
+    cluster = cluster_with_keys()
     image = copy_of(cluster.disks["n2"])
     put_response_of(cluster.put(b"later", b"v"))
     cluster.pass_ms(1_500)
@@ -64,11 +64,11 @@ def test_a_directory_that_was_set_back_recovers() -> None:
     assert set(cluster.rows(b"later")) == {"n1", "n2", "n3"}
     cluster.restart("n2")
     cluster.pass_ms(1_000)
-    assert recovering(cluster, "n2") == 0  # it has made up for that
+    assert recovering(cluster, "n2") == 0  # The loss has already been handled.
 
 
-def test_peers_remember_across_their_own_restarts() -> None:
-    cluster = filled()
+def test_claims_survive_a_restart_of_the_peers() -> None:
+    cluster = cluster_with_keys()
     cluster.disks["n2"] = Disk()
     for node in ("n1", "n3", "n2"):
         cluster.restart(node)
@@ -76,45 +76,46 @@ def test_peers_remember_across_their_own_restarts() -> None:
     assert recovering(cluster, "n2") == 64
 
 
-def test_answers_of_a_new_life_count_only_when_it_has_answered_for_the_last() -> None:
-    cluster = filled()
-    cluster.hold_disk("n2")  # it will admit nothing for the moment
+def test_responses_of_a_new_run_count_only_after_it_accepted_the_claim() -> None:
+    cluster = cluster_with_keys()
+    cluster.hold_disk("n2")  # n2 cannot record the loss yet.
     cluster.disks["n2"] = Disk()
     cluster.nodes["n2"] = cluster.start("n2")
     cluster.hold_disk("n2")
     cluster.pass_ms(200)
     context = cluster.nodes["n1"].context
     assert context.peers["n2"].suspected_rollback
-    heard: list[object] = []
+    responses: list[object] = []
     placement = context.topology.by_name["default"]
     load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, [b"1"])
     cluster.held_disks.pop("n2")
-    context.runtime.send_request("n2", load, cluster.now.mono_ms + 1_000, heard.append)
+    context.runtime.send_request("n2", load, cluster.now.mono_ms + 1_000, responses.append)
     cluster.run()
-    assert heard
-    assert not isinstance(heard[0], ReplicaReadResponse)
+    assert responses
+    assert not isinstance(responses[0], ReplicaReadResponse)
 
 
-def test_what_is_remembered_is_one_small_write_a_second() -> None:
-    cluster = filled()
+def test_claims_cost_one_small_write_per_second() -> None:
+    cluster = cluster_with_keys()
     cluster.sent.clear()
     cluster.pass_ms(3_000)
-    writes = [ask for node, ask in cluster.sent if isinstance(ask.message, PutMetadata)]
+    writes = [request for node, request in cluster.sent if isinstance(request.message, PutMetadata)]
     assert len(writes) <= 9
 
 
-def test_a_life_that_ended_before_it_was_on_disk_has_lost_nothing() -> None:
-    cluster = filled()
+def test_a_run_that_ended_before_it_was_persisted_has_lost_nothing() -> None:
+    cluster = cluster_with_keys()
     cluster.hold_disk("n2")
-    cluster.nodes["n2"] = cluster.start("n2", starts=2)  # heard of, and gone before its first write
+    # Peers see this run, but it ends before its first write.
+    cluster.nodes["n2"] = cluster.start("n2", starts=2)
     cluster.pass_ms(1_500)
     cluster.restart("n2", starts=3)
     cluster.pass_ms(1_500)
     assert recovering(cluster, "n2") == 0
 
 
-def test_many_lives_that_no_peer_saw_are_no_reason_for_doubt() -> None:
-    cluster = filled()
+def test_many_runs_that_no_peer_saw_cause_no_recovery() -> None:
+    cluster = cluster_with_keys()
     cluster.unreachable |= set(cluster.nodes)
     for start in range(2, 2 * limits.membership.RUNS_KEPT):
         for node in cluster.nodes:
@@ -126,16 +127,17 @@ def test_many_lives_that_no_peer_saw_are_no_reason_for_doubt() -> None:
 
 
 def restart_all(cluster: Cluster, *nodes: str) -> None:
-    """Begin more lives of these nodes than they remember, each heard by whoever is reachable."""
+    """Restart the nodes more than `RUNS_KEPT` times. Reachable peers see every run."""
     for start in range(2, limits.membership.RUNS_KEPT + 4):
         for node in nodes:
             cluster.restart(node, starts=start)
         cluster.pass_ms(50)
 
 
-def test_lives_that_peers_knew_longer_ago_than_the_list_goes_are_no_reason_for_doubt() -> None:
-    cluster = filled()
-    restart_all(cluster, "n1", "n2", "n3")  # too soon for any to remember durably what it heard
+def test_claims_about_evicted_runs_cause_no_recovery() -> None:
+    cluster = cluster_with_keys()
+    # The runs are too short for any node to persist its claims.
+    restart_all(cluster, "n1", "n2", "n3")
     cluster.pass_ms(3_000)
     assert [recovering(cluster, node) for node in cluster.nodes] == [0, 0, 0]
     cluster.unreachable.add("n3")
@@ -145,8 +147,8 @@ def test_lives_that_peers_knew_longer_ago_than_the_list_goes_are_no_reason_for_d
     assert [recovering(cluster, node) for node in cluster.nodes] == [0, 0, 0]
 
 
-def test_a_directory_that_was_set_back_recovers_however_often_it_was_started() -> None:
-    cluster = filled()
+def test_a_rolled_back_directory_recovers_even_after_many_restarts() -> None:
+    cluster = cluster_with_keys()
     restart_all(cluster, "n2")
     image = copy_of(cluster.disks["n2"])
     put_response_of(cluster.put(b"later", b"v"))
@@ -160,48 +162,48 @@ def test_a_directory_that_was_set_back_recovers_however_often_it_was_started() -
     assert recovering(cluster, "n2") == 64
 
 
-def tell(cluster: Cluster, sender: str, *sequences: int) -> None:
-    """Let a node tell n2 how far it heard another life of n2; then a second passes."""
+def send_claims(cluster: Cluster, sender: str, *sequences: int) -> None:
+    """Send n2 claims about another run of n2, then wait for the duplicate evidence gap."""
     context = cluster.nodes[sender].context
     layout, now = context.topology.layout, cluster.now
     for sequence in sequences:
-        beat = PeerHeartbeatRequest(
+        heartbeat = PeerHeartbeatRequest(
             layout.cluster_id, layout.digest(), now.wall_ms, "", layout.epoch, 77, sequence
         )
-        context.runtime.send_request("n2", beat, now.mono_ms + 1_000, lambda _: None)
+        context.runtime.send_request("n2", heartbeat, now.mono_ms + 1_000, lambda _: None)
     cluster.run()
     cluster.pass_ms(limits.membership.DUPLICATE_EVIDENCE_GAP_MS)
 
 
-def test_a_life_that_goes_on_is_a_second_process_and_ends_this_one() -> None:
-    cluster = filled()
-    tell(cluster, "n1", 10_000)
+def test_progress_of_another_run_halts_this_process() -> None:
+    cluster = cluster_with_keys()
+    send_claims(cluster, "n1", 10_000)
     cluster.pass_ms(10_000)
-    assert recovering(cluster, "n2") == 0  # as if that life were over
+    assert recovering(cluster, "n2") == 0  # n2 has recovered, as it would if that run had ended.
     for sequence in (20_000, 30_000):
-        tell(cluster, "n1", sequence)
+        send_claims(cluster, "n1", sequence)
         assert not cluster.halted
-    tell(cluster, "n1", 40_000)
+    send_claims(cluster, "n1", 40_000)
     assert list(cluster.halted) == ["n2"]
-    assert "another process runs as node n2: n1 hears it" in cluster.halted["n2"]
+    assert "another process runs as node n2, according to n1" in cluster.halted["n2"]
 
 
-def test_a_second_process_is_seen_however_often_this_node_was_started() -> None:
-    """What it commits on an empty directory is less than this node had before its oldest life."""
-    cluster = filled()
+def test_a_duplicate_process_is_detected_even_after_many_restarts() -> None:
+    """On an empty directory, its commit numbers are below the start of the oldest listed run."""
+    cluster = cluster_with_keys()
     restart_all(cluster, "n2")
     for sequence in (1, 2, 3):
-        tell(cluster, "n1", sequence)
+        send_claims(cluster, "n1", sequence)
         assert not cluster.halted
-    tell(cluster, "n1", 4)
+    send_claims(cluster, "n1", 4)
     assert list(cluster.halted) == ["n2"]
 
 
-def test_a_life_that_ended_ends_nothing_however_far_each_peer_had_heard_it() -> None:
-    cluster = filled()
+def test_claims_about_an_ended_run_do_not_halt_the_node() -> None:
+    cluster = cluster_with_keys()
     for _ in range(3):
         for sender, sequence in (("n1", 10_000), ("n3", 20_000)):
-            tell(cluster, sender, sequence)
-    tell(cluster, "n1", *range(10_001, 10_020))  # frames that were under way come all at once
-    tell(cluster, "n1", 10_019)
+            send_claims(cluster, sender, sequence)
+    send_claims(cluster, "n1", *range(10_001, 10_020))  # Delayed frames arrive all at once.
+    send_claims(cluster, "n1", 10_019)
     assert not cluster.halted

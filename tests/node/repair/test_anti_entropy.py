@@ -1,4 +1,4 @@
-"""Sessions run a few at a time and in order; each caller hears exactly once."""
+"""Tests that repair sessions run a few at a time, and that each caller gets exactly one result."""
 
 from dynakv.node.messages.repair import MerkleCompareRequest
 from dynakv.node.repair.session import RepairOutcome, RepairResult
@@ -16,7 +16,7 @@ def start(cluster: Cluster, group: int, peer: str = "n2") -> list[RepairResult]:
     return ended
 
 
-def test_few_sessions_run_at_a_time_and_all_of_them_in_the_end() -> None:
+def test_sessions_run_with_limited_concurrency_and_all_complete() -> None:
     cluster = Cluster(config={"repair_sessions": 2})
     cluster.hold("n2", MerkleCompareRequest)
     ended = [start(cluster, group) for group in range(5)]
@@ -25,7 +25,7 @@ def test_few_sessions_run_at_a_time_and_all_of_them_in_the_end() -> None:
     assert [len(each) for each in ended] == [1] * 5
 
 
-def test_who_asks_for_what_waits_already_shares_it_but_not_what_has_begun() -> None:
+def test_callers_share_a_queued_session_but_not_a_running_one() -> None:
     cluster = Cluster(config={"repair_sessions": 1})
     cluster.hold("n2", MerkleCompareRequest)
     ended = [start(cluster, group) for group in (1, 2, 2, 1)]
@@ -34,7 +34,7 @@ def test_who_asks_for_what_waits_already_shares_it_but_not_what_has_begun() -> N
     assert len(cluster.requests_sent(MerkleCompareRequest)) == 3
 
 
-def test_many_sessions_that_end_at_once_end() -> None:
+def test_many_sessions_that_end_immediately_all_complete() -> None:
     cluster = Cluster(config={"repair_sessions": 1})
     keyspace = keyspace_of(cluster)
     cluster.hold("n2", MerkleCompareRequest)
@@ -47,20 +47,20 @@ def test_many_sessions_that_end_at_once_end() -> None:
     assert {each[0].outcome for each in ended} == {RepairOutcome.NOT_READY}
 
 
-def test_what_cannot_be_compared_fails_with_a_reason() -> None:
+def test_an_impossible_repair_fails_with_a_reason() -> None:
     cluster = Cluster(4)
     placement = cluster.nodes["n1"].context.topology.by_id[keyspace_of(cluster)]
-    strange = placement.is_leaderless_replica.index(False)
+    other_group = placement.is_leaderless_replica.index(False)
     shared = next(g for g, r in enumerate(placement.replicas) if {"n1", "n2"} <= set(r))
     assert "there is no group 64" in start(cluster, 64)[0].reason
-    assert "no replicas on both" in start(cluster, strange)[0].reason
-    assert "no replicas on both" in start(cluster, shared, "n1")[0].reason
+    assert "not replicated on both" in start(cluster, other_group)[0].reason
+    assert "not replicated on both" in start(cluster, shared, "n1")[0].reason
     cluster.nodes["n1"].context.peers.reachability.mark_down("n2")
     assert start(cluster, shared)[0] == RepairResult(RepairOutcome.FAILED, "n2 is down")
 
 
-def test_counters_say_what_was_compared_and_shipped() -> None:
+def test_metrics_count_the_compared_and_differing_groups() -> None:
     cluster = Cluster()
     start(cluster, 3)
-    counters = cluster.nodes["n1"].context.metrics
-    assert (counters.groups_compared, counters.groups_differing) == (1, 0)
+    metrics = cluster.nodes["n1"].context.metrics
+    assert (metrics.groups_compared, metrics.groups_differing) == (1, 0)

@@ -1,4 +1,4 @@
-"""A damaged row is healed without any client's read, when its time has come and not earlier."""
+"""Tests that corrupt rows are repaired in the background, but not before their delay has passed."""
 
 import pytest
 
@@ -17,7 +17,7 @@ from tests.support.cluster import (
     values,
     warm_cluster,
 )
-from tests.support.repair import give, keys_of, record
+from tests.support.repair import keys_of, record, write_to
 
 CONFIG: dict[str, object] = {
     "repair": True,
@@ -26,31 +26,31 @@ CONFIG: dict[str, object] = {
 }
 
 
-def damaged() -> tuple[Cluster, bytes]:
-    """Return three replicas, one of which has damaged its row of a key and knows."""
+def cluster_with_corrupt_row() -> tuple[Cluster, bytes]:
+    """Return three replicas and a key whose row n2 has found to be corrupt."""
     cluster = Cluster(config=CONFIG)
     (key,) = keys_of(cluster, 5, 1)
     for node in cluster.nodes:
-        give(cluster, node, record(key))
+        write_to(cluster, node, record(key))
     cluster.corrupt_row("n2", key)
     cluster.get(key, at="n2")
     return cluster, key
 
 
-def test_a_row_seen_damaged_is_healed_after_the_wait() -> None:
-    cluster, key = damaged()
+def test_a_corrupt_row_is_repaired_after_the_delay() -> None:
+    cluster, key = cluster_with_corrupt_row()
     cluster.pass_ms(800)
     assert not isinstance(row_of(cluster, "n2", key), Record)
     cluster.pass_ms(800)
-    healed = row_of(cluster, "n2", key)
-    assert isinstance(healed, Record)
-    assert is_intact(healed)
-    assert healed == row_of(cluster, "n1", key)
+    repaired = row_of(cluster, "n2", key)
+    assert isinstance(repaired, Record)
+    assert is_intact(repaired)
+    assert repaired == row_of(cluster, "n1", key)
     assert cluster.nodes["n2"].context.metrics.corruption_repairs == 1
 
 
-def test_a_heal_waits_for_enough_other_replicas() -> None:
-    cluster, key = damaged()
+def test_a_repair_waits_for_enough_other_replicas() -> None:
+    cluster, key = cluster_with_corrupt_row()
     cluster.unreachable = {"n3"}
     cluster.pass_ms(3_000)
     assert not isinstance(row_of(cluster, "n2", key), Record)
@@ -59,27 +59,27 @@ def test_a_heal_waits_for_enough_other_replicas() -> None:
     assert row_of(cluster, "n2", key) == row_of(cluster, "n1", key)
 
 
-def test_a_node_without_damage_asks_nobody() -> None:
+def test_a_node_without_corrupt_rows_starts_no_repair() -> None:
     cluster = Cluster(config={**CONFIG, "repair": False})
     cluster.pass_ms(3_000)
     assert cluster.nodes["n1"].context.metrics.corruption_repairs == 0
 
 
-# --- too few others will ever answer ---------------------------------------------------------
+# --- too few other replicas will ever respond ------------------------------------------------
 
 
-def test_the_only_copy_of_a_key_is_given_up_when_an_operator_accepts_the_loss() -> None:
+def test_the_only_copy_of_a_key_is_discarded_when_an_operator_accepts_the_loss() -> None:
     cluster = Cluster(1, config=CONFIG)
     cluster.put(b"k", b"v")
     cluster.corrupt_row("n1", b"k")
-    way_out = "corrupt on n1: it will be repaired from other replicas (if too few of them will"
+    advice = "corrupt on n1: it will be repaired from other replicas (if too few of them will"
     for _ in range(2):
         for parts in (
             cluster.request(GetRequest("default", [b"k"])),
             cluster.put(b"k", b"w"),
             cluster.request(ListRequest("default")),
         ):
-            assert way_out in failure_of(parts).reason
+            assert advice in failure_of(parts).reason
         cluster.pass_ms(3_000)
     assert cluster.nodes["n1"].recovery.accept_corruption_loss() == 1
     cluster.pass_ms(500)
@@ -89,13 +89,13 @@ def test_the_only_copy_of_a_key_is_given_up_when_an_operator_accepts_the_loss() 
     assert cluster.nodes["n1"].recovery.accept_corruption_loss() == 0
 
 
-def test_an_accepted_loss_is_no_greater_than_what_is_down() -> None:
-    cluster, key = damaged()
+def test_an_accepted_loss_still_uses_the_replicas_that_are_up() -> None:
+    cluster, key = cluster_with_corrupt_row()
     cluster.unreachable = {"n3"}
     cluster.pass_ms(3_000)
     assert cluster.nodes["n2"].recovery.accept_corruption_loss(cluster.keyspace_id + 1) == 0
     assert cluster.nodes["n2"].recovery.accept_corruption_loss(cluster.keyspace_id) == 1
-    # for a moment: what it has is not given up
+    # A temporary failure must not cause the copy on n1 to be ignored.
     cluster.failing["n1", ReplicaReadRequest] = FailureReason.OVERLOADED
     cluster.pass_ms(1_000)
     assert not isinstance(row_of(cluster, "n2", key), Record)
@@ -104,8 +104,8 @@ def test_an_accepted_loss_is_no_greater_than_what_is_down() -> None:
     assert row_of(cluster, "n2", key) == row_of(cluster, "n1", key)
 
 
-def test_who_was_up_when_the_loss_was_accepted_is_waited_for() -> None:
-    cluster, key = damaged()
+def test_a_replica_that_was_up_when_the_loss_was_accepted_is_waited_for() -> None:
+    cluster, key = cluster_with_corrupt_row()
     cluster.unreachable = {"n3"}
     cluster.pass_ms(3_000)
     assert cluster.nodes["n2"].recovery.accept_corruption_loss() == 1
@@ -117,7 +117,7 @@ def test_who_was_up_when_the_loss_was_accepted_is_waited_for() -> None:
     assert row_of(cluster, "n2", key) == row_of(cluster, "n1", key)
 
 
-def test_an_accepted_loss_waits_like_any_heal_and_is_not_for_later_damage() -> None:
+def test_an_accepted_loss_keeps_the_delay_and_does_not_cover_later_corruption() -> None:
     cluster = Cluster(1, config=CONFIG)
     cluster.put(b"k", b"v")
     for accepts in (True, False):
@@ -133,8 +133,8 @@ def test_an_accepted_loss_waits_like_any_heal_and_is_not_for_later_damage() -> N
             cluster.put(b"k", b"v")
 
 
-def test_where_all_copies_are_damaged_the_key_was_never_written() -> None:
-    cluster, key = damaged()
+def test_a_key_that_is_corrupt_on_all_replicas_becomes_absent() -> None:
+    cluster, key = cluster_with_corrupt_row()
     for node in ("n1", "n3"):
         cluster.corrupt_row(node, key)
     for node in cluster.nodes:
@@ -144,22 +144,22 @@ def test_where_all_copies_are_damaged_the_key_was_never_written() -> None:
     assert get_response_of(cluster.request(GetRequest("default", [key]))).records[0].value is None  # type: ignore[union-attr]
 
 
-# --- a group that has just gone down to two replicas -----------------------------------------
+# --- a group that has just shrunk to two replicas --------------------------------------------
 
 
-def shrunk(holders: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
-    """Return three nodes of which n3 is leaving, with a key in each group.
+def cluster_shrunk_to_two(holders: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
+    """Return three nodes of which n3 is leaving, and one key in each group.
 
-    The newest value was acknowledged by the `holders` alone. The row of n1 was damaged before that,
-    and was read for the first time when n3 had left the groups.
+    Only the `holders` acknowledged the newest value. The row on n1 is corrupt, which n1 first
+    detects after n3 has left the groups.
     """
     cluster = warm_cluster(config={**CONFIG, "repair_pause_ms": 0}, groups=16)
     keys = [keys_of(cluster, group, 1)[0] for group in range(16)]
     for key in keys:
         for node in cluster.nodes:
-            give(cluster, node, record(key, b"older"))
+            write_to(cluster, node, record(key, b"older"))
         for node in holders:
-            give(cluster, node, record(key, b"acknowledged", ms=1))
+            write_to(cluster, node, record(key, b"acknowledged", ms=1))
         cluster.corrupt_row("n1", key)
     cluster.request(ChangeRing((Leave(NodeId("n3")),), apply=True))
     while len(cluster.nodes["n1"].context.topology.by_name["default"].replicas[0]) == 3:
@@ -171,27 +171,27 @@ def shrunk(holders: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
 
 
 @pytest.mark.parametrize("holders", [("n1", "n3"), ("n2", "n3")])
-def test_damage_from_before_a_group_went_down_to_two_loses_nothing(
+def test_corruption_from_before_a_group_shrank_to_two_loses_nothing(
     holders: tuple[str, ...],
 ) -> None:
-    cluster, keys = shrunk(holders)
+    cluster, keys = cluster_shrunk_to_two(holders)
     cluster.pass_ms(60_000)
     assert cluster.nodes["n1"].layout.change is None
     for key in keys:
         assert values(cluster, key) == dict.fromkeys(("n1", "n2"), b"acknowledged")
 
 
-def emptied(damaged: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
-    """Return three nodes of which n3 has just left and emptied 16 groups, with a key in each.
+def cluster_after_handoff(corrupt_on: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
+    """Return three nodes of which n3 has just handed off 16 groups, and one key in each group.
 
-    The rows of the `damaged` are whole only in outline, and nobody has read them.
+    The nodes in `corrupt_on` have corrupt values for these keys, and have not detected that yet.
     """
     cluster = warm_cluster(config={**CONFIG, "repair_pause_ms": 0}, groups=16)
     keys = [keys_of(cluster, group, 1)[0] for group in range(16)]
     for key in keys:
         for node in cluster.nodes:
-            give(cluster, node, record(key))
-        for node in damaged:
+            write_to(cluster, node, record(key))
+        for node in corrupt_on:
             cluster.corrupt_row(node, key)
     cluster.request(ChangeRing((Leave(NodeId("n3")),), apply=True))
     while any("n3" in cluster.rows(key) for key in keys):
@@ -200,8 +200,8 @@ def emptied(damaged: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
     return cluster, keys
 
 
-def test_damage_seen_when_the_leaver_has_emptied_the_group_is_healed() -> None:
-    cluster, keys = emptied(damaged=("n1",))
+def test_corruption_found_after_the_handoff_is_repaired() -> None:
+    cluster, keys = cluster_after_handoff(corrupt_on=("n1",))
     for key in keys:
         cluster.put(key, b"later")
     assert len(cluster.nodes["n1"].context.store.corrupt_rows) == len(keys)
@@ -211,12 +211,12 @@ def test_damage_seen_when_the_leaver_has_emptied_the_group_is_healed() -> None:
         assert values(cluster, key) == dict.fromkeys(("n1", "n2"), b"later")
 
 
-def test_what_the_leaver_could_not_read_either_is_lost_only_when_an_operator_says_so() -> None:
-    cluster, keys = emptied(damaged=("n1", "n3"))
+def test_a_row_that_was_also_corrupt_on_the_former_replica_needs_an_operator() -> None:
+    cluster, keys = cluster_after_handoff(corrupt_on=("n1", "n3"))
     for key in keys:
         cluster.put(key, b"later")
     cluster.pass_ms(10_000)
-    # not settled before the damage
+    # These groups had not caught up when the corruption was found.
     moving = cluster.nodes["n1"].context.topology.by_name["default"].transitions
     assert moving
     for group in moving:

@@ -1,4 +1,4 @@
-"""A round ends its task well only where every group was compared and is equal."""
+"""Tests that an exchange succeeds only if every group was compared and is equal."""
 
 from dynakv import limits
 from dynakv.node.messages.peer import FailureReason
@@ -7,7 +7,7 @@ from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import ExchangeStatus
 from tests.support.cluster import Cluster
-from tests.support.repair import give, keys_of, keyspace_of, record, rows
+from tests.support.repair import keys_of, keyspace_of, record, rows, write_to
 
 GROUP = 5
 
@@ -16,108 +16,109 @@ def pair() -> Cluster:
     return Cluster(2, replicas=2, config={"cache_bytes_max": 0})
 
 
-def repaired(cluster: Cluster) -> TaskStatus:
+def run_repair(cluster: Cluster) -> TaskStatus:
     cluster.nodes["n1"].repair_scheduler.repair()
     cluster.pass_ms(3_000)
-    (figures,) = cluster.nodes["n1"].context.tasks.statuses(0)
-    return figures
+    (status,) = cluster.nodes["n1"].context.tasks.statuses(0)
+    return status
 
 
-def test_a_peer_that_does_not_answer_fails_the_round() -> None:
+def test_a_peer_that_does_not_respond_fails_the_exchange() -> None:
     cluster = pair()
     cluster.failing["n2", MerkleCompareRequest] = FailureReason.CONNECTION_LOST
-    figures = repaired(cluster)
-    assert (figures.state, figures.done) == ("failed", 0)
-    assert "connection_lost" in figures.reason
+    status = run_repair(cluster)
+    assert (status.state, status.done) == ("failed", 0)
+    assert "connection_lost" in status.reason
 
 
-def test_a_tree_that_is_unknown_here_or_there_fails_the_round_but_not_the_others() -> None:
+def test_an_unknown_tree_fails_the_exchange_but_other_groups_are_compared() -> None:
     for node in ("n1", "n2"):
         cluster = pair()
         trees = cluster.nodes[node].context.store.trees
         trees.invalidate(keyspace_of(cluster), GROUP)
-        trees.take_invalidated()  # nobody rebuilds it
-        figures = repaired(cluster)
-        assert (figures.state, figures.done) == ("failed", 63)
-        assert "1 groups are unknown" in figures.reason
+        trees.take_invalidated()  # Prevent the rebuild.
+        status = run_repair(cluster)
+        assert (status.state, status.done) == ("failed", 63)
+        assert "1 groups are not ready" in status.reason
 
 
-def test_a_group_that_stays_different_fails_the_round() -> None:
+def test_a_group_that_cannot_be_repaired_fails_the_exchange() -> None:
     cluster = pair()
-    give(cluster, "n1", record(keys_of(cluster, GROUP, 1)[0]))
+    write_to(cluster, "n1", record(keys_of(cluster, GROUP, 1)[0]))
     cluster.failing["n2", ReplicaWriteRequest] = FailureReason.NO_SPACE
-    figures = repaired(cluster)
-    assert (figures.state, figures.done) == ("failed", 63)
-    assert "no_space" in figures.reason
+    status = run_repair(cluster)
+    assert (status.state, status.done) == ("failed", 63)
+    assert "no_space" in status.reason
     assert cluster.nodes["n1"].context.metrics.repairs_failed == 1
 
 
-def last(cluster: Cluster) -> ExchangeStatus | None:
-    rounds = cluster.nodes["n1"].status().exchanges
-    assert len(rounds) <= 1
-    return rounds[0] if rounds else None
+def last_exchange(cluster: Cluster) -> ExchangeStatus | None:
+    exchanges = cluster.nodes["n1"].status().exchanges
+    assert len(exchanges) <= 1
+    return exchanges[0] if exchanges else None
 
 
-def test_a_complete_round_of_a_keyspace_is_told_with_age_and_duration() -> None:
+def test_a_complete_exchange_is_reported_with_its_age_and_duration() -> None:
     cluster = pair()
-    assert last(cluster) is None
+    assert last_exchange(cluster) is None
     keys = keys_of(cluster, GROUP, 2 * limits.repair.PAGE_ROWS_MAX + 100)
-    give(cluster, "n1", *(record(key) for key in keys))
+    write_to(cluster, "n1", *(record(key) for key in keys))
     cluster.nodes["n1"].repair_scheduler.repair()
     cluster.pass_ms(3_000)
-    told = last(cluster)
-    assert told is not None
-    assert (told.keyspace, told.node_id) == ("default", "n2")
-    # Three pages, with pauses of 10 ms, after a second in which what is under way arrives.
-    assert 1_020 <= told.duration_ms <= 1_200
-    assert told.duration_ms + told.age_ms == 3_000
+    exchange = last_exchange(cluster)
+    assert exchange is not None
+    assert (exchange.keyspace, exchange.node_id) == ("default", "n2")
+    # One second until the second pass, then three pages with pauses of 10 ms.
+    assert 1_020 <= exchange.duration_ms <= 1_200
+    assert exchange.duration_ms + exchange.age_ms == 3_000
 
 
-def test_a_round_that_left_a_group_different_is_not_complete() -> None:
+def test_a_failed_exchange_is_not_reported_as_complete() -> None:
     cluster = pair()
-    give(cluster, "n1", record(keys_of(cluster, GROUP, 1)[0]))
+    write_to(cluster, "n1", record(keys_of(cluster, GROUP, 1)[0]))
     cluster.failing["n2", ReplicaWriteRequest] = FailureReason.NO_SPACE
-    repaired(cluster)
-    assert last(cluster) is None
+    run_repair(cluster)
+    assert last_exchange(cluster) is None
 
 
-def test_a_repair_of_one_group_says_nothing_of_the_keyspace() -> None:
+def test_a_repair_of_one_group_is_not_reported_as_a_complete_exchange() -> None:
     cluster = pair()
     cluster.nodes["n1"].repair_scheduler.repair(keyspace_of(cluster), GROUP)
     cluster.pass_ms(1_000)
-    assert last(cluster) is None
+    assert last_exchange(cluster) is None
 
 
-def test_what_is_still_on_its_way_is_not_listed() -> None:
+def test_writes_in_flight_do_not_cause_a_repair_session() -> None:
     cluster = pair()
     one, other = keys_of(cluster, GROUP, 2)
-    give(cluster, "n1", record(one))
+    write_to(cluster, "n1", record(one))
     cluster.nodes["n1"].repair_scheduler.repair()
     cluster.pass_ms(500)
-    give(cluster, "n2", record(one))  # it arrives
-    give(cluster, "n2", record(other))  # and another one is on its way, to the other side
+    write_to(cluster, "n2", record(one))  # The first write arrives.
+    write_to(cluster, "n2", record(other))  # A second write has reached only n2 so far.
     cluster.pass_ms(3_000)
     assert not cluster.requests_sent(KeyDigestsRequest)
-    (figures,) = cluster.nodes["n1"].context.tasks.statuses(0)
-    assert (figures.state, figures.done) == ("done", 64)
-    assert last(cluster) is not None
+    (status,) = cluster.nodes["n1"].context.tasks.statuses(0)
+    assert (status.state, status.done) == ("done", 64)
+    assert last_exchange(cluster) is not None
 
 
-def test_what_differs_at_both_looks_is_made_equal() -> None:
+def test_only_leaves_that_differ_in_both_passes_are_repaired() -> None:
     cluster = pair()
     first, second = keys_of(cluster, GROUP, 2)
-    give(cluster, "n1", record(first))
+    write_to(cluster, "n1", record(first))
     cluster.nodes["n1"].repair_scheduler.repair()
     cluster.pass_ms(500)
-    give(cluster, "n2", record(second))  # of another leaf: for the next round
+    # It is in another leaf, so it is left for the next exchange.
+    write_to(cluster, "n2", record(second))
     cluster.pass_ms(3_000)
     assert [set(rows(cluster, n, GROUP)) for n in ("n1", "n2")] == [{first}, {first, second}]
 
 
-def test_without_time_to_settle_the_first_look_decides() -> None:
+def test_without_a_recheck_delay_the_first_pass_repairs() -> None:
     cluster = Cluster(2, replicas=2, config={"cache_bytes_max": 0, "repair_recheck_ms": 0})
     (key,) = keys_of(cluster, GROUP, 1)
-    give(cluster, "n1", record(key))
+    write_to(cluster, "n1", record(key))
     cluster.nodes["n1"].repair_scheduler.repair()
     cluster.pass_ms(50)
     assert set(rows(cluster, "n2", GROUP)) == {key}

@@ -1,10 +1,4 @@
-"""Two lists of pages are compared as far as both reach.
-
-A session makes one group equal on two replicas, and ships only what differs.
-
-Claims about `dynakv.node.repair.session`: what was shipped is counted by records and bytes, each
-way.
-"""
+"""Tests that a repair session makes two replicas of a group equal and sends only differences."""
 
 import pytest
 from hypothesis import given, settings
@@ -31,7 +25,7 @@ def row(key: bytes) -> Record:
     return make_record(key, b"", 0, 1, 1)
 
 
-def test_what_lies_up_to_a_key_is_taken_once() -> None:
+def test_key_digests_up_to_a_key_are_taken_once() -> None:
     side = KeyDigests()
     side.add([row(b"a"), row(b"c")], b"c")
     assert list(side.take(b"b")) == [b"a"]
@@ -39,7 +33,7 @@ def test_what_lies_up_to_a_key_is_taken_once() -> None:
     assert list(side.take(None)) == [b"c"]
 
 
-def test_a_page_is_missing_until_the_list_reaches_beyond_what_was_compared() -> None:
+def test_a_page_is_needed_until_the_list_extends_beyond_the_cursor() -> None:
     side = KeyDigests()
     assert side.needs_page(None)
     side.add([row(b"a")], b"m")
@@ -55,7 +49,7 @@ CONFIG: dict[str, object] = {"cache_bytes_max": 0}
 
 
 def pair(**config: object) -> Cluster:
-    """Return two replicas of everything."""
+    """Return a cluster of two nodes that both replicate every group."""
     return Cluster(2, replicas=2, config={**CONFIG, **config})
 
 
@@ -64,27 +58,27 @@ def keyspace_of(cluster: Cluster) -> int:
 
 
 def keys_of(cluster: Cluster, count: int) -> list[bytes]:
-    """Return keys of the group, in order."""
+    """Return `count` keys of `GROUP` in sorted order."""
     placement = cluster.nodes["n1"].context.topology.by_id[keyspace_of(cluster)]
     keys = (b"%06d" % i for i in range(200 * count + 2_000))
     return [key for key in keys if placement.groups_of([key]) == [GROUP]][:count]
 
 
-def give(cluster: Cluster, node: str, *records: Record) -> None:
-    """Let a replica save records behind the other's back."""
+def write_to(cluster: Cluster, node: str, *records: Record) -> None:
+    """Write records to one replica only."""
     keyspace = cluster.layout.keyspaces[0]
     for record in records:
         save = ReplicaWriteRequest(
             int(keyspace.keyspace_id), keyspace.epoch, [record], watermarks=[0]
         )
-        (reply,) = cluster.request(save, node)
-        assert reply == ReplicaWriteResponse(None, None)
+        (response,) = cluster.request(save, node)
+        assert response == ReplicaWriteResponse(None, None)
 
 
 def sync(
     cluster: Cluster, at: str = "n1", peer: str = "n2", *, within_ms: int = 20_000
 ) -> RepairResult:
-    """Let one node make the group equal with a peer; return what came of it."""
+    """Repair `GROUP` between two nodes, and return the result."""
     ended: list[RepairResult] = []
     cluster.nodes[at].anti_entropy.sync(keyspace_of(cluster), GROUP, peer, ended.append)  # type: ignore[arg-type]
     cluster.run()
@@ -92,8 +86,8 @@ def sync(
         if ended:
             break
         cluster.pass_ms(10)
-    (synced,) = ended
-    return synced
+    (result,) = ended
+    return result
 
 
 def rows(cluster: Cluster, node: str) -> dict[bytes, object]:
@@ -104,7 +98,7 @@ def stamped(ms: int, counter: int = 0) -> int:
     return (START.wall_ms + ms) << 16 | counter
 
 
-def test_equal_groups_cost_one_ask() -> None:
+def test_equal_groups_cost_one_request() -> None:
     cluster = pair()
     cluster.put(keys_of(cluster, 1)[0], b"v", w=2)
     cluster.sent.clear()
@@ -113,64 +107,70 @@ def test_equal_groups_cost_one_ask() -> None:
     assert not cluster.requests_sent(KeyDigestsRequest)
 
 
-def test_what_each_side_lacks_travels_and_nothing_else() -> None:
+def test_only_missing_records_are_transferred() -> None:
     cluster = pair()
     keys = keys_of(cluster, 8)
     for key in keys[:6]:
         cluster.put(key, b"both", w=2)
-    give(cluster, "n1", make_record(keys[6], b"mine", 0, stamped(0), 1))
-    give(cluster, "n2", make_record(keys[7], b"yours", 0, stamped(0), 1))
-    give(cluster, "n2", make_record(keys[0], None, 0, stamped(50), 1))
+    write_to(cluster, "n1", make_record(keys[6], b"mine", 0, stamped(0), 1))
+    write_to(cluster, "n2", make_record(keys[7], b"yours", 0, stamped(0), 1))
+    write_to(cluster, "n2", make_record(keys[0], None, 0, stamped(50), 1))
     cluster.sent.clear()
-    synced = sync(cluster)
-    assert synced.outcome is RepairOutcome.DONE
-    assert (synced.records_out, synced.records_in) == (1, 2)
-    assert synced.bytes_out == len(keys[6] + b"mine")
-    assert synced.bytes_in == len(keys[7] + b"yours" + keys[0])
+    result = sync(cluster)
+    assert result.outcome is RepairOutcome.DONE
+    assert (result.records_out, result.records_in) == (1, 2)
+    assert result.bytes_out == len(keys[6] + b"mine")
+    assert result.bytes_in == len(keys[7] + b"yours" + keys[0])
     assert rows(cluster, "n1") == rows(cluster, "n2")
-    saved = [ask.message for _, ask in cluster.sent if isinstance(ask.message, ReplicaWriteRequest)]
+    saved = [
+        request.message
+        for _, request in cluster.sent
+        if isinstance(request.message, ReplicaWriteRequest)
+    ]
     assert [[r.key for r in save.records] for save in saved] == [[keys[6]]]
 
 
-def test_crosswise_registers_travel_both_ways() -> None:
+def test_a_record_is_sent_both_ways_if_each_side_has_one_newer_register() -> None:
     cluster = pair()
     (key,) = keys_of(cluster, 1)
     cluster.put(key, b"old", w=2)
-    give(cluster, "n1", make_value_record(key, b"new", stamped(40), 1))
-    give(cluster, "n2", make_expiry_record(key, START.wall_ms + 90_000, stamped(60), 1))
-    synced = sync(cluster)
-    assert synced.outcome is RepairOutcome.DONE
+    write_to(cluster, "n1", make_value_record(key, b"new", stamped(40), 1))
+    write_to(cluster, "n2", make_expiry_record(key, START.wall_ms + 90_000, stamped(60), 1))
+    result = sync(cluster)
+    assert result.outcome is RepairOutcome.DONE
     assert rows(cluster, "n1") == rows(cluster, "n2")
     (row,) = rows(cluster, "n1").values()
     assert isinstance(row, Record)
     assert (row.value, row.expiry_ms) == (b"new", START.wall_ms + 90_000)
 
 
-def test_a_key_absent_under_a_floor_needs_nothing_that_is_droppable_under_it() -> None:
+def test_a_purgeable_record_is_not_sent_to_a_replica_that_purged_it() -> None:
     cluster = pair()
-    gone, lives = keys_of(cluster, 2)
-    give(cluster, "n2", make_record(gone, None, 0, stamped(0), 1))
-    give(cluster, "n2", make_record(lives, b"v", 0, stamped(0), 1))
+    deleted, live = keys_of(cluster, 2)
+    write_to(cluster, "n2", make_record(deleted, None, 0, stamped(0), 1))
+    write_to(cluster, "n2", make_record(live, b"v", 0, stamped(0), 1))
     cluster.nodes["n1"].context.store.gc_watermarks.watermarks[keyspace_of(cluster), GROUP] = (
         stamped(1)
     )
-    synced = sync(cluster)
-    assert synced.outcome is RepairOutcome.DONE
-    assert set(rows(cluster, "n1")) == {lives}
-    # And the same seen from the other side.
-    synced = sync(cluster, "n2", "n1")
-    assert synced.outcome is RepairOutcome.DONE
-    assert synced.records_out == 0
-    assert set(rows(cluster, "n1")) == {lives}
+    result = sync(cluster)
+    assert result.outcome is RepairOutcome.DONE
+    assert set(rows(cluster, "n1")) == {live}
+    # The same holds if the other node runs the session.
+    result = sync(cluster, "n2", "n1")
+    assert result.outcome is RepairOutcome.DONE
+    assert result.records_out == 0
+    assert set(rows(cluster, "n1")) == {live}
 
 
-def test_a_save_carries_the_floor_under_which_its_record_was_read() -> None:
+def test_a_pushed_record_carries_the_watermark_under_which_it_was_read() -> None:
     cluster = pair()
     (key,) = keys_of(cluster, 1)
-    give(cluster, "n1", make_record(key, b"v", 0, stamped(0), 1))
+    write_to(cluster, "n1", make_record(key, b"v", 0, stamped(0), 1))
     sync(cluster)
     (save,) = [
-        ask.message for _, ask in cluster.sent if isinstance(ask.message, ReplicaWriteRequest)
+        request.message
+        for _, request in cluster.sent
+        if isinstance(request.message, ReplicaWriteRequest)
     ]
     assert save.watermarks == [0]
 
@@ -180,33 +180,34 @@ def test_many_pages_are_compared_to_the_last_key() -> None:
     keys = keys_of(cluster, 3 * limits.repair.PAGE_ROWS_MAX + 20)
     record = [make_record(key, b"v", 0, stamped(0, i), 1) for i, key in enumerate(keys)]
     for node, skipped in (("n1", 2), ("n2", 3)):
-        give(cluster, node, *(r for i, r in enumerate(record) if i % skipped))
-    give(cluster, "n1", *record[:300])  # so that pages end at different keys
-    synced = sync(cluster)
-    assert synced.outcome is RepairOutcome.DONE
+        write_to(cluster, node, *(r for i, r in enumerate(record) if i % skipped))
+    # Makes the pages of the two sides end at different keys.
+    write_to(cluster, "n1", *record[:300])
+    result = sync(cluster)
+    assert result.outcome is RepairOutcome.DONE
     assert rows(cluster, "n1") == rows(cluster, "n2")
     assert list(rows(cluster, "n1"))
     assert max(rows(cluster, "n2")) == keys[-1]
-    assert synced.keys_listed > len(keys)
+    assert result.keys_listed > len(keys)
 
 
-def test_large_values_travel_in_bounded_replies() -> None:
+def test_large_values_are_transferred_in_bounded_responses() -> None:
     cluster = pair()
     value = b"x" * (limits.coordinator.READ_RESPONSE_BYTES_MAX // 2)
     keys = keys_of(cluster, 5)
     for i, key in enumerate(keys):
-        give(cluster, "n2" if i < 3 else "n1", make_record(key, value, 0, stamped(0, i), 1))
+        write_to(cluster, "n2" if i < 3 else "n1", make_record(key, value, 0, stamped(0, i), 1))
     cluster.sent.clear()
-    synced = sync(cluster)
-    assert (synced.outcome, synced.records_in, synced.records_out) == (RepairOutcome.DONE, 3, 2)
+    result = sync(cluster)
+    assert (result.outcome, result.records_in, result.records_out) == (RepairOutcome.DONE, 3, 2)
     assert len(cluster.requests_sent(ReplicaReadRequest)) == 2
     assert rows(cluster, "n1") == rows(cluster, "n2")
 
 
-def test_a_tree_that_is_unknown_on_either_side_makes_no_proof() -> None:
+def test_an_unknown_tree_on_either_side_ends_the_session_as_not_ready() -> None:
     for node in ("n1", "n2"):
         cluster = pair()
-        give(cluster, "n2", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
+        write_to(cluster, "n2", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
         cluster.nodes[node].context.store.trees.invalidate(keyspace_of(cluster), GROUP)
         assert sync(cluster).outcome is RepairOutcome.NOT_READY
 
@@ -214,15 +215,15 @@ def test_a_tree_that_is_unknown_on_either_side_makes_no_proof() -> None:
 @pytest.mark.parametrize(
     "kind", [MerkleCompareRequest, KeyDigestsRequest, ReplicaReadRequest, ReplicaWriteRequest]
 )
-def test_an_ask_that_fails_ends_the_session(kind: type) -> None:
+def test_a_failed_request_ends_the_session(kind: type) -> None:
     cluster = pair()
     mine, yours = keys_of(cluster, 2)
-    give(cluster, "n1", make_record(mine, b"v", 0, stamped(0), 1))
-    give(cluster, "n2", make_record(yours, b"v", 0, stamped(0), 1))
+    write_to(cluster, "n1", make_record(mine, b"v", 0, stamped(0), 1))
+    write_to(cluster, "n2", make_record(yours, b"v", 0, stamped(0), 1))
     cluster.failing["n2", kind] = FailureReason.CONNECTION_LOST
-    synced = sync(cluster)
-    assert synced.outcome is RepairOutcome.FAILED
-    assert "connection_lost" in synced.reason
+    result = sync(cluster)
+    assert result.outcome is RepairOutcome.FAILED
+    assert "connection_lost" in result.reason
     cluster.failing["n2", kind] = FailureReason.RECOVERING
     assert sync(cluster).outcome is RepairOutcome.NOT_READY
     cluster.failing.clear()
@@ -230,69 +231,69 @@ def test_an_ask_that_fails_ends_the_session(kind: type) -> None:
     assert rows(cluster, "n1") == rows(cluster, "n2")
 
 
-@pytest.mark.parametrize("where", ["n1", "n2"])
-def test_a_row_that_is_damaged_where_it_is_newer_stays_open(where: str) -> None:
+@pytest.mark.parametrize("corrupt_on", ["n1", "n2"])
+def test_a_corrupt_newer_row_fails_the_session(corrupt_on: str) -> None:
     cluster = pair()
     key, other = keys_of(cluster, 2)
-    give(cluster, where, make_record(key, b"v", 0, stamped(0), 1))
-    give(cluster, where, make_record(other, b"v", 0, stamped(0), 1))
-    cluster.corrupt_row(where, key)
-    synced = sync(cluster)
-    assert synced.outcome is RepairOutcome.FAILED
-    assert "corrupt" in synced.reason
-    away = "n1" if where == "n2" else "n2"
-    assert set(rows(cluster, away)) == {other}
+    write_to(cluster, corrupt_on, make_record(key, b"v", 0, stamped(0), 1))
+    write_to(cluster, corrupt_on, make_record(other, b"v", 0, stamped(0), 1))
+    cluster.corrupt_row(corrupt_on, key)
+    result = sync(cluster)
+    assert result.outcome is RepairOutcome.FAILED
+    assert "corrupt" in result.reason
+    other_node = "n1" if corrupt_on == "n2" else "n2"
+    assert set(rows(cluster, other_node)) == {other}
 
 
-def test_a_damaged_row_that_would_be_overwritten_stays_open() -> None:
+def test_a_corrupt_older_row_fails_the_session() -> None:
     cluster = pair()
     (key,) = keys_of(cluster, 1)
     cluster.put(key, b"old", w=2)
-    give(cluster, "n2", make_record(key, b"new", 0, stamped(50), 1))
+    write_to(cluster, "n2", make_record(key, b"new", 0, stamped(50), 1))
     cluster.corrupt_row("n1", key)
-    synced = sync(cluster)
-    assert synced.outcome is RepairOutcome.FAILED
-    assert "corrupt" in synced.reason
+    result = sync(cluster)
+    assert result.outcome is RepairOutcome.FAILED
+    assert "corrupt" in result.reason
 
 
-def test_a_record_that_arrives_corrupt_is_not_saved() -> None:
+def test_a_record_that_arrives_corrupt_is_not_stored() -> None:
     cluster = pair()
     (key,) = keys_of(cluster, 1)
-    give(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
+    write_to(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
 
-    def alter(node: str, reply: object) -> object:
-        if isinstance(reply, ReplicaReadResponse):
+    def alter(node: str, response: object) -> object:
+        if isinstance(response, ReplicaReadResponse):
             return ReplicaReadResponse(
-                None, [replace(r, value=b"w") if r else r for r in reply.records]
+                None, [replace(r, value=b"w") if r else r for r in response.records]
             )
-        return reply
+        return response
 
     cluster.alter = alter
-    synced = sync(cluster)
-    assert synced.outcome is RepairOutcome.FAILED
+    result = sync(cluster)
+    assert result.outcome is RepairOutcome.FAILED
     assert not rows(cluster, "n1")
 
 
-def test_a_save_that_is_fenced_leaves_its_key_open_unless_it_may_be_dropped() -> None:
-    for floor, ending in ((0, RepairOutcome.FAILED), (stamped(9), RepairOutcome.DONE)):
+def test_a_fenced_write_fails_the_session_unless_the_record_is_purgeable() -> None:
+    for watermark, outcome in ((0, RepairOutcome.FAILED), (stamped(9), RepairOutcome.DONE)):
         cluster = pair()
         (key,) = keys_of(cluster, 1)
-        give(cluster, "n1", make_record(key, None, 0, stamped(0), 1))
+        write_to(cluster, "n1", make_record(key, None, 0, stamped(0), 1))
         cluster.nodes["n2"].context.store.gc_watermarks.watermarks[keyspace_of(cluster), GROUP] = 0
 
-        def alter(node: str, reply: object) -> object:
+        def alter(node: str, response: object) -> object:
             return (
                 ReplicaWriteResponse([KeyStatus.GC_FENCED], None)
-                if isinstance(reply, ReplicaWriteResponse)
-                else reply
+                if isinstance(response, ReplicaWriteResponse)
+                else response
             )
 
         cluster.alter = alter
-        if floor:
+        if watermark:
             cluster.nodes["n2"].context.store.gc_watermarks.watermarks[
                 keyspace_of(cluster), GROUP
-            ] = floor
-        assert sync(cluster).outcome is ending
+            ] = watermark
+        assert sync(cluster).outcome is outcome
 
 
 times = st.integers(0, 3).map(stamped)
@@ -319,47 +320,47 @@ def test_both_sides_end_with_the_merge_of_both(
             if not kind.value_time
             else make_value_record(names[i], value, kind.value_time, 1)
         )
-        give(cluster, node, record)
+        write_to(cluster, node, record)
         known = expected.get(names[i])
         expected[names[i]] = merge(known, record) if known else record
     assert sync(cluster).outcome is RepairOutcome.DONE
     assert rows(cluster, "n1") == rows(cluster, "n2") == expected
 
 
-def test_a_page_of_the_own_disk_that_comes_after_the_peers_failed_changes_nothing() -> None:
+def test_a_local_page_that_arrives_after_the_session_failed_is_ignored() -> None:
     cluster = pair()
-    give(cluster, "n1", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
+    write_to(cluster, "n1", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
     cluster.failing["n2", KeyDigestsRequest] = FailureReason.CONNECTION_LOST
     cluster.hold_disk("n1")
     ended: list[RepairResult] = []
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), ended.append)
     cluster.run()
-    assert [synced.outcome for synced in ended] == [RepairOutcome.FAILED]
+    assert [result.outcome for result in ended] == [RepairOutcome.FAILED]
     cluster.release_disk("n1")
     cluster.pass_ms(100)
     assert len(ended) == 1
     assert not cluster.requests_sent(ReplicaWriteRequest)
 
 
-def test_both_sides_list_at_once() -> None:
+def test_both_sides_list_concurrently() -> None:
     cluster = pair()
-    give(cluster, "n1", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
+    write_to(cluster, "n1", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
     cluster.hold_disk("n1")
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None)
     cluster.run()
-    # though the own disk has not answered
+    # The request is sent before the local disk has responded.
     assert len(cluster.requests_sent(KeyDigestsRequest)) == 1
     cluster.release_disk("n1")
     cluster.pass_ms(50)
     assert rows(cluster, "n1") == rows(cluster, "n2")
 
 
-def test_each_way_has_its_own_counts() -> None:
-    tally = RepairStats()
-    tally.keys_listed += 5
-    tally.count_pulled([make_record(b"key", b"value", 0, 1, 1), make_record(b"k", None, 0, 1, 1)])
-    tally.count_pushed([make_record(b"k", b"v", 0, 1, 1)])
-    assert tally.to_result(RepairOutcome.DONE, "", differed=True) == RepairResult(
+def test_pulled_and_pushed_records_are_counted_separately() -> None:
+    stats = RepairStats()
+    stats.keys_listed += 5
+    stats.count_pulled([make_record(b"key", b"value", 0, 1, 1), make_record(b"k", None, 0, 1, 1)])
+    stats.count_pushed([make_record(b"k", b"v", 0, 1, 1)])
+    assert stats.to_result(RepairOutcome.DONE, "", differed=True) == RepairResult(
         RepairOutcome.DONE,
         differed=True,
         keys_listed=5,

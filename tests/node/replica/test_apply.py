@@ -1,7 +1,4 @@
-"""Claims about `dynakv.node.replica.apply`: what large values cost whoever replaces them.
-
-Claims about `dynakv.node.replica.apply`.
-"""
+"""Tests for applying writes that replace large values, which takes several transactions."""
 
 from msgspec.structs import replace
 
@@ -32,8 +29,11 @@ def stamped(key: bytes, value: bytes | None, ms: int) -> Record:
     return make_record(key, value, 0, make_timestamp(START.wall_ms + ms), 7)
 
 
-def holding() -> tuple[Cluster, ReplicaWriteRequest]:
-    """Return a cluster whose node n1 holds large values, and what deletes them and one more."""
+def cluster_with_large_values() -> tuple[Cluster, ReplicaWriteRequest]:
+    """Return a cluster in which n1 has large values, and a request that deletes them.
+
+    The request also contains one record with a timestamp in the future.
+    """
     cluster = Cluster()
     placement = cluster.nodes["n1"].context.topology.by_name["default"]
     keyspace, epoch = placement.keyspace_id, placement.epoch
@@ -46,22 +46,24 @@ def holding() -> tuple[Cluster, ReplicaWriteRequest]:
     return cluster, ReplicaWriteRequest(keyspace, epoch, [refused, *deletions], previous=True)
 
 
-def test_other_writes_have_their_turn_while_large_values_are_replaced() -> None:
-    cluster, save = holding()
+def test_other_writes_proceed_while_large_values_are_replaced() -> None:
+    cluster, save = cluster_with_large_values()
     cluster.hold_disk("n1")
-    call = cluster.submit(save)
+    call_id = cluster.submit(save)
     other = cluster.submit(
         ReplicaWriteRequest(save.keyspace, save.epoch, [stamped(b"other", b"v", 1)])
     )
     cluster.run()
     cluster.release_disk("n1")
-    asked = [ask.message for _, ask in cluster.sent if isinstance(ask.message, MergeRecords)]
-    assert [len(merge.records) for merge in asked] == [7, 1, 4, 1]
-    assert [answered for answered, _ in cluster.responses if answered in {call, other}] == [
-        other,
-        call,
+    merges = [
+        request.message for _, request in cluster.sent if isinstance(request.message, MergeRecords)
     ]
-    (saved,) = cluster.responses_to(call)
+    assert [len(merge.records) for merge in merges] == [7, 1, 4, 1]
+    assert [responded for responded, _ in cluster.responses if responded in {call_id, other}] == [
+        other,
+        call_id,
+    ]
+    (saved,) = cluster.responses_to(call_id)
     assert isinstance(saved, ReplicaWriteResponse)
     assert saved.statuses == [KeyStatus.TIMESTAMP_IN_FUTURE] + [KeyStatus.OK] * 7
     assert saved.previous is not None
@@ -74,61 +76,61 @@ def test_other_writes_have_their_turn_while_large_values_are_replaced() -> None:
     assert [trees.root(save.keyspace, group) for group in groups] == known
 
 
-def test_what_was_there_before_fits_a_message_though_nothing_was_replaced() -> None:
-    cluster, save = holding()
+def test_previous_records_omit_their_values_even_if_nothing_was_replaced() -> None:
+    cluster, save = cluster_with_large_values()
     older = [stamped(key, None, 0) for key in KEYS]
     (saved,) = cluster.request(replace(save, records=older))
     assert isinstance(saved, ReplicaWriteResponse)
     assert [record and record.value for record in saved.previous or ()] == [b""] * len(KEYS)
 
 
-def seen_when_settled(*saves: ReplicaWriteRequest) -> int:
-    """Return how many large values are left when all writes up to the first of these are done."""
-    cluster, _ = holding()
+def values_left_after_first_write(*saves: ReplicaWriteRequest) -> int:
+    """Return how many large values are left when the first of these writes has completed."""
+    cluster, _ = cluster_with_large_values()
     cluster.hold_disk("n1")
-    looks: list[int] = []
+    counts: list[int] = []
 
-    def look() -> None:
+    def count_values() -> None:
         rows = cluster.data_rows("n1").values()
-        looks.append(sum(isinstance(row, Record) and bool(row.value) for row in rows))
+        counts.append(sum(isinstance(row, Record) and bool(row.value) for row in rows))
 
     for save in saves:
         cluster.submit(save)
         if save is saves[0]:
-            cluster.nodes["n1"].context.store.pending_writes.after_pending(look)
+            cluster.nodes["n1"].context.store.pending_writes.after_pending(count_values)
     cluster.run()
     cluster.release_disk("n1")
-    (left,) = looks
+    (left,) = counts
     return left
 
 
-def test_who_waits_for_all_writes_waits_for_every_part_but_not_for_later_ones() -> None:
-    _, save = holding()
-    assert seen_when_settled(save) == 0
+def test_after_pending_waits_for_all_parts_of_a_write_but_not_for_later_writes() -> None:
+    _, save = cluster_with_large_values()
+    assert values_left_after_first_write(save) == 0
     first, second = replace(save, records=save.records[:5]), replace(save, records=save.records[4:])
-    assert seen_when_settled(first, second) == 1
+    assert values_left_after_first_write(first, second) == 1
 
 
 RECORD = make_record(b"k", b"value", 0, 1, 1)
 LARGE = make_record(b"l", bytes(limits.coordinator.READ_RESPONSE_BYTES_MAX // 2 + 1), 0, 1, 1)
 
 
-def test_an_answer_is_whole_only_where_every_row_is_there_and_was_never_damaged() -> None:
+def test_a_merge_result_is_intact_only_if_no_row_is_missing_or_corrupt() -> None:
     assert _all_intact(MergeRecordsResult([None, RECORD], [RECORD, RECORD]))
     assert not _all_intact(MergeRecordsResult([CORRUPT, None], [RECORD, RECORD]))
     assert not _all_intact(MergeRecordsResult([CORRUPT], [CORRUPT]))
     assert not _all_intact(MergeRecordsResult([None, None], [RECORD, None]))
 
 
-def test_a_reply_is_cut_at_its_bytes_and_says_what_comes_later() -> None:
+def test_a_read_response_is_limited_in_bytes_and_marks_the_rest_for_retry() -> None:
     small = ReplicaReadResponse(None, [RECORD, None])
     assert limit_response_size(small) is small
-    cut = limit_response_size(ReplicaReadResponse(None, [LARGE, None, LARGE, RECORD]))
-    assert cut.statuses == [KeyStatus.OK, KeyStatus.OK, KeyStatus.RETRY, KeyStatus.RETRY]
-    assert cut.records == [LARGE, None, None, None]
+    limited = limit_response_size(ReplicaReadResponse(None, [LARGE, None, LARGE, RECORD]))
+    assert limited.statuses == [KeyStatus.OK, KeyStatus.OK, KeyStatus.RETRY, KeyStatus.RETRY]
+    assert limited.records == [LARGE, None, None, None]
 
 
-def test_large_values_are_answered_by_their_digests_where_that_will_do() -> None:
+def test_large_values_are_replaced_by_digests() -> None:
     small = ReplicaReadResponse(None, [RECORD, None])
     assert limit_response_size(small, 5) is small
     many = ReplicaReadResponse(None, [RECORD, RECORD])
@@ -141,14 +143,14 @@ def test_large_values_are_answered_by_their_digests_where_that_will_do() -> None
     assert mixed.watermarks == [1, 2, 3, 4]
 
 
-def test_a_page_ends_at_its_last_key_where_more_than_that_was_found() -> None:
+def test_a_truncated_page_ends_at_its_last_key() -> None:
     assert make_page([RECORD, LARGE], 2, b"z") == ListResponse([0], [RECORD, LARGE], b"z")
     assert make_page([RECORD, LARGE], 1, b"z") == ListResponse([0], [RECORD], b"k")
     assert make_page([RECORD, LARGE, LARGE], 9, None) == ListResponse([0], [RECORD, LARGE], b"l")
     assert make_page([], 9, None) == ListResponse([0], [], None)
 
 
-def test_a_merge_is_cut_and_the_replies_to_its_parts_are_joined() -> None:
+def test_a_merge_can_be_split_and_its_responses_joined() -> None:
     message = MergeRecords(7, [1, 2, 3], [RECORD, LARGE, RECORD], fences=[4, 5, 6])
     assert split_merge(message, 3) == (message, None)
     first, rest = split_merge(message, 1)
@@ -165,7 +167,7 @@ def test_a_merge_is_cut_and_the_replies_to_its_parts_are_joined() -> None:
     )
 
 
-def test_results_return_to_the_places_of_the_records_that_were_taken() -> None:
+def test_disk_results_are_placed_at_the_positions_of_the_accepted_records() -> None:
     outcomes = [KeyStatus.OK, KeyStatus.TIMESTAMP_IN_FUTURE, KeyStatus.OK]
     saved = fill_in_disk_results(
         outcomes, ReplicaWriteResponse([KeyStatus.OK, KeyStatus.GC_FENCED], [RECORD, None])

@@ -1,6 +1,4 @@
-"""Claims about `dynakv.node.replica.gc_fence`: fences and floors are durable before they are
-promised.
-"""
+"""Tests for raising GC fences and watermarks, which are durable before they are confirmed."""
 
 import pytest
 
@@ -16,205 +14,205 @@ from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest
 from tests.support.cluster import START, failure_of
-from tests.support.tombstone_gc import CUT, LATER_CUT, OLD_MS, Cutter, old_cluster
+from tests.support.tombstone_gc import CUTOFF, LATER_CUTOFF, OLD_MS, GCDriver, gc_cluster
 
 OLD = make_record(b"k", b"old", 0, make_timestamp(OLD_MS), 9)
 
 
-def test_a_fence_refuses_a_fresh_write_that_is_older_and_nothing_newer() -> None:
-    cutter = Cutter(old_cluster())
-    assert cutter.fence("n1")
-    assert cutter.save("n1", OLD).statuses == [KeyStatus.GC_FENCED]
-    assert cutter.cluster.rows(b"k") == {}
-    assert cutter.cluster.nodes["n1"].context.metrics.gc_rejected_writes == 1
+def test_a_fence_rejects_older_writes_and_accepts_newer_ones() -> None:
+    gc = GCDriver(gc_cluster())
+    assert gc.raise_fence("n1")
+    assert gc.write("n1", OLD).statuses == [KeyStatus.GC_FENCED]
+    assert gc.cluster.rows(b"k") == {}
+    assert gc.cluster.nodes["n1"].context.metrics.gc_rejected_writes == 1
     newer = make_record(b"k", b"new", 0, make_timestamp(START.wall_ms), 9)
-    assert cutter.save("n1", newer).statuses is None
+    assert gc.write("n1", newer).statuses is None
 
 
-def test_what_is_held_already_is_not_refused() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.save("n1", OLD)
-    assert cutter.fence("n1")
-    assert cutter.save("n1", OLD).statuses is None
+def test_a_fence_accepts_a_record_that_the_replica_already_has() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.write("n1", OLD)
+    assert gc.raise_fence("n1")
+    assert gc.write("n1", OLD).statuses is None
 
 
-def test_what_was_read_under_the_same_floor_is_taken() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.fence("n1")
-    assert cutter.save("n1", OLD, floor=0).statuses is None
-    assert cutter.cluster.rows(b"k") == {"n1": OLD}
+def test_a_fence_accepts_a_repair_read_under_the_same_watermark() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.raise_fence("n1")
+    assert gc.write("n1", OLD, watermark=0).statuses is None
+    assert gc.cluster.rows(b"k") == {"n1": OLD}
 
 
-def test_what_was_read_before_the_floor_rose_is_refused() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.fence("n1")
-    cutter.raise_floor("n1")
-    assert cutter.save("n1", OLD, floor=0).statuses == [KeyStatus.GC_FENCED]
-    assert cutter.save("n1", OLD, floor=CUT).statuses is None
+def test_a_fence_rejects_a_repair_read_under_a_lower_watermark() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.raise_fence("n1")
+    gc.raise_watermark("n1")
+    assert gc.write("n1", OLD, watermark=0).statuses == [KeyStatus.GC_FENCED]
+    assert gc.write("n1", OLD, watermark=CUTOFF).statuses is None
 
 
-def test_what_would_be_dropped_at_once_counts_as_held_and_is_not_stored() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.collect("n1")
+def test_a_purgeable_record_is_acknowledged_but_not_stored() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.run_gc("n1")
     tombstone = make_record(b"k", None, 0, make_timestamp(OLD_MS), 9)
-    for floor in (CUT, None):
-        assert cutter.save("n1", tombstone, floor=floor).statuses is None
-    assert cutter.cluster.rows(b"k") == {}
+    for watermark in (CUTOFF, None):
+        assert gc.write("n1", tombstone, watermark=watermark).statuses is None
+    assert gc.cluster.rows(b"k") == {}
 
 
-def test_a_fence_stops_at_once_and_is_promised_when_it_is_durable() -> None:
-    cutter = Cutter(old_cluster())
-    cluster = cutter.cluster
+def test_a_fence_applies_at_once_and_is_confirmed_when_durable() -> None:
+    gc = GCDriver(gc_cluster())
+    cluster = gc.cluster
     cluster.hold_disk("n1")
-    call = cluster.submit(GCFenceRequest(cutter.keyspace, cutter.epoch, [cutter.group], CUT))
-    save = cluster.submit(_save(cutter))
+    call_id = cluster.submit(GCFenceRequest(gc.keyspace, gc.epoch, [gc.group], CUTOFF))
+    save = cluster.submit(_old_write(gc))
     cluster.run()
-    assert cluster.responses_to(call) == []
+    assert cluster.responses_to(call_id) == []
     cluster.release_disk("n1")
-    assert cluster.responses_to(call)[0].accepted == [True]  # type: ignore[attr-defined]
+    assert cluster.responses_to(call_id)[0].accepted == [True]  # type: ignore[attr-defined]
     assert cluster.responses_to(save)[0].statuses == [KeyStatus.GC_FENCED]  # type: ignore[attr-defined]
 
 
 @pytest.mark.parametrize("kind", [GCFenceRequest, GCWatermarkRequest])
-def test_fence_and_floor_are_promised_when_what_was_begun_before_is_on_disk(
+def test_fence_and_watermark_are_confirmed_after_earlier_writes_are_on_disk(
     kind: type[GCFenceRequest | GCWatermarkRequest],
 ) -> None:
-    """To replace large values takes several transactions; the later parts know only the old one."""
-    cutter = Cutter(old_cluster())
-    cluster = cutter.cluster
+    """Replacing large values takes several transactions, and all of them use the old fence."""
+    gc = GCDriver(gc_cluster())
+    cluster = gc.cluster
     if kind is GCWatermarkRequest:
-        cutter.fence("n1")
+        gc.raise_fence("n1")
     large = bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1)
     for key in (b"0", b"1", b"2", b"3"):
-        cutter.save("n1", make_record(key, large, 0, make_timestamp(OLD_MS), 9), floor=0)
+        gc.write("n1", make_record(key, large, 0, make_timestamp(OLD_MS), 9), watermark=0)
     deletions = [make_record(b"%d" % i, None, 0, make_timestamp(OLD_MS + 1), 9) for i in range(4)]
     cluster.hold_disk("n1")
-    save = cluster.submit(
-        ReplicaWriteRequest(cutter.keyspace, cutter.epoch, deletions, watermarks=[0] * 4)
-    )
-    raised = cluster.submit(kind(cutter.keyspace, cutter.epoch, [cutter.group], CUT))
+    save = cluster.submit(ReplicaWriteRequest(gc.keyspace, gc.epoch, deletions, watermarks=[0] * 4))
+    raised = cluster.submit(kind(gc.keyspace, gc.epoch, [gc.group], CUTOFF))
     cluster.run()
     cluster.release_disk("n1")
-    assert [call for call, _ in cluster.responses if call in {save, raised}] == [save, raised]
+    assert [call_id for call_id, _ in cluster.responses if call_id in {save, raised}] == [
+        save,
+        raised,
+    ]
 
 
-def test_fence_and_floor_survive_a_restart() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.collect("n1")
-    cutter.cluster.restart("n1")
-    cuts = cutter.cluster.nodes["n1"].context.store.gc_watermarks
-    assert cuts.fence(cutter.keyspace, cutter.group) == CUT
-    assert cuts.watermark(cutter.keyspace, cutter.group) == CUT
-    assert cutter.save("n1", OLD).statuses == [KeyStatus.GC_FENCED]
+def test_fence_and_watermark_survive_a_restart() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.run_gc("n1")
+    gc.cluster.restart("n1")
+    gc_watermarks = gc.cluster.nodes["n1"].context.store.gc_watermarks
+    assert gc_watermarks.fence(gc.keyspace, gc.group) == CUTOFF
+    assert gc_watermarks.watermark(gc.keyspace, gc.group) == CUTOFF
+    assert gc.write("n1", OLD).statuses == [KeyStatus.GC_FENCED]
 
 
-def test_a_floor_above_the_own_fence_is_refused() -> None:
-    cutter = Cutter(old_cluster())
-    assert not cutter.raise_floor("n1")
-    cutter.fence("n1")
-    assert not cutter.raise_floor("n1", LATER_CUT)
-    assert cutter.cluster.nodes["n1"].context.store.gc_watermarks.watermarks == {}
+def test_a_watermark_above_the_local_fence_is_rejected() -> None:
+    gc = GCDriver(gc_cluster())
+    assert not gc.raise_watermark("n1")
+    gc.raise_fence("n1")
+    assert not gc.raise_watermark("n1", LATER_CUTOFF)
+    assert gc.cluster.nodes["n1"].context.store.gc_watermarks.watermarks == {}
 
 
-def test_a_cut_that_is_hardly_old_is_refused() -> None:
-    cutter = Cutter(old_cluster())
-    assert not cutter.fence("n1", make_timestamp(START.wall_ms - 9_000))
-    assert cutter.fence("n1", make_timestamp(START.wall_ms - 11_000))
+def test_a_cutoff_that_is_too_recent_is_rejected() -> None:
+    gc = GCDriver(gc_cluster())
+    assert not gc.raise_fence("n1", make_timestamp(START.wall_ms - 9_000))
+    assert gc.raise_fence("n1", make_timestamp(START.wall_ms - 11_000))
 
 
-def test_a_replica_that_forgot_what_it_held_takes_part_in_nothing() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.cluster.nodes["n1"].context.store.recovering[cutter.keyspace, cutter.group] = None
-    assert not cutter.fence("n1")
-    assert not cutter.raise_floor("n1")
+def test_a_recovering_replica_rejects_fence_and_watermark_requests() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.cluster.nodes["n1"].context.store.recovering[gc.keyspace, gc.group] = None
+    assert not gc.raise_fence("n1")
+    assert not gc.raise_watermark("n1")
 
 
-def test_a_full_disk_takes_part_for_what_is_forgotten_makes_room() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.cluster.nodes["n1"].set_disk_usage(DiskUsage.ALMOST_FULL)
-    assert cutter.fence("n1")
-    assert cutter.raise_floor("n1")
+def test_a_nearly_full_disk_still_takes_part_in_gc() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.cluster.nodes["n1"].set_disk_usage(DiskUsage.ALMOST_FULL)
+    assert gc.raise_fence("n1")
+    assert gc.raise_watermark("n1")
 
 
-def test_a_group_held_elsewhere_is_refused_and_another_epoch_fails() -> None:
-    cutter = Cutter(old_cluster(5), old_cluster(5).key_on("n2", absent=("n1",)))
-    assert not cutter.fence("n1")
+def test_requests_for_another_group_epoch_or_keyspace_are_rejected() -> None:
+    gc = GCDriver(gc_cluster(5), gc_cluster(5).key_on("n2", absent=("n1",)))
+    assert not gc.raise_fence("n1")
     for kind in (GCFenceRequest, GCWatermarkRequest):
-        wrong_epoch = kind(cutter.keyspace, cutter.epoch + 1, [cutter.group], CUT)
-        assert cutter.cluster.request(wrong_epoch) == [PeerFailure(FailureReason.WRONG_EPOCH)]
-        assert cutter.cluster.request(kind(1, 1, [0], CUT)) == [
+        wrong_epoch = kind(gc.keyspace, gc.epoch + 1, [gc.group], CUTOFF)
+        assert gc.cluster.request(wrong_epoch) == [PeerFailure(FailureReason.WRONG_EPOCH)]
+        assert gc.cluster.request(kind(1, 1, [0], CUTOFF)) == [
             PeerFailure(FailureReason.UNKNOWN_KEYSPACE)
         ]
 
 
-def test_a_fenced_put_was_certainly_not_done() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.collect()
+def test_a_put_rejected_by_the_fence_is_reported_as_not_written() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.run_gc()
     put = PutRequest("default", [b"k"], [b"old"], times=[OLD.value_time], writers=[9])
-    failure = failure_of(cutter.cluster.request(put))
+    failure = failure_of(gc.cluster.request(put))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert "nothing was written" in failure.reason
-    assert cutter.cluster.rows(b"k") == {}
+    assert gc.cluster.rows(b"k") == {}
 
 
-def test_a_higher_floor_that_a_peer_stands_under_is_adopted() -> None:
-    cutter = Cutter(old_cluster())
-    cluster = cutter.cluster
-    cutter.collect("n2")
-    cuts = cluster.nodes["n1"].context.store.gc_watermarks
-    cuts.observe_peer_watermark(cutter.keyspace, cutter.group, CUT)
+def test_a_higher_watermark_of_a_peer_is_adopted() -> None:
+    gc = GCDriver(gc_cluster())
+    cluster = gc.cluster
+    gc.run_gc("n2")
+    gc_watermarks = cluster.nodes["n1"].context.store.gc_watermarks
+    gc_watermarks.observe_peer_watermark(gc.keyspace, gc.group, CUTOFF)
     cluster.pass_ms(1_100)
-    assert cuts.watermark(cutter.keyspace, cutter.group) == CUT
+    assert gc_watermarks.watermark(gc.keyspace, gc.group) == CUTOFF
     assert cluster.nodes["n1"].context.metrics.gc_watermark_updates == 1
     cluster.restart("n1")
     assert (
-        cluster.nodes["n1"].context.store.gc_watermarks.watermark(cutter.keyspace, cutter.group)
-        == CUT
+        cluster.nodes["n1"].context.store.gc_watermarks.watermark(gc.keyspace, gc.group) == CUTOFF
     )
 
 
-def test_a_group_that_is_left_while_it_comes_under_a_floor_is_not_swept() -> None:
-    cutter = Cutter(old_cluster())
-    cluster, node, where = (
-        cutter.cluster,
-        cutter.cluster.nodes["n1"],
-        (cutter.keyspace, cutter.group),
+def test_a_group_handed_off_while_its_watermark_is_persisted_gets_no_watermark() -> None:
+    gc = GCDriver(gc_cluster())
+    cluster, node, row_id = (
+        gc.cluster,
+        gc.cluster.nodes["n1"],
+        (gc.keyspace, gc.group),
     )
-    node.context.store.recovering[where] = {}
+    node.context.store.recovering[row_id] = {}
     cluster.hold_disk("n1")
-    followed: list[None] = []
-    placement = node.context.topology.by_id[cutter.keyspace]
-    node._gc_fence.adopt_for_recovery(placement, cutter.group, CUT, lambda: followed.append(None))
+    done: list[None] = []
+    placement = node.context.topology.by_id[gc.keyspace]
+    node._gc_fence.adopt_for_recovery(placement, gc.group, CUTOFF, lambda: done.append(None))
     node.context.store.gc_watermarks.remove_group(
-        *where
-    )  # as the handover does where it finds no row
+        *row_id
+    )  # The handoff does this when it finds no rows.
     cluster.release_disk("n1")
     cluster.pass_ms(200)
-    assert followed
+    assert done
     assert node.context.store.gc_watermarks.watermarks == {}
 
 
-def test_a_recovering_group_that_was_left_comes_under_no_floor() -> None:
-    cluster = old_cluster(5)
-    cutter = Cutter(cluster, cluster.key_on("n2", absent=("n1",)))
+def test_a_recovering_group_that_is_no_longer_replicated_gets_no_watermark() -> None:
+    cluster = gc_cluster(5)
+    gc = GCDriver(cluster, cluster.key_on("n2", absent=("n1",)))
     node = cluster.nodes["n1"]
-    node.context.store.recovering[cutter.keyspace, cutter.group] = {}
-    followed: list[None] = []
-    placement = node.context.topology.by_id[cutter.keyspace]
-    node._gc_fence.adopt_for_recovery(placement, cutter.group, CUT, lambda: followed.append(None))
+    node.context.store.recovering[gc.keyspace, gc.group] = {}
+    done: list[None] = []
+    placement = node.context.topology.by_id[gc.keyspace]
+    node._gc_fence.adopt_for_recovery(placement, gc.group, CUTOFF, lambda: done.append(None))
     cluster.run()
-    assert followed
+    assert done
     assert not [name for name in cluster.disks["n1"].metadata if name.startswith(metadata.GC_STATE)]
 
 
-def test_a_fence_that_stands_already_is_promised_without_a_new_fact() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.fence("n1", LATER_CUT)
-    cutter.cluster.sent.clear()
-    assert cutter.fence("n1", CUT)
-    (ask,) = [a for n, a in cutter.cluster.sent if n == "n1" and isinstance(a.message, PutMetadata)]
-    assert ask.message == PutMetadata({})
+def test_an_existing_fence_is_confirmed_without_new_metadata() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.raise_fence("n1", LATER_CUTOFF)
+    gc.cluster.sent.clear()
+    assert gc.raise_fence("n1", CUTOFF)
+    (request,) = [a for n, a in gc.cluster.sent if n == "n1" and isinstance(a.message, PutMetadata)]
+    assert request.message == PutMetadata({})
 
 
-def _save(cutter: Cutter) -> object:
-    return ReplicaWriteRequest(cutter.keyspace, cutter.epoch, [OLD])
+def _old_write(gc: GCDriver) -> object:
+    return ReplicaWriteRequest(gc.keyspace, gc.epoch, [OLD])

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.replica.purge`: what is dropped, what stays, and who else forgets it."""
+"""Tests for purging tombstones and expired records below the GC watermark."""
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
@@ -7,258 +7,265 @@ from dynakv.core.store.operations import PurgeRecords, ScanRecords
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.replica.purge import Purger, purge_rows
 from tests.support.cluster import START, Cluster, warm_cluster
-from tests.support.repair import give, keys_of, record
-from tests.support.tombstone_gc import CUT, LATER_CUT, OLD_MS, Cutter, old_cluster
+from tests.support.repair import keys_of, record, write_to
+from tests.support.tombstone_gc import CUTOFF, LATER_CUTOFF, OLD_MS, GCDriver, gc_cluster
 
 T_OLD = make_timestamp(OLD_MS)
 
 
-def test_an_old_tombstone_and_an_old_expired_value_are_dropped() -> None:
+def test_an_old_tombstone_and_an_old_expired_value_are_purged() -> None:
     for row in (
         make_record(b"k", None, 0, T_OLD, 9),
         make_record(b"k", b"v", OLD_MS + 1_000, T_OLD, 9),
     ):
-        cutter = Cutter(old_cluster())
-        cutter.save("n1", row)
-        cutter.collect("n1")
-        assert cutter.cluster.rows(b"k") == {}
-        assert cutter.cluster.nodes["n1"].context.metrics.gc_purged_records == 1
+        gc = GCDriver(gc_cluster())
+        gc.write("n1", row)
+        gc.run_gc("n1")
+        assert gc.cluster.rows(b"k") == {}
+        assert gc.cluster.nodes["n1"].context.metrics.gc_purged_records == 1
 
 
-def test_what_lives_or_is_young_stays() -> None:
+def test_live_and_recent_records_are_kept() -> None:
     tombstone = make_record(b"k", None, 0, T_OLD, 9)
     for row in (
         make_record(b"k", b"v", 0, T_OLD, 9),
-        make_record(b"k", None, 0, CUT + 1, 9),
-        make_record(b"k", b"v", (CUT >> 16) + 1, T_OLD, 9),  # expires one millisecond later
-        merge(tombstone, make_expiry_record(b"k", 0, CUT + 1, 9)),
-        make_record(b"k", b"", 0, T_OLD, 9),  # an empty value is a value
+        make_record(b"k", None, 0, CUTOFF + 1, 9),
+        make_record(b"k", b"v", (CUTOFF >> 16) + 1, T_OLD, 9),  # Expires just after the cutoff.
+        merge(tombstone, make_expiry_record(b"k", 0, CUTOFF + 1, 9)),
+        make_record(b"k", b"", 0, T_OLD, 9),  # An empty value is not a tombstone.
     ):
-        cutter = Cutter(old_cluster())
-        cutter.save("n1", row)
-        cutter.collect("n1")
-        assert cutter.cluster.rows(b"k") == {"n1": row}
+        gc = GCDriver(gc_cluster())
+        gc.write("n1", row)
+        gc.run_gc("n1")
+        assert gc.cluster.rows(b"k") == {"n1": row}
 
 
-def test_cache_and_tree_follow() -> None:
-    cutter = Cutter(old_cluster())
-    node = cutter.cluster.nodes["n1"]
-    root = node.context.store.trees.root(cutter.keyspace, cutter.group)
-    cutter.save("n1", make_record(b"k", None, 0, T_OLD, 9))
-    assert cutter.load("n1").records[0] is not None
-    cutter.collect("n1")
-    assert node.context.store.trees.root(cutter.keyspace, cutter.group) == root
-    assert cutter.load("n1").records == [None]
-    assert cutter.load("n1").watermarks == [CUT]
+def test_a_purge_updates_the_cache_and_the_merkle_tree() -> None:
+    gc = GCDriver(gc_cluster())
+    node = gc.cluster.nodes["n1"]
+    root = node.context.store.trees.root(gc.keyspace, gc.group)
+    gc.write("n1", make_record(b"k", None, 0, T_OLD, 9))
+    assert gc.read("n1").records[0] is not None
+    gc.run_gc("n1")
+    assert node.context.store.trees.root(gc.keyspace, gc.group) == root
+    assert gc.read("n1").records == [None]
+    assert gc.read("n1").watermarks == [CUTOFF]
 
 
-def test_a_row_that_was_written_since_the_page_stays() -> None:
-    cutter = Cutter(old_cluster())
-    cluster = cutter.cluster
-    cutter.save("n1", make_record(b"k", None, 0, T_OLD, 9))
-    cutter.fence("n1")
-    cutter.raise_floor("n1")
+def test_a_row_written_after_the_scan_is_kept() -> None:
+    gc = GCDriver(gc_cluster())
+    cluster = gc.cluster
+    gc.write("n1", make_record(b"k", None, 0, T_OLD, 9))
+    gc.raise_fence("n1")
+    gc.raise_watermark("n1")
     cluster.hold_disk("n1")
-    cluster.pass_ms(100)  # the page is asked for
-    (page,) = [ask for ask in cluster.held_disks["n1"] if isinstance(ask.message, ScanRecords)]
+    cluster.pass_ms(100)  # The page has been requested.
+    (page,) = [
+        request for request in cluster.held_disks["n1"] if isinstance(request.message, ScanRecords)
+    ]
     newer = make_record(b"k", b"new", 0, make_timestamp(START.wall_ms), 9)
-    reply = cluster.disks["n1"].serve(page.message)
+    response = cluster.disks["n1"].serve(page.message)
     cluster.held_disks["n1"].remove(page)
     cluster.release_disk("n1")
-    cutter.save("n1", newer)
-    cluster.nodes["n1"].handle_response(page.call_id, reply, cluster.clock_of("n1"))
+    gc.write("n1", newer)
+    cluster.nodes["n1"].handle_response(page.call_id, response, cluster.clock_of("n1"))
     cluster.pass_ms(100)
     assert [a for _, a in cluster.sent if isinstance(a.message, PurgeRecords)]
     assert cluster.rows(b"k") == {"n1": newer}
     assert cluster.nodes["n1"].context.metrics.gc_purged_records == 0
 
 
-def test_a_group_of_many_pages_is_swept_to_its_end() -> None:
-    cutter, dead = _many()
-    cutter.collect("n1")
-    cutter.cluster.pass_ms(500)
-    assert _left(cutter.cluster) == []
-    assert cutter.cluster.nodes["n1"].context.metrics.gc_purged_records == dead
+def test_a_group_with_many_pages_is_purged_completely() -> None:
+    gc, dead = _many_tombstones()
+    gc.run_gc("n1")
+    gc.cluster.pass_ms(500)
+    assert _remaining_keys(gc.cluster) == []
+    assert gc.cluster.nodes["n1"].context.metrics.gc_purged_records == dead
 
 
-def test_large_values_are_dropped_a_few_at_a_time() -> None:
+def test_large_values_are_purged_a_few_at_a_time() -> None:
     value = bytes(limits.storage.REPLACED_BYTES_MAX // 3)
-    cutter = _holding([make_record(b"t%d" % i, value, OLD_MS + 1_000, T_OLD, 9) for i in range(7)])
-    cutter.collect("n1")
-    assert _left(cutter.cluster) == []
-    drops = [a.message for _, a in cutter.cluster.sent if isinstance(a.message, PurgeRecords)]
+    gc = _with_rows([make_record(b"t%d" % i, value, OLD_MS + 1_000, T_OLD, 9) for i in range(7)])
+    gc.run_gc("n1")
+    assert _remaining_keys(gc.cluster) == []
+    drops = [a.message for _, a in gc.cluster.sent if isinstance(a.message, PurgeRecords)]
     assert [len(drop.keys) for drop in drops] == [3, 3, 1]
 
 
-def test_what_was_seen_without_its_size_is_dropped_a_few_rows_at_a_time() -> None:
+def test_rows_of_unknown_size_are_purged_a_few_at_a_time() -> None:
     cluster = warm_cluster()
     context, group = cluster.nodes["n1"].context, 5
     keys = keys_of(cluster, group, 7)
     large = [record(key, bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1)) for key in keys]
     root = context.store.trees.root(cluster.keyspace_id, group)
-    give(cluster, "n1", *large)
-    replies: list[list[Record | None]] = []
+    write_to(cluster, "n1", *large)
+    responses: list[list[Record | None]] = []
     seen = [*large[:5], record(large[5].key, b"other"), large[6]]
     cluster.sent.clear()
-    purge_rows(context.store, context.metrics, cluster.keyspace_id, group, seen, replies.append)
+    purge_rows(context.store, context.metrics, cluster.keyspace_id, group, seen, responses.append)
     cluster.run()
-    asked = [ask.message for _, ask in cluster.sent if isinstance(ask.message, PurgeRecords)]
-    assert [len(message.keys) for message in asked] == [7, 4]
-    assert [[row and row.key for row in rows] for rows in replies] == [[*keys[:5], None, keys[6]]]
-    give(cluster, "n1", record(keys[5], None, ms=1))
+    purges = [
+        request.message for _, request in cluster.sent if isinstance(request.message, PurgeRecords)
+    ]
+    assert [len(message.keys) for message in purges] == [7, 4]
+    assert [[row and row.key for row in rows] for rows in responses] == [[*keys[:5], None, keys[6]]]
+    write_to(cluster, "n1", record(keys[5], None, ms=1))
     purge_rows(
         context.store,
         context.metrics,
         cluster.keyspace_id,
         group,
         [record(keys[5], None, ms=1)],
-        replies.append,
+        responses.append,
     )
     cluster.run()
     assert context.store.trees.root(cluster.keyspace_id, group) == root
 
 
-def test_a_sweep_goes_on_after_a_restart() -> None:
-    cutter, _ = _many()
-    cluster = cutter.cluster
-    cutter.fence("n1")
-    cutter.raise_floor("n1")
-    cluster.pass_ms(20)  # the first page
-    assert 0 < len(_left(cluster)) < 2 * limits.storage.PAGE_ROWS_MAX
+def test_a_purge_resumes_after_a_restart() -> None:
+    gc, _ = _many_tombstones()
+    cluster = gc.cluster
+    gc.raise_fence("n1")
+    gc.raise_watermark("n1")
+    cluster.pass_ms(20)  # The first page has been purged.
+    assert 0 < len(_remaining_keys(cluster)) < 2 * limits.storage.PAGE_ROWS_MAX
     cluster.restart("n1")
     cluster.pass_ms(500)
-    assert _left(cluster) == []
+    assert _remaining_keys(cluster) == []
     cluster.sent.clear()
     cluster.restart("n1")
     cluster.pass_ms(4_000)
     scans = [a.message for _, a in cluster.sent if isinstance(a.message, ScanRecords)]
-    # The tree of each group is rebuilt from one scan; no sweep has another.
-    assert len([scan for scan in scans if scan.groups == [cutter.group]]) == 1
+    # The one scan rebuilds the group's Merkle tree. The purge is not repeated.
+    assert len([scan for scan in scans if scan.groups == [gc.group]]) == 1
 
 
-def test_a_floor_that_rises_during_a_sweep_is_swept_as_well() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.fence("n1", LATER_CUT)
-    cutter.raise_floor("n1", CUT)
-    cutter.save("n1", make_record(b"k", None, 0, LATER_CUT, 9), floor=CUT)
-    cutter.raise_floor("n1", LATER_CUT)
-    cutter.cluster.pass_ms(300)
-    assert cutter.cluster.rows(b"k") == {}
-    assert cutter.cluster.nodes["n1"].context.store.gc_watermarks.groups_to_purge() == []
+def test_a_watermark_that_rises_during_a_purge_causes_another_purge() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.raise_fence("n1", LATER_CUTOFF)
+    gc.raise_watermark("n1", CUTOFF)
+    gc.write("n1", make_record(b"k", None, 0, LATER_CUTOFF, 9), watermark=CUTOFF)
+    gc.raise_watermark("n1", LATER_CUTOFF)
+    gc.cluster.pass_ms(300)
+    assert gc.cluster.rows(b"k") == {}
+    assert gc.cluster.nodes["n1"].context.store.gc_watermarks.groups_to_purge() == []
 
 
-def test_a_damaged_row_is_not_dropped() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.save("n1", make_record(b"k", b"v", OLD_MS + 10, T_OLD, 9))
-    cutter.cluster.corrupt_row("n1", b"k")
-    cutter.collect("n1")
-    assert list(cutter.cluster.rows(b"k")) == ["n1"]
+def test_a_corrupt_row_is_not_purged() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.write("n1", make_record(b"k", b"v", OLD_MS + 10, T_OLD, 9))
+    gc.cluster.corrupt_row("n1", b"k")
+    gc.run_gc("n1")
+    assert list(gc.cluster.rows(b"k")) == ["n1"]
 
 
-def _many() -> tuple[Cutter, int]:
-    """Return a cluster whose node n1 holds three pages of tombstones in one group."""
+def _many_tombstones() -> tuple[GCDriver, int]:
+    """Return a driver for a cluster with three pages of tombstones on n1, and their number."""
     dead = 2 * limits.storage.PAGE_ROWS_MAX + 10
-    return _holding([make_record(b"t%04d" % i, None, 0, T_OLD, 9) for i in range(dead)]), dead
+    return _with_rows([make_record(b"t%04d" % i, None, 0, T_OLD, 9) for i in range(dead)]), dead
 
 
-def _holding(rows: list[Record]) -> Cutter:
-    """Return a cluster whose node n1 holds these rows in one group."""
-    cutter = Cutter(old_cluster())
-    disk = cutter.cluster.disks["n1"]
-    disk.rows.update({(cutter.keyspace, cutter.group, row.key): row for row in rows})
-    cutter.cluster.restart("n1")
-    return cutter
+def _with_rows(rows: list[Record]) -> GCDriver:
+    """Return a driver for a cluster in which n1 has these rows in one group."""
+    gc = GCDriver(gc_cluster())
+    disk = gc.cluster.disks["n1"]
+    disk.rows.update({(gc.keyspace, gc.group, row.key): row for row in rows})
+    gc.cluster.restart("n1")
+    return gc
 
 
-def _left(cluster: Cluster) -> list[bytes]:
+def _remaining_keys(cluster: Cluster) -> list[bytes]:
     return [key for _, _, key in cluster.disks["n1"].rows if key.startswith(b"t")]
 
 
-def test_what_is_droppable_and_came_after_the_sweep_is_dropped_when_it_is_compared() -> None:
-    cluster = old_cluster(cache_bytes_max=0)
-    cutter = Cutter(cluster)
-    cutter.collect()
-    nothing = make_value_record(b"k", None, 0, 0)  # as a heal leaves it where nobody holds anything
-    where = (cutter.keyspace, cutter.group, b"k")
+def test_a_purgeable_row_stored_after_the_purge_is_removed_by_repair() -> None:
+    cluster = gc_cluster(cache_bytes_max=0)
+    gc = GCDriver(cluster)
+    gc.run_gc()
+    # The result of repairing a corrupt row that no other replica has.
+    placeholder = make_value_record(b"k", None, 0, 0)
+    row_id = (gc.keyspace, gc.group, b"k")
     for holder, other in (("n1", "n3"), ("n3", "n1")):
         context = cluster.nodes[holder].context
-        cluster.disks[holder].rows[where] = nothing
-        context.store.trees.update(*where, None, nothing)
+        cluster.disks[holder].rows[row_id] = placeholder
+        context.store.trees.update(*row_id, None, placeholder)
         ended: list[object] = []
         sync = cluster.nodes["n1"].anti_entropy.sync
-        sync(cutter.keyspace, cutter.group, NodeId("n3"), ended.append)
+        sync(gc.keyspace, gc.group, NodeId("n3"), ended.append)
         cluster.pass_ms(200)
         assert len(ended) == 1
         assert cluster.rows(b"k") == {}, f"{holder} keeps it, {other} has none"
         roots = {
-            node.context.store.trees.root(cutter.keyspace, cutter.group)
-            for node in cluster.nodes.values()
+            node.context.store.trees.root(gc.keyspace, gc.group) for node in cluster.nodes.values()
         }
         assert len(roots) == 1
 
 
-def test_a_sweep_is_a_task_that_counts_its_groups() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.collect()
-    tasks = cutter.cluster.nodes["n1"].context.tasks.statuses(cutter.cluster.now.mono_ms)
+def test_a_purge_is_a_task_that_counts_its_groups() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.run_gc()
+    tasks = gc.cluster.nodes["n1"].context.tasks.statuses(gc.cluster.now.mono_ms)
     assert [(t.kind, t.state, t.done, t.total) for t in tasks] == [("cleanup", "done", 1, 1)]
 
 
-def test_groups_that_wait_for_their_sweep_are_part_of_the_task() -> None:
-    cutter = Cutter(old_cluster())
-    node = cutter.cluster.nodes["n1"]
-    cutter.cluster.hold_disk("n1")
+def test_queued_groups_are_included_in_the_task() -> None:
+    gc = GCDriver(gc_cluster())
+    node = gc.cluster.nodes["n1"]
+    gc.cluster.hold_disk("n1")
     for group in range(3):
-        node.context.store.gc_watermarks.raise_fence(cutter.keyspace, group, CUT)
-        node.context.store.gc_watermarks.request_watermark(cutter.keyspace, group, CUT)
-        node.context.store.gc_watermarks.activate_watermark(cutter.keyspace, group, CUT)
-        node._purger.on_watermark_raised(cutter.keyspace, group)
-    cutter.cluster.pass_ms(100)
-    (task,) = node.context.tasks.statuses(cutter.cluster.now.mono_ms)
+        node.context.store.gc_watermarks.raise_fence(gc.keyspace, group, CUTOFF)
+        node.context.store.gc_watermarks.request_watermark(gc.keyspace, group, CUTOFF)
+        node.context.store.gc_watermarks.activate_watermark(gc.keyspace, group, CUTOFF)
+        node._purger.on_watermark_raised(gc.keyspace, group)
+    gc.cluster.pass_ms(100)
+    (task,) = node.context.tasks.statuses(gc.cluster.now.mono_ms)
     assert (task.state, task.done, task.total) == ("running", 0, 3)
 
 
-def test_a_replica_that_missed_the_floor_hears_of_it_from_whoever_compares() -> None:
-    cutter = _collected_but_for("n3")
-    cluster = cutter.cluster
+def test_a_replica_that_missed_the_watermark_learns_it_from_a_repair_session() -> None:
+    gc = _purged_except_on("n3")
+    cluster = gc.cluster
     ended: list[object] = []
-    cluster.nodes["n1"].anti_entropy.sync(cutter.keyspace, cutter.group, NodeId("n3"), ended.append)
+    cluster.nodes["n1"].anti_entropy.sync(gc.keyspace, gc.group, NodeId("n3"), ended.append)
     cluster.pass_ms(500)
     assert len(ended) == 1
     assert (
-        cluster.nodes["n3"].context.store.gc_watermarks.watermark(cutter.keyspace, cutter.group)
-        == CUT
+        cluster.nodes["n3"].context.store.gc_watermarks.watermark(gc.keyspace, gc.group) == CUTOFF
     )
     assert cluster.rows(b"k") == {}
 
 
-def _collected_but_for(node: str) -> Cutter:
-    """Return a cluster in which one node alone has not dropped a tombstone."""
-    cutter = Cutter(old_cluster())
+def _purged_except_on(node: str) -> GCDriver:
+    """Return a driver for a cluster in which only `node` has not purged a tombstone."""
+    gc = GCDriver(gc_cluster())
     for replica in ("n1", "n2", "n3"):
-        cutter.save(replica, make_record(b"k", None, 0, T_OLD, 9))
-    cutter.collect(*(replica for replica in ("n1", "n2", "n3") if replica != node))
-    assert list(cutter.cluster.rows(b"k")) == [node]
-    return cutter
+        gc.write(replica, make_record(b"k", None, 0, T_OLD, 9))
+    gc.run_gc(*(replica for replica in ("n1", "n2", "n3") if replica != node))
+    assert list(gc.cluster.rows(b"k")) == [node]
+    return gc
 
 
-def test_a_group_that_is_given_away_before_its_sweep_ends_is_forgotten() -> None:
-    cutter = Cutter(old_cluster())
-    cutter.save("n1", make_record(b"k", None, 0, T_OLD, 9))
-    cutter.fence("n1")
-    cutter.raise_floor("n1")
-    cuts = cutter.cluster.nodes["n1"].context.store.gc_watermarks
-    cuts.remove_group(cutter.keyspace, cutter.group)
-    cutter.cluster.pass_ms(1_000)
-    assert cuts.watermark(cutter.keyspace, cutter.group) == 0
+def test_a_group_handed_off_during_its_purge_loses_its_watermark() -> None:
+    gc = GCDriver(gc_cluster())
+    gc.write("n1", make_record(b"k", None, 0, T_OLD, 9))
+    gc.raise_fence("n1")
+    gc.raise_watermark("n1")
+    gc_watermarks = gc.cluster.nodes["n1"].context.store.gc_watermarks
+    gc_watermarks.remove_group(gc.keyspace, gc.group)
+    gc.cluster.pass_ms(1_000)
+    assert gc_watermarks.watermark(gc.keyspace, gc.group) == 0
 
 
-def test_many_groups_of_a_dropped_keyspace_may_wait() -> None:
+def test_many_queued_groups_of_a_dropped_keyspace_are_skipped() -> None:
     cluster = warm_cluster(config={"gc_pause_ms": 10})
-    dropping = Purger(cluster.nodes["n1"].context)
+    purger = Purger(cluster.nodes["n1"].context)
     for group in range(2_000):
-        dropping.on_watermark_raised(99, group)
-    dropping.on_watermark_raised(cluster.keyspace_id, 0)
+        purger.on_watermark_raised(99, group)
+    purger.on_watermark_raised(cluster.keyspace_id, 0)
     cluster.sent.clear()
     cluster.pass_ms(100)
-    assert [ask.message.groups for _, ask in cluster.sent if isinstance(ask.message, ScanRecords)]
+    assert [
+        request.message.groups
+        for _, request in cluster.sent
+        if isinstance(request.message, ScanRecords)
+    ]

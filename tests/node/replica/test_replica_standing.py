@@ -1,4 +1,4 @@
-"""Old values stay readable while replicas of a group that was collected come, go and merge."""
+"""Tests that values older than the GC watermark stay readable while replicas change."""
 
 import pytest
 
@@ -23,11 +23,11 @@ def placement(cluster: Cluster) -> Placement:
     return cluster.nodes["n1"].context.topology.by_name["default"]
 
 
-def collected(**config: object) -> Cluster:
-    """Return a cluster whose keys are older than its floors, after which n3 died."""
+def cluster_replacing_n3(**config: object) -> Cluster:
+    """Return a cluster whose keys are older than its watermarks, and in which n4 replaces n3."""
     config = {"gc_grace_ms": 20_000, "stamp_age_ms_max": 10_000_000, "cache_bytes_max": 0} | config
     cluster = warm_cluster(config=config, groups=GROUPS)
-    old, cut = make_timestamp(START.wall_ms - 100_000), make_timestamp(START.wall_ms - 50_000)
+    old, cutoff = make_timestamp(START.wall_ms - 100_000), make_timestamp(START.wall_ms - 50_000)
     records = [make_record(key, b"v", 0, old, 9) for key in KEYS]
     keyspace, epoch = placement(cluster).keyspace_id, placement(cluster).epoch
     for node in cluster.nodes:
@@ -36,8 +36,8 @@ def collected(**config: object) -> Cluster:
         )
     for kind in (GCFenceRequest, GCWatermarkRequest):
         for node in cluster.nodes:
-            (reply,) = cluster.request(kind(keyspace, epoch, list(range(GROUPS)), cut), node)
-            assert all(reply.accepted)
+            (response,) = cluster.request(kind(keyspace, epoch, list(range(GROUPS)), cutoff), node)
+            assert all(response.accepted)
     cluster.pass_ms(500)
     cluster.unreachable.add("n3")
     cluster.pass_ms(6_000)
@@ -46,7 +46,7 @@ def collected(**config: object) -> Cluster:
     return cluster
 
 
-def refused(cluster: Cluster) -> list[str]:
+def read_errors(cluster: Cluster) -> list[str]:
     return [
         part.failure.reason
         for part in cluster.request(GetRequest("default", KEYS), "n1")
@@ -55,18 +55,22 @@ def refused(cluster: Cluster) -> list[str]:
 
 
 def test_every_key_can_be_read_while_a_dead_node_is_replaced() -> None:
-    """The read brings it to the newcomer, which stands under no floor yet."""
-    cluster = collected(repair_pause_ms=10)
+    """Read repair copies the keys to the new replica, which reports no watermark yet."""
+    cluster = cluster_replacing_n3(repair_pause_ms=10)
     while cluster.nodes["n1"].layout.change is not None:
-        assert refused(cluster) == []
+        assert read_errors(cluster) == []
         cluster.pass_ms(100)
-    assert refused(cluster) == []
+    assert read_errors(cluster) == []
 
 
 @pytest.mark.parametrize("after_ms", [0, 3_000])
-def test_what_only_one_replica_is_left_with_is_read_and_copied_after_a_loss(after_ms: int) -> None:
-    cluster = collected(repair_pause_ms=250, repair_page_rows=2, recover_after_ms=0, repair=True)
-    cluster.pass_ms(after_ms)  # n4 has begun to copy
+def test_rows_left_on_one_replica_are_readable_and_copied_after_an_unsafe_recovery(
+    after_ms: int,
+) -> None:
+    cluster = cluster_replacing_n3(
+        repair_pause_ms=250, repair_page_rows=2, recover_after_ms=0, repair=True
+    )
+    cluster.pass_ms(after_ms)  # n4 has started to stream.
     found = plan_unsafe_recovery(
         cluster.nodes["n1"].layout, [NodeId("n2"), NodeId("n3")], 777, KeyspaceId(888)
     )
@@ -78,14 +82,14 @@ def test_what_only_one_replica_is_left_with_is_read_and_copied_after_a_loss(afte
     for node in ("n1", "n4"):
         disk = cluster.disks[node]
         stored = DirectoryState(NodeId(node), 1, found.layout, dict(disk.metadata))
-        for name, fact in metadata_changes(stored, found).items():
+        for name, encoded in metadata_changes(stored, found).items():
             disk.metadata.pop(name, None)
-            if fact is not None:
-                disk.metadata[name] = fact
+            if encoded is not None:
+                disk.metadata[name] = encoded
     cluster.nodes = {node: cluster.start(node, starts=2) for node in ("n1", "n4")}
     cluster.run()
     cluster.pass_ms(10_000)
-    assert refused(cluster) == []
+    assert read_errors(cluster) == []
     cluster.pass_ms(20_000)
     assert cluster.nodes["n1"].layout.change is None
     assert all(len(cluster.rows(key)) == 2 for key in KEYS)

@@ -10,7 +10,7 @@ from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.state.throttle import BackgroundThrottle, SerialQueue
 from tests.support.cluster import Cluster, row_of
-from tests.support.repair import give, keys_of, keyspace_of, stamped
+from tests.support.repair import keys_of, keyspace_of, timestamp_at, write_to
 
 GROUP = 5
 
@@ -40,7 +40,7 @@ def session_ms(*, requests: int) -> int:
     """Return the pause after the last page of a repair session that waited 100 ms for its peer."""
     cluster = Cluster(2, replicas=2, config={"cache_bytes_max": 0, "repair_duty_cycle_percent": 20})
     (key,) = keys_of(cluster, GROUP, 1)
-    give(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
+    write_to(cluster, "n2", make_record(key, b"v", 0, timestamp_at(0), 1))
     ended: list[object] = []
     cluster.hold("n2", ReplicaReadRequest)
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), ended.append)
@@ -65,7 +65,7 @@ def test_a_corrupt_row_that_only_anti_entropy_has_read_is_repaired() -> None:
     cluster = Cluster(config={"repair": True, "corruption_repair_delay_ms": 1_000})
     (key,) = keys_of(cluster, GROUP, 1)
     for node in ("n2", "n3"):
-        give(cluster, node, make_record(key, b"v", 0, stamped(0), 1))
+        write_to(cluster, node, make_record(key, b"v", 0, timestamp_at(0), 1))
     cached = cluster.get(key, "n2")
     cluster.corrupt_row("n2", key)
     cluster.nodes["n2"].context.store.cache.apply_write(keyspace_of(cluster), key, cached)
@@ -78,7 +78,7 @@ def test_a_corrupt_row_that_only_anti_entropy_has_read_is_repaired() -> None:
 def test_repair_reads_do_not_fill_the_cache() -> None:
     cluster = Cluster(2, replicas=2)
     (key,) = keys_of(cluster, GROUP, 1)
-    give(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
+    write_to(cluster, "n2", make_record(key, b"v", 0, timestamp_at(0), 1))
     cluster.restart("n2")
     cache = cluster.nodes["n2"].context.store.cache
     keyspace = cluster.layout.keyspaces[0]

@@ -12,7 +12,7 @@ from dynakv.node.messages.repair import KeyDigestsRequest, MerkleCompareRequest
 from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.messages.topology import PushLayoutRequest
 from tests.support.cluster import Cluster, put_response_of, warm_cluster
-from tests.support.repair import give, keys_of, record
+from tests.support.repair import keys_of, record, write_to
 
 NEW = Member(NodeId("n4"), "127.0.0.1:4")
 
@@ -138,7 +138,7 @@ def test_a_full_disk_does_not_keep_a_new_node_from_streaming() -> None:
 def test_a_replica_with_a_full_disk_still_counts_as_merged(values: list[bytes | None]) -> None:
     cluster = warm_cluster(config={"repair_pause_ms": 0})
     keys = keys_of(cluster, 0, len(values))
-    give(cluster, "n1", *map(record, keys, values))
+    write_to(cluster, "n1", *map(record, keys, values))
     cluster.nodes["n2"].set_disk_usage(DiskUsage.ALMOST_FULL)
     simulate_unsafe_recovery(cluster)
     cluster.pass_ms(5_000)
