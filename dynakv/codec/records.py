@@ -1,8 +1,7 @@
-"""Records as columns: between a list of them and the parallel fields of a `Records` message.
+"""Conversion between a list of records and the parallel columns of a `Records` message.
 
-One submessage per record costs several times as much. Columns that say nothing are left out:
-expiries where no record has one, expiry stamps where they equal the value's. Part of the codec
-(`codec/frame.py`), which says what may be trusted.
+Columns are several times faster than one submessage per record. The expiries are omitted if no
+record has one, and the stamps of the expiries are omitted if they equal those of the values.
 """
 
 from collections.abc import Iterable, Sequence
@@ -17,7 +16,10 @@ from dynakv.v1 import node_internal_pb2 as pb
 
 
 def fill_records(columns: pb.Records, records: Sequence[Record | None]) -> None:
-    """Write records, None where absent, into their columns. About 0.2 us each."""
+    """Write a list of records into columns. None stands for a key that has no record.
+
+    This takes about 0.2 us per record.
+    """
     present = list(filter(None, records))
     if len(present) < len(records):
         columns.absent.extend([i for i, record in enumerate(records) if record is None])
@@ -42,14 +44,20 @@ def fill_records(columns: pb.Records, records: Sequence[Record | None]) -> None:
 
 
 def decode_present_records(columns: pb.Records) -> list[Record]:
-    """Return records of which none may be absent. Raises PeerError."""
+    """Decode a list of records in which no entry may be absent, or raise `PeerError`."""
     if columns.absent:
-        raise PeerError(f"a peer sent {len(columns.absent)} absent records where none may be")
+        raise PeerError(
+            f"a peer sent {len(columns.absent)} absent records in a list that allows none"
+        )
     return cast("list[Record]", decode_records(columns))
 
 
 def decode_records(columns: pb.Records) -> list[Record | None]:
-    """Return the records, None where absent. Raises PeerError where columns do not fit."""
+    """Decode a list of records, with None for each absent entry.
+
+    Raises:
+        PeerError: The columns differ in length, or an index is out of range.
+    """
     keys: list[bytes] = columns.keys[:]
     values: list[bytes | None] = columns.values[:]  # type: ignore[assignment]
     times: list[int] = columns.value_times[:]
@@ -66,11 +74,11 @@ def decode_records(columns: pb.Records) -> list[Record | None]:
         *(len(expiries) or count, len(expiry_times), len(expiry_writers)),
     )
     if lengths.count(count) != len(lengths):
-        raise PeerError(f"a peer sent columns of {lengths} entries for {count} keys")
-    for place in columns.tombstones:
-        if place >= count:
-            raise PeerError(f"a peer names tombstone {place} of {count} records")
-        values[place] = None
+        raise PeerError(f"a peer sent record columns of the lengths {lengths} for {count} keys")
+    for position in columns.tombstones:
+        if position >= count:
+            raise PeerError(f"a peer sent the tombstone index {position} for {count} records")
+        values[position] = None
     records: list[Record | None] = list(
         map(
             Record,
@@ -82,25 +90,29 @@ def decode_records(columns: pb.Records) -> list[Record | None]:
 
 
 def _with_absent(records: list[Record | None], absent: Iterable[int]) -> list[Record | None]:
-    whole: list[Record | None] = []
+    """Insert None into a list of records at the ascending positions in `absent`."""
+    merged: list[Record | None] = []
     start = 0
-    for place in absent:
-        end = start + place - len(whole)
+    for position in absent:
+        end = start + position - len(merged)
         if not start <= end <= len(records):
-            raise PeerError(f"a peer names absent entry {place} beside {len(records)} records")
-        whole += records[start:end]
-        whole.append(None)
+            raise PeerError(
+                f"a peer sent the invalid absent index {position} for {len(records)} records"
+            )
+        merged += records[start:end]
+        merged.append(None)
         start = end
-    return whole + records[start:]
+    return merged + records[start:]
 
 
-def decode_watermarks(floors: Sequence[int], count: int) -> list[int] | None:
-    """Return the column of floors beside `count` records, None where it was left out.
+def decode_watermarks(watermarks: Sequence[int], count: int) -> list[int] | None:
+    """Return one GC watermark for each of `count` records, or None if the column was omitted.
 
-    Raises PeerError where it does not fit.
+    Raises:
+        PeerError: The column has another length.
     """
-    if not floors:
+    if not watermarks:
         return None
-    if len(floors) != count:
-        raise PeerError(f"a peer sent {len(floors)} floors for {count} records")
-    return list(floors)
+    if len(watermarks) != count:
+        raise PeerError(f"a peer sent {len(watermarks)} GC watermarks for {count} records")
+    return list(watermarks)

@@ -1,1 +1,14 @@
-"""Connections between nodes."""
+"""The network connections between nodes.
+
+Start with `peers.py`, which sends the node's requests and delivers the responses. The receiving
+side is in `api/grpc/node_internal.py`.
+
+* `connection.py` runs one Exchange stream on a socket.
+* `http2.py` implements the small part of HTTP/2 and gRPC that such a stream needs.
+* `listener.py` accepts connections on the peer port.
+* `resolver.py` resolves host names.
+* `join_client.py` makes the calls of a node that is joining a cluster or has changed its address.
+
+This package may import `dynakv.codec`, `dynakv.interfaces`, `dynakv.v1` and the types of
+`dynakv.node` and `dynakv.core`.
+"""

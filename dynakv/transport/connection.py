@@ -1,9 +1,7 @@
-"""Tasks that run beside a stream.
+"""A TCP connection that carries one Exchange stream between two nodes.
 
-A connection that carries one Exchange between two nodes: `http2.Http2Stream` on a socket.
-
-Everything happens in the callbacks of the event loop: no task, no future, no queue between a
-message and its socket. A connection on which nothing was heard for too long is given up.
+It runs an `Http2Stream` entirely in event loop callbacks, so there is no task, future or queue
+between a message and its socket. A connection that receives nothing for too long is closed.
 """
 
 import asyncio
@@ -16,9 +14,10 @@ from dynakv.transport import http2
 
 
 def start_task(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """Run `work` as a task; what it raises reaches the loop's exception handler at once.
+    """Run a coroutine as a task, and report its exception to the event loop as soon as it fails.
 
-    Asyncio alone reports it when the task is collected, which for a stream's writer may be never.
+    By default asyncio reports it when the task is garbage collected, which may never happen for a
+    stream's writer.
     """
     task = asyncio.get_running_loop().create_task(work)
     task.add_done_callback(_reraise)
@@ -34,23 +33,24 @@ SILENCE_MS_MAX: Final = limits.transport.KEEPALIVE_MS + limits.transport.KEEPALI
 
 
 class ConnectionHandler(Protocol):
-    """Whoever sends and gets the messages of a wire."""
+    """The callbacks through which a `PeerConnection` delivers messages and requests more output."""
 
     def take(self, message: bytes) -> None:
-        """Take a message. Raises PeerError where it breaks the protocol: that ends the wire."""
+        """Handle a received message. Raising `PeerError` closes the connection."""
 
     def writable(self) -> None:
-        """Send: the connection is made, or `full` is no longer in the way."""
+        """Send pending messages. This is called on connecting, and when the connection has drained."""
 
 
 class PeerConnection(asyncio.Protocol):
-    """One end of an Exchange.
+    """One end of an Exchange stream, as an asyncio protocol.
 
-    `ended` is done when the connection is closed, with what the peer did wrong, if it did.
+    The future `ended` completes when the connection closes. Its result is the peer's protocol
+    violation, or None if there was none.
     """
 
     def __init__(self, handler: ConnectionHandler, opening: bytes) -> None:
-        """Belong to `handler`; `opening` is what this side sends first."""
+        """Create an unconnected protocol. It sends the bytes of `opening` once it is connected."""
         self._handler = handler
         self._opening = opening
         self.ended: asyncio.Future[PeerError | None] = asyncio.get_running_loop().create_future()
@@ -60,23 +60,23 @@ class PeerConnection(asyncio.Protocol):
         self._was_full = False
         self._error: PeerError | None = None
         self._reading = True
-        self._received_data = True  # since the last look
+        self._received_data = True  # Reset by every keepalive check.
         self._silent_ms = 0
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def full(self) -> bool:
-        """Whether the peer has to read before more should be sent."""
+        """True if the handler should stop writing until `writable` is called."""
         self._was_full = self._write_paused or self._stream.blocked or self._transport is None
         return self._was_full
 
     def write(self, message: bytes) -> None:
-        """Send a message."""
+        """Send one gRPC message, or queue it if the peer's flow-control window is used up."""
         self._stream.write(message)
         self._flush()
 
     def set_reading(self, *, on: bool) -> None:
-        """Read on, or not, so that the peer cannot send without end."""
+        """Resume or pause reading from the socket. Pausing applies backpressure to the peer."""
         self._reading = on
         if self._transport is not None and not self._transport.is_closing():
             if on:
@@ -85,14 +85,14 @@ class PeerConnection(asyncio.Protocol):
                 self._transport.pause_reading()
 
     def abort(self) -> None:
-        """End at once."""
+        """Close the connection immediately and discard unsent data."""
         if self._transport is not None:
             self._transport.abort()
 
     # --- asyncio.Protocol --------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin."""
+        """Send the opening bytes and start the keepalive timer."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(limits.transport.FRAME_BYTES_MAX)
         self._transport.write(self._opening)
@@ -100,7 +100,7 @@ class PeerConnection(asyncio.Protocol):
         self._handler.writable()
 
     def data_received(self, data: bytes) -> None:
-        """Hand on what is complete."""
+        """Pass each complete message to the handler, and close the connection on a protocol error."""
         self._received_data = True
         try:
             for message in self._stream.receive(data):
@@ -116,17 +116,17 @@ class PeerConnection(asyncio.Protocol):
             self._handler.writable()
 
     def pause_writing(self) -> None:
-        """Take note that the peer reads slower than this side writes."""
+        """Record that the socket's write buffer is full."""
         self._write_paused = True
 
     def resume_writing(self) -> None:
-        """Go on."""
+        """Record that the socket's write buffer has drained, and notify a waiting handler."""
         self._write_paused = False
         if self._was_full and not self.full:
             self._handler.writable()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End."""
+        """Stop the keepalive timer and complete `ended`."""
         del exc
         self._transport = None
         if self._timer is not None:
@@ -140,10 +140,10 @@ class PeerConnection(asyncio.Protocol):
             self._transport.write(out)
 
     def check_keepalive(self) -> None:
-        """Ask for a sign of life after a while without one, and give up after a longer one.
+        """Ping a peer that has been silent, and close the connection if it stays silent too long.
 
-        Whoever takes long to send a message hears from this side meanwhile: its own question waits
-        behind the message.
+        A peer that is in the middle of sending a large message is pinged too. Its own pings are
+        queued behind that message, so it would otherwise receive nothing and close the connection.
         """
         quiet = self._reading and not self._received_data
         self._silent_ms = self._silent_ms + limits.transport.KEEPALIVE_MS if quiet else 0

@@ -1,14 +1,13 @@
-"""One gRPC call as bytes: the little of HTTP/2 that a connection with a single stream needs.
+"""The subset of HTTP/2 (RFC 9113) and gRPC that a connection with a single stream needs.
 
-Nodes exchange frames over gRPC (RFC 9113 below it; "gRPC over HTTP2" in grpc/doc). With the library
-a frame takes four threads and a dozen wake-ups on its way, about 100 us of CPU a pair, more than a
-hundred keys cost. But all that is on the wire of a call that never ends is its messages behind 14
-bytes each. So the links between nodes write and read that themselves, and stay ordinary gRPC: the
-caller's side works with any server of the service. The serving side understands only callers that
-begin with OPENING; others are for the library (`transport/listener.py`).
+With the gRPC library, a frame passes through four threads, and a request with its response costs
+about 100 us of CPU, which is more than processing a hundred keys. An open gRPC stream is only a
+sequence of messages with a 14-byte prefix each ("gRPC over HTTP2" in grpc/doc), so nodes read and
+write it themselves. The calling side works with any gRPC server. The serving side understands only
+callers that start with `CLIENT_OPENING`, and `transport/listener.py` passes all others to the
+library.
 
-Headers are never decoded: the response's say nothing that the end of the stream does not. No
-sockets, no clock, no loop here: bytes in, messages out.
+Headers are never decoded, because only the end of the stream matters. This module does no I/O.
 """
 
 from collections import deque
@@ -19,18 +18,18 @@ from dynakv import limits
 from dynakv.errors import PeerError
 
 _HEAD: Final = Layout(">IBI")  # length << 8 | type; flags; stream
-_MESSAGE: Final = Layout(">BI")  # compressed; length
-_BOTH: Final = Layout(">IBIBI")  # of a message that fits into one frame
+_MESSAGE: Final = Layout(">BI")  # The gRPC message prefix: compression flag, length.
+_BOTH: Final = Layout(">IBIBI")  # Both prefixes, for a message that fits in one frame.
 _SETTING: Final = Layout(">HI")
 _DATA, _HEADERS, _RESET, _SETTINGS, _PING, _WINDOW = 0, 1, 3, 4, 6, 8
 _END, _ACK, _PADDED, _END_HEADERS = 1, 1, 8, 4
-_STREAM: Final = 1  # the only one
-_INITIAL_WINDOW, _FRAME_MAX, _SIGNATURE = 4, 5, 0xDB17  # settings; unknown ones are ignored
+_STREAM: Final = 1  # The ID of the only stream.
+_INITIAL_WINDOW, _FRAME_MAX, _SIGNATURE = 4, 5, 0xDB17  # Setting IDs. HTTP/2 ignores unknown ones.
 
-WINDOW_BYTES: Final = (1 << 31) - 1  # the most there is: what is read, TCP decides
+WINDOW_BYTES: Final = (1 << 31) - 1  # The maximum, which leaves flow control to TCP.
 DEFAULT_WINDOW_BYTES: Final = 65_535
 DEFAULT_FRAME_BYTES: Final = 16_384
-FRAME_BYTES: Final = 1 << 20  # what this side takes in one frame
+FRAME_BYTES: Final = 1 << 20  # The largest HTTP/2 frame that this side accepts.
 
 
 def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
@@ -38,12 +37,13 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 def _text(text: bytes) -> bytes:
-    """Return a short string as HPACK writes it without Huffman's code (RFC 7541, section 5.2)."""
+    """Encode a short string as an HPACK literal without Huffman coding (RFC 7541, section 5.2)."""
     assert len(text) < 0x7F
     return bytes([len(text)]) + text
 
 
-# Settings and window of both sides. The unknown setting tells OPENING from what libraries send.
+# The initial settings and window of both sides. The nonstandard setting `_SIGNATURE` distinguishes
+# `CLIENT_OPENING` from the first bytes of a gRPC library.
 _SETUP: Final = _frame(
     _SETTINGS,
     0,
@@ -72,14 +72,14 @@ CLIENT_OPENING: Final = (
         + _text(b"trailers"),
     )
 )
-"""What a caller sends first."""
+"""The first bytes that the calling side sends: the preface, settings and request headers."""
 
 SERVER_OPENING: Final = _SETUP + _frame(_HEADERS, _END_HEADERS, _STREAM, b"\x88" + _CONTENT_TYPE)
-"""What a server sends first: 200, and no end."""
+"""The first bytes that the serving side sends: its settings and a status 200 header."""
 
 
 class Http2Stream:
-    """One side of a call. `ended`: the other side will send nothing more."""
+    """One side of a gRPC stream. `ended` becomes True when the other side has closed it."""
 
     __slots__ = (
         "_connection_window",
@@ -95,28 +95,28 @@ class Http2Stream:
     )
 
     def __init__(self) -> None:
-        """Begin with what HTTP/2 supposes before any settings came."""
+        """Start with the HTTP/2 defaults, which apply until the peer's settings arrive."""
         self.ended = False
-        self._in = bytearray()  # less than a frame
-        self._partial = bytearray()  # of a message
-        self._received = 0  # bytes of messages that the other side has no credit for yet
+        self._in = bytearray()  # An incomplete HTTP/2 frame.
+        self._partial = bytearray()  # An incomplete gRPC message.
+        self._received = 0  # Bytes received since the last window update that this side sent.
         self._out: list[bytes | memoryview] = []
-        self._unsent: deque[memoryview] = deque()  # for want of room
+        self._unsent: deque[memoryview] = deque()  # Data that is waiting for flow-control credit.
         self._initial_window = self._stream_window = self._connection_window = DEFAULT_WINDOW_BYTES
         self._frame_max = DEFAULT_FRAME_BYTES
 
     @property
     def blocked(self) -> bool:
-        """Whether something waits until the other side has room."""
+        """True if output is waiting for the peer to extend its flow-control window."""
         return bool(self._unsent)
 
     @property
     def receiving(self) -> bool:
-        """Whether a message is half here: its sender may hear nothing else from this side."""
+        """True if a frame or a message has been received only in part."""
         return bool(self._in or self._partial)
 
     def write(self, message: bytes) -> None:
-        """Add a message to what is to be sent."""
+        """Append a gRPC message to the output."""
         size = len(message) + _MESSAGE.size
         if not self._unsent and size <= min(
             self._frame_max, self._stream_window, self._connection_window
@@ -130,18 +130,18 @@ class Http2Stream:
         self._send()
 
     def ping(self) -> None:
-        """Ask for a sign of life."""
+        """Append an HTTP/2 PING frame to the output."""
         self._out.append(_frame(_PING, 0, 0, bytes(8)))
 
     def take_output(self) -> bytes:
-        """Return what is to be sent now; it counts as sent."""
+        """Remove and return the bytes that are ready to be written to the socket."""
         if not self._out:
             return b""
         out, self._out = self._out, []
         return b"".join(out)
 
     def receive(self, chunk: bytes) -> list[bytes]:
-        """Return the messages that these bytes complete. Raises PeerError."""
+        """Consume received bytes and return the messages they complete, or raise `PeerError`."""
         messages: list[bytes] = []
         if self._in:
             self._in += chunk
@@ -151,7 +151,7 @@ class Http2Stream:
         return messages
 
     def _frames(self, chunk: memoryview, messages: list[bytes]) -> int:
-        """Take the frames that are whole, without copying them; return where they end."""
+        """Process the complete frames in a chunk without copying them. Return the bytes consumed."""
         start, size = 0, len(chunk)
         while size - start >= _HEAD.size:
             head, flags, stream = _HEAD.unpack_from(chunk, start)
@@ -178,9 +178,9 @@ class Http2Stream:
         if flags & _PADDED:
             payload = payload[1 : len(payload) - payload[0]]
         self.ended = self.ended or bool(flags & _END)
-        whole = not self._partial and len(payload) >= _MESSAGE.size
-        if whole and _length(payload) == len(payload) - _MESSAGE.size:
-            messages.append(bytes(payload[_MESSAGE.size :]))  # what nearly every frame is
+        at_message_start = not self._partial and len(payload) >= _MESSAGE.size
+        if at_message_start and _length(payload) == len(payload) - _MESSAGE.size:
+            messages.append(bytes(payload[_MESSAGE.size :]))  # The common case: one whole message.
             return
         partial = self._partial
         partial += payload
@@ -194,7 +194,7 @@ class Http2Stream:
         del partial[:start]
 
     def _control(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        """Take a frame that is no message; unknown kinds are to be ignored."""
+        """Process a frame other than DATA. HTTP/2 requires unknown frame types to be ignored."""
         if kind == _SETTINGS and not flags & _ACK:
             if len(payload) % _SETTING.size:
                 raise PeerError(f"a peer sent HTTP/2 settings of {len(payload)} bytes")
@@ -219,7 +219,7 @@ class Http2Stream:
             self.ended = True
 
     def _send(self) -> None:
-        """Send of what waits as much as there is room for."""
+        """Move as much waiting data to the output as the flow-control windows allow."""
         unsent = self._unsent
         while unsent:
             rest = unsent[0]
@@ -237,7 +237,7 @@ class Http2Stream:
 
 
 def _length(data: memoryview | bytearray, start: int = 0) -> int:
-    """Return how long the message is whose head begins at `start`. Raises PeerError."""
+    """Return the length of the gRPC message whose prefix is at `start`, or raise `PeerError`."""
     compressed, length = _MESSAGE.unpack_from(data, start)
     if compressed or length > limits.transport.MESSAGE_BYTES_MAX:
         raise PeerError(f"a peer sent a message of {length} bytes, compressed: {compressed}")

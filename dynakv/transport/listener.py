@@ -1,8 +1,8 @@
-"""The port for peers: tells nodes, whose connections it serves itself, from all other callers.
+"""The listener on the peer port, which separates other DynaKV nodes from ordinary gRPC callers.
 
-What a connection begins with decides (`http2.CLIENT_OPENING`). Whoever speaks gRPC in another way,
-be it `grpcurl` or a client of the service's other methods, is connected through to a server of the
-gRPC library that listens on loopback only.
+A connection that starts with `CLIENT_OPENING` comes from a node and is served directly. Any other
+connection, such as one from `grpcurl` or a call of a unary method, is proxied to a gRPC library
+server that listens only on loopback.
 """
 
 import asyncio
@@ -19,18 +19,19 @@ LOOPBACK: Final = "127.0.0.1"
 
 
 def listen_error(address: str, callers: str) -> UsageError:
-    """Return what to say where an address cannot be bound for `callers`, peers or clients."""
+    """Return the error for an address that cannot be bound. `callers` is "peers" or "clients"."""
     return UsageError(
-        f"cannot listen on {address} for {callers}: another process uses the port, or the "
-        f"address is none of this machine; choose another with --listen-{callers.removesuffix('s')}"
+        f"cannot listen on {address} for {callers}: another process uses the port, or the address "
+        "does not belong to this machine. Choose another one with "
+        f"--listen-{callers.removesuffix('s')}."
     )
 
 
 class PeerListener:
-    """Listens; `port` is the one that was bound."""
+    """The listening socket of the peer port. After `listen`, `port` is the bound port."""
 
     def __init__(self, accept: Callable[[], PeerConnection], grpc_port: int) -> None:
-        """Give peers a wire from `accept`, and connect others through to `grpc_port`."""
+        """Serve nodes with protocols from `accept`, and proxy other callers to `grpc_port`."""
         self.accept = accept
         self.grpc_port = grpc_port
         self.port = 0
@@ -38,7 +39,7 @@ class PeerListener:
         self._server: asyncio.Server | None = None
 
     async def listen(self, address: str) -> None:
-        """Listen on `address` (host:port). Raises UsageError where it cannot be bound."""
+        """Start listening on a host:port, or raise `UsageError` if it cannot be bound."""
         host, port = parse_address(address)
         loop = asyncio.get_running_loop()
         try:
@@ -48,7 +49,7 @@ class PeerListener:
         self.port = self._server.sockets[0].getsockname()[1]
 
     async def stop(self) -> None:
-        """End all connections and listen no more."""
+        """Stop listening and close all connections."""
         if self._server is not None:
             self._server.close()
         for transport in list(self.transports):
@@ -56,7 +57,7 @@ class PeerListener:
 
 
 class _IncomingConnection(asyncio.Protocol):
-    """A connection until it is known who it is, and after that one that is connected through."""
+    """An accepted connection that is not classified yet, or that is proxied to the gRPC server."""
 
     def __init__(self, listener: PeerListener) -> None:
         self._listener = listener
@@ -78,13 +79,13 @@ class _IncomingConnection(asyncio.Protocol):
         self._first_bytes += data
         if self._first_bytes.startswith(CLIENT_OPENING):
             self._cancel_opening_timer()
-            wire = self._listener.accept()
-            wire.ended.add_done_callback(
+            connection = self._listener.accept()
+            connection.ended.add_done_callback(
                 lambda _: self._listener.transports.discard(self._transport)
             )
-            self._transport.set_protocol(wire)
-            wire.connection_made(self._transport)
-            wire.data_received(self._first_bytes[len(PREFACE) :])
+            self._transport.set_protocol(connection)
+            connection.connection_made(self._transport)
+            connection.data_received(self._first_bytes[len(PREFACE) :])
         elif not CLIENT_OPENING.startswith(self._first_bytes):
             self._cancel_opening_timer()
             self._proxy = _ProxyConnection(self._transport)
@@ -92,7 +93,7 @@ class _IncomingConnection(asyncio.Protocol):
             self._proxy.connect(self._listener.grpc_port)
 
     def eof_received(self) -> None:
-        """Close both ends: HTTP/2 has no use for half a connection."""
+        """Let asyncio close the connection, because HTTP/2 does not use half-closed sockets."""
 
     def pause_writing(self) -> None:
         if self._proxy is not None:
@@ -116,12 +117,12 @@ class _IncomingConnection(asyncio.Protocol):
 
 
 class _ProxyConnection(asyncio.Protocol):
-    """The connection to the library's server on behalf of a visitor."""
+    """The connection to the local gRPC server that relays the bytes of one caller."""
 
     def __init__(self, caller: asyncio.Transport) -> None:
         self._caller = caller
         self._transport: asyncio.Transport | None = None
-        self._early: list[bytes] = []  # came before there was a connection
+        self._early: list[bytes] = []  # Data that arrived before the connection was established.
         self._connecting: asyncio.Task[None] | None = None
 
     def connect(self, port: int) -> None:
@@ -131,7 +132,7 @@ class _ProxyConnection(asyncio.Protocol):
     async def _connect(self, port: int) -> None:
         try:
             await asyncio.get_running_loop().create_connection(lambda: self, LOOPBACK, port)
-        except OSError:  # it is being stopped
+        except OSError:  # The gRPC server is shutting down.
             self._caller.abort()
 
     def write(self, data: bytes) -> None:

@@ -1,14 +1,15 @@
-"""The links to the peers: asks go out in frames, each ends in exactly one reply.
+"""The sending side of the peer transport. Every request that it takes gets exactly one response.
 
-Every peer has three lanes, each an Exchange stream on a connection of its own: control for
-heartbeats, data for frames up to FRAME_BYTES_MAX, bulk for larger messages. On one connection an
-8 MiB value would delay every heartbeat behind it by more than 100 ms.
+The link to a peer has three lanes, each an Exchange stream on its own TCP connection. The control
+lane carries heartbeats and votes, the data lane carries messages of up to `FRAME_BYTES_MAX`, and
+the bulk lane carries larger ones. On a shared connection, an 8 MiB value would delay the heartbeats
+behind it by more than 100 ms.
 
-Nothing here makes the node wait. An ask is appended to its lane and leaves with all others of the
-turn; one that cannot leave fails at once, and how it failed says what may have happened:
-UNREACHABLE (the link is down) and OVERLOADED (it is too slow) before it was handed to the socket,
-BROKEN after. What is unanswered is bounded per peer, so a slow peer costs a fixed amount of memory
-and is noticed as refusals.
+Sending never blocks the node. A request is appended to its lane and is written together with the
+other requests of the same event loop iteration. A request that was never written to the socket
+fails with UNREACHABLE if the link is down, or with OVERLOADED if the peer is too slow. A request
+that was written and gets no response fails with CONNECTION_LOST, because it may have been executed.
+Outstanding requests are limited per peer, so a slow peer uses a bounded amount of memory.
 """
 
 import asyncio
@@ -39,61 +40,66 @@ from dynakv.transport.resolver import Resolver
 
 
 class TransportMetrics:
-    """What happened on all links together; plain integers for the metrics."""
+    """Counters of events on all of a node's peer links."""
 
     __slots__ = ("frames_sent", "late_responses", "overloaded", "peer_errors", "streams_broken")
 
     def __init__(self) -> None:
-        """Begin at zero."""
+        """Set all counters to zero."""
         self.frames_sent = 0
-        self.late_responses = 0  # came after their ask was given up
-        self.overloaded = 0  # asks refused because too much was unanswered
-        self.peer_errors = 0  # streams ended because the peer broke the protocol
-        self.streams_broken = 0  # open streams that ended otherwise
+        self.late_responses = 0  # Responses to requests that had already timed out.
+        self.overloaded = 0  # Requests that were rejected because too many were outstanding.
+        self.peer_errors = 0  # Streams that were closed because of a protocol violation.
+        self.streams_broken = 0  # Open streams that ended for any other reason.
 
 
 class PeerTransport:
-    """All links of one node. Create and use it in the event loop of the node's driver."""
+    """A node's outgoing links to all of its peers. Use it only in the driver's event loop."""
 
     def __init__(
         self,
-        inbox: PeerHandler,
+        node: PeerHandler,
         addresses: Mapping[str, str],
         *,
         mono_ms: Callable[[], int] = lambda: time.monotonic_ns() // 1_000_000,
     ) -> None:
-        """Begin to connect to each peer: node id -> host:port of its NodeInternal.
+        """Start connecting to the peers.
 
-        `mono_ms` is the clock of the asks' deadlines.
+        Args:
+            node: The node that receives the responses.
+            addresses: The host:port of each peer's NodeInternal service, by node ID.
+            mono_ms: The monotonic clock to which the requests' deadlines refer.
         """
-        self._inbox = inbox
+        self._node = node
         self._loop = asyncio.get_running_loop()
         self.metrics = TransportMetrics()
         self._bodies = _BodyCache()
         self._mono_ms = mono_ms
         self._links: dict[str, _Link] = {}
-        self._unflushed: deque[_Lane] = deque()  # with asks of this turn
-        self._resolvers: dict[str, Resolver] = {}  # by host: a look-up may outlast the link
+        self._unflushed: deque[_Lane] = deque()  # Lanes that have requests to write.
+        # Keyed by host, because a lookup may outlive the link that started it.
+        self._resolvers: dict[str, Resolver] = {}
         self._addresses: dict[str, str] = {}
         self.set_peers(addresses)
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
-        """Link to these peers from now on.
+        """Replace the set of peers, given as a mapping from node ID to host:port.
 
-        The link to one that is no peer any more stays for FAREWELL_MS: it has to hear that.
+        The link to a removed peer stays open for `REMOVED_PEER_GRACE_MS`, so that the peer can
+        learn of its removal.
         """
-        gone = [peer for peer in self._addresses if peer not in addresses]
+        removed = [peer for peer in self._addresses if peer not in addresses]
         for peer, address in addresses.items():
             if self._addresses.get(peer) != address:
                 self._close_link(peer)
                 host, port = parse_address(address)
-                lookup = self._resolvers.setdefault(host, Resolver(host))
-                counters, bodies = self.metrics, self._bodies
+                resolver = self._resolvers.setdefault(host, Resolver(host))
+                metrics, bodies = self.metrics, self._bodies
                 self._links[peer] = _Link(
-                    self._inbox, peer, lookup, port, self._mono_ms, counters, bodies
+                    self._node, peer, resolver, port, self._mono_ms, metrics, bodies
                 )
         self._addresses = dict(addresses)
-        for peer in gone:
+        for peer in removed:
             self._loop.call_later(
                 limits.transport.REMOVED_PEER_GRACE_MS / 1000,
                 self._close_if_removed,
@@ -110,12 +116,18 @@ class PeerTransport:
         if link is not None:
             start_task(link.close())
 
-    def send(self, ask: SendRequest) -> None:
-        """Take an ask to a peer; its one reply comes by `inbox.handle_response`, never from in here."""
-        link = self._links.get(ask.to)
-        match FailureReason.UNREACHABLE if link is None else link.send(ask):
+    def send(self, request: SendRequest) -> None:
+        """Queue a request for a peer.
+
+        Its response or failure is always delivered later through `handle_response`, never during
+        this call.
+        """
+        link = self._links.get(request.to)
+        match FailureReason.UNREACHABLE if link is None else link.send(request):
             case FailureReason() as reason:
-                self._loop.call_soon(self._inbox.handle_response, ask.call_id, PeerFailure(reason))
+                self._loop.call_soon(
+                    self._node.handle_response, request.call_id, PeerFailure(reason)
+                )
             case lane:
                 if not self._unflushed:
                     self._loop.call_soon(self.flush)
@@ -123,17 +135,17 @@ class PeerTransport:
                     self._unflushed.append(lane)
 
     def flush(self) -> None:
-        """Let the asks leave now, not when the loop has been through all its sockets."""
+        """Write the queued requests now, instead of waiting for the next event loop iteration."""
         while self._unflushed:
             self._unflushed.popleft().writable()
 
     async def close(self) -> None:
-        """End all links; what is unanswered fails as if its stream had broken."""
+        """Close all links. Outstanding requests fail as if their connection had broken."""
         await asyncio.gather(*(link.close() for link in self._links.values()))
 
 
 class _BodyCache:
-    """The bytes of the message sent last: a write sends one and the same to all its replicas."""
+    """The encoding of the most recent request, which a write sends unchanged to all its replicas."""
 
     __slots__ = ("_body", "_message")
 
@@ -148,43 +160,44 @@ class _BodyCache:
 
 
 class _Link:
-    """The lanes to one peer and what they may have outstanding together.
+    """The three lanes to one peer, and their shared limit on outstanding requests.
 
-    Invariant: `asks` and `bytes` count what stands in the lanes' `outstanding`.
+    Invariant: `_outstanding` and `_outstanding_bytes` are the number and the total size of the
+    entries in the lanes' `outstanding`.
     """
 
     def __init__(
         self,
-        inbox: PeerHandler,
+        node: PeerHandler,
         node_id: str,
-        lookup: Resolver,
+        resolver: Resolver,
         port: int,
         mono_ms: Callable[[], int],
-        counters: TransportMetrics,
+        metrics: TransportMetrics,
         bodies: _BodyCache,
     ) -> None:
         self._bodies = bodies
-        self.inbox = inbox
+        self.node = node
         self.node_id = node_id
-        self.metrics = counters
+        self.metrics = metrics
         self._mono_ms = mono_ms
-        self._last_call_id = 0  # numbers given to asks on the wire
+        self._last_call_id = 0  # Call IDs on the wire are assigned per link.
         self._outstanding = 0
         self._outstanding_bytes = 0
         self._deadline_timer: asyncio.TimerHandle | None = None
-        self.resolver = lookup
+        self.resolver = resolver
         self.port = port
         self._control = _Lane(self)
         self._data = _Lane(self)
         self._bulk = _Lane(self)
 
-    def send(self, ask: SendRequest) -> "_Lane | FailureReason":
-        """Append an ask to its lane and return that, or why not."""
-        timeout_ms = ask.deadline_ms - self._mono_ms()
-        message = ask.message
+    def send(self, request: SendRequest) -> "_Lane | FailureReason":
+        """Append a request to its lane and return the lane, or return the reason for rejecting it."""
+        timeout_ms = request.deadline_ms - self._mono_ms()
+        message = request.message
         assert isinstance(message, PeerRequest)
         lane = self._control if _is_control(message) else self._data
-        # A peer counts as up by its heartbeats: none before everything else can reach it, too.
+        # Heartbeats mark a peer as up, so they must not succeed until all lanes are open.
         is_open = self._control.is_open and self._data.is_open and self._bulk.is_open
         if not is_open:
             return FailureReason.UNREACHABLE
@@ -196,31 +209,33 @@ class _Link:
         if size > limits.transport.FRAME_BYTES_MAX:
             lane = self._bulk
         if lane is self._control:
-            size = 0  # a busy peer is not a dead one: heartbeats neither fill nor find it full
+            # Control messages are exempt from the limits, so that a busy peer is not mistaken for a
+            # dead one.
+            size = 0
         elif not self._has_capacity(size):
             self.metrics.overloaded += 1
             return FailureReason.OVERLOADED
         self._outstanding += 1
         self._outstanding_bytes += size
-        lane.append(self._last_call_id, part, ask, size)
+        lane.append(self._last_call_id, part, request, size)
         if self._deadline_timer is None:
             self._schedule_deadline_check()
         return lane
 
     def release(self, size: int) -> None:
-        """Take note that an ask of this size is no longer outstanding."""
+        """Record that a request of the given size is no longer outstanding."""
         self._outstanding -= 1
         self._outstanding_bytes -= size
 
     async def close(self) -> None:
-        """End the lanes."""
+        """Close all three lanes and fail their outstanding requests."""
         await asyncio.gather(*(lane.close() for lane in self._lanes()))
         if self._deadline_timer is not None:
             self._deadline_timer.cancel()
 
     def _has_capacity(self, size: int) -> bool:
-        # The last one may overshoot the bound: else the largest request, which is as large as that,
-        # could never leave while anything else is unanswered.
+        # One request may exceed the byte limit. Otherwise the largest allowed request, which is as
+        # large as the limit, could never be sent while another request is outstanding.
         return (
             size <= limits.transport.PART_BYTES_MAX
             and self._outstanding < limits.transport.OUTSTANDING_REQUESTS_MAX
@@ -237,97 +252,106 @@ class _Link:
         )
 
     def _fail_expired(self) -> None:
-        """Give up asks past their deadline. O(unanswered), every SWEEP_MS while there are any."""
+        """Fail the requests whose deadline has passed.
+
+        This scans all outstanding requests, and runs every `DEADLINE_POLL_MS` while there are any.
+        """
         self._deadline_timer = None
         now_ms = self._mono_ms()
         for lane in self._lanes():
             lane.fail(
-                [call for call, (ask, _) in lane.outstanding.items() if ask.deadline_ms < now_ms]
+                [
+                    call_id
+                    for call_id, (request, _) in lane.outstanding.items()
+                    if request.deadline_ms < now_ms
+                ]
             )
         if self._outstanding and self._deadline_timer is None:
             self._schedule_deadline_check()
 
 
 class _Lane:
-    """One stream to a peer, opened again whenever it breaks; the user of its wire."""
+    """One Exchange stream to a peer, which reconnects with backoff whenever it breaks."""
 
     def __init__(self, link: _Link) -> None:
         self._link = link
         self._loop = asyncio.get_running_loop()
         self._jitter = SystemRandom()
-        self._last_sent_id = 0  # the last number handed to the wire; a lane's numbers rise
+        # The call ID of the last request that was written. A lane writes its requests in ID order.
+        self._last_sent_id = 0
         self._unsent: deque[tuple[int, bytes]] = deque()
-        # unanswered asks with their sizes
+        # The requests that have no response yet and their sizes, by call ID on the wire.
         self.outstanding: dict[int, tuple[SendRequest, int]] = {}
         self.is_open = False
         self._connection = PeerConnection(self, CLIENT_OPENING)
         self._task = start_task(self._run())
 
-    def append(self, wire_call: int, part: bytes, ask: SendRequest, size: int) -> None:
-        """Keep an ask for the next frame; `size` is what it counts for."""
-        self.outstanding[wire_call] = (ask, size)
-        self._unsent.append((wire_call, part))
+    def append(self, call_id: int, part: bytes, request: SendRequest, size: int) -> None:
+        """Queue an encoded request for the next frame. `size` counts towards the link's limit."""
+        self.outstanding[call_id] = (request, size)
+        self._unsent.append((call_id, part))
 
-    def fail(self, wire_calls: list[int]) -> None:
-        """Give asks up and report them: anything may have become of those handed over."""
-        if not wire_calls:
+    def fail(self, call_ids: list[int]) -> None:
+        """Report requests as failed. Those that were already written may have been executed."""
+        if not call_ids:
             return
-        # Who reads slowly is not down: whoever takes it for that repairs it as one that came back.
+        # A peer that reads slowly must not be reported as unreachable. The node would mark it as
+        # down, and would start a repair when it appears to return.
         unsent = FailureReason.OVERLOADED if self.is_open else FailureReason.UNREACHABLE
-        for wire_call in wire_calls:
-            ask, size = self.outstanding.pop(wire_call)
+        for call_id in call_ids:
+            request, size = self.outstanding.pop(call_id)
             self._link.release(size)
-            written = wire_call <= self._last_sent_id
+            written = call_id <= self._last_sent_id
             reason = FailureReason.CONNECTION_LOST if written else unsent
-            self._link.inbox.handle_response(ask.call_id, PeerFailure(reason))
-        # What is not counted any more must not wait for a slow peer.
+            self._link.node.handle_response(request.call_id, PeerFailure(reason))
+        # Failed requests no longer count towards the limit, so their bytes must be freed too.
         self._unsent = deque(part for part in self._unsent if part[0] in self.outstanding)
 
     async def close(self) -> None:
-        """End the stream and fail what is unanswered."""
+        """Close the stream, stop reconnecting, and fail the outstanding requests."""
         self._task.cancel()
         await asyncio.gather(self._task, return_exceptions=True)
 
-    # --- the wire's user ---------------------------------------------------------------------
+    # --- ConnectionHandler -------------------------------------------------------------------
 
     def take(self, message: bytes) -> None:
-        """Take a frame; the first one says that the peer serves."""
+        """Handle a received frame. The first frame shows that the peer is serving."""
         self._handle_frame(frame.decode_frame(message))
         self.is_open = True
 
     def writable(self) -> None:
-        """Send what is appended, in as few frames as it fits in."""
+        """Write the queued requests in as few frames as possible."""
         while self._unsent and not self._connection.full and (parts := self._take_frame_parts()):
             self._link.metrics.frames_sent += 1
-            self._connection.write(frame.encode_frame(self._link.inbox.header(), parts))
+            self._connection.write(frame.encode_frame(self._link.node.header(), parts))
 
     async def _run(self) -> None:
         wait_ms = limits.transport.RECONNECT_MS
-        counters = self._link.metrics
+        metrics = self._link.metrics
         while True:
             was_open = False
             try:
                 was_open = await self._serve_stream()
             except PeerError:
-                counters.peer_errors += 1
+                metrics.peer_errors += 1
             if was_open:
-                counters.streams_broken += 1
+                metrics.streams_broken += 1
                 wait_ms = limits.transport.RECONNECT_MS
-            # Peers that lost the same node must not return to it in step.
+            # The jitter keeps all peers of a failed node from reconnecting at the same moment.
             await asyncio.sleep(wait_ms * self._jitter.uniform(0.5, 1.5) / 1000)
             wait_ms = min(2 * wait_ms, limits.transport.RECONNECT_MS_MAX)
 
     async def _serve_stream(self) -> bool:
-        """Open a stream and stay until it ends; say whether it was open.
+        """Connect and wait until the stream ends. Return True if the peer had opened it.
 
-        Raises PeerError where the peer broke the protocol or is another node than the address
-        promised.
+        Raises:
+            PeerError: The peer violated the protocol, or another node is at its address.
         """
         try:
             await self._connect()
             error = await self._connection.ended
             was_open = self.is_open
-        except OSError:  # a timeout is one, too
+        except OSError:  # This includes TimeoutError.
             return False
         finally:
             self.is_open = False
@@ -339,17 +363,17 @@ class _Lane:
         return was_open
 
     async def _connect(self) -> None:
-        """Connect to the first address that can be reached. Raises OSError where none can."""
+        """Connect to the first reachable address of the peer, or raise `OSError` if there is none."""
         addresses = await self._link.resolver.addresses()
         for address in addresses:
-            self._connection = wire = PeerConnection(self, CLIENT_OPENING)
+            self._connection = connection = PeerConnection(self, CLIENT_OPENING)
             try:
                 async with asyncio.timeout(limits.transport.CONNECT_TIMEOUT_MS / 1000):
                     await self._loop.create_connection(
-                        partial(_identity, wire), address, self._link.port
+                        partial(_identity, connection), address, self._link.port
                     )
             except OSError:
-                wire.abort()
+                connection.abort()
                 if address == addresses[-1]:
                     raise
             else:
@@ -359,50 +383,56 @@ class _Lane:
         parts: list[bytes] = []
         size = 0
         while self._unsent:
-            wire_call, part = self._unsent[0]
+            call_id, part = self._unsent[0]
             if parts and size + len(part) > limits.transport.FRAME_BYTES_MAX:
                 break
             self._unsent.popleft()
-            if wire_call in self.outstanding:  # else its deadline passed before it could leave
-                self._last_sent_id = wire_call
+            if call_id in self.outstanding:  # Otherwise it timed out while it was queued.
+                self._last_sent_id = call_id
                 parts.append(part)
                 size += len(part)
         return parts
 
-    def _handle_frame(self, frame: frame.Frame) -> None:
-        header = frame.header
+    def _handle_frame(self, received: frame.Frame) -> None:
+        header = received.header
         if header.node_id != self._link.node_id:
             raise PeerError(
-                f"the address of {self._link.node_id} leads to {header.node_id}: "
-                "the member lists of the two differ"
+                f"node {header.node_id} responded at the address of {self._link.node_id}. The "
+                "member lists of the two nodes differ."
             )
-        if frame.requests:
-            raise PeerError(f"{header.node_id} sent asks on a stream that carries its replies")
-        heard = self._link.inbox.handle_header(header)
-        for wire_call, reply in frame.responses:
-            self._handle_response(wire_call, reply, heard=heard)
+        if received.requests:
+            raise PeerError(
+                f"{header.node_id} sent requests on a stream on which it may only send responses"
+            )
+        is_member = self._link.node.handle_header(header)
+        for call_id, response in received.responses:
+            self._handle_response(call_id, response, is_member=is_member)
 
-    def _handle_response(self, wire_call: int, reply: PeerResponse, *, heard: bool) -> None:
-        if wire_call not in self.outstanding:
+    def _handle_response(self, call_id: int, response: PeerResponse, *, is_member: bool) -> None:
+        if call_id not in self.outstanding:
             self._link.metrics.late_responses += 1
             return
-        ask, size = self.outstanding[wire_call]
-        if not response_matches(ask.message, reply):
-            raise PeerError(f"{self._link.node_id} answered {ask.message!r:.40} with {reply!r:.40}")
-        del self.outstanding[wire_call]
+        request, size = self.outstanding[call_id]
+        if not response_matches(request.message, response):
+            raise PeerError(
+                f"{self._link.node_id} sent the mismatched response {response!r:.40} to "
+                f"{request.message!r:.40}"
+            )
+        del self.outstanding[call_id]
         self._link.release(size)
-        if not heard and not isinstance(reply, PeerFailure):
-            # a stranger has it: that is no replica's answer
-            reply = PeerFailure(FailureReason.CONNECTION_LOST)
-        self._link.inbox.handle_response(ask.call_id, reply)
+        if not is_member and not isinstance(response, PeerFailure):
+            # The request reached a node outside this cluster, so the response must not count
+            # towards a quorum.
+            response = PeerFailure(FailureReason.CONNECTION_LOST)
+        self._link.node.handle_response(request.call_id, response)
 
 
-def _identity(wire: PeerConnection) -> PeerConnection:
-    return wire
+def _identity(connection: PeerConnection) -> PeerConnection:
+    return connection
 
 
 def _is_control(message: object) -> bool:
-    """Say whether a message must not wait behind data: a sign of life, votes, Raft's heartbeats."""
+    """Return True for requests that must not wait behind data: heartbeats, gossip and Raft votes."""
     if isinstance(message, RaftBatchRequest):
-        return not any(one.entries for one in message.messages)
+        return not any(raft_message.entries for raft_message in message.messages)
     return isinstance(message, CONTROL_REQUESTS)

@@ -1,1 +1,19 @@
-"""gRPC services: KVStore and NodeInternal."""
+"""The gRPC API of a node.
+
+The client port serves KVStore, Cluster and Maintenance, and the peer port serves NodeInternal. The
+services are defined in `proto/dynakv/v1`. They only translate between protobuf and the node's
+messages, so that the node applies the same rules to gRPC and Redis requests.
+
+Start with `server.py`, then read `kv.py`.
+
+* `server.py` starts and stops the two gRPC servers.
+* `handler.py` and `status.py` provide the request handling and the error format of all methods.
+* `kv.py` is the KVStore service. It uses `atomic.py` for the methods of Raft keyspaces and
+  `convert.py` for shared fields.
+* `pipeline.py` runs the Pipeline method, with the help of `steps.py` and `overflow.py`.
+* `cluster.py`, `maintenance.py` and `node_internal.py` are the other three services.
+* `ring_state.py` serves GetRingState and `join.py` serves AddNode.
+
+This package reaches the node only through `dynakv.interfaces`. It may also import
+`dynakv.transport`, `dynakv.codec`, `dynakv.v1` and the types of `dynakv.node` and `dynakv.core`.
+"""

@@ -1,6 +1,7 @@
-"""The methods that only Raft keyspaces serve: conditions, request ids, Append, Increment, Execute.
+"""The KVStore methods that need a Raft keyspace.
 
-Each is one batch of one operation or, for Execute, of many.
+These are Append, Increment and Execute, and any write with a condition or a request ID. Each call
+is submitted as one atomic batch, which has a single operation unless the method is Execute.
 """
 
 from collections.abc import Callable
@@ -44,15 +45,15 @@ _ExpiryResponse = TypeVar("_ExpiryResponse", pb.ExpireResponse, pb.PersistRespon
 
 
 class AtomicMethods:
-    """Serves single commands and batches out of one node's inbox."""
+    """The KVStore methods that run as commands of a Raft group."""
 
-    def __init__(self, inbox: ClientHandler, hlc: Callable[[], int]) -> None:
-        """Serve `inbox`; `hlc` reads the node's clock."""
-        self._inbox = inbox
+    def __init__(self, node: ClientHandler, hlc: Callable[[], int]) -> None:
+        """Create the methods for one node. `hlc` returns the node's current HLC timestamp."""
+        self._node = node
         self._hlc = hlc
 
     def handlers(self) -> dict[str, Method]:
-        """Return the handlers of the methods that have no other use."""
+        """Return the handlers of Append, Increment and Execute. `KVStore` calls the other methods."""
         return {
             "Append": unary(self.append, pb.AppendRequest),
             "Increment": unary(self.increment, pb.IncrementRequest),
@@ -60,7 +61,7 @@ class AtomicMethods:
         }
 
     async def put(self, request: pb.PutRequest, context: Context) -> pb.PutResponse | ErrorResult:
-        """Write one key under a condition or a request id."""
+        """Run a Put that has a condition or a request ID."""
         _reject_leaderless_options("put", request)
         operation = convert.decode_put(
             "put",
@@ -76,7 +77,7 @@ class AtomicMethods:
     async def delete(
         self, request: pb.DeleteRequest, context: Context
     ) -> pb.DeleteResponse | ErrorResult:
-        """Delete one key under a condition or a request id."""
+        """Run a Delete that has a condition or a request ID."""
         _reject_leaderless_options("delete", request)
         operation = Delete(request.key, convert.decode_condition("delete", request))
         return await self._run_write(request, operation, context, pb.DeleteResponse)
@@ -84,7 +85,7 @@ class AtomicMethods:
     async def expire(
         self, request: pb.ExpireRequest, context: Context
     ) -> pb.ExpireResponse | ErrorResult:
-        """Change a deadline where it meets an option, or under a request id."""
+        """Run an Expire that has a `when` condition or a request ID."""
         _reject_leaderless_options("expire", request)
         times_ms = (request.ttl_ms, request.expires_at_ms)
         operation = convert.decode_expire("expire", request.key, times_ms, request.when)
@@ -93,7 +94,7 @@ class AtomicMethods:
     async def persist(
         self, request: pb.PersistRequest, context: Context
     ) -> pb.PersistResponse | ErrorResult:
-        """Take a deadline off under a request id."""
+        """Run a Persist that has a request ID."""
         _reject_leaderless_options("persist", request)
         return await self._run_expiry_change(
             request, Expire(request.key), context, pb.PersistResponse
@@ -102,12 +103,12 @@ class AtomicMethods:
     async def append(
         self, request: pb.AppendRequest, context: Context
     ) -> pb.AppendResponse | ErrorResult:
-        """Add to the end of a value."""
+        """Append bytes to a value and return its new length."""
         operation = Append(request.key, request.suffix, self._default_ttl_ms(request))
-        found = await self._run_operation(request, operation, context)
-        if isinstance(found, ErrorResult):
-            return found
-        result, leader = found
+        outcome = await self._run_operation(request, operation, context)
+        if isinstance(outcome, ErrorResult):
+            return outcome
+        result, leader = outcome
         assert isinstance(result, Applied)
         stamp = pb.Stamp(time=result.time, writer=result.writer)
         return pb.AppendResponse(hlc=self._hlc(), stamp=stamp, length=result.number, leader=leader)
@@ -115,12 +116,12 @@ class AtomicMethods:
     async def increment(
         self, request: pb.IncrementRequest, context: Context
     ) -> pb.IncrementResponse | ErrorResult:
-        """Add to a number."""
+        """Add an amount to a decimal integer value and return the result."""
         operation = Increment(request.key, request.amount, self._default_ttl_ms(request))
-        found = await self._run_operation(request, operation, context)
-        if isinstance(found, ErrorResult):
-            return found
-        result, leader = found
+        outcome = await self._run_operation(request, operation, context)
+        if isinstance(outcome, ErrorResult):
+            return outcome
+        result, leader = outcome
         assert isinstance(result, Applied)
         stamp = pb.Stamp(time=result.time, writer=result.writer)
         return pb.IncrementResponse(
@@ -130,14 +131,14 @@ class AtomicMethods:
     def _default_ttl_ms(
         self, request: pb.PutRequest | pb.AppendRequest | pb.IncrementRequest
     ) -> int:
-        return convert.default_ttl_ms(self._inbox, request.keyspace or DEFAULT_KEYSPACE)
+        return convert.default_ttl_ms(self._node, request.keyspace or DEFAULT_KEYSPACE)
 
     async def execute(
         self, request: pb.ExecuteRequest, context: Context
     ) -> pb.ExecuteResponse | ErrorResult:
-        """Run a batch."""
+        """Run a batch of operations atomically and return one result per operation."""
         message = convert.decode_execute(
-            self._inbox,
+            self._node,
             "batch",
             request.keyspace,
             [request.batch],
@@ -158,37 +159,37 @@ class AtomicMethods:
         request: pb.PutRequest | pb.DeleteRequest,
         operation: Operation,
         context: Context,
-        response: Callable[..., _WriteResponse],
+        response_type: Callable[..., _WriteResponse],
     ) -> _WriteResponse | ErrorResult:
-        found = await self._run_operation(request, operation, context, previous=request.previous)
-        if isinstance(found, ErrorResult):
-            return found
-        result, leader = found
-        said = response(hlc=self._hlc(), leader=leader)
+        outcome = await self._run_operation(request, operation, context, previous=request.previous)
+        if isinstance(outcome, ErrorResult):
+            return outcome
+        result, leader = outcome
+        response = response_type(hlc=self._hlc(), leader=leader)
         if isinstance(result, ConditionFailed):
-            said.condition_failed = True
-            seen = result.current
+            response.condition_failed = True
+            previous = result.current
         else:
-            said.stamp.time = result.time
-            said.stamp.writer = result.writer
-            seen = result.previous
+            response.stamp.time = result.time
+            response.stamp.writer = result.writer
+            previous = result.previous
         if request.previous:
-            said.previous.CopyFrom(encode_previous(seen))
-        return said
+            response.previous.CopyFrom(encode_previous(previous))
+        return response
 
     async def _run_expiry_change(
         self,
         request: pb.ExpireRequest | pb.PersistRequest,
         operation: Operation,
         context: Context,
-        response: Callable[..., _ExpiryResponse],
+        response_type: Callable[..., _ExpiryResponse],
     ) -> _ExpiryResponse | ErrorResult:
-        found = await self._run_operation(request, operation, context)
-        if isinstance(found, ErrorResult):
-            return found
-        result, leader = found
+        outcome = await self._run_operation(request, operation, context)
+        if isinstance(outcome, ErrorResult):
+            return outcome
+        result, leader = outcome
         applied = isinstance(result, Applied) and result.took_effect
-        return response(hlc=self._hlc(), applied=applied, leader=leader)
+        return response_type(hlc=self._hlc(), applied=applied, leader=leader)
 
     async def _run_operation(
         self,
@@ -203,7 +204,7 @@ class AtomicMethods:
         *,
         previous: bool = False,
     ) -> tuple[Applied | ConditionFailed, str] | ErrorResult:
-        """Return what became of the one operation, and the leader; else why nothing did."""
+        """Run one operation. Return its result and the group's leader, or an error."""
         request_id = request.request_id
         message = ExecuteRequest(
             request.keyspace or DEFAULT_KEYSPACE,
@@ -233,7 +234,7 @@ class AtomicMethods:
                 raise AssertionError(result)
 
     async def _run(self, message: ExecuteRequest) -> ExecuteResponse | ErrorResult:
-        collector = submit(self._inbox, message)
+        collector = submit(self._node, message)
         if collector is None:
             return QUEUE_FULL
         part = (await collector.parts())[0]
@@ -245,12 +246,12 @@ def _reject_leaderless_options(
     name: str,
     request: pb.PutRequest | pb.DeleteRequest | pb.ExpireRequest | pb.PersistRequest,
 ) -> None:
-    """Raise UsageError for what only leaderless keyspaces know."""
+    """Raise `UsageError` if the request has a level, w or stamp, which Raft keyspaces reject."""
     chosen = [field for field in ("level", "w") if getattr(request, field)]
     if isinstance(request, pb.PutRequest | pb.DeleteRequest) and request.HasField("stamp"):
         chosen.append("stamp")
     if chosen:
         raise UsageError(
-            f"{name}: {' and '.join(chosen)} cannot be chosen together with a condition, an option"
-            " or a request id, which need a keyspace in Raft mode"
+            f"{name}: {' and '.join(chosen)} cannot be combined with a condition or a request ID, "
+            "because these need a keyspace in Raft mode"
         )

@@ -1,6 +1,6 @@
-"""The methods of KVStore that change the ring, on their way to the node.
+"""The Cluster service, which changes the keyspaces and the members of the cluster.
 
-The methods about keyspaces of KVStore: changes on their way to the node, and the list.
+Each change is submitted to the local node, which forwards it to the leader of the meta group.
 """
 
 from collections.abc import Callable
@@ -32,12 +32,13 @@ from dynakv.v1 import cluster_pb2, keyspaces_pb2, ring_changes_pb2
 
 SERVICE: Final = cluster_pb2.DESCRIPTOR.services_by_name["Cluster"]
 
-CHANGE_TIMEOUT_MS = 10_000  # without a deadline of the caller: several disks have to answer
+# The timeout of a call without a deadline. It is long because several nodes must write to disk.
+CHANGE_TIMEOUT_MS = 10_000
 
 
-async def change_layout(inbox: ClientHandler, change: LayoutChange) -> ChangeResponse | Failure:
-    """Hand a change of the layout to the node; return what became of it."""
-    collector = submit(inbox, change)
+async def change_layout(node: ClientHandler, change: LayoutChange) -> ChangeResponse | Failure:
+    """Submit a layout change to the node and wait for its result."""
+    collector = submit(node, change)
     if collector is None:
         return QUEUE_FULL
     (part,) = await collector.parts()
@@ -56,28 +57,28 @@ _Response = TypeVar(
 
 
 class Cluster:
-    """Serves them out of one node's inbox."""
+    """The implementation of the Cluster gRPC service for one node."""
 
-    def __init__(self, inbox: ClientHandler, admin: NodeAdmin) -> None:
-        """Serve `inbox`."""
-        self._inbox = inbox
+    def __init__(self, node: ClientHandler, admin: NodeAdmin) -> None:
+        """Create the service. `admin` provides the layout epochs of the node's peers."""
+        self._node = node
         self._admin = admin
 
     def handlers(self) -> dict[str, Method]:
-        """Return the handler of each method."""
-        inbox = self._inbox
+        """Return the gRPC handler of each method, by method name."""
+        node = self._node
         return {
             "CreateKeyspace": unary(
-                require_cluster(inbox, self.create), keyspaces_pb2.CreateKeyspaceRequest
+                require_cluster(node, self.create), keyspaces_pb2.CreateKeyspaceRequest
             ),
             "AlterKeyspace": unary(
-                require_cluster(inbox, self.alter), keyspaces_pb2.AlterKeyspaceRequest
+                require_cluster(node, self.alter), keyspaces_pb2.AlterKeyspaceRequest
             ),
             "DropKeyspace": unary(
-                require_cluster(inbox, self.drop), keyspaces_pb2.DropKeyspaceRequest
+                require_cluster(node, self.drop), keyspaces_pb2.DropKeyspaceRequest
             ),
             "ListKeyspaces": unary(
-                require_cluster(inbox, self.list), keyspaces_pb2.ListKeyspacesRequest
+                require_cluster(node, self.list), keyspaces_pb2.ListKeyspacesRequest
             ),
             "ChangeRing": unary(self.change_ring, ring_changes_pb2.ChangeRingRequest),
             "RevertRing": unary(self.revert_ring, ring_changes_pb2.RevertRingRequest),
@@ -86,65 +87,65 @@ class Cluster:
     async def create(
         self, request: keyspaces_pb2.CreateKeyspaceRequest, context: Context
     ) -> keyspaces_pb2.CreateKeyspaceResponse | Failure:
-        """Add a keyspace."""
+        """Create an empty keyspace."""
         change = decode_create_keyspace(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
         return await self._change_keyspace(change, keyspaces_pb2.CreateKeyspaceResponse)
 
     async def alter(
         self, request: keyspaces_pb2.AlterKeyspaceRequest, context: Context
     ) -> keyspaces_pb2.AlterKeyspaceResponse | Failure:
-        """Change what may change of a keyspace."""
+        """Change the default level, the default TTL or the Redis database number of a keyspace."""
         change = decode_alter_keyspace(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
         return await self._change_keyspace(change, keyspaces_pb2.AlterKeyspaceResponse)
 
     async def drop(
         self, request: keyspaces_pb2.DropKeyspaceRequest, context: Context
     ) -> keyspaces_pb2.DropKeyspaceResponse | Failure:
-        """Remove a keyspace with all it holds."""
+        """Delete a keyspace and all of its data."""
         change = decode_drop_keyspace(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
         return await self._change_keyspace(change, keyspaces_pb2.DropKeyspaceResponse)
 
     async def list(
         self, request: keyspaces_pb2.ListKeyspacesRequest, context: Context
     ) -> keyspaces_pb2.ListKeyspacesResponse:
-        """Return the keyspaces in force here, and who is not known to have the same layout."""
+        """Return the current keyspaces, and the members that may not have this layout yet."""
         del request, context
-        header, layout = self._inbox.header(), self._inbox.layout()
-        node = self._admin.status().node
+        header, layout = self._node.header(), self._node.layout()
+        status = self._admin.status().node
         return keyspaces_pb2.ListKeyspacesResponse(
             hlc=header.hlc,
             answered_by=header.node_id,
             epoch=layout.epoch,
-            newest_epoch=node.newest_epoch,
-            behind=[p.node_id for p in node.peers if p.epoch is None or p.epoch < layout.epoch],
+            newest_epoch=status.newest_epoch,
+            behind=[p.node_id for p in status.peers if p.epoch is None or p.epoch < layout.epoch],
             keyspaces=[encode_keyspace(keyspace) for keyspace in layout.keyspaces],
         )
 
     async def change_ring(
         self, request: ring_changes_pb2.ChangeRingRequest, context: Context
     ) -> ring_changes_pb2.ChangeRingResponse | Failure:
-        """Stage changes of members, and apply what is staged where that is asked for."""
-        asked = decode_change_ring(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
-        done = await change_layout(self._inbox, asked)
-        if isinstance(done, Failure):
-            return done
-        return ring_changes_pb2.ChangeRingResponse(hlc=self._inbox.header().hlc, epoch=done.epoch)
+        """Stage membership changes and, if requested, apply the staged changes."""
+        change = decode_change_ring(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
+        result = await change_layout(self._node, change)
+        if isinstance(result, Failure):
+            return result
+        return ring_changes_pb2.ChangeRingResponse(hlc=self._node.header().hlc, epoch=result.epoch)
 
     async def revert_ring(
         self, request: ring_changes_pb2.RevertRingRequest, context: Context
     ) -> ring_changes_pb2.RevertRingResponse | Failure:
-        """Lead a change back, or forget what is staged."""
-        asked = decode_revert_ring(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
-        done = await change_layout(self._inbox, asked)
-        if isinstance(done, Failure):
-            return done
-        return ring_changes_pb2.RevertRingResponse(hlc=self._inbox.header().hlc, epoch=done.epoch)
+        """Discard the staged changes or, if there are none, revert the ring change in progress."""
+        change = decode_revert_ring(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
+        result = await change_layout(self._node, change)
+        if isinstance(result, Failure):
+            return result
+        return ring_changes_pb2.RevertRingResponse(hlc=self._node.header().hlc, epoch=result.epoch)
 
     async def _change_keyspace(
         self, change: KeyspaceChange, response: Callable[..., _Response]
     ) -> _Response | Failure:
-        done = await change_layout(self._inbox, change)
-        if isinstance(done, Failure):
-            return done
-        hlc = self._inbox.header().hlc
-        return response(hlc=hlc, epoch=done.epoch, keyspace_id=done.keyspace_id)
+        result = await change_layout(self._node, change)
+        if isinstance(result, Failure):
+            return result
+        hlc = self._node.header().hlc
+        return response(hlc=hlc, epoch=result.epoch, keyspace_id=result.keyspace_id)

@@ -1,9 +1,8 @@
-"""Fields that several client requests and responses share, between protobuf and `node.messages`.
+"""Conversions between protobuf and the node's types that several KVStore methods share.
 
-Conditions, batches and their results, between protobuf and `core.commands`.
-
-Refused here is only what the protobuf form could say and `node.raft_messages` could not; the node
-checks the rest, for all doors alike.
+The first part covers expiries, key ranges and cursors. The rest covers the atomic batches of Raft
+keyspaces and their results (`core/statemachine/commands.py`). Decoding rejects only input that the
+node's messages cannot express, and the node validates everything else.
 """
 
 from collections.abc import Callable, Sequence
@@ -41,68 +40,73 @@ from dynakv.interfaces import NodeView
 from dynakv.node.messages.client import ExecuteRequest
 from dynakv.v1 import kvstore_pb2 as pb
 
-_CURSOR_VERSION: Final = b"\x01"  # the form of the cursor, so that it can change
+_CURSOR_VERSION: Final = b"\x01"  # The first byte of a cursor, so that its format can change.
 
 
 def check_times(name: str, times_ms: Sequence[int]) -> None:
-    """Raise UsageError for a negative TTL or deadline; 0 passes as "not given".
+    """Raise `UsageError` if a TTL or an expiry is negative. 0 is allowed and means "not set".
 
-    Upper bounds are the node's to check. A negative number must not reach it: there it means
-    KEEP_EXPIRY.
+    The node checks the upper bounds. It must never receive a negative number, which it could
+    mistake for `KEEP_EXPIRY`.
     """
-    least = min(times_ms)
-    if least < 0:
-        raise UsageError(f"{name} is {least}; it must not be negative")
+    smallest = min(times_ms)
+    if smallest < 0:
+        raise UsageError(f"{name} is {smallest}; it must not be negative")
 
 
 def decode_range(request: pb.ListRequest) -> tuple[bytes, bytes | None]:
-    """Return the first key of a listing and the end it stays below, None for no end.
+    """Return the inclusive start and the exclusive end of a listing. An end of None is unbounded.
 
-    Raises UsageError where both a prefix and a range are given.
+    Raises:
+        UsageError: The prefix is too long, or both a prefix and a range are given.
     """
     prefix = request.prefix
     if not prefix:
         return request.start, request.end or None
     if len(prefix) > limits.api.KEY_BYTES_MAX:
         raise UsageError(
-            f"prefix has {len(prefix)} bytes: at most {limits.api.KEY_BYTES_MAX} are allowed"
+            f"prefix has {len(prefix)} bytes, but at most {limits.api.KEY_BYTES_MAX} are allowed"
         )
     if request.start or request.end:
-        raise UsageError("prefix excludes start and end: give one or the other")
-    stem = prefix.rstrip(b"\xff")  # nothing above ff in a byte: the next prefix is one shorter
+        raise UsageError("prefix cannot be combined with start or end")
+    # The range ends at the prefix with its last byte incremented. Trailing 0xff bytes cannot be
+    # incremented, so they are removed first.
+    stem = prefix.rstrip(b"\xff")
     return prefix, stem[:-1] + bytes((stem[-1] + 1,)) if stem else None
 
 
 def encode_cursor(after: bytes | None) -> bytes:
-    """Return the cursor that goes on behind a key; empty on the last page."""
+    """Return the cursor that continues a listing after a key, or empty bytes for the last page."""
     return b"" if after is None else _CURSOR_VERSION + after
 
 
 def decode_cursor(cursor: bytes) -> bytes | None:
-    """Return the key behind which a listing goes on; None for the first page.
+    """Return the key after which a listing continues, or None for the first page.
 
-    Raises UsageError for what no listing returned.
+    Raises:
+        UsageError: The cursor was not produced by `encode_cursor`.
     """
     if not cursor:
         return None
     if not cursor.startswith(_CURSOR_VERSION) or len(cursor) > 1 + limits.api.KEY_BYTES_MAX:
         raise UsageError(
-            f"cursor: its {len(cursor)} bytes are none that a listing returned as next_cursor"
+            f"cursor is invalid ({len(cursor)} bytes). Pass the next_cursor of the previous page."
         )
     return cursor[1:]
 
 
 def effective_expiry_ms(record: Record) -> int:
-    """Return when a live record's value ends, 0 for never.
+    """Return the Unix time in ms at which a live record expires, or 0 if it never expires.
 
-    A value written after its register's deadline has none (`core.record.is_expired`).
+    A stored expiry does not apply to a value that was written after that time (see `is_expired` in
+    `core/record.py`).
     """
     expiry_ms = record.expiry_ms
     return expiry_ms if expiry_ms > record.value_time >> 16 else NO_EXPIRY
 
 
 def encode_previous(record: Record | None) -> pb.PreviousValue:
-    """Return what was seen under a key before a write."""
+    """Return the protobuf form of the value that a key had before a write."""
     if record is None or record.value is None:
         return pb.PreviousValue()
     return pb.PreviousValue(
@@ -113,20 +117,21 @@ def encode_previous(record: Record | None) -> pb.PreviousValue:
     )
 
 
-_OFFSET_MAX: Final = (1 << 62) - 1  # far beyond any value: the group answers that it is too much
+# Larger offsets are clamped to this. It exceeds any value size, so the group still rejects them.
+_OFFSET_MAX: Final = (1 << 62) - 1
 
 
-def default_ttl_ms(inbox: NodeView, keyspace: str) -> int:
-    """Return the TTL of values that are given none; 0: none. Commands carry it themselves."""
-    found = inbox.layout().keyspace(keyspace)
-    return 0 if found is None else found.settings.default_ttl_ms
+def default_ttl_ms(node: NodeView, keyspace: str) -> int:
+    """Return a keyspace's default TTL, or 0 if it has none. Raft commands must carry it explicitly."""
+    entry = node.layout().keyspace(keyspace)
+    return 0 if entry is None else entry.settings.default_ttl_ms
 
 
-# --- in --------------------------------------------------------------------------------------
+# --- Decoding batches ------------------------------------------------------------------------
 
 
 def decode_execute(
-    inbox: NodeView,
+    node: NodeView,
     name: str,
     keyspace: str,
     batches: Sequence[pb.Batch],
@@ -134,12 +139,13 @@ def decode_execute(
     previous: bool,
     timeout_ms: int = 0,
 ) -> ExecuteRequest:
-    """Return the message that runs these batches; `name` is what complaints call them.
+    """Return the node request that runs some batches. `name` is their field name in error messages.
 
-    Raises UsageError where one contradicts itself.
+    Raises:
+        UsageError: An operation is invalid.
     """
     keyspace = keyspace or DEFAULT_KEYSPACE
-    ttl_ms = default_ttl_ms(inbox, keyspace)
+    ttl_ms = default_ttl_ms(node, keyspace)
     ids = [batch.request_id for batch in batches]
     return ExecuteRequest(
         keyspace,
@@ -155,7 +161,7 @@ def decode_execute(
 
 
 def decode_batch(name: str, batch: pb.Batch, ttl_ms: int) -> tuple[Operation, ...]:
-    """Return the operations of a batch; `ttl_ms` is the keyspace's own. Raises UsageError."""
+    """Decode the operations of a batch, or raise `UsageError`. `ttl_ms` is the default TTL."""
     return tuple(
         _decode_operation(f"{name}.operations[{i}]", operation, ttl_ms)
         for i, operation in enumerate(batch.operations)
@@ -164,13 +170,13 @@ def decode_batch(name: str, batch: pb.Batch, ttl_ms: int) -> tuple[Operation, ..
 
 def _decode_operation(name: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
     kind = wire.WhichOneof("kind")
-    make = _DECODERS.get(str(kind))
-    if make is None:
-        raise UsageError(f"{name} is of no kind that this node knows; nothing was done")
-    operation = make(name, wire, default_ttl_ms)
+    decode = _DECODERS.get(str(kind))
+    if decode is None:
+        raise UsageError(f"{name} is empty or of an unknown kind. Nothing was done.")
+    operation = decode(name, wire, default_ttl_ms)
     if not wire.HasField("condition") or isinstance(operation, Put | Delete | Read):
         return operation
-    raise UsageError(f"{name}.condition: only puts, deletes and reads take one, not {kind}")
+    raise UsageError(f"{name}.condition is allowed only for put, delete and read, not for {kind}")
 
 
 def _decode_put_operation(name: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
@@ -196,7 +202,11 @@ def decode_put(
     *,
     keep: bool,
 ) -> Put:
-    """Return a put with its ttl and absolute expiry. Raises UsageError where it has both."""
+    """Build a put operation. `times_ms` holds the TTL and the absolute expiry, with 0 for not set.
+
+    Raises:
+        UsageError: A time is negative, or more than one expiry option is set.
+    """
     ttl_ms, expires_ms = times_ms
     check_times(f"{name}.ttl_ms", (ttl_ms,))
     check_times(f"{name}.expires_at_ms", (expires_ms,))
@@ -210,7 +220,11 @@ def decode_put(
 
 
 def decode_expire(name: str, key: bytes, times_ms: tuple[int, int], when: int) -> Expire:
-    """Return a change of expiry. Raises UsageError for two times or an unknown `when`."""
+    """Build an expire operation. `times_ms` holds the TTL and the absolute expiry.
+
+    Raises:
+        UsageError: A time is negative, both times are set, or `when` is unknown.
+    """
     ttl_ms, expires_ms = times_ms
     check_times(f"{name}.ttl_ms", (ttl_ms,))
     check_times(f"{name}.expires_at_ms", (expires_ms,))
@@ -219,7 +233,7 @@ def decode_expire(name: str, key: bytes, times_ms: tuple[int, int], when: int) -
     try:
         return Expire(key, ttl_ms, expires_ms, ExpireCondition(when))
     except ValueError:
-        raise UsageError(f"{name}.when is {when}, which this node does not know") from None
+        raise UsageError(f"{name}.when has the unknown value {when}") from None
 
 
 def _decode_delete(name: str, wire: pb.Operation, _: int) -> Operation:
@@ -262,7 +276,7 @@ _DECODERS: Final[dict[str, Callable[[str, pb.Operation, int], Operation]]] = {
 def decode_condition(
     name: str, request: pb.Operation | pb.PutRequest | pb.DeleteRequest
 ) -> Condition | None:
-    """Return the condition of a request. Raises UsageError for one of an unknown kind."""
+    """Return a request's condition, or None if it has none. An unknown kind raises `UsageError`."""
     if not request.HasField("condition"):
         return None
     wire = request.condition
@@ -274,14 +288,14 @@ def decode_condition(
         case "stamp":
             return IfStamp(wire.stamp.time, wire.stamp.writer)
         case _:
-            raise UsageError(f"{name}.condition is of no kind that this node knows")
+            raise UsageError(f"{name}.condition is empty or of an unknown kind")
 
 
-# --- out -------------------------------------------------------------------------------------
+# --- Encoding results ------------------------------------------------------------------------
 
 
 def encode_batch_result(results: Sequence[OperationResult], *, previous: bool) -> pb.BatchResult:
-    """Return what became of a batch."""
+    """Return the protobuf form of a batch's results. With `previous`, it includes old values."""
     return pb.BatchResult(results=[_encode_result(result, previous=previous) for result in results])
 
 
@@ -297,8 +311,8 @@ def _encode_result(result: commands.OperationResult, *, previous: bool) -> pb.Op
                 number=result.number,
             )
         case ConditionFailed():
-            seen = encode_previous(result.current) if previous else None
-            return pb.OperationResult(kind=kinds.KIND_CONDITION_FAILED, previous=seen)
+            current = encode_previous(result.current) if previous else None
+            return pb.OperationResult(kind=kinds.KIND_CONDITION_FAILED, previous=current)
         case InvalidOperation():
             return pb.OperationResult(kind=kinds.KIND_INVALID_OPERATION, reason=result.reason)
         case Skipped():

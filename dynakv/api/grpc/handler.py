@@ -1,17 +1,8 @@
-"""Collects the parts of the node's answer to one message.
+"""Helpers that all unary gRPC methods share: submitting requests, deadlines and error handling.
 
-How a failure shows on the wire: a gRPC status with google.rpc.ErrorInfo.
-
-The status code says what went wrong in gRPC's words; the metadata `retry` of the ErrorInfo says
-what the caller may do next, which the code alone does not: a client needs no table of ours.
-
-One way to serve a unary method: what is wrong with a call becomes its status, no stack trace.
-
-A method returns its response or why there is none (a Failure, or the node's Refused), or raises
-UsageError for a request that contradicts itself, PeerError for one that no member of a cluster
-sends. Bytes that are no request at all are
-refused here as well: left to gRPC they would become UNKNOWN, which tells a writer that the write
-may have happened.
+A method returns its protobuf response, a `Failure` or the node's `ErrorResponse`. It may also raise
+`UsageError` for an invalid client request, or `PeerError` for an invalid peer request. `unary`
+turns each of these errors into a gRPC status.
 """
 
 import asyncio
@@ -32,21 +23,21 @@ from dynakv.node.messages.client import ClientRequest, ClientResponse, ErrorResp
 from dynakv.v1 import kvstore_pb2 as pb
 
 QUEUE_FULL = Failure(
-    ErrorKind.EXHAUSTED, "this node has too many unfinished requests; come back later"
+    ErrorKind.EXHAUSTED, "this node has too many unfinished requests. Retry later."
 )
 
 
 class ResponseCollector:
-    """Waits until every entry of a message is answered: one future a message, none a key.
+    """Collects the parts of the node's response until every entry of a request is covered.
 
-    A caller that goes away leaves nothing behind but this object, which the node lets go of with
-    the last part.
+    It uses one future per request, not one per key. A cancelled call needs no cleanup, because the
+    node drops its reference to the collector after the last part.
     """
 
     __slots__ = ("_complete", "_missing", "_parts")
 
     def __init__(self, entries: int) -> None:
-        """Wait for so many entries; at least one."""
+        """Create a collector for a request with the given positive number of entries."""
         assert entries > 0
         self._missing = entries
         self._parts: list[ClientResponse] = []
@@ -55,27 +46,28 @@ class ResponseCollector:
         )
 
     def add(self, part: ClientResponse) -> None:
-        """Add a part; called by the node."""
+        """Add one part of the response. This is the callback that the node calls."""
         self._parts.append(part)
         self._missing -= len(part.entries)
-        if self._missing <= 0 and not self._complete.done():  # done: the caller has gone away
+        # The future is done already if the call was cancelled.
+        if self._missing <= 0 and not self._complete.done():
             self._complete.set_result(self._parts)
 
     async def parts(self) -> list[ClientResponse]:
-        """Return the answer once it is complete."""
+        """Wait until the response is complete, and return all of its parts."""
         return await self._complete
 
 
 def submit(
-    inbox: ClientHandler, message: ClientRequest, entries: int = 1
+    node: ClientHandler, message: ClientRequest, entries: int = 1
 ) -> ResponseCollector | None:
-    """Hand a message of so many entries to the node; None where its queue is full."""
+    """Submit a request to the node. Return its collector, or None if the node's queue is full."""
     collector = ResponseCollector(entries)
-    return collector if inbox.submit(message, collector.add) else None
+    return collector if node.submit(message, collector.add) else None
 
 
 DOMAIN: Final = "dynakv"
-DETAILS_KEY: Final = "grpc-status-details-bin"  # where grpc_status.rpc_status looks for it
+DETAILS_KEY: Final = "grpc-status-details-bin"  # The standard trailer for a google.rpc.Status.
 
 CODES: Final[dict[ErrorKind, StatusCode]] = {
     ErrorKind.INVALID: StatusCode.INVALID_ARGUMENT,
@@ -103,7 +95,7 @@ _RETRY_TO_PROTO: Final = {
 
 
 def encode_status(failure: Failure, leader: str = "") -> bytes:
-    """Return the serialised google.rpc.Status of a failure; `leader` is the node to ask instead."""
+    """Return a failure as a serialized google.rpc.Status. `leader` is a hint for the retry."""
     info = AnyMessage()
     metadata = {"retry": _RETRIES[failure.kind]}
     if leader:
@@ -125,13 +117,13 @@ async def abort(
     failure: Failure,
     leader: str = "",
 ) -> Never:
-    """End a call with a failure; raises what gRPC ends calls with."""
+    """End a gRPC call with a failure. This always raises gRPC's abort exception."""
     details = ((DETAILS_KEY, encode_status(failure, leader)),)
     await context.abort(CODES[failure.kind], failure.reason, details)
 
 
 def entry_errors(entries: Iterable[int], failure: Failure, leader: str = "") -> pb.EntryErrors:
-    """Return the failure of some entries of a step."""
+    """Return the protobuf form of a failure that affects some entries of a pipeline step."""
     return pb.EntryErrors(
         entries=entries,
         code=_number(CODES[failure.kind]),
@@ -148,21 +140,25 @@ def _number(code: StatusCode) -> int:
 
 
 Context = ServicerContext[Any, Any]
-Method: TypeAlias = "RpcMethodHandler[Any, Any]"  # generic for the type checker only
+Method: TypeAlias = "RpcMethodHandler[Any, Any]"  # It is generic only in the type stubs.
 Request = TypeVar("Request", bound=Message)
 ErrorResult = Failure | ErrorResponse
 Serve = Callable[[Request, Context], Awaitable[Message | ErrorResult]]
 
 
 def unary(method: Serve[Request], request_type: type[Request]) -> Method:
-    """Return the gRPC handler that serves `method`."""
+    """Wrap an async method as a unary gRPC handler that reports errors as gRPC statuses.
+
+    The handler parses the request itself. gRPC would report unparsable bytes as UNKNOWN, which
+    tells a client that its write may have been applied.
+    """
 
     async def serve(raw: bytes, context: Context) -> bytes:
         try:
             request = request_type.FromString(raw)
         except DecodeError:
             name = request_type.DESCRIPTOR.full_name
-            reason = f"the {len(raw)} bytes of the request are no {name}"
+            reason = f"the {len(raw)} bytes of the request are not a valid {name}"
             await abort(context, Failure(ErrorKind.INVALID, reason))
         try:
             response = await method(request, context)
@@ -177,41 +173,43 @@ def unary(method: Serve[Request], request_type: type[Request]) -> Method:
     return unary_unary_rpc_method_handler(serve)
 
 
-def require_cluster(inbox: ClientHandler, method: Serve[Request]) -> Serve[Request]:
-    """Let `method` serve only requests for this cluster, and those that do not say for which.
+def require_cluster(node: ClientHandler, method: Serve[Request]) -> Serve[Request]:
+    """Wrap a method so that it rejects requests whose `cluster_id` names another cluster.
 
-    Who has not heard yet that the cluster was recovered names a former one.
+    An ID of 0 is always accepted. So is an ID that this cluster had before an unsafe recovery,
+    because the client may not know the new ID yet.
     """
 
     async def serve(request: Request, context: Context) -> Message | ErrorResult:
-        wanted = cast("Any", request).cluster_id
-        own = inbox.layout().cluster_id
-        if wanted and wanted != own and wanted not in inbox.former_clusters():
-            return _wrong_cluster(inbox, wanted)
+        requested = cast("Any", request).cluster_id
+        cluster_id = node.layout().cluster_id
+        if requested and requested != cluster_id and requested not in node.former_clusters():
+            return _wrong_cluster(node, requested)
         return await method(request, context)
 
     return serve
 
 
-def _wrong_cluster(inbox: ClientHandler, wanted: int) -> Failure:
-    header = inbox.header()
+def _wrong_cluster(node: ClientHandler, requested: int) -> Failure:
+    header = node.header()
     return Failure(
         ErrorKind.UNAVAILABLE,
-        f"nothing was done: the request is for cluster {wanted:016x}, and node {header.node_id}"
+        f"nothing was done: the request is for cluster {requested:016x}, and node {header.node_id}"
         f" belongs to cluster {header.cluster_id:016x}",
     )
 
 
 def timeout_ms(context: Context) -> int:
-    """Return how long the node may take, at most DEADLINE_MS_MAX; 0 where the caller sets no end.
+    """Return the node's time budget for a call in milliseconds, or 0 if the call has no deadline.
 
-    It is a little less than what is left of the caller's deadline, so that the caller is told what
-    was wrong and whether anything was done: its own end of waiting says neither. On the way gRPC
-    has rounded that up, by as much as a hundredth.
+    The budget is at most `DEADLINE_MS_MAX` and slightly shorter than the caller's remaining time.
+    The caller then receives the node's error, which says what failed and if a retry is safe,
+    instead of a bare gRPC timeout. The margin also covers gRPC's rounding up of deadlines by up to
+    1%.
     """
-    left = cast("float | None", context.time_remaining())  # the published type forgets None
-    if left is None:
+    remaining_s = cast("float | None", context.time_remaining())  # The type stubs omit None.
+    if remaining_s is None:
         return 0
-    left_ms = int(left * 1000)
-    left_ms -= min(limits.api.RESPONSE_MARGIN_MS + left_ms // 100, left_ms // 4)
-    return min(max(1, left_ms), limits.api.DEADLINE_MS_MAX)
+    remaining_ms = int(remaining_s * 1000)
+    remaining_ms -= min(limits.api.RESPONSE_MARGIN_MS + remaining_ms // 100, remaining_ms // 4)
+    return min(max(1, remaining_ms), limits.api.DEADLINE_MS_MAX)

@@ -1,8 +1,8 @@
-"""KVStore: the gRPC door for clients.
+"""The KVStore service, through which clients read and write data.
 
-A door translates and nothing else: what a request may say is decided by the node, for all doors
-alike. Refused here is only what the protobuf form could say and `node.messages` could not: enum
-values out of range, negative times, two expiries at once, columns of unequal length.
+The node validates requests, so that the same rules apply to every API. This layer rejects only
+input that protobuf can express and the node's messages cannot: unknown enum values, negative times,
+conflicting expiry options and columns of unequal length.
 """
 
 import time
@@ -69,46 +69,46 @@ SERVICE: Final = pb.DESCRIPTOR.services_by_name["KVStore"]
 
 
 class KVStore:
-    """Serves clients out of one node's inbox."""
+    """The implementation of the KVStore gRPC service for one node."""
 
     def __init__(
         self,
-        inbox: ClientHandler,
+        node: ClientHandler,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         join_requests: JoinRequests | None = None,
     ) -> None:
-        """Serve `inbox`; `wall_ms` is the wall clock that a handshake shows."""
-        self._inbox = inbox
+        """Create the service. `wall_ms` returns the Unix time in ms that Handshake reports."""
+        self._node = node
         self._wall_ms = wall_ms
-        self._ring_state = RingState(inbox, join_requests)
+        self._ring_state = RingState(node, join_requests)
         self._overflow = OverflowCache()
-        self._atomic = AtomicMethods(inbox, self._hlc)
+        self._atomic = AtomicMethods(node, self._hlc)
 
     def handlers(self) -> dict[str, Method]:
-        """Return the handler of each method of the service."""
-        ring_state = require_cluster(self._inbox, self._ring_state.get)
+        """Return the gRPC handler of each method, by method name."""
+        ring_state = require_cluster(self._node, self._ring_state.get)
         return {
             "Put": unary(self.put, pb.PutRequest),
             "Get": unary(self.get, pb.GetRequest),
             "Delete": unary(self.delete, pb.DeleteRequest),
             "Expire": unary(self.expire, pb.ExpireRequest),
             "Persist": unary(self.persist, pb.PersistRequest),
-            "List": unary(require_cluster(self._inbox, self.list), pb.ListRequest),
-            "Pipeline": unary(require_cluster(self._inbox, self.pipeline), pb.PipelineRequest),
+            "List": unary(require_cluster(self._node, self.list), pb.ListRequest),
+            "Pipeline": unary(require_cluster(self._node, self.pipeline), pb.PipelineRequest),
             "Handshake": unary(self.handshake, pb.HandshakeRequest),
             "GetRingState": unary(ring_state, ring_pb2.GetRingStateRequest),
             **self._atomic.handlers(),
         }
 
     async def put(self, request: pb.PutRequest, context: Context) -> pb.PutResponse | ErrorResult:
-        """Write one key."""
+        """Write one key. A write with a condition or a request ID runs as a Raft command."""
         if request.HasField("condition") or request.HasField("request_id"):
             return await self._atomic.put(request, context)
         expiry_ms = request.expires_at_ms
         if request.ttl_ms or expiry_ms or request.keep_ttl:
             _check_expiry(request.ttl_ms, expiry_ms, keep=request.keep_ttl)
             expiry_ms = KEEP_EXPIRY if request.keep_ttl else expiry_ms
-        stamped = request.HasField("stamp")
+        has_stamp = request.HasField("stamp")
         part = await self._submit(
             PutRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
@@ -116,8 +116,8 @@ class KVStore:
                 [request.value],
                 [request.ttl_ms] if request.ttl_ms else None,
                 [expiry_ms] if expiry_ms else None,
-                [request.stamp.time] if stamped else None,
-                [request.stamp.writer] if stamped else None,
+                [request.stamp.time] if has_stamp else None,
+                [request.stamp.writer] if has_stamp else None,
                 decode_level(request.level),
                 request.w,
                 request.previous,
@@ -134,7 +134,7 @@ class KVStore:
         )
 
     async def get(self, request: pb.GetRequest, context: Context) -> pb.GetResponse | ErrorResult:
-        """Read one key."""
+        """Read one key and return its value, stamp and expiry."""
         part = await self._submit(
             GetRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
@@ -153,17 +153,17 @@ class KVStore:
     async def delete(
         self, request: pb.DeleteRequest, context: Context
     ) -> pb.DeleteResponse | ErrorResult:
-        """Delete one key."""
+        """Delete one key. A delete with a condition or a request ID runs as a Raft command."""
         if request.HasField("condition") or request.HasField("request_id"):
             return await self._atomic.delete(request, context)
-        stamped = request.HasField("stamp")
+        has_stamp = request.HasField("stamp")
         part = await self._submit(
             PutRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
                 [None],
-                times=[request.stamp.time] if stamped else None,
-                writers=[request.stamp.writer] if stamped else None,
+                times=[request.stamp.time] if has_stamp else None,
+                writers=[request.stamp.writer] if has_stamp else None,
                 level=decode_level(request.level),
                 w=request.w,
                 previous=request.previous,
@@ -182,11 +182,13 @@ class KVStore:
     async def expire(
         self, request: pb.ExpireRequest, context: Context
     ) -> pb.ExpireResponse | ErrorResult:
-        """Set the deadline of one key."""
+        """Set the expiry of one existing key."""
         ttl_ms, expires_at_ms = request.ttl_ms, request.expires_at_ms
         _check_expiry(ttl_ms, expires_at_ms, keep=False)
         if not ttl_ms and not expires_at_ms:
-            raise UsageError("expire needs ttl_ms or expires_at_ms above 0; Persist removes both")
+            raise UsageError(
+                "Expire needs a positive ttl_ms or expires_at_ms. Use Persist to remove an expiry."
+            )
         if request.when or request.HasField("request_id"):
             return await self._atomic.expire(request, context)
         part = await self._submit(
@@ -208,7 +210,7 @@ class KVStore:
     async def persist(
         self, request: pb.PersistRequest, context: Context
     ) -> pb.PersistResponse | ErrorResult:
-        """Remove the deadline of one key."""
+        """Remove the expiry of one existing key."""
         if request.HasField("request_id"):
             return await self._atomic.persist(request, context)
         part = await self._submit(
@@ -228,7 +230,7 @@ class KVStore:
     async def list(
         self, request: pb.ListRequest, context: Context
     ) -> pb.ListResponse | ErrorResult:
-        """List a page of keys."""
+        """Return one page of the keys in a range, with a cursor for the next page."""
         start, end = decode_range(request)
         part = await self._submit(
             ListRequest(
@@ -261,9 +263,9 @@ class KVStore:
     async def pipeline(
         self, request: pb.PipelineRequest, context: Context
     ) -> pb.PipelineResponse | ErrorResult:
-        """Run many requests."""
+        """Run the steps of a pipeline and return one result per step."""
         results = await pipeline.run(
-            self._inbox, request, lambda: timeout_ms(context), self._overflow
+            self._node, request, lambda: timeout_ms(context), self._overflow
         )
         if isinstance(results, ErrorResult):
             return results
@@ -272,26 +274,26 @@ class KVStore:
     async def handshake(
         self, request: pb.HandshakeRequest, context: Context
     ) -> pb.HandshakeResponse:
-        """Say who answers and what time it is here."""
+        """Return this node's ID, cluster ID, layout epoch and clocks."""
         del request, context
-        header = self._inbox.header()
+        header = self._node.header()
         return pb.HandshakeResponse(
             cluster_id=header.cluster_id,
             node_id=header.node_id,
             epoch=header.epoch,
             hlc=header.hlc,
             wall_ms=self._wall_ms(),
-            former_cluster_ids=self._inbox.former_clusters(),
+            former_cluster_ids=self._node.former_clusters(),
         )
 
     async def _submit(self, message: ClientRequest) -> _SuccessResponse | ErrorResult:
-        collector = submit(self._inbox, message)
+        collector = submit(self._node, message)
         if collector is None:
             return QUEUE_FULL
         return (await collector.parts())[0]
 
     def _hlc(self) -> int:
-        return self._inbox.header().hlc
+        return self._node.header().hlc
 
 
 def _check_expiry(ttl_ms: int, expires_at_ms: int, *, keep: bool) -> None:

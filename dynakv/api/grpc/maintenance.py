@@ -1,14 +1,7 @@
-"""What a node works on beside its requests, repair and recovery on demand, on the wire.
+"""The Maintenance service: the tasks, Raft groups, status and snapshots of a single node.
 
-The Raft groups of one node, and who leads them, on the wire.
-
-GetNodeStatus and InspectKey: what one node knows of itself and holds itself, on the wire.
-
-InspectKey asks the node's own replica exactly what a coordinator would ask it (`Load`), past all
-quorums: it works while the clock is doubted and while the others are away. A node that is no
-replica of the key says that it holds nothing.
-
-CreateSnapshot, ListSnapshots and DeleteSnapshot: one node's snapshots, on the wire.
+Each of these four topics has one class, and `handlers` combines them into the service. No method
+needs a quorum, so all of them work while other nodes are down or the node's clock is out of sync.
 """
 
 import asyncio
@@ -41,7 +34,7 @@ SERVICE: Final = maintenance_pb2.DESCRIPTOR.services_by_name["Maintenance"]
 
 
 def handlers(
-    inbox: PeerHandler,
+    node: PeerHandler,
     admin: NodeAdmin,
     wall_ms: Callable[[], int],
     snapshots: SnapshotManager | None = None,
@@ -49,15 +42,15 @@ def handlers(
     """Return the gRPC handler of each method of the Maintenance service, by method name.
 
     Args:
-        inbox: The node to serve.
+        node: The node to serve.
         admin: The node's status and maintenance operations.
         wall_ms: Returns the wall-clock time in Unix milliseconds.
         snapshots: The node's snapshots. If None, the snapshot methods are not served.
     """
     status, tasks, raft = (
-        StatusMethods(inbox, admin, wall_ms),
-        TaskMethods(inbox, admin),
-        RaftMethods(inbox, admin),
+        StatusMethods(node, admin, wall_ms),
+        TaskMethods(node, admin),
+        RaftMethods(node, admin),
     )
     methods = {
         "GetNodeStatus": unary(status.get, pb.GetNodeStatusRequest),
@@ -71,7 +64,7 @@ def handlers(
         "RebalanceLeaders": unary(raft.rebalance, raft_pb2.RebalanceLeadersRequest),
     }
     if snapshots is not None:
-        snapshot = SnapshotMethods(inbox, snapshots, wall_ms)
+        snapshot = SnapshotMethods(node, snapshots, wall_ms)
         methods |= {
             "CreateSnapshot": unary(snapshot.create, snapshots_pb2.CreateSnapshotRequest),
             "ListSnapshots": unary(snapshot.list, snapshots_pb2.ListSnapshotsRequest),
@@ -88,153 +81,162 @@ _TASK_STATES: Final = {
 
 
 class TaskMethods:
-    """Answers for one node."""
+    """The Maintenance methods that list background tasks and control repair."""
 
-    def __init__(self, inbox: NodeView, admin: NodeAdmin) -> None:
-        """Serve `inbox`."""
-        self._inbox = inbox
+    def __init__(self, node: NodeView, admin: NodeAdmin) -> None:
+        """Create the methods for one node."""
+        self._node = node
         self._admin = admin
 
     async def list(
         self, request: tasks_pb2.ListTasksRequest, context: object
     ) -> tasks_pb2.ListTasksResponse:
-        """Return the tasks that run and the last ones that ended."""
+        """Return the running tasks and the most recently finished ones."""
         del request, context
-        figures, paused = self._admin.tasks()
+        tasks, paused = self._admin.tasks()
         return tasks_pb2.ListTasksResponse(
-            node_id=self._inbox.header().node_id,
-            tasks=list(map(_encode_task, figures)),
+            node_id=self._node.header().node_id,
+            tasks=list(map(_encode_task, tasks)),
             repair_paused=paused,
         )
 
     async def repair(
         self, request: tasks_pb2.StartRepairRequest, context: object
     ) -> tasks_pb2.StartRepairResponse:
-        """Begin to compare with every peer. Raises UsageError for what does not exist."""
+        """Start a repair with every peer. An unknown keyspace or group raises `UsageError`."""
         del context
         group = request.group if request.HasField("group") else None
-        keyspace_id = resolve_keyspace_id(self._inbox.layout(), request.keyspace, group)
+        keyspace_id = resolve_keyspace_id(self._node.layout(), request.keyspace, group)
         ids = self._admin.start_repair(keyspace_id, group)
-        return tasks_pb2.StartRepairResponse(node_id=self._inbox.header().node_id, task_ids=ids)
+        return tasks_pb2.StartRepairResponse(node_id=self._node.header().node_id, task_ids=ids)
 
     async def pause(
         self, request: tasks_pb2.PauseRepairRequest, context: object
     ) -> tasks_pb2.PauseRepairResponse:
-        """Stop or resume what runs in the background; sessions under way end."""
+        """Pause or resume background repair. Pausing also stops the sessions that are running."""
         del context
         self._admin.pause_repair(paused=request.paused)
-        return tasks_pb2.PauseRepairResponse(node_id=self._inbox.header().node_id)
+        return tasks_pb2.PauseRepairResponse(node_id=self._node.header().node_id)
 
     async def accept_data_loss(
         self, request: tasks_pb2.AcceptDataLossRequest, context: object
     ) -> tasks_pb2.AcceptDataLossResponse:
-        """Let groups that recover answer, and damaged rows be healed, with what there is."""
+        """End the recovery of shard groups and corrupt rows, using the data that is left."""
         del context
         groups, rows = self._admin.accept_data_loss(
-            resolve_keyspace_id(self._inbox.layout(), request.keyspace, None)
+            resolve_keyspace_id(self._node.layout(), request.keyspace, None)
         )
-        node_id = self._inbox.header().node_id
+        node_id = self._node.header().node_id
         return tasks_pb2.AcceptDataLossResponse(node_id=node_id, groups=groups, corrupt_rows=rows)
 
 
 def resolve_keyspace_id(layout: Layout, name: str, group: int | None) -> int | None:
-    """Return the id of a keyspace, None for no name. Raises UsageError for what does not exist."""
+    """Return the ID of the named keyspace, or None if the name is empty, which means all keyspaces.
+
+    Raises:
+        UsageError: The keyspace or the group does not exist, or a group is given without a
+            keyspace.
+    """
     if not name:
         if group is not None:
-            raise UsageError(f"group {group} of which keyspace? name it in `keyspace`")
+            raise UsageError(f"group {group} was given without a keyspace. Set `keyspace` too.")
         return None
-    keyspace = layout.keyspace(name)
-    if keyspace is None:
-        known = ", ".join(sorted(k.settings.name for k in layout.keyspaces))
-        raise UsageError(f"keyspace {name!r} does not exist; there are: {known}")
+    keyspace = _find_keyspace(layout, name)
     if group is not None and group >= len(keyspace.placement):
         last = len(keyspace.placement) - 1
-        raise UsageError(f"keyspace {name!r} has no group {group}: they are 0 to {last}")
+        raise UsageError(f"keyspace {name!r} has no group {group}. Its groups are 0 to {last}.")
     return int(keyspace.keyspace_id)
 
 
-def _encode_task(figures: TaskStatus) -> tasks_pb2.Task:
+def _encode_task(task: TaskStatus) -> tasks_pb2.Task:
     return tasks_pb2.Task(
-        task_id=figures.task_id,
-        kind=figures.kind,
-        subject=figures.subject,
-        state=_TASK_STATES[figures.state],
-        done=figures.done,
-        total=figures.total,
-        bytes=figures.bytes,
-        age_ms=figures.age_ms,
-        duration_ms=figures.duration_ms,
-        remaining_ms=figures.remaining_ms,
-        reason=figures.reason,
+        task_id=task.task_id,
+        kind=task.kind,
+        subject=task.subject,
+        state=_TASK_STATES[task.state],
+        done=task.done,
+        total=task.total,
+        bytes=task.bytes,
+        age_ms=task.age_ms,
+        duration_ms=task.duration_ms,
+        remaining_ms=task.remaining_ms,
+        reason=task.reason,
     )
 
 
 class RaftMethods:
-    """Answers for one node."""
+    """The Maintenance methods that list Raft groups and transfer their leadership."""
 
-    def __init__(self, inbox: NodeView, admin: NodeAdmin) -> None:
-        """Serve `inbox`."""
-        self._inbox = inbox
+    def __init__(self, node: NodeView, admin: NodeAdmin) -> None:
+        """Create the methods for one node."""
+        self._node = node
         self._admin = admin
 
     async def list(
         self, request: raft_pb2.ListRaftGroupsRequest, context: object
     ) -> raft_pb2.ListRaftGroupsResponse:
-        """Return what the node knows of its groups. Raises UsageError for what is no keyspace."""
+        """Return the status of the node's Raft groups, in one Raft keyspace or in all of them."""
         del context
         self._raft_keyspace(request.keyspace, None)
         groups = [
-            _encode_raft_group(figures)
-            for figures in self._admin.raft_status()
-            if request.keyspace in ("", figures.keyspace)
+            _encode_raft_group(status)
+            for status in self._admin.raft_status()
+            if request.keyspace in ("", status.keyspace)
         ]
         return raft_pb2.ListRaftGroupsResponse(node_id=self._node_id(), groups=groups)
 
     async def take(
         self, request: raft_pb2.TakeLeadershipRequest, context: object
     ) -> raft_pb2.TakeLeadershipResponse:
-        """Ask the leader of a group to hand over. Raises UsageError, RefusedError."""
+        """Request that the leader of a Raft group transfers its leadership to this node.
+
+        Raises:
+            UsageError: The group does not exist, or its keyspace is not in Raft mode.
+            RefusedError: This node cannot become the leader at the moment.
+        """
         del context
         if not request.keyspace:
-            raise UsageError("keyspace: name the keyspace of the group")
+            raise UsageError("keyspace is empty. Set it to the keyspace of the Raft group.")
         keyspace_id = self._raft_keyspace(request.keyspace, request.group)
         assert keyspace_id is not None
-        why = self._admin.take_leadership(keyspace_id, request.group)
-        if why:
+        reason = self._admin.take_leadership(keyspace_id, request.group)
+        if reason:
             raise RefusedError(
                 f"{self._node_id()} cannot lead group {request.group} of keyspace"
-                f" {request.keyspace!r}: {why}"
+                f" {request.keyspace!r}: {reason}"
             )
         return raft_pb2.TakeLeadershipResponse(node_id=self._node_id())
 
     async def rebalance(
         self, request: raft_pb2.RebalanceLeadersRequest, context: object
     ) -> raft_pb2.RebalanceLeadersResponse:
-        """Hand over what others should lead. Raises UsageError for what is no Raft keyspace."""
+        """Start to transfer the Raft groups that this node leads to their preferred leaders."""
         del context
         groups = self._admin.rebalance_leaders(self._raft_keyspace(request.keyspace, None))
         return raft_pb2.RebalanceLeadersResponse(node_id=self._node_id(), groups=groups)
 
     def _node_id(self) -> str:
-        return self._inbox.header().node_id
+        return self._node.header().node_id
 
     def _raft_keyspace(self, name: str, group: int | None) -> int | None:
-        layout = self._inbox.layout()
+        layout = self._node.layout()
         keyspace_id = resolve_keyspace_id(layout, name, group)
         keyspace = layout.keyspace(name) if name else None
         if keyspace is not None and keyspace.settings.mode is not Mode.RAFT:
             mode = keyspace.settings.mode.value
-            raise UsageError(f"keyspace {name!r} is {mode}: only Raft keyspaces have leaders")
+            raise UsageError(
+                f"keyspace {name!r} is in {mode} mode, and only Raft keyspaces have leaders"
+            )
         return keyspace_id
 
 
-def _encode_raft_group(figures: RaftStatus) -> raft_pb2.RaftGroup:
+def _encode_raft_group(status: RaftStatus) -> raft_pb2.RaftGroup:
     followers = [
         raft_pb2.RaftFollower(node_id=f.node_id, match=f.match, state=f.state, learner=f.learner)
-        for f in figures.followers
+        for f in status.followers
     ]
     fields: dict[str, Any] = {
-        name: getattr(figures, name) for name in figures.__struct_fields__ if name != "followers"
+        name: getattr(status, name) for name in status.__struct_fields__ if name != "followers"
     }
     return raft_pb2.RaftGroup(**fields, followers=followers)
 
@@ -243,19 +245,21 @@ _CORRUPT_STATUSES: Final = (KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE)
 
 
 class StatusMethods:
-    """Answers for one node."""
+    """The Maintenance methods that report the node's status and its own copy of a key."""
 
     def __init__(
         self,
-        inbox: PeerHandler,
+        node: PeerHandler,
         admin: NodeAdmin,
         wall_ms: Callable[[], int],
         disk_timeout_ms: int = limits.api.STATUS_DISK_TIMEOUT_MS,
     ) -> None:
-        """Serve `inbox`; `wall_ms` is the wall clock, `disk_timeout_ms` how long to wait for the
-        disk.
+        """Create the methods for one node.
+
+        `wall_ms` returns the Unix time in ms. If the disk does not respond within
+        `disk_timeout_ms`, the status omits the storage statistics.
         """
-        self._inbox = inbox
+        self._node = node
         self._admin = admin
         self._disk_timeout_ms = disk_timeout_ms
         self._wall_ms = wall_ms
@@ -263,10 +267,10 @@ class StatusMethods:
     async def get(
         self, request: pb.GetNodeStatusRequest, context: object
     ) -> pb.GetNodeStatusResponse:
-        """Return what the node knows of itself."""
+        """Return the node's status and statistics."""
         del request, context
-        response = _encode_status(self._admin.status(), self._inbox.header(), self._wall_ms())
-        # A node whose disk hangs or failed still tells the rest.
+        response = _encode_status(self._admin.status(), self._node.header(), self._wall_ms())
+        # A node whose disk hangs or has failed still reports everything else.
         with contextlib.suppress(TimeoutError, StorageError):
             async with asyncio.timeout(self._disk_timeout_ms / 1000):
                 response.store.CopyFrom(_encode_store_stats(await self._admin.store_stats()))
@@ -275,22 +279,26 @@ class StatusMethods:
     async def inspect(
         self, request: pb.InspectKeyRequest, context: Context
     ) -> pb.InspectKeyResponse | Failure:
-        """Return what the node itself holds under a key."""
-        keyspace = _find_keyspace(self._inbox.layout(), request.keyspace or DEFAULT_KEYSPACE)
+        """Describe the record that this node stores under a key, without contacting other nodes.
+
+        It sends the local replica the same read that a coordinator would send. A node that is not a
+        replica of the key reports that the record is absent.
+        """
+        keyspace = _find_keyspace(self._node.layout(), request.keyspace or DEFAULT_KEYSPACE)
         key = request.key
         if not 1 <= len(key) <= limits.api.KEY_BYTES_MAX:
             raise UsageError(
-                f"key has {len(key)} bytes: 1 to {limits.api.KEY_BYTES_MAX} bytes are allowed"
+                f"key has {len(key)} bytes, but must have 1 to {limits.api.KEY_BYTES_MAX} bytes"
             )
-        header = self._inbox.header()
-        reply = await self._read_local_replica(
+        header = self._node.header()
+        result = await self._read_local_replica(
             header, ReplicaReadRequest(keyspace.keyspace_id, keyspace.epoch, [key]), context
         )
-        if isinstance(reply, Failure):
-            return reply
-        if reply.statuses is not None and reply.statuses[0] is KeyStatus.RETRY:
-            why = f"node {header.node_id} cannot say now what it holds; try again"
-            return Failure(ErrorKind.UNAVAILABLE, why)
+        if isinstance(result, Failure):
+            return result
+        if result.statuses is not None and result.statuses[0] is KeyStatus.RETRY:
+            reason = f"node {header.node_id} cannot read the key at the moment. Retry later."
+            return Failure(ErrorKind.UNAVAILABLE, reason)
         token = token_of(key, hash_tags=keyspace.settings.hash_tags)
         group = token >> group_shift(keyspace.settings.groups)
         response = pb.InspectKeyResponse(
@@ -300,39 +308,43 @@ class StatusMethods:
             group=group,
             replica=header.node_id in keyspace.placement[group],
         )
-        if reply.statuses is not None and reply.statuses[0] in _CORRUPT_STATUSES:
+        if result.statuses is not None and result.statuses[0] in _CORRUPT_STATUSES:
             response.state = pb.RECORD_STATE_CORRUPT
         else:
-            _fill_record(response, reply.records[0], self._wall_ms())
+            _fill_record(response, result.records[0], self._wall_ms())
         return response
 
     async def _read_local_replica(
-        self, header: Header, load: ReplicaReadRequest, context: Context
+        self, header: Header, request: ReplicaReadRequest, context: Context
     ) -> ReplicaReadResponse | Failure:
-        """Return the answer of this node's own replica."""
-        answered: asyncio.Future[PeerResponse] = asyncio.get_running_loop().create_future()
+        """Send a read to this node's own replica and wait for the response."""
+        future: asyncio.Future[PeerResponse] = asyncio.get_running_loop().create_future()
 
-        def take(reply: PeerResponse) -> None:
-            if not answered.done():  # done: the caller has gone away
-                answered.set_result(reply)
+        def respond(response: PeerResponse) -> None:
+            if not future.done():  # It is done already if the call was cancelled.
+                future.set_result(response)
 
-        if not self._inbox.submit_peer_request(header.node_id, load, take, timeout_ms(context)):
+        if not self._node.submit_peer_request(
+            header.node_id, request, respond, timeout_ms(context)
+        ):
             return QUEUE_FULL
-        reply = await answered
-        # the layout changed since we looked, or it waited too long
-        if isinstance(reply, PeerFailure):
+        response = await future
+        # The read fails if the layout has changed in the meantime, or if it was queued for too
+        # long.
+        if isinstance(response, PeerFailure):
             return Failure(
-                ErrorKind.UNAVAILABLE, f"this node's replica refused: {reply.reason.name}"
+                ErrorKind.UNAVAILABLE,
+                f"this node's replica rejected the read: {response.reason.name}",
             )
-        assert isinstance(reply, ReplicaReadResponse)
-        return reply
+        assert isinstance(response, ReplicaReadResponse)
+        return response
 
 
 def _find_keyspace(layout: Layout, name: str) -> Keyspace:
     keyspace = layout.keyspace(name)
     if keyspace is None:
         known = ", ".join(sorted(k.settings.name for k in layout.keyspaces))
-        raise UsageError(f"keyspace {name!r} does not exist; there are: {known}")
+        raise UsageError(f"keyspace {name!r} does not exist. The keyspaces are: {known}")
     return keyspace
 
 
@@ -355,8 +367,8 @@ def _fill_record(response: pb.InspectKeyResponse, record: Record | None, now_ms:
     response.checksum = record.checksum
 
 
-def _encode_status(figures: ServerStatus, header: Header, wall_ms: int) -> pb.GetNodeStatusResponse:
-    node, queues = figures.node, figures.queues
+def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.GetNodeStatusResponse:
+    node, queues = status.node, status.queues
     return pb.GetNodeStatusResponse(
         node_id=header.node_id,
         version=__version__,
@@ -367,7 +379,7 @@ def _encode_status(figures: ServerStatus, header: Header, wall_ms: int) -> pb.Ge
         wall_ms=wall_ms,
         incarnation=header.incarnation,
         starts=node.starts,
-        uptime_ms=figures.uptime_ms,
+        uptime_ms=status.uptime_ms,
         commit_sequence=node.commit_sequence,
         clock=pb.ClockStatus(in_sync=node.clock_in_sync, jumps=node.clock_jumps),
         peers=[
@@ -429,65 +441,65 @@ _SNAPSHOT_STATES: Final = {
 
 
 class SnapshotMethods:
-    """Answers for one node."""
+    """The Maintenance methods that create, list and delete snapshots of the node's database."""
 
     def __init__(
-        self, inbox: NodeView, keeper: SnapshotManager, wall_ms: Callable[[], int]
+        self, node: NodeView, snapshots: SnapshotManager, wall_ms: Callable[[], int]
     ) -> None:
-        """Serve the snapshots of `keeper`; `wall_ms` is the wall clock."""
-        self._inbox = inbox
-        self._keeper = keeper
+        """Create the methods for one node. `wall_ms` returns the Unix time in ms."""
+        self._node = node
+        self._snapshots = snapshots
         self._wall_ms = wall_ms
 
     async def create(
         self, request: snapshots_pb2.CreateSnapshotRequest, context: object
     ) -> snapshots_pb2.CreateSnapshotResponse | Failure:
-        """Begin a snapshot."""
+        """Start writing a snapshot in the background, and return its initial status."""
         del context
         try:
-            begun = self._keeper.begin(request.name)
+            started = self._snapshots.begin(request.name)
         except RefusedError as error:
             return Failure(ErrorKind.UNAVAILABLE, str(error))
         except StorageError as error:
             return Failure(ErrorKind.PRECONDITION, str(error))
-        return snapshots_pb2.CreateSnapshotResponse(snapshot=_encode_snapshot(begun))
+        return snapshots_pb2.CreateSnapshotResponse(snapshot=_encode_snapshot(started))
 
     async def list(
         self, request: snapshots_pb2.ListSnapshotsRequest, context: object
     ) -> snapshots_pb2.ListSnapshotsResponse | Failure:
-        """Return all snapshots."""
+        """Return the status of all of the node's snapshots."""
         del request, context
         try:
-            found = await self._keeper.list_snapshots()
+            snapshots = await self._snapshots.list_snapshots()
         except StorageError as error:
             return Failure(ErrorKind.PRECONDITION, str(error))
         return snapshots_pb2.ListSnapshotsResponse(
-            node_id=self._inbox.header().node_id,
+            node_id=self._node.header().node_id,
             wall_ms=self._wall_ms(),
-            snapshots=map(_encode_snapshot, found),
+            snapshots=map(_encode_snapshot, snapshots),
         )
 
     async def delete(
         self, request: snapshots_pb2.DeleteSnapshotRequest, context: object
     ) -> snapshots_pb2.DeleteSnapshotResponse | Failure:
-        """Remove a snapshot."""
+        """Delete the named snapshot from the node's disk."""
         del context
         try:
-            await self._keeper.delete(request.name)
+            await self._snapshots.delete(request.name)
         except StorageError as error:
             return Failure(ErrorKind.PRECONDITION, str(error))
         return snapshots_pb2.DeleteSnapshotResponse()
 
 
-def _encode_snapshot(figures: SnapshotStatus) -> snapshots_pb2.Snapshot:
+def _encode_snapshot(snapshot: SnapshotStatus) -> snapshots_pb2.Snapshot:
     return snapshots_pb2.Snapshot(
-        name=figures.name,
-        path=figures.path,
-        state=_SNAPSHOT_STATES[figures.state],
-        bytes_done=figures.bytes_done,
-        bytes_estimated=figures.bytes_estimated,
-        started_ms=figures.started_ms,
-        duration_ms=figures.duration_ms,
-        commit_sequence=figures.commit_sequence,
-        error=figures.error,
+        name=snapshot.name,
+        path=snapshot.path,
+        state=_SNAPSHOT_STATES[snapshot.state],
+        bytes_done=snapshot.bytes_done,
+        bytes_estimated=snapshot.bytes_estimated,
+        started_ms=snapshot.started_ms,
+        duration_ms=snapshot.duration_ms,
+        commit_sequence=snapshot.commit_sequence,
+        error=snapshot.error,
     )

@@ -1,8 +1,9 @@
-"""NodeInternal: the gRPC door for peers.
+"""The NodeInternal service, which receives the requests of other nodes.
 
-One Exchange stream carries many asks in one frame. Their replies come whenever the node has them;
-those of one turn of the event loop leave as one frame, because a write of gRPC costs as much as the
-work on a hundred keys. While a peer does not read its replies, no more of its asks are taken.
+An Exchange stream carries many requests per frame, and the node responds to them in any order. The
+responses of one event loop iteration are sent in one frame, because a gRPC write costs as much as
+processing a hundred keys. If a peer does not read its responses, the service stops reading its
+requests.
 """
 
 import asyncio
@@ -39,18 +40,18 @@ SERVICE: Final = pb.DESCRIPTOR.services_by_name["NodeInternal"]
 
 
 class NodeInternal:
-    """Serves peers out of one node's inbox."""
+    """The implementation of the NodeInternal gRPC service for one node."""
 
-    def __init__(self, inbox: NodeHandle, join_requests: JoinRequests | None = None) -> None:
-        """Serve `inbox`; `join_requests` are shown by the other service, too."""
-        self._inbox = inbox
-        self._join_requests = join_requests or JoinRequests(inbox)
-        self._ring_state = RingState(inbox, self._join_requests)
-        self.malformed_frames = 0  # streams ended because a peer broke the protocol
-        self.oversize_responses = 0  # replies that fit no message
+    def __init__(self, node: NodeHandle, join_requests: JoinRequests | None = None) -> None:
+        """Create the service. Pass `join_requests` to share them with the KVStore service."""
+        self._node = node
+        self._join_requests = join_requests or JoinRequests(node)
+        self._ring_state = RingState(node, self._join_requests)
+        self.malformed_frames = 0  # Streams that were closed because of a protocol violation.
+        self.oversize_responses = 0  # Responses that were too large for a gRPC message.
 
     def handlers(self) -> dict[str, Method]:
-        """Return the handler of each method of the service."""
+        """Return the gRPC handler of each method, by method name."""
         return {
             "Replicate": unary(self.replicate, pb.ReplicateRequest),
             "AddNode": unary(self._join_requests.add_node, pb.AddNodeRequest),
@@ -62,127 +63,134 @@ class NodeInternal:
     async def replicate(
         self, request: pb.ReplicateRequest, context: Context
     ) -> pb.ReplicateResponse:
-        """Merge records into this node's."""
+        """Merge the request's records into this replica, and respond once they are durable."""
         del context
-        reply = await self._submit(
+        result = await self._submit(
             codec_frame.decode_header(request.header), replica.decode_write_request(request.write)
         )
-        response = pb.ReplicateResponse(header=codec_frame.encode_header(self._inbox.header()))
-        if isinstance(reply, PeerFailure):
-            codec_frame.fill_failure(response.failure, reply)
+        response = pb.ReplicateResponse(header=codec_frame.encode_header(self._node.header()))
+        if isinstance(result, PeerFailure):
+            codec_frame.fill_failure(response.failure, result)
         else:
-            assert isinstance(reply, ReplicaWriteResponse)
+            assert isinstance(result, ReplicaWriteResponse)
             response.write.SetInParent()
-            replica.fill_write_response(response.write, reply)
+            replica.fill_write_response(response.write, result)
         return response
 
     async def heartbeat(
         self, request: pb.HeartbeatRequest, context: Context
     ) -> pb.HeartbeatResponse:
-        """Answer that this node lives."""
+        """Pass one heartbeat to the node and return the node's response."""
         del context
-        reply = await self._submit(
+        result = await self._submit(
             codec_frame.decode_header(request.header),
             membership.decode_heartbeat_request(request.heartbeat),
         )
-        response = pb.HeartbeatResponse(header=codec_frame.encode_header(self._inbox.header()))
-        if isinstance(reply, PeerFailure):
-            codec_frame.fill_failure(response.failure, reply)
+        response = pb.HeartbeatResponse(header=codec_frame.encode_header(self._node.header()))
+        if isinstance(result, PeerFailure):
+            codec_frame.fill_failure(response.failure, result)
         else:
-            assert isinstance(reply, PeerHeartbeatResponse)
+            assert isinstance(result, PeerHeartbeatResponse)
             response.heartbeat.SetInParent()
-            membership.fill_heartbeat_response(response.heartbeat, reply)
+            membership.fill_heartbeat_response(response.heartbeat, result)
         return response
 
     async def exchange(self, frames: AsyncIterable[bytes], context: Context) -> None:
-        """Answer the asks of one peer that speaks gRPC by a library, until it closes the stream."""
+        """Serve an Exchange stream through the gRPC library until the caller closes it.
+
+        DynaKV nodes take the faster path through `accept` instead.
+        """
         filled, emptied = asyncio.Event(), asyncio.Event()
-        replies = ResponseQueue(self, self._inbox, filled.set)
+        responses = ResponseQueue(self, self._node, filled.set)
 
         async def write() -> None:
-            """Send a frame without messages, which opens the stream, and then all replies."""
-            # A write fails when the stream has ended: gRPC then cancels its reader as well.
+            """Send a frame with only a header to open the stream, and then send all responses."""
+            # A write fails once the stream has ended. gRPC then cancels the reader too.
             with contextlib.suppress(InternalError):
-                await context.write(codec_frame.encode_frame(self._inbox.header()))
+                await context.write(codec_frame.encode_frame(self._node.header()))
                 while True:
-                    # Setting the event resumes this in the loop's next turn: by then the replies
-                    # of the current one are all there.
+                    # This task resumes in the event loop iteration after the event was set, so it
+                    # finds all responses of that iteration.
                     await filled.wait()
                     filled.clear()
-                    while frame := replies.next_frame():
+                    while frame := responses.next_frame():
                         await context.write(frame)
                         emptied.set()
 
         writer = start_task(write())
         try:
             async for raw in frames:
-                replies.handle_frame(raw)
-                while replies.size > limits.transport.OUTSTANDING_BYTES_MAX:
+                responses.handle_frame(raw)
+                while responses.size > limits.transport.OUTSTANDING_BYTES_MAX:
                     emptied.clear()
                     await emptied.wait()
         except PeerError as error:
             self.malformed_frames += 1
             await handler.abort(context, Failure(ErrorKind.INVALID, str(error)))
         finally:
-            replies.close()
+            responses.close()
             writer.cancel()
 
     def accept(self) -> PeerConnection:
-        """Return the wire for a peer that speaks gRPC as this node does."""
-        return _DirectStream(self, self._inbox).connection
+        """Return the protocol object for an Exchange stream that bypasses the gRPC library."""
+        return _DirectStream(self, self._node).connection
 
-    async def _submit(self, header: Header, message: PeerRequest) -> PeerResponse:
-        if not self._inbox.handle_header(header):
+    async def _submit(self, header: Header, request: PeerRequest) -> PeerResponse:
+        if not self._node.handle_header(header):
             return PeerFailure(FailureReason.CLUSTER_MISMATCH)
-        whole: asyncio.Future[PeerResponse] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[PeerResponse] = asyncio.get_running_loop().create_future()
 
-        def answer(reply: PeerResponse) -> None:
-            if not whole.done():  # the caller has gone away
-                whole.set_result(reply)
+        def respond(response: PeerResponse) -> None:
+            if not future.done():  # It is done already if the call was cancelled.
+                future.set_result(response)
 
-        if not self._inbox.submit_peer_request(header.node_id, message, answer):
+        if not self._node.submit_peer_request(header.node_id, request, respond):
             return PeerFailure(FailureReason.OVERLOADED)
-        return await whole
+        return await future
 
 
 class ResponseQueue:
-    """What one peer asked and this node replies. `size`: bytes that have not left yet."""
+    """The serving side of one Exchange stream: it submits requests and queues their responses.
 
-    def __init__(
-        self, service: NodeInternal, inbox: NodeHandle, wake: Callable[[], object]
-    ) -> None:
-        """Call `wake` when there are frames to send; it may wait until the end of the turn."""
+    `size` is the number of bytes that are queued and not yet sent.
+    """
+
+    def __init__(self, service: NodeInternal, node: NodeHandle, wake: Callable[[], object]) -> None:
+        """Create an empty queue. It calls `wake` whenever `next_frame` has something to send."""
         self._service = service
-        self._inbox = inbox
+        self._node = node
         self._loop = asyncio.get_running_loop()
         self._wake = wake
-        # With when nobody waits for it any more, in seconds of the event loop.
+        # Each encoded response, with the event loop time after which it is dropped.
         self._responses: deque[tuple[bytes, float]] = deque()
         self.size = 0
         self._flush_timer: asyncio.TimerHandle | None = None
         self._closed = False
 
     def handle_frame(self, raw: bytes) -> None:
-        """Hand the asks of a frame to the node. Raises PeerError where it is malformed."""
+        """Submit the requests of a frame to the node, or raise `PeerError` if it is malformed."""
         frame = codec_frame.decode_frame(raw)
         header = frame.header
         if frame.responses:
-            raise PeerError(f"{header.node_id} sent replies on a stream that carries its asks")
-        heard = self._inbox.handle_header(header)
-        for (call, message), timeout_ms in zip(frame.requests, frame.timeouts_ms, strict=True):
-            if message is None:
-                self._enqueue(call, PeerFailure(FailureReason.UNSUPPORTED))
-            elif not heard and not isinstance(message, FetchLayoutRequest | PushLayoutRequest):
-                # But a member that was removed while it was away may learn that, and one that was
-                # set back to a time before its peers came may be told of them.
-                self._enqueue(call, PeerFailure(FailureReason.CLUSTER_MISMATCH))
+            raise PeerError(
+                f"{header.node_id} sent responses on a stream on which it may only send requests"
+            )
+        is_member = self._node.handle_header(header)
+        for (call_id, request), timeout_ms in zip(frame.requests, frame.timeouts_ms, strict=True):
+            if request is None:
+                self._enqueue(call_id, PeerFailure(FailureReason.UNSUPPORTED))
+            elif not is_member and not isinstance(request, FetchLayoutRequest | PushLayoutRequest):
+                # Layout requests are accepted even from unknown senders. They let a node learn that
+                # it was removed while it was down, and let a node that was restored from an old
+                # backup learn of the members that joined since.
+                self._enqueue(call_id, PeerFailure(FailureReason.CLUSTER_MISMATCH))
             else:
-                answer = partial(self._enqueue, call, timeout_s=timeout_ms / 1000)
-                if not self._inbox.submit_peer_request(header.node_id, message, answer, timeout_ms):
-                    answer(PeerFailure(FailureReason.OVERLOADED))
+                respond = partial(self._enqueue, call_id, timeout_s=timeout_ms / 1000)
+                if not self._node.submit_peer_request(header.node_id, request, respond, timeout_ms):
+                    respond(PeerFailure(FailureReason.OVERLOADED))
 
     def next_frame(self) -> bytes:
-        """Return the next frame to send, or nothing."""
+        """Remove the next frame of responses from the queue. Return empty bytes if there is none."""
         if self._flush_timer is not None:
             self._flush_timer.cancel()
             self._flush_timer = None
@@ -190,42 +198,42 @@ class ResponseQueue:
         size = 0
         now_s = self._loop.time()
         while self._responses:
-            part, until_s = self._responses[0]
+            part, deadline_s = self._responses[0]
             if parts and size + len(part) > limits.transport.FRAME_BYTES_MAX:
                 break
             self._responses.popleft()
             self.size -= len(part)
-            if now_s <= until_s:
+            if now_s <= deadline_s:
                 parts.append(part)
                 size += len(part)
-        return codec_frame.encode_frame(self._inbox.header(), parts) if parts else b""
+        return codec_frame.encode_frame(self._node.header(), parts) if parts else b""
 
     def close(self) -> None:
-        """Let replies that still come go nowhere: the peer has counted them as broken."""
+        """Discard all queued and future responses. The peer has already failed their requests."""
         self._closed = True
         self._responses.clear()
 
-    def _enqueue(self, call: int, reply: PeerResponse, timeout_s: float = 0.0) -> None:
-        """Let a reply leave; not after half of its ask's time, which a slow link takes up.
+    def _enqueue(self, call_id: int, response: PeerResponse, timeout_s: float = 0.0) -> None:
+        """Queue a response, which is dropped if it is still queued after half of `timeout_s`.
 
-        Else such a link would carry nothing but replies that come too late.
+        Without that limit, a slow link would fill up with responses that arrive too late.
         """
         if self._closed:
             return
-        part = codec_frame.encode_response(call, reply)
+        part = codec_frame.encode_response(call_id, response)
         if len(part) > limits.transport.PART_BYTES_MAX:
             self._service.oversize_responses += 1
-            part = codec_frame.encode_response(call, PeerFailure(FailureReason.CONNECTION_LOST))
-        until_s = self._loop.time() + timeout_s / 2 if timeout_s else inf
-        self._responses.append((part, until_s))
+            part = codec_frame.encode_response(call_id, PeerFailure(FailureReason.CONNECTION_LOST))
+        deadline_s = self._loop.time() + timeout_s / 2 if timeout_s else inf
+        self._responses.append((part, deadline_s))
         self.size += len(part)
-        if isinstance(reply, RaftBatchResponse) and not reply.stale_members:
+        if isinstance(response, RaftBatchResponse) and not response.stale_members:
             self._schedule_delayed_flush()
         else:
             self._wake()
 
     def _schedule_delayed_flush(self) -> None:
-        """Let a reply that says nothing but that its ask was taken travel with others."""
+        """Delay a plain acknowledgement, so that it can share a frame with later responses."""
         if self._flush_timer is None:
             self._flush_timer = self._loop.call_later(
                 limits.transport.ACK_DELAY_MS / 1000, self._wake
@@ -233,14 +241,14 @@ class ResponseQueue:
 
 
 class _DirectStream:
-    """A peer on a wire: what `NodeInternal.exchange` does, without tasks."""
+    """The callback-based equivalent of `NodeInternal.exchange`, for a `PeerConnection`."""
 
-    def __init__(self, service: NodeInternal, inbox: NodeHandle) -> None:
+    def __init__(self, service: NodeInternal, node: NodeHandle) -> None:
         self._service = service
-        self._inbox = inbox
+        self._node = node
         self._loop = asyncio.get_running_loop()
-        self._responses = ResponseQueue(service, inbox, self._wake)
-        self._flush_scheduled = False  # `writable` will run
+        self._responses = ResponseQueue(service, node, self._wake)
+        self._flush_scheduled = False  # True while a call of `writable` is scheduled.
         self._reading = True
         self._opened = False
         self.connection = PeerConnection(self, SERVER_OPENING)
@@ -251,11 +259,11 @@ class _DirectStream:
         self._apply_backpressure()
 
     def writable(self) -> None:
-        """Send a frame without messages, which opens the stream, then a turn's replies together."""
+        """Send the queued responses. The first call also opens the stream with a header frame."""
         self._flush_scheduled = False
         if not self._opened:
             self._opened = True
-            self.connection.write(codec_frame.encode_frame(self._inbox.header()))
+            self.connection.write(codec_frame.encode_frame(self._node.header()))
         while not self.connection.full and (frame := self._responses.next_frame()):
             self.connection.write(frame)
         self._apply_backpressure()
@@ -266,7 +274,7 @@ class _DirectStream:
             self._loop.call_soon(self.writable)
 
     def _apply_backpressure(self) -> None:
-        """Take no more asks of a peer that does not read its replies."""
+        """Stop reading requests while too many responses are waiting for the peer to read them."""
         reading = self._responses.size <= limits.transport.OUTSTANDING_BYTES_MAX
         if reading is not self._reading:
             self._reading = reading

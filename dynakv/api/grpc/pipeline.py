@@ -1,25 +1,13 @@
-"""What came of commands and did not fit the answer, until the client asks for it again.
+"""Execution of a pipeline: many requests of mixed kinds in one gRPC call.
 
-A value that a command removed is nowhere else: a group remembers few large ones for a retry, and
-gRPC throws away an answer that is too large as a whole. So an answer shows as many as fit, and the
-others stay here for some seconds, under their request ids. Leaderless keyspaces know no such ids:
-there what was read makes room for what was replaced, since it can be read again.
+The whole pipeline is decoded before any step runs, and each step becomes one request to the node.
+Steps run concurrently unless one of them writes a key that another one uses. A step with such a
+conflict waits for all earlier steps. Most pipelines therefore need only one round trip.
 
-Which steps of a pipeline run side by side, which wait, and which must not run any more.
-
-A step waits for earlier ones where their order could be seen. If one of them failed, the caller may
-ask for it again. Stamps put a repeated write into its old place; in Raft keyspaces there are none,
-and what was done under a request id is not done anew: a repeated command would come behind a later
-one that is done. So a command with a key of an earlier failure is held back, and the caller repeats
-both in order.
-
-Pipelines: many requests of mixed kinds in one call, column by column.
-
-Each step becomes one message of the node. Steps that have no key in common, or only read it, are
-handed over together; a step that could be seen out of order waits for all before it. So a pipeline
-costs as many round trips as it has visible orderings, mostly one.
-
-The whole request is checked before any of it is done.
+A client may retry the entries that failed. In a leaderless keyspace, the stamp puts a retried write
+back in its original order. Raft keyspaces have no client stamps, and a command that succeeded is
+not run again, so a retried command would take effect after a later one. A batch is therefore not
+run if an earlier step failed on one of its keys, and the client retries both in order.
 """
 
 import asyncio
@@ -58,107 +46,113 @@ from dynakv.v1 import kvstore_pb2 as pb
 
 RESULT_TOO_LARGE: Final = Failure(
     ErrorKind.UNKNOWN,
-    "it is done, but the values that it shows did not fit the answer: ask this node again, under"
-    " the same request id",
+    "the batch was applied, but its returned values did not fit in the response. Retry it on "
+    "this node with the same request ID to fetch them.",
 )
 _READ_AGAIN: Final = Failure(
     ErrorKind.EXHAUSTED,
-    "what was read did not fit the answer beside the values that were replaced: read it again",
+    "the values that were read did not fit in the response together with the previous values of "
+    "the writes. Retry the read.",
 )
-_VALUES_BYTES_MAX: Final = limits.transport.MESSAGE_BYTES_MAX - (
-    1 << 20
-)  # stamps and the like take some
-_RESULT_BYTES_MAX: Final = (
-    limits.api.REQUEST_BYTES_MAX
-)  # as much as one batch may show; half of a message
+# The total size of the values in a response. The rest of the message is left for stamps and errors.
+_VALUES_BYTES_MAX: Final = limits.transport.MESSAGE_BYTES_MAX - (1 << 20)
+# The total size of the values that batches return. One batch may use all of it.
+_RESULT_BYTES_MAX: Final = limits.api.REQUEST_BYTES_MAX
 
-# keyspace, first key, client and sequence of the request id
+# The keyspace, the first key of a batch, and the client ID and sequence number of its request ID.
 _ResultKey = tuple[str, bytes, int, int]
 
 
 class OverflowCache:
-    """The results that one door holds."""
+    """Batch results that did not fit in a pipeline's response, kept until the client retries."""
 
     __slots__ = ("_results",)
 
     def __init__(self) -> None:
-        """Begin with none."""
+        """Create an empty cache."""
         self._results = OverflowResults[_ResultKey, ExecuteResponse]()
 
-    def take(self, message: ExecuteRequest, but: Sequence[int]) -> list[ClientResponse]:
-        """Return the answers to entries that are asked for again, but for some entries."""
+    def take(self, message: ExecuteRequest, skip: Sequence[int]) -> list[ClientResponse]:
+        """Remove and return the cached results of a request's entries, except for those in `skip`."""
         if not self._results:
             return []
-        names = dict(enumerate(_result_keys(message)))
-        for entry in but:
-            del names[entry]
-        found = [(entry, self._results.take(name)) for entry, name in names.items()]
+        keys = dict(enumerate(_result_keys(message)))
+        for entry in skip:
+            del keys[entry]
+        found = [(entry, self._results.take(key)) for entry, key in keys.items()]
         return [
-            ExecuteResponse([i], one.results, one.leader) for i, one in found if one is not None
+            ExecuteResponse([i], result.results, result.leader)
+            for i, result in found
+            if result is not None
         ]
 
     def fit(self, steps: Sequence[tuple[object, list[ClientResponse]]]) -> None:
-        """Cut the answers to the steps of one request to what fits one message."""
+        """Shrink the responses of a pipeline's steps in place until they fit in one gRPC message."""
         _reject_excess_reads([parts for _, parts in steps])
-        left = _RESULT_BYTES_MAX - sum(_value_bytes(part) for _, parts in steps for part in parts)
+        remaining = _RESULT_BYTES_MAX - sum(
+            _value_bytes(part) for _, parts in steps for part in parts
+        )
         for message, parts in steps:
             if isinstance(message, ExecuteRequest):
-                left = self._fit_step(_result_keys(message), parts, left)
+                remaining = self._fit_step(_result_keys(message), parts, remaining)
 
-    def _fit_step(self, names: list[_ResultKey], parts: list[ClientResponse], left: int) -> int:
-        """Cut the answer to one step to what is left of the room; return what is left then."""
-        late: list[int] = []
-        for place, part in enumerate(parts):
+    def _fit_step(self, keys: list[_ResultKey], parts: list[ClientResponse], remaining: int) -> int:
+        """Move a step's results that exceed `remaining` bytes to the cache. Return the bytes left."""
+        deferred: list[int] = []
+        for position, part in enumerate(parts):
             if not isinstance(part, ExecuteResponse):
                 continue
-            shown = ExecuteResponse([], [], part.leader)
+            included = ExecuteResponse([], [], part.leader)
             for entry, results in zip(part.entries, part.results, strict=True):
                 size = sum(map(returned_value_bytes, results))
-                has_id = bool(names[entry][2])
-                if size and size > left < _RESULT_BYTES_MAX and has_id:
-                    late.append(entry)
-                    one = ExecuteResponse([entry], [results], part.leader)
-                    self._results.put(names[entry], one, size)
+                has_id = bool(keys[entry][2])
+                if size and size > remaining < _RESULT_BYTES_MAX and has_id:
+                    deferred.append(entry)
+                    result = ExecuteResponse([entry], [results], part.leader)
+                    self._results.put(keys[entry], result, size)
                 else:
-                    left -= size
-                    shown.entries.append(entry)
-                    shown.results.append(results)
-            parts[place] = shown
-        if late:
-            parts.append(ErrorResponse(late, RESULT_TOO_LARGE))
-            held, loop = self._results, asyncio.get_running_loop()
+                    remaining -= size
+                    included.entries.append(entry)
+                    included.results.append(results)
+            parts[position] = included
+        if deferred:
+            parts.append(ErrorResponse(deferred, RESULT_TOO_LARGE))
+            cache, loop = self._results, asyncio.get_running_loop()
             loop.call_later(
-                limits.raft.OVERFLOW_RESULT_TTL_MS / 1000, held.expire_up_to, held.last_serial
+                limits.raft.OVERFLOW_RESULT_TTL_MS / 1000, cache.expire_up_to, cache.last_serial
             )
-        return left
+        return remaining
 
 
-def _reject_excess_reads(answers: Sequence[list[ClientResponse]]) -> None:
-    """Refuse reads that would not fit beside what was replaced, if anything was."""
-    replaced = sum(
-        _value_bytes(p) for parts in answers for p in parts if isinstance(p, PutResponse)
+def _reject_excess_reads(responses: Sequence[list[ClientResponse]]) -> None:
+    """Fail the reads that do not fit next to the previous values that puts return, if any."""
+    previous_bytes = sum(
+        _value_bytes(p) for parts in responses for p in parts if isinstance(p, PutResponse)
     )
-    left = _VALUES_BYTES_MAX - replaced
-    for parts in answers if replaced else ():
-        for place, part in enumerate(parts):
+    remaining = _VALUES_BYTES_MAX - previous_bytes
+    for parts in responses if previous_bytes else ():
+        for position, part in enumerate(parts):
             if isinstance(part, GetResponse):
                 size = _value_bytes(part)
-                if size > left:
-                    parts[place] = ErrorResponse(part.entries, _READ_AGAIN)
+                if size > remaining:
+                    parts[position] = ErrorResponse(part.entries, _READ_AGAIN)
                 else:
-                    left -= size
+                    remaining -= size
 
 
 def _result_keys(message: ExecuteRequest) -> list[_ResultKey]:
-    """Return what its entries are held under; without a request id the client is 0."""
+    """Return the cache key of each batch. The client ID is 0 if the batch has no request ID."""
     count = len(message.batches)
     clients, sequences = message.clients or [0] * count, message.sequences or [0] * count
     keys = [batch[0].key if batch else b"" for batch in message.batches]
-    return [(message.keyspace, *name) for name in zip(keys, clients, sequences, strict=True)]
+    return [
+        (message.keyspace, *request_key)
+        for request_key in zip(keys, clients, sequences, strict=True)
+    ]
 
 
 def _value_bytes(part: ClientResponse) -> int:
-    """Return how many bytes of values a part has that is not cut."""
+    """Return the total size of the values in the response to a get or a put, and otherwise 0."""
     records = part.records if isinstance(part, GetResponse) else ()
     if isinstance(part, PutResponse):
         records = part.previous or ()
@@ -169,44 +163,42 @@ StepMessage = PutRequest | GetRequest | ExpireRequest | ExecuteRequest
 
 
 def keys_of(message: StepMessage) -> list[bytes]:
-    """Return the keys of all entries."""
+    """Return all keys that a step reads or writes."""
     if isinstance(message, ExecuteRequest):
         return [operation.key for batch in message.batches for operation in batch]
     return message.keys
 
 
 class _ConcurrentKeys:
-    """The keys of the steps that run side by side."""
+    """The keys that the currently running steps of a pipeline read and write."""
 
     __slots__ = ("_read", "_written")
 
     def __init__(self) -> None:
-        """Begin with none."""
         self._read: set[bytes] = set()
         self._written: set[bytes] = set()
 
     def conflicts(self, message: StepMessage, keys: list[bytes]) -> bool:
-        """Say whether the message's order against those steps can be seen."""
+        """Return True if a step shares a key with a running step, and one of the two writes it."""
         if not self._written.isdisjoint(keys):
             return True
         return not isinstance(message, GetRequest) and not self._read.isdisjoint(keys)
 
     def add(self, message: StepMessage, keys: list[bytes]) -> None:
-        """Take note that this step runs as well."""
+        """Record the keys of a step that is about to run."""
         (self._read if isinstance(message, GetRequest) else self._written).update(keys)
 
 
 class _FailedKeys:
-    """The keys of entries that failed and may be asked for again."""
+    """The keys of the pipeline entries that failed and that the client may retry."""
 
     __slots__ = ("_keys",)
 
     def __init__(self) -> None:
-        """Begin with none."""
         self._keys: set[bytes] = set()
 
     def record(self, message: StepMessage, parts: Iterable[ClientResponse]) -> None:
-        """Take note of what became of a step. What can never succeed is not asked for again."""
+        """Record the failed keys of a finished step. Usage errors are never retried, so skip them."""
         for part in parts:
             if isinstance(part, ErrorResponse) and not isinstance(
                 part.failure.to_exception(), UsageError
@@ -214,19 +206,19 @@ class _FailedKeys:
                 self._keys.update(keys_of(_select_entries(message, part.entries)))
 
     def blocked_entries(self, message: StepMessage) -> list[int]:
-        """Return the entries that must not run; nothing may run before them either."""
-        held: list[int] = []
+        """Return the batches that use a failed key. Their other keys then count as failed too."""
+        blocked: list[int] = []
         if self._keys and isinstance(message, ExecuteRequest):
             for entry, batch in enumerate(message.batches):
                 keys = [operation.key for operation in batch]
                 if not self._keys.isdisjoint(keys):
                     self._keys.update(keys)
-                    held.append(entry)
-        return held
+                    blocked.append(entry)
+        return blocked
 
 
 def _select_entries(message: StepMessage, entries: list[int]) -> StepMessage:
-    """Return the message with these entries alone: all its lists are parallel."""
+    """Return a copy of a request that has only the given entries in each of its parallel lists."""
     columns = {
         name: [column[entry] for entry in entries]
         for name, column in asdict(message).items()
@@ -242,86 +234,96 @@ _BLOCKED: Final = Failure(
 
 
 async def run(
-    inbox: ClientHandler,
+    node: ClientHandler,
     request: pb.PipelineRequest,
     timeout_ms: Callable[[], int],
-    results: OverflowCache,
+    overflow: OverflowCache,
 ) -> list[pb.StepResult] | Failure:
-    """Return one result per step, or a Failure where nothing at all was done.
+    """Run a pipeline.
 
-    `timeout_ms` says what is left of the caller's deadline, 0 without one; `results` holds what
-    does not fit the answer. Raises UsageError where the request contradicts itself or holds too
-    many keys.
+    Args:
+        node: The node that executes the steps.
+        request: The client's request.
+        timeout_ms: Returns the time left until the caller's deadline, or 0 if there is none.
+        overflow: The cache for batch results that do not fit in the response.
+
+    Returns:
+        One result per step, or a `Failure` if the node's queue was full and no step ran.
+
+    Raises:
+        UsageError: The request is invalid or too large. No step ran.
     """
-    messages = decode_steps(inbox, request)
-    answers: list[list[ClientResponse]] = [[] for _ in messages]
+    messages = decode_steps(node, request)
+    responses: list[list[ClientResponse]] = [[] for _ in messages]
     running: list[tuple[int, ResponseCollector]] = []
-    seen, failed, room = _ConcurrentKeys(), _FailedKeys(), ResponseBudget()
+    concurrent, failed, budget = _ConcurrentKeys(), _FailedKeys(), ResponseBudget()
     started = False
 
-    async def finish() -> None:
-        for place, collector in running:
-            answers[place] = await collector.parts()
-            failed.record(messages[place], answers[place])
+    async def wait_for_running() -> None:
+        for position, collector in running:
+            responses[position] = await collector.parts()
+            failed.record(messages[position], responses[position])
         running.clear()
 
-    for place, message in enumerate(messages):
+    for position, message in enumerate(messages):
         entries = _count_entries(message)
         if not entries:
-            continue  # the node answers entries: there is none to answer
+            continue  # The node responds per entry, so an empty step would get no response.
         keys = keys_of(message)
-        if seen.conflicts(message, keys):
-            await finish()
-            seen = _ConcurrentKeys()
-        seen.add(message, keys)
+        if concurrent.conflicts(message, keys):
+            await wait_for_running()
+            concurrent = _ConcurrentKeys()
+        concurrent.add(message, keys)
         ready = replace(message, timeout_ms=timeout_ms())
         if isinstance(ready, PutRequest) and ready.previous:
-            ready = replace(ready, budget=room)
-        back = failed.blocked_entries(message)
-        known: list[ClientResponse] = [ErrorResponse(back, _BLOCKED)] if back else []
+            ready = replace(ready, budget=budget)
+        blocked = failed.blocked_entries(message)
+        known: list[ClientResponse] = [ErrorResponse(blocked, _BLOCKED)] if blocked else []
         if isinstance(message, ExecuteRequest):
-            known += results.take(message, back)
-        collector = _submit(inbox, ready, known)
+            known += overflow.take(message, blocked)
+        collector = _submit(node, ready, known)
         if collector is None and not started:
             return QUEUE_FULL
         started = True
         running.append(
             (
-                place,
+                position,
                 collector
                 or _prefilled_collector(entries, [ErrorResponse([*range(entries)], QUEUE_FULL)]),
             )
         )
-    await finish()
-    results.fit(list(zip(messages, answers, strict=True)))
+    await wait_for_running()
+    overflow.fit(list(zip(messages, responses, strict=True)))
     return [
-        encode_step_result(message, parts) for message, parts in zip(messages, answers, strict=True)
+        encode_step_result(message, parts)
+        for message, parts in zip(messages, responses, strict=True)
     ]
 
 
 def _submit(
-    inbox: ClientHandler, message: StepMessage, known: list[ClientResponse]
+    node: ClientHandler, message: StepMessage, known: list[ClientResponse]
 ) -> ResponseCollector | None:
-    """Hand a step to the node without what `known` answers.
+    """Submit the entries of a step that have no response in `known` yet.
 
-    None where its queue is full and nothing is known: what is, is known only once.
+    Return None if the node's queue is full and `known` is empty. Otherwise a full queue fails only
+    the remaining entries, because the cached results in `known` cannot be fetched a second time.
     """
     entries = _count_entries(message)
     if not known:
-        return submit(inbox, message, entries)
+        return submit(node, message, entries)
     collector = _prefilled_collector(entries, known)
     rest = sorted({*range(entries)}.difference(*(part.entries for part in known)))
 
-    def take(part: ClientResponse) -> None:
+    def respond(part: ClientResponse) -> None:
         collector.add(replace(part, entries=[rest[entry] for entry in part.entries]))
 
-    if rest and not inbox.submit(_select_entries(message, rest), take):
+    if rest and not node.submit(_select_entries(message, rest), respond):
         collector.add(ErrorResponse(rest, QUEUE_FULL))
     return collector
 
 
 def _prefilled_collector(entries: int, known: list[ClientResponse]) -> ResponseCollector:
-    """Return the answer to a step of which these parts are known before the node has it."""
+    """Return a collector that already contains the given parts of a step's response."""
     collector = ResponseCollector(entries)
     for part in known:
         collector.add(part)
@@ -332,27 +334,27 @@ def _count_entries(message: StepMessage) -> int:
     return len(message.batches) if isinstance(message, ExecuteRequest) else len(message.keys)
 
 
-# --- in --------------------------------------------------------------------------------------
+# --- Decoding --------------------------------------------------------------------------------
 
 
-def decode_steps(inbox: ClientHandler, request: pb.PipelineRequest) -> list[StepMessage]:
-    """Return a message for each step, without a timeout.
+def decode_steps(node: ClientHandler, request: pb.PipelineRequest) -> list[StepMessage]:
+    """Return one node request per step of a pipeline. The requests have no timeout yet.
 
-    Raises UsageError for unknown kinds and levels, columns that do not fit, times out of range,
-    and more than REQUEST_KEYS_MAX keys.
+    Raises:
+        UsageError: A step kind or the level is unknown, columns differ in length, a time is out of
+            range, or the pipeline has too many keys or bytes.
     """
     level = decode_level(request.level)
-    if (
-        request.ByteSize() > limits.api.REQUEST_BYTES_MAX
-    ):  # cheap, and a little more than the values
+    # The size of the message is cheap to get, and is an upper bound for the size of its values.
+    if request.ByteSize() > limits.api.REQUEST_BYTES_MAX:
         size = sum(len(value) for step in request.steps for value in step.put.values)
         if size > limits.api.REQUEST_BYTES_MAX:
             raise UsageError(
-                f"values of the pipeline have {size} bytes together:"
-                f" at most {limits.api.REQUEST_BYTES_MAX} are allowed"
+                f"the values of the pipeline total {size} bytes, but at most "
+                f"{limits.api.REQUEST_BYTES_MAX} are allowed"
             )
     messages = [
-        _decode_execute_step(inbox, f"steps[{i}].execute", step.execute, request)
+        _decode_execute_step(node, f"steps[{i}].execute", step.execute, request)
         if step.WhichOneof("kind") == "execute"
         else _decode_step(f"steps[{i}]", step, request, level)
         for i, step in enumerate(request.steps)
@@ -360,18 +362,18 @@ def decode_steps(inbox: ClientHandler, request: pb.PipelineRequest) -> list[Step
     keys = sum(len(keys_of(message)) for message in messages)
     if keys > limits.api.REQUEST_KEYS_MAX:
         raise UsageError(
-            f"the pipeline has {keys} keys; at most {limits.api.REQUEST_KEYS_MAX} fit into one"
+            f"the pipeline has {keys} keys, but at most {limits.api.REQUEST_KEYS_MAX} are allowed"
         )
     return messages
 
 
 def _decode_execute_step(
-    inbox: ClientHandler, name: str, step: pb.ExecuteStep, request: pb.PipelineRequest
+    node: ClientHandler, name: str, step: pb.ExecuteStep, request: pb.PipelineRequest
 ) -> ExecuteRequest:
     if request.level or request.w:
-        raise UsageError(f"{name}: a keyspace in Raft mode knows no level and no w; leave them out")
+        raise UsageError(f"{name}: a keyspace in Raft mode does not accept level or w. Omit them.")
     return convert.decode_execute(
-        inbox, f"{name}.batches", request.keyspace, step.batches, previous=step.previous
+        node, f"{name}.batches", request.keyspace, step.batches, previous=step.previous
     )
 
 
@@ -404,7 +406,7 @@ def _decode_step(
         case "persist":
             return ExpireRequest(keyspace, step.persist.keys[:], level=level, w=request.w)
         case _:
-            raise UsageError(f"{name} is of no kind that this node knows; nothing was done")
+            raise UsageError(f"{name} is empty or of an unknown kind. Nothing was done.")
 
 
 def _decode_put_step(
@@ -417,7 +419,7 @@ def _decode_put_step(
     ttls_ms, expiries_ms = _decode_expiries(name, put, len(keys))
     if put.keep_ttl:
         if ttls_ms or expiries_ms:
-            raise UsageError(f"{name}.keep_ttl excludes ttls_ms and expires_at_ms")
+            raise UsageError(f"{name}.keep_ttl cannot be combined with ttls_ms or expires_at_ms")
         expiries_ms = [KEEP_EXPIRY] * len(keys)
     times, writers = _decode_stamps(name, put, len(keys))
     return PutRequest(
@@ -443,7 +445,8 @@ def _decode_expire_step(
     for entry, (ttl_ms, expiry_ms) in enumerate(given):
         if not ttl_ms and not expiry_ms:
             raise UsageError(
-                f"{name} entry {entry} needs a ttl or an expiry above 0; persist removes both"
+                f"{name} entry {entry} needs a positive TTL or expiry. Use a persist step to "
+                "remove an expiry."
             )
     return ExpireRequest(
         request.keyspace or DEFAULT_KEYSPACE, keys, ttls_ms, expiries_ms, level, request.w
@@ -462,7 +465,9 @@ def _decode_expiries(
     if ttls_ms and expiries_ms:
         for entry, (ttl_ms, expiry_ms) in enumerate(zip(ttls_ms, expiries_ms, strict=True)):
             if ttl_ms and expiry_ms:
-                raise UsageError(f"{name} entry {entry} has both a ttl and an expiry; give one")
+                raise UsageError(
+                    f"{name} entry {entry} has both a TTL and an expiry. Set only one."
+                )
     return ttls_ms, expiries_ms
 
 
@@ -480,20 +485,23 @@ def _decode_stamps(
 
 
 def _expand_column(name: str, given: Sequence[int], count: int) -> list[int] | None:
-    """Return one entry per key of a column that may be empty or hold one entry for all."""
+    """Return one value per key, repeating a single value for all keys. Return None if it is empty."""
     if not given:
         return None
     if len(given) == 1:
         return [given[0]] * count
     if len(given) != count:
-        raise UsageError(f"{name} has {len(given)} entries for {count} keys; give 0, 1 or {count}")
+        raise UsageError(
+            f"{name} has {len(given)} entries for {count} keys. It must have 0, 1 or {count}."
+        )
     return list(given)
 
 
-# --- out -------------------------------------------------------------------------------------
+# --- Encoding --------------------------------------------------------------------------------
 
 
 def encode_step_result(message: StepMessage, parts: Sequence[ClientResponse]) -> pb.StepResult:
+    """Merge the parts of the node's response to a step into one result, in the order of its keys."""
     result = pb.StepResult()
     count = _count_entries(message)
     for part in parts:
@@ -543,9 +551,9 @@ def _fill_put_results(
     times, writers = [0] * count, [0] * count
     before: list[Record | None] = [None] * count
     for part in parts:
-        seen = part.previous or repeat(None)
+        replaced = part.previous or repeat(None)
         for entry, time, writer, record in zip(
-            part.entries, part.times, part.writers, seen, strict=False
+            part.entries, part.times, part.writers, replaced, strict=False
         ):
             times[entry] = time
             writers[entry] = writer
@@ -558,7 +566,7 @@ def _fill_put_results(
 
 def _fill_get_results(out: pb.GetResults, parts: Iterable[GetResponse], count: int) -> None:
     values, found = [b""] * count, [False] * count
-    times, writers, deadlines = [0] * count, [0] * count, [0] * count
+    times, writers, expiries_ms = [0] * count, [0] * count, [0] * count
     for part in parts:
         for entry, record in zip(part.entries, part.records, strict=True):
             if record is None:
@@ -569,13 +577,13 @@ def _fill_get_results(out: pb.GetResults, parts: Iterable[GetResponse], count: i
                 found[entry] = True
                 values[entry] = record.value
                 if record.expiry_ms:
-                    deadlines[entry] = effective_expiry_ms(record)
+                    expiries_ms[entry] = effective_expiry_ms(record)
     out.found.extend(found)
     out.values.extend(values)
     out.times.extend(times)
     out.writers.extend(writers)
-    if any(deadlines):
-        out.expires_at_ms.extend(deadlines)
+    if any(expiries_ms):
+        out.expires_at_ms.extend(expiries_ms)
 
 
 def _fill_expire_results(

@@ -1,4 +1,4 @@
-"""The layout as clients and operators see it; both services answer it alike."""
+"""The GetRingState method, which both KVStore and NodeInternal serve."""
 
 import time
 from collections.abc import Callable
@@ -13,15 +13,15 @@ from dynakv.v1 import ring_pb2
 
 
 class RingState:
-    """Answers GetRingState; what depends only on the layout is translated once per layout."""
+    """Builds GetRingState responses. The part that depends only on the layout is cached."""
 
     def __init__(
         self,
-        inbox: NodeView,
+        node: NodeView,
         join_requests: JoinRequests | None = None,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     ) -> None:
-        self._inbox = inbox
+        self._node = node
         self._wall_ms = wall_ms
         self._join_requests = join_requests
         self._layout: Layout | None = None
@@ -30,18 +30,18 @@ class RingState:
     async def get(
         self, request: ring_pb2.GetRingStateRequest, context: object
     ) -> ring_pb2.GetRingStateResponse:
-        """Return the layout in force and what this node believes of its members."""
+        """Return the current layout, this node's view of each member, and pending join requests."""
         del request, context
-        layout = self._inbox.layout()
+        layout = self._node.layout()
         if layout is not self._layout:
             self._encoded_layout = _encode_layout(layout)
             self._layout = layout
-        header = self._inbox.header()
+        header = self._node.header()
         response = ring_pb2.GetRingStateResponse()
         response.CopyFrom(self._encoded_layout)
         response.answered_by = header.node_id
         response.hlc = header.hlc
-        views = self._inbox.member_views()
+        views = self._node.member_views()
         for member in response.members:
             view = views.get(member.node_id)
             if view is not None:
@@ -56,8 +56,8 @@ class RingState:
 
 
 def _encode_layout(layout: Layout) -> ring_pb2.GetRingStateResponse:
-    places = {member.node_id: i for i, member in enumerate(layout.members)}
-    then = {keyspace.keyspace_id: keyspace for keyspace in final_layout(layout).keyspaces}
+    member_indices = {member.node_id: i for i, member in enumerate(layout.members)}
+    targets = {keyspace.keyspace_id: keyspace for keyspace in final_layout(layout).keyspaces}
     response = ring_pb2.GetRingStateResponse(
         cluster_id=layout.cluster_id,
         epoch=layout.epoch,
@@ -68,10 +68,12 @@ def _encode_layout(layout: Layout) -> ring_pb2.GetRingStateResponse:
     for keyspace in layout.keyspaces:
         message = response.keyspaces.add()
         message.CopyFrom(encode_keyspace(keyspace))
-        message.groups.extend(_encode_groups(keyspace, places))
-        message.groups_in_transition.extend(move.group for move in keyspace.transitions)
+        message.groups.extend(_encode_groups(keyspace, member_indices))
+        message.groups_in_transition.extend(transition.group for transition in keyspace.transitions)
         if layout.change is not None:
-            message.destinations.extend(_encode_groups(then[keyspace.keyspace_id], places))
+            message.destinations.extend(
+                _encode_groups(targets[keyspace.keyspace_id], member_indices)
+            )
     if layout.change is not None:
         staying = {member.node_id for member in layout.change.target_members}
         response.change.start_epoch = layout.change.start_epoch
@@ -86,8 +88,10 @@ def _encode_layout(layout: Layout) -> ring_pb2.GetRingStateResponse:
     return response
 
 
-def _encode_groups(keyspace: Keyspace, places: dict[NodeId, int]) -> list[ring_pb2.ShardGroup]:
+def _encode_groups(
+    keyspace: Keyspace, member_indices: dict[NodeId, int]
+) -> list[ring_pb2.ShardGroup]:
     return [
-        ring_pb2.ShardGroup(replicas=[places[node_id] for node_id in replicas])
+        ring_pb2.ShardGroup(replicas=[member_indices[node_id] for node_id in replicas])
         for replicas in keyspace.placement
     ]

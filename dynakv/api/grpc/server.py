@@ -1,7 +1,8 @@
-"""The two gRPC servers of a node: one for clients, one behind the port for peers.
+"""Starting and stopping a node's two gRPC servers, one for clients and one for peers.
 
-Nodes themselves do not pass through the second one (`transport/listener.py`). Two servers and not
-two ports of one: a gRPC server serves all of its services on all of its ports.
+Two servers are needed because a gRPC server offers all of its services on all of its ports. The
+peer server listens only on loopback, behind `transport/listener.py`. The Exchange streams of other
+nodes bypass it.
 """
 
 import time
@@ -25,14 +26,14 @@ from dynakv.transport.listener import LOOPBACK, PeerListener, listen_error
 _CLIENT_SERVICES: Final = tuple(module.SERVICE.full_name for module in (kv, cluster, maintenance))
 
 _OPTIONS: Final = (
-    # With it a second node on the same port would start and share its connections.
+    # With SO_REUSEPORT, a second node could bind the same port and would share its connections.
     ("grpc.so_reuseport", 0),
     ("grpc.max_receive_message_length", limits.transport.MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", limits.transport.MESSAGE_BYTES_MAX),
-    # Peers and clients may probe an idle connection as often as our own links do.
+    # Allow peers and clients to ping an idle connection as often as our own transport does.
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.min_ping_interval_without_data_ms", limits.transport.KEEPALIVE_MS // 2),
-    # A client that vanished without a word frees what it holds.
+    # Detect clients that disappear without closing their connection, and free their resources.
     ("grpc.keepalive_time_ms", limits.api.CLIENT_KEEPALIVE_MS),
     ("grpc.keepalive_timeout_ms", limits.api.CLIENT_KEEPALIVE_TIMEOUT_MS),
     ("grpc.http2.ping_timeout_ms", limits.api.CLIENT_KEEPALIVE_TIMEOUT_MS),
@@ -40,7 +41,7 @@ _OPTIONS: Final = (
 
 
 class Server:
-    """A started server."""
+    """A running gRPC server, which can report its health and be stopped."""
 
     def __init__(
         self,
@@ -49,14 +50,14 @@ class Server:
         health_servicer: health.aio.HealthServicer | None = None,
         listener: PeerListener | None = None,
     ) -> None:
-        """Wrap a server that is reached on `port`, which may be that of a listener before it."""
+        """Wrap a started server. If a `listener` is in front of it, `port` is the listener's port."""
         self._server = server
         self._listener = listener
         self._health = health_servicer
-        self.port = port  # the one that was bound, where port 0 was asked for
+        self.port = port  # The bound port, which matters if port 0 was requested.
 
     async def set_serving(self, *, serving: bool) -> None:
-        """Say by gRPC health checking whether clients should send requests."""
+        """Set the status that gRPC health checks report for the server and each of its services."""
         if self._health is not None:
             states = health_pb2.HealthCheckResponse
             state = states.SERVING if serving else states.NOT_SERVING
@@ -64,7 +65,7 @@ class Server:
                 await self._health.set(name, state)
 
     async def stop(self, grace_s: float = 0.0) -> None:
-        """Take no more calls, give running ones `grace_s` seconds, then end them."""
+        """Stop accepting calls, and cancel those that are still running after `grace_s` seconds."""
         if self._health is not None:
             await self._health.enter_graceful_shutdown()
         if self._listener is not None:
@@ -73,7 +74,7 @@ class Server:
 
 
 async def serve_clients(
-    inbox: NodeHandle,
+    node: NodeHandle,
     admin: NodeAdmin,
     address: str,
     *,
@@ -81,18 +82,29 @@ async def serve_clients(
     snapshots: SnapshotManager | None = None,
     join_requests: JoinRequests | None = None,
 ) -> Server:
-    """Serve KVStore, health checking and reflection on `address` (host:port; port 0: any free).
+    """Start the server for clients, with health checking and reflection.
 
-    Health says SERVING from the start. Raises UsageError where the address cannot be bound.
+    It serves KVStore, Cluster and Maintenance, and initially reports its health as SERVING.
+
+    Args:
+        node: The node that handles the requests.
+        admin: The node's status and maintenance operations.
+        address: The host:port to listen on. Port 0 selects a free port.
+        wall_ms: Returns the wall-clock time in Unix milliseconds.
+        snapshots: The node's snapshots. If None, the snapshot methods are not served.
+        join_requests: The pending join requests that GetRingState reports.
+
+    Raises:
+        UsageError: The address cannot be bound.
     """
-    # More calls than the node takes operations would only wait in memory.
+    # Calls beyond the node's own limit on requests would only wait and use memory.
     server = grpc_server(options=_OPTIONS, maximum_concurrent_rpcs=limits.api.CONCURRENT_CALLS_MAX)
-    _add_service(server, kv.SERVICE.full_name, kv.KVStore(inbox, wall_ms, join_requests).handlers())
-    _add_service(server, cluster.SERVICE.full_name, cluster.Cluster(inbox, admin).handlers())
+    _add_service(server, kv.SERVICE.full_name, kv.KVStore(node, wall_ms, join_requests).handlers())
+    _add_service(server, cluster.SERVICE.full_name, cluster.Cluster(node, admin).handlers())
     _add_service(
         server,
         maintenance.SERVICE.full_name,
-        maintenance.handlers(inbox, admin, wall_ms, snapshots),
+        maintenance.handlers(node, admin, wall_ms, snapshots),
     )
     health_servicer = health.aio.HealthServicer()
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
@@ -105,22 +117,28 @@ async def serve_clients(
 
 
 async def serve_peers(
-    inbox: NodeHandle, address: str, join_requests: JoinRequests | None = None
+    node: NodeHandle, address: str, join_requests: JoinRequests | None = None
 ) -> Server:
-    """Serve NodeInternal on `address` (host:port; port 0: any free).
+    """Start the server for peers, which serves NodeInternal.
 
-    Raises UsageError where the address cannot be bound.
+    Args:
+        node: The node that handles the requests.
+        address: The host:port to listen on. Port 0 selects a free port.
+        join_requests: The registry in which AddNode records join requests.
+
+    Raises:
+        UsageError: The address cannot be bound.
     """
     server = grpc_server(options=_OPTIONS)
-    service = node_internal.NodeInternal(inbox, join_requests)
+    service = node_internal.NodeInternal(node, join_requests)
     _add_service(server, node_internal.SERVICE.full_name, service.handlers())
-    port = PeerListener(service.accept, await _start(server, f"{LOOPBACK}:0", "peers"))
+    listener = PeerListener(service.accept, await _start(server, f"{LOOPBACK}:0", "peers"))
     try:
-        await port.listen(address)
+        await listener.listen(address)
     except UsageError:
         await server.stop(None)
         raise
-    return Server(server, port.port, listener=port)
+    return Server(server, listener.port, listener=listener)
 
 
 def _add_service(server: GrpcServer, service: str, handlers: Mapping[str, Method]) -> None:
