@@ -29,7 +29,7 @@ class RaftNodes(Cluster):
         return groups[self.keyspace_id, self.group_of(key)]
 
     def leader(self, key: bytes) -> str:
-        """Return the node that leads a key's group in the highest term, among the reachable nodes."""
+        """Return the reachable node that leads a key's group in the highest term."""
         group_id = (self.keyspace_id, self.group_of(key))
         members = [n for n, node in self.nodes.items() if group_id in node.raft.host.groups]
         leaders = [

@@ -77,7 +77,7 @@ class LogCompaction:
         return large
 
     def compact(self, group: RaftGroup) -> None:
-        """Discard a bounded number of old log entries. A follower that needs them gets a snapshot."""
+        """Discard some old log entries. A follower that still needs them gets a snapshot."""
         log, config = group.raft.member.log, self._ctx.config
         bytes_max = config.raft_log_bytes_max
         end = log.compaction_index_for_size(min(bytes_max * 3 // 4, self._share_bytes))

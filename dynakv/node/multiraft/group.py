@@ -541,7 +541,7 @@ class RaftGroup:
     # --- snapshots ---------------------------------------------------------------------------
 
     def _create_snapshot(self) -> Snapshot | None:
-        """Return a snapshot of the applied state, or None if the rows on disk do not match it yet."""
+        """Return a snapshot of the applied state, or None while the rows on disk differ from it."""
         if self._ready_in_flight is not None or self.state.commands_ahead:
             self._snapshot_deferred = True
             return None

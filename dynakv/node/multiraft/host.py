@@ -45,7 +45,7 @@ from dynakv.node.state.placement import Placement
 
 
 class RaftHost:
-    """Owns this node's members of all Raft groups, keyed by (keyspace ID, group), and drives them."""
+    """Owns and drives this node's members of all Raft groups."""
 
     def __init__(self, ctx: Context, gossip_states: GossipStates) -> None:
         """Create the host for the Raft groups that the layout assigns to this node."""
@@ -162,8 +162,7 @@ class RaftHost:
     def _classify_senders(
         self, sender: str, batch: RaftBatchRequest
     ) -> tuple[dict[int, list[int]], list[int]]:
-        """Sort a batch by the kind of sending member, and deliver the replacement members'
-        messages.
+        """Sort a batch by kind of sender, and deliver the messages of replacement members.
 
         The incarnation of a replacement member is part of the group's state, so it can be checked
         here. The incarnation of an initial member has to be checked with `PeerIncarnations`.
@@ -231,7 +230,7 @@ class RaftHost:
                     self._incarnations.log_invalid_message(sender)
 
     def _quiesce_follower(self, group_id: GroupId, leader: str, term: int) -> None:
-        """Quiesce a follower at the request of its current leader, if the follower is up to date."""
+        """Quiesce a follower at its current leader's request, if it is up to date."""
         group = self.groups.get(group_id)
         if group is None:
             return
@@ -241,7 +240,7 @@ class RaftHost:
     # --- the end of an iteration -------------------------------------------------------------
 
     def flush(self) -> None:
-        """Process all scheduled groups, write their changes in one transaction, and send messages."""
+        """Process the scheduled groups, write them in one transaction, and send messages."""
         if self._ctx.topology.layout is not self._layout:
             self._apply_layout()
         self._scheduled |= (
@@ -361,7 +360,7 @@ class RaftHost:
                 self.on_leader_change(group.id)
 
     def stop_stale_members(self, stale: StaleMembers, reason: str) -> None:
-        """Stop local members that a peer reports as replaced, or as belonging to a lost directory."""
+        """Stop local members that a peer reports as replaced or as having lost their data."""
         for keyspace, number, member in stale:
             group = self.groups.get((keyspace, number))
             if group is not None and group.raft.member.id == member:

@@ -101,7 +101,7 @@ class LeaderBalancer:
             del self._pinned[group.id]
 
     def transfer_to_any(self, group: RaftGroup, nodes: tuple[NodeId, ...]) -> bool:
-        """Transfer leadership to the most suitable of `nodes`. Return True if a transfer started."""
+        """Transfer leadership to the best of `nodes`. Return True if a transfer started."""
         progress = group.raft.member.tracker.progress
         voters = group.state.membership.voters
         rank = {

@@ -64,7 +64,7 @@ class MembershipReconciler:
     def __init__(
         self, runtime: Runtime, topology: Topology, config: NodeConfig, host: RaftHost
     ) -> None:
-        """Create the reconciler. It polls while there are Raft groups, and faster in a ring change."""
+        """Start polling if there are Raft groups. Polls are more frequent in a ring change."""
         self._runtime = runtime
         self._topology = topology
         self._config = config
@@ -632,9 +632,7 @@ class MemberRemoval:
     def _learn_members(
         self, group_id: GroupId, member: MemberId, replacements: tuple[ReplacementMember, ...]
     ) -> None:
-        """Learn the IDs of the current members, because messages from an unknown leader are
-        dropped.
-        """
+        """Learn the current members' IDs, because messages from unknown IDs are dropped."""
         group = self._host.groups.get(group_id)
         if (
             replacements
@@ -645,7 +643,7 @@ class MemberRemoval:
             group.update_members((*group.state.replacements, *replacements))
 
     def _handle_removal(self, group_id: GroupId, member: MemberId) -> None:
-        """Handle a confirmed removal: delete the group's rows, or rejoin if it still belongs here."""
+        """Delete a removed member's rows, or rejoin if this node is still a replica."""
         group = self._host.groups.get(group_id)
         if group is None or group.raft.member.id != member or group_id in self._deleting:
             return

@@ -114,7 +114,7 @@ class RaftReads:
         return self._host.term_ack(group_id)
 
     def is_fresh_enough(self, group: RaftGroup, max_age_ms: int) -> bool:
-        """Return True if the local state is at most `max_age_ms` old, and False if that is unknown."""
+        """Return True if the local state is known to be at most `max_age_ms` old."""
         ctx = self._ctx
         if not ctx.clock.monitor.in_sync or group.failed:
             return False

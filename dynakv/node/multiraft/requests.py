@@ -182,7 +182,7 @@ class CommandBatch:
         return by_group
 
     def _build_command(self, entries: list[int], ahead_ms: int) -> RaftCommand:
-        """Build the command for these entries. `ahead_ms` comes from `Router.future_group_time_ms`."""
+        """Build the command for these entries. `ahead_ms` is `Router.future_group_time_ms`."""
         now_ms = self._ctx.clock.wall_now_ms()
         client, sequence, settled_below, issued_ms, first = self._request_ids[entries[0]]
         if not client:

@@ -85,11 +85,11 @@ class LeaderRequest:
         self.backoff_ms = 0  # The delay to use the next time that the leader is busy.
 
     def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
-        """Make an attempt on the local member, which is the leader, and call `on_done` afterwards."""
+        """Make an attempt on the local member, which is the leader, and then call `on_done`."""
         raise NotImplementedError
 
     def build_message(self) -> RaftRequest:
-        """Return the peer message that forwards the unfinished part of the request to the leader."""
+        """Return the message that forwards the unfinished part of the request to the leader."""
         raise NotImplementedError
 
     def handle_response(self, response: object) -> tuple[RaftResult, str]:
@@ -239,7 +239,7 @@ class Router:
         )
 
     def _on_attempt_done(self, request: LeaderRequest, leader: str, status: RaftResult) -> None:
-        """Finish the request, or retry it: immediately if the response named a leader, else later."""
+        """Finish the request or retry it. The retry is immediate if a leader was named."""
         request.in_flight = False
         if leader and self._informed_member(request.group_id) is None:
             self._leader_hints[request.group_id] = NodeId(leader)
@@ -385,7 +385,7 @@ class ProposeRequest(LeaderRequest):
         )
 
     def handle_response(self, response: object) -> tuple[RaftResult, str]:
-        """Process each command's status. Results that did not fit are fetched by another attempt."""
+        """Process each command's status. Another attempt fetches results that did not fit."""
         assert isinstance(response, ForwardProposeResponse)
         worst = RaftResult.OK
         self.has_more = False

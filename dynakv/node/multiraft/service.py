@@ -81,7 +81,7 @@ class MultiRaft:
     def handle(
         self, sender: str, message: RaftRequest, respond: Callable[[PeerResponse], None]
     ) -> None:
-        """Serve a peer."""
+        """Pass a peer's Raft request to the component that serves it."""
         match message:
             case RaftBatchRequest():
                 self.host.handle_batch(sender, message, respond)

@@ -327,7 +327,7 @@ class SnapshotSender:
         self._host = host
 
     def serve_chunk(self, sender: str, message: SnapshotChunkRequest, respond: Respond) -> None:
-        """Respond with the requested chunk, which must be the next one or a repeat of the last one."""
+        """Respond with the requested chunk, which must be the next or the last one sent."""
         group = self._host.groups.get((message.keyspace, message.group))
         member = None if group is None else _find_recipient(group, sender, message.index)
         outgoing = None if group is None or member is None else group.outgoing_snapshots.get(member)

@@ -214,7 +214,7 @@ class PeerIncarnations:
         return bound is not None and bound != incarnation
 
     def log_invalid_message(self, node: str) -> None:
-        """Log, once per peer, that it sent an invalid Raft message. One of the two nodes is faulty."""
+        """Log a peer's first invalid Raft message, which shows that one of the nodes is faulty."""
         if node not in self._logged_invalid:
             self._logged_invalid[node] = None
             self._ctx.runtime.log_event("raft_invalid_message", peer=node)

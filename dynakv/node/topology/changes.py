@@ -103,7 +103,7 @@ class LayoutChanges:
     def _commit(
         self, layout: Layout, deadline_ms: int, on_failure: Callable[[Failure], None]
     ) -> None:
-        """Commit a layout in the meta group, and only then persist it and push it to the members."""
+        """Commit a layout in the meta group, and only then persist and distribute it."""
         self._committing = True
         staying = {member.node_id for member in layout.members}
         removed = [peer for peer in self._ctx.peers.ids if peer not in staying]
@@ -164,7 +164,7 @@ class LayoutChanges:
         self._meta_group.find_leader(deadline_ms, on_leader, on_no_leader)
 
     def _dispatch(self, pending: _PendingChange, leader: NodeId) -> None:
-        """Queue a change if this node is the meta leader, and otherwise forward it to the leader."""
+        """Queue a change if this node is the meta leader, and otherwise forward it."""
         ctx, change = self._ctx, pending.change
         if leader == ctx.node_id:
             self._submit(pending)
@@ -225,7 +225,7 @@ class LayoutChanges:
         self._start_next()
 
     def _resume_queue(self) -> None:
-        """Resume the changes that were queued while another layout was being committed or stored."""
+        """Resume the changes that were queued while another layout was in progress."""
         if self._queue:
             self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms, self._start_next)
 
@@ -306,9 +306,7 @@ class LayoutChanges:
         return [peer for peer in self._ctx.peers.ids if not self._ctx.peers.is_up(peer)]
 
     def _new_keyspace_id(self) -> KeyspaceId:
-        """Return an unused keyspace ID. With 64 random bits, it will not match a dropped one
-        either.
-        """
+        """Return a new keyspace ID. With 64 random bits, dropped IDs do not recur either."""
         while True:
             candidate = self._ctx.runtime.random.getrandbits(64)
             if candidate and candidate not in self._ctx.topology.by_id:
@@ -330,7 +328,7 @@ class LayoutChanges:
             self._schedule_poll()
 
     def _schedule_poll(self) -> None:
-        """Check the current change periodically, because an unresponsive member may be marked down."""
+        """Recheck the current change later, when a silent member may be marked as down."""
         ctx = self._ctx
 
         def poll() -> None:
@@ -356,7 +354,7 @@ class LayoutChanges:
             self._start_next()
 
     def _unconfirmed_members(self, current: _PendingChange) -> list[NodeId]:
-        """Return the members that must still confirm a change's layout before the change succeeds."""
+        """Return the members that must still confirm a layout before its change succeeds."""
         ctx = self._ctx
         missing = [
             peer for peer in ctx.peers.ids if not self._layouts.peer_has_epoch(peer, current.epoch)
@@ -369,7 +367,7 @@ class LayoutChanges:
         return [peer for peer in missing if ctx.peers.is_up(peer)]
 
     def _fail_expired(self) -> None:
-        """Fail the requests whose deadline has passed. A change that has started still continues."""
+        """Fail the requests that have timed out. A change that has started still continues."""
         now_ms = self._ctx.runtime.now.mono_ms
         expired = [pending for pending in self._queue if pending.deadline_ms <= now_ms]
         for pending in expired:

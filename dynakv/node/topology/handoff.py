@@ -179,7 +179,7 @@ class Handoff:
         _PageHandoff(self, self._ctx, placement, group_id[1], peers, page).start(page_start)
 
     def _finish_group(self, group_id: _GroupId) -> None:
-        """Delete the metadata of a group that has no rows left. Only then may the group move back."""
+        """Delete the metadata of an empty group. Only then may the group move back here."""
         ctx = self._ctx
         ctx.store.gc_watermarks.remove_group(*group_id)
         names = [

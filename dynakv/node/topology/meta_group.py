@@ -38,7 +38,7 @@ class MetaGroup:
     """Tracks whether this node may create layouts, and commits them in the meta group."""
 
     def __init__(self, ctx: Context, raft: MultiRaft, layouts: LayoutSync) -> None:
-        """Register for leader changes, to read the last committed layout when this node is elected."""
+        """Watch for elections, because a new leader must read the last committed layout."""
         self._ctx = ctx
         self._raft = raft
         self._layouts = layouts
@@ -78,9 +78,7 @@ class MetaGroup:
         on_found: Callable[[NodeId], None],
         on_failure: Callable[[str], None],
     ) -> None:
-        """Call `on_found` with the meta leader's node, or `on_failure` with a reason at the
-        deadline.
-        """
+        """Call `on_found` with the meta leader's node, or `on_failure` at the deadline."""
         search = _FindLeaderRequest(
             self._ctx.node_id, self._placement, deadline_ms, on_found, on_failure
         )
@@ -130,7 +128,7 @@ class MetaGroup:
             self._catch_up()
 
     def _catch_up(self) -> None:
-        """Read the last committed layout if this node is the leader and has not yet in this term."""
+        """Read the last committed layout, once in each term in which this node leads."""
         group = self._raft.host.groups.get((self._placement.keyspace_id, 0))
         if group is None or group.raft.member.role is not Role.LEADER or self._reading:
             return

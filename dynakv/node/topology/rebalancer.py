@@ -106,9 +106,7 @@ class Rebalancer:
             )
 
     def _members_are_current(self) -> bool:
-        """Return True if all members that are up have the current layout, or the wait has timed
-        out.
-        """
+        """Return True if all live members have the current layout, or the wait has timed out."""
         ctx = self._ctx
         now_ms = ctx.runtime.now.mono_ms
         if not any(ctx.peers.is_up(peer) and self._is_behind(peer) for peer in ctx.peers.ids):

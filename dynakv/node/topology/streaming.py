@@ -75,7 +75,7 @@ class Streaming:
         ]
 
     def _on_layout_change(self) -> None:
-        """Track the transitions of the current layout. Merges for an earlier step no longer count."""
+        """Track the current layout's transitions, and discard the merges of earlier steps."""
         groups: dict[_GroupId, _CatchUpProgress] = {}
         for group_id, transition in self._local_transitions():
             progress = self._groups.get(group_id)

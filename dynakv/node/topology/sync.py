@@ -1,5 +1,4 @@
-"""Keeps this node's layout up to date: detects newer layouts, and fetches, persists and applies
-them.
+"""Keeps this node's layout up to date by fetching, persisting and applying newer ones.
 
 A node applies a layout only after it is on its disk. The header of every frame carries the sender's
 epoch. A node that sees a newer epoch fetches that layout, which also completes any change whose
@@ -84,7 +83,7 @@ class LayoutSync:
             ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._poll_restored_single_node)
 
     def mark_restored(self) -> None:
-        """Mark the node as restored, because its peers show that its data directory has lost data."""
+        """Mark the node as restored after peers have shown that it has lost data."""
         if self._ctx.peers.ids and not self._ctx.topology.restored:
             self._ctx.topology.set_restored(restored=True)
             mark = operations.PutMetadata({metadata.RESTORED: b"detected by peers"})
@@ -190,7 +189,7 @@ class LayoutSync:
         )
 
     def _check_for_conflict(self, peer: str, response: PeerResponse) -> None:
-        """If a peer's layout was rejected, ignore that peer's epochs until its incarnation changes."""
+        """Ignore the epochs of a peer with a rejected layout, until its incarnation changes."""
         ctx = self._ctx
         if response != PeerFailure(FailureReason.CLUSTER_MISMATCH) or ctx.peers[peer].epoch is None:
             return
@@ -281,8 +280,7 @@ class LayoutSync:
         ]
 
     def _raise_gc_fences(self, layout: Layout) -> dict[str, bytes | None]:
-        """Set the GC fence of each group that is moving to this node, and return the metadata
-        entries.
+        """Set the GC fences of the groups that move here, and return their metadata entries.
 
         A delayed request may carry a row whose tombstone the other replicas have already purged.
         They reject such a row, and a new replica must do the same from the start. The fence is set
@@ -311,7 +309,7 @@ class LayoutSync:
         return entries
 
     def _former_group_markers(self, layout: Layout) -> dict[str, bytes | None]:
-        """Return the metadata entries that mark the groups that `layout` moves away from this node."""
+        """Return metadata entries that mark the groups that `layout` moves off this node."""
         former = [
             (int(keyspace.keyspace_id), group)
             for keyspace in layout.all_keyspaces

@@ -178,7 +178,7 @@ N1_PARTITION = {pair for other in OTHERS for pair in (("n1", other), (other, "n1
 
 
 def cluster_with_n1_restored(cut: set[tuple[str, str]]) -> Cluster:
-    """Return three nodes with a value in keyspace x, after restoring n1 to its single-node state."""
+    """Return three nodes with data in keyspace x, with n1 restored to its single-node state."""
     cluster = cluster_of(1)
     image = deepcopy(cluster.disks["n1"])
     alone = cluster.nodes["n1"].layout

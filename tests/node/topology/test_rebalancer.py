@@ -134,7 +134,7 @@ def test_a_node_removed_while_it_was_down_learns_of_it_when_it_returns() -> None
 def test_a_returning_node_does_not_confuse_new_members_with_old_ones_of_the_same_name(
     killed: bool,
 ) -> None:
-    """Otherwise it would report the old members' progress, and the new ones would detect data loss."""
+    """Otherwise the new members would be told the old ones' progress, and detect data loss."""
     cluster = filled_cluster(4)
     cluster.pass_ms(1_500)  # Wait until the peers' progress is persisted.
     disk = cluster.disks["n4"]
