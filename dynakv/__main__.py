@@ -1,4 +1,4 @@
-"""`python -m dynakv` is the `dynakv` command."""
+"""Run the `dynakv` command as `python -m dynakv`."""
 
 from dynakv.cli.server.main import main
 

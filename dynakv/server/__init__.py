@@ -1,1 +1,11 @@
-"""The shell that runs a real node: configuration, driver, process."""
+"""The server process, which connects the pure `node` package to real clocks, disks and sockets.
+
+Read `process.py` first: it assembles a node, starts it and shuts it down. `driver.py` is the loop
+that passes events to the node and executes its effects.
+
+* Request queues: `inbox.py`, with `admission.py` and `batching.py`, and `disk_queue.py`.
+* Cluster membership of the process: `join.py` and `membership.py`.
+* Operations: `config/`, `admin.py`, `logs.py`, `ports.py` and `systemd.py`.
+
+This package may import every other package except `cli` and `sim`.
+"""

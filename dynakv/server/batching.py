@@ -1,25 +1,26 @@
-"""Clients' requests of one kind on their way to the node: they leave in waves.
+"""Adaptive batching of client requests on their way into the node.
 
-What a request costs is mostly what its messages cost: frames to the replicas and back, and on each
-of them a transaction. A node that hands over each request as it comes pays that for a few keys at a
-time. So while what left last is unanswered, requests wait, and leave together once it is: group
-commit (DeWitt et al., "Implementation techniques for main memory database systems", 1984) for the
-whole way, not for the disk alone, as Nagle's algorithm does it for TCP (RFC 896). A node that
-is idle hands over at once; the slower it is, the more it hands over at a time.
+Most of a request's cost is per message: frames to the replicas and back, and a transaction on each
+replica. A node that dispatched every request on arrival would pay this cost for a few keys at a
+time. Instead, requests wait while the previous batch is unanswered and are then dispatched
+together. This is group commit (DeWitt et al., "Implementation techniques for main memory database
+systems", 1984) applied to the whole request path, and it resembles Nagle's algorithm (RFC 896). An
+idle node dispatches immediately. The slower a node is, the larger its batches become.
 
-Who was just answered mostly asks again at once. A wave that left in that very moment would just
-miss him, and the clients would stay in two halves that take turns for ever. So it lingers until as
-many keys wait as there were at the node before, for at most as long as answers take
-(Iyer and Druschel, "Anticipatory scheduling", 2001). Who is alone and asks alike never waits.
+A client usually sends its next request as soon as it gets a response. A batch dispatched at that
+moment would miss those requests, and the clients would split into two alternating half-size
+batches. The batcher therefore lingers until as many keys are waiting as the node had before, but no
+longer than the typical response time (Iyer and Druschel, "Anticipatory scheduling", 2001). A single
+client that sends requests of constant size never waits.
 
-Nothing waits for what left before it longer than twice as long as answers took of late, and never
-longer than WAVE_HOLD_MS_MAX: a replica that is slow to answer one request must not be slow for all.
-Nor does any request wait for more than a part of the time that it has.
-A shorter wait would let waves fall apart where the answers come from several leaders, each of which
-is done at another moment. And more than WAVE_KEYS_MIN keys need not wait, since a larger
-wave is hardly cheaper per key: then several are under way.
+The wait for the previous batch is limited to twice the recent response time and to
+`BATCH_HOLD_MS_MAX`, so that one slow response does not delay all requests. A shorter limit would
+break up batches whose responses come from several Raft leaders at different times. A request also
+waits for only a fraction of its own timeout. A batch of `BATCH_TARGET_KEYS` keys does not wait at
+all, because a larger one is hardly cheaper per key. Several batches can then be in flight.
 
-Reads and writes wait apart. Who sends on one connection orders what must be ordered himself.
+Reads and writes are batched separately. The batcher does not order them relative to each other; an
+API that promises an order within a connection has to enforce it.
 """
 
 from collections import deque
@@ -27,87 +28,92 @@ from math import inf
 from typing import Generic, TypeVar
 
 from dynakv import limits
-from dynakv.server.admission import Admission
+from dynakv.server.admission import AdmissionController
 
 T = TypeVar("T")
 
 
-class Waves(Generic[T]):
-    """The requests of one kind: how many are let in, which of them wait, which are under way.
+class AdaptiveBatcher(Generic[T]):
+    """Queues either reads or writes, and decides when to dispatch the next batch.
 
-    Times are seconds of one monotonic clock. Invariant: `waiting_keys` is the sum over `queue`.
+    Times are in seconds of one monotonic clock. Invariant: `waiting_keys` is the total number of
+    keys in `queue`.
     """
 
     __slots__ = (
+        "_batch_number",
         "_costly",
         "_due_s",
-        "_expected",
+        "_expected_keys",
         "_hold_until_s",
-        "_number",
-        "_typical_s",
-        "_under_way",
+        "_in_flight_keys",
+        "_latency_s",
         "admission",
         "queue",
         "waiting_keys",
     )
 
     def __init__(self, now_ms: int, *, costly: bool = False) -> None:
-        """Begin with nothing under way; `costly`: each wave costs fsyncs, so fewer are better."""
+        """Start empty. Set `costly` if each batch causes fsyncs, so that batches linger longer."""
         self._costly = costly
-        self.admission = Admission(now_ms)
-        self.queue: deque[tuple[T, int]] = deque()  # with their keys
+        self.admission = AdmissionController(now_ms)
+        self.queue: deque[tuple[T, int]] = deque()  # Each request with its key count.
         self.waiting_keys = 0
-        self._number = 0  # of the wave that left last
-        self._under_way = 0  # its keys that are not answered yet
-        self._expected = 0  # the most keys that were under way or waited, until it was answered
+        self._batch_number = 0  # Number of the latest batch.
+        self._in_flight_keys = 0  # Unanswered keys of the latest batch.
+        # Peak number of keys in flight or queued while the latest batch was being answered.
+        self._expected_keys = 0
         self._hold_until_s = 0.0
-        self._due_s = inf  # when the most urgent of the waiting requests has to leave
-        self._typical_s = 0.0  # how long keys took to be answered, of late
+        self._due_s = inf  # Dispatch deadline of the most urgent queued request.
+        self._latency_s = 0.0  # Moving average of the response time.
 
     def append(self, request: T, keys: int, due_s: float = inf) -> None:
-        """Let a request wait for the next wave, until `due_s` at most."""
+        """Queue a request for the next batch, which must then be dispatched by `due_s`."""
         self._due_s = min(self._due_s, due_s) if self.queue else due_s
         self.queue.append((request, keys))
         self.waiting_keys += keys
 
-    def held_s(self, now_s: float) -> float:
-        """Return how long the next wave has to wait unless something is answered; 0: it may leave.
+    def wait_s(self, now_s: float) -> float:
+        """Return the remaining wait of the next batch in seconds, or 0 if it can be dispatched.
 
-        Nothing else than a wait until then is needed where nothing is answered.
+        The wait can end earlier only if a request or a response arrives, so one timer is
+        sufficient.
         """
-        complete = not self._under_way and self.waiting_keys >= self._expected
+        complete = not self._in_flight_keys and self.waiting_keys >= self._expected_keys
         if complete or self.waiting_keys >= limits.server.BATCH_TARGET_KEYS:
             return 0.0
         return max(min(self._hold_until_s, self._due_s) - now_s, 0.0)
 
     def begin(self, now_s: float) -> int:
-        """Begin a wave and return its number."""
-        self._number += 1
-        self._under_way = self._expected = 0
-        hold_ms = max(2 * self._typical_s * 1000, limits.server.BATCH_HOLD_MS_MIN)
+        """Start a new batch and return its number."""
+        self._batch_number += 1
+        self._in_flight_keys = self._expected_keys = 0
+        hold_ms = max(2 * self._latency_s * 1000, limits.server.BATCH_HOLD_MS_MIN)
         self._hold_until_s = now_s + min(hold_ms, limits.server.BATCH_HOLD_MS_MAX) / 1000
-        return self._number
+        return self._batch_number
 
     def take(self) -> T:
-        """Take the oldest request into the wave that began last."""
+        """Move the oldest queued request into the latest batch, and return it."""
         request, keys = self.queue.popleft()
         self.waiting_keys -= keys
-        self._under_way += keys
+        self._in_flight_keys += keys
         return request
 
-    def answered(self, number: int, keys: int, left_s: float, now_s: float) -> None:
-        """Count keys of a wave as answered, which had left at `left_s`."""
-        took_s = now_s - left_s
+    def record_response(self, number: int, keys: int, dispatched_s: float, now_s: float) -> None:
+        """Record responses for `keys` keys of batch `number`, which was sent at `dispatched_s`."""
+        latency_s = now_s - dispatched_s
         weight = min(keys / limits.server.BATCH_LATENCY_WINDOW_KEYS, 1.0)
-        self._typical_s += (took_s - self._typical_s) * weight
-        if number != self._number:
+        self._latency_s += (latency_s - self._latency_s) * weight
+        if number != self._batch_number:
             return
-        self._expected = max(self._expected, self._under_way + self.waiting_keys)
-        self._under_way -= keys
-        if not self._under_way:
-            share = 1 / limits.server.BATCH_LINGER_DIVISOR
-            if self._costly:  # the more requests, the longer until all of them are back
-                share = max(share, min(self._expected / limits.server.BATCH_TARGET_KEYS, 1.0))
-            # In whole milliseconds, as timers are: a node that answers quickly does not linger.
-            linger_ms = int(self._typical_s * 1000 * share)
+        self._expected_keys = max(self._expected_keys, self._in_flight_keys + self.waiting_keys)
+        self._in_flight_keys -= keys
+        if not self._in_flight_keys:
+            fraction = 1 / limits.server.BATCH_LINGER_DIVISOR
+            if self._costly:  # More clients take longer to send their next requests.
+                fraction = max(
+                    fraction, min(self._expected_keys / limits.server.BATCH_TARGET_KEYS, 1.0)
+                )
+            # Round down to the timer resolution of 1 ms, so that a fast node does not linger.
+            linger_ms = int(self._latency_s * 1000 * fraction)
             self._hold_until_s = min(self._hold_until_s, now_s + linger_ms / 1000)

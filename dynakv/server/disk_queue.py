@@ -1,9 +1,9 @@
-"""What the node asks of its disk, gathered into transactions and reads.
+"""The queue that groups the node's storage operations into transactions and read tasks.
 
-One write transaction is in flight; what arrives meanwhile is the next one
-(`node/write_queue.py`): group commit is the loop itself. Reads of what no cache holds go to
-the reader threads, grouped. One past its deadline is not done: else a backlog that takes longer
-than callers wait would make every read behind it late, too, for good.
+Only one write transaction is in flight. Writes that arrive in the meantime form the next
+transaction (`node/write_queue.py`), which results in group commit. Reads that miss the cache are
+passed to the reader threads in groups. A read whose deadline has passed is skipped. Otherwise a
+backlog longer than the clients' timeouts would make every later read late too, indefinitely.
 """
 
 import time
@@ -31,158 +31,170 @@ from dynakv.node.write_queue import DEADLINE_MISSED, WriteQueue
 
 
 class Disk(Protocol):
-    """What the driver needs of the store (`storage/store.py`); callbacks come in the loop."""
+    """The part of `storage/store.py` that the driver uses. Callbacks run in the event loop."""
 
     def commit_soon(
         self,
         operations: list[WriteOperation],
         done: Callable[[list[WriteOperationResult] | StorageError], None],
     ) -> None:
-        """Apply and make durable in one transaction."""
+        """Apply the operations in one durable transaction, then pass their results to `done`."""
 
     def read_soon(
         self,
         requests: list[ReadOperation],
         done: Callable[[list[ReadOperationResult] | StorageError], None],
     ) -> None:
-        """Read committed rows; one reply per request."""
+        """Read committed rows, then pass one result per request to `done`."""
 
     @property
     def commit_sequence(self) -> int:
-        """Transactions committed so far."""
+        """The number of transactions committed so far."""
 
     def free_bytes(self) -> tuple[int, int]:
-        """Return how much of the disk is free, and all of it: the same object until a new look."""
+        """Return the free and the total size of the disk in bytes.
+
+        The same tuple object is returned until the disk is measured again.
+        """
 
     async def stats(self) -> StoreStats:
-        """Return how much lies on disk. Raises StorageError."""
+        """Return the store's disk usage. Raises StorageError if the store cannot be read."""
 
 
 class DiskQueue:
-    """Hands asks to the disk; `replied` gets (call, reply) pairs, `failed` what ends the node."""
+    """Passes the node's storage operations to the store and reports their results."""
 
     def __init__(
         self,
         disk: Disk,
-        replied: Callable[[Sequence[tuple[int, object]]], None],
-        committed: Callable[[int], None],
-        failed: Callable[[str], None],
+        on_results: Callable[[Sequence[tuple[int, object]]], None],
+        on_commit: Callable[[int], None],
+        on_failure: Callable[[str], None],
         mono_ms: Callable[[], int] = lambda: time.monotonic_ns() // 1_000_000,
     ) -> None:
-        """`committed` gets the commit sequence before the replies of that transaction.
+        """Create an empty queue.
 
-        `mono_ms` is the clock of the deadlines.
+        Args:
+            disk: The store.
+            on_results: Receives (call ID, result) pairs.
+            on_commit: Receives the commit sequence number, before the results of that transaction.
+            on_failure: Receives the message of a storage error, which must halt the node.
+            mono_ms: The monotonic clock to which deadlines refer.
         """
         self._disk = disk
-        self._replied = replied
-        self._committed = committed
-        self._failed = failed
+        self._on_results = on_results
+        self._on_commit = on_commit
+        self._on_failure = on_failure
         self._mono_ms = mono_ms
         self._writes = WriteQueue()
-        self._fullness = DiskUsage.NORMAL
-        self._room = (0, 0)  # of the disk, when it was last looked up ...
-        self._bytes_since = 0  # ... and what it confirmed since then
-        self._reads: deque[tuple[int, ReadOperation, int]] = deque()  # with its deadline, 0: none
+        self._usage = DiskUsage.NORMAL
+        self._space = (0, 0)  # Free and total bytes at the last measurement.
+        self._bytes_since_measurement = 0  # Bytes committed since that measurement.
+        # Call ID, operation and deadline (0 for none) of each queued read.
+        self._reads: deque[tuple[int, ReadOperation, int]] = deque()
         self._writing = False
-        self._began_ms = 0  # the transaction under way
+        self._write_started_ms = 0  # Start time of the transaction in flight.
         self._reading = 0
 
-    def append(self, call: int, message: object, deadline_ms: int = 0) -> None:
-        """Queue an ask of the node; it leaves with the next `pump`.
+    def append(self, call_id: int, message: object, deadline_ms: int = 0) -> None:
+        """Queue a storage operation. The next `pump` passes it to the store.
 
-        Past its deadline, if it has one, a ReadRecords gets a reply without rows, as if it were
-        full, and everything else fails: who gives a deadline expects that.
+        If `deadline_ms` is not 0 and passes first, the operation is skipped. A `ReadRecords` then
+        gets a result without rows, as if its size limit had been reached, and any other operation
+        gets a failure. A caller that sets a deadline must handle these results.
         """
         if isinstance(message, ReadOperation):
-            self._reads.append((call, message, deadline_ms))
+            self._reads.append((call_id, message, deadline_ms))
         else:
-            self._writes.append(call, message, deadline_ms)  # type: ignore[arg-type]
+            self._writes.append(call_id, message, deadline_ms)  # type: ignore[arg-type]
 
     @property
-    def behind(self) -> bool:
-        """Whether more waits for the disk than memory should hold."""
+    def backlogged(self) -> bool:
+        """True if the writes waiting for the disk exceed their memory limit."""
         return self._writes.bytes > limits.server.DISK_WAITING_BYTES_MAX
 
     @property
-    def fullness(self) -> DiskUsage:
-        """How full the disk is, with what waits for it and what came since it was looked up."""
-        room = self._disk.free_bytes()
-        if room is not self._room:
-            self._room, self._bytes_since = room, 0
-        free, whole = room
-        free -= self._writes.bytes + self._bytes_since
-        self._fullness = classify_disk_usage(free, whole, self._fullness)
-        return self._fullness
+    def usage(self) -> DiskUsage:
+        """The disk usage level, including queued writes and commits since the last measurement."""
+        space = self._disk.free_bytes()
+        if space is not self._space:
+            self._space, self._bytes_since_measurement = space, 0
+        free, total = space
+        free -= self._writes.bytes + self._bytes_since_measurement
+        self._usage = classify_disk_usage(free, total, self._usage)
+        return self._usage
 
     def pump(self) -> None:
-        """Hand over what may leave now."""
+        """Start the next transaction if none is in flight, and give reads to idle reader threads."""
         if self._writes and not self._writing:
             self._write()
         if self._reads:
             now_ms = self._mono_ms()
-            while self._awaited(now_ms) and self._reading < limits.storage.READERS:
+            while self._skip_expired_reads(now_ms) and self._reading < limits.storage.READERS:
                 self._read(now_ms)
 
-    def _awaited(self, now_ms: int) -> bool:
-        """Answer the oldest reads if they are too late; say whether one is left to do."""
-        late: list[tuple[int, object]] = []
+    def _skip_expired_reads(self, now_ms: int) -> bool:
+        """Answer expired reads at the head of the queue. Return True if any read remains."""
+        expired: list[tuple[int, object]] = []
         while self._reads and 0 < self._reads[0][2] < now_ms:
-            call, request, _ = self._reads.popleft()
-            late.append(
+            call_id, request, _ = self._reads.popleft()
+            expired.append(
                 (
-                    call,
+                    call_id,
                     ReadRecordsResult([]) if isinstance(request, ReadRecords) else DEADLINE_MISSED,
                 )
             )
-        if late:
-            self._replied(late)
+        if expired:
+            self._on_results(expired)
         return bool(self._reads)
 
     def _write(self) -> None:
-        self._began_ms = self._mono_ms()
-        operations = self._writes.take(self._began_ms)
+        self._write_started_ms = self._mono_ms()
+        operations = self._writes.take(self._write_started_ms)
         if operations:
             self._writing = True
-            self._disk.commit_soon(operations, self._written)
+            self._disk.commit_soon(operations, self._on_written)
         else:
-            self._replied(self._writes.complete([], 0))
+            self._on_results(self._writes.complete([], 0))
 
-    def _written(self, replies: list[WriteOperationResult] | StorageError) -> None:
+    def _on_written(self, results: list[WriteOperationResult] | StorageError) -> None:
         self._writing = False
-        if isinstance(replies, StorageError):
-            self._failed(str(replies))
+        if isinstance(results, StorageError):
+            self._on_failure(str(results))
             return
-        self._bytes_since += self._writes.taken_bytes
-        self._committed(self._disk.commit_sequence)
-        self._replied(self._writes.complete(replies, self._mono_ms() - self._began_ms))
+        self._bytes_since_measurement += self._writes.taken_bytes
+        self._on_commit(self._disk.commit_sequence)
+        self._on_results(self._writes.complete(results, self._mono_ms() - self._write_started_ms))
         self.pump()
 
     def _read(self, now_ms: int) -> None:
-        calls: list[int] = []
+        call_ids: list[int] = []
         requests: list[ReadOperation] = []
         keys = 0
-        while self._awaited(now_ms) and (not calls or keys < limits.storage.READ_KEYS_MAX):
-            if calls and isinstance(self._reads[0][1], CountLive):
-                break  # it takes long: nobody else should wait for its end
-            call, request, _ = self._reads.popleft()
-            keys += _keys_in(request)
-            calls.append(call)
+        while self._skip_expired_reads(now_ms) and (
+            not call_ids or keys < limits.storage.READ_KEYS_MAX
+        ):
+            if call_ids and isinstance(self._reads[0][1], CountLive):
+                break  # Counting is slow, so the other reads of this task should not wait for it.
+            call_id, request, _ = self._reads.popleft()
+            keys += _read_cost(request)
+            call_ids.append(call_id)
             requests.append(request)
         self._reading += 1
 
-        def done(replies: list[ReadOperationResult] | StorageError) -> None:
+        def done(results: list[ReadOperationResult] | StorageError) -> None:
             self._reading -= 1
-            if isinstance(replies, StorageError):
-                self._failed(str(replies))
+            if isinstance(results, StorageError):
+                self._on_failure(str(results))
                 return
-            self._replied(list(zip(calls, replies, strict=True)))
+            self._on_results(list(zip(call_ids, results, strict=True)))
             self.pump()
 
         self._disk.read_soon(requests, done)
 
 
-def _keys_in(request: ReadOperation) -> int:
-    """Return how many keys a read weighs: what fills one task of a reader."""
+def _read_cost(request: ReadOperation) -> int:
+    """Return the cost of a read in keys, which limits how many reads share one task."""
     match request:
         case ReadRecords():
             return len(request.keys)

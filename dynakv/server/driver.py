@@ -1,11 +1,13 @@
-"""The driver: the one task that owns the node, and everything that happens in its turns.
+"""The driver, which passes events to the pure node and executes the effects that it returns.
 
-Doors and links submit messages with a callback (no future per request); what arrives meanwhile
-forms the next turn. A turn takes a bounded share of every queue, in this order: STORE replies, peer
-replies, heartbeats, peer requests, clients; then it performs the effects and yields to the event
-loop. Full queues refuse at the door. What the node asks of its disk goes through `disk_queue.py`.
+The APIs and the peer transport submit messages with a callback, which is cheaper than a future per
+request. The driver queues the messages and processes them in iterations. An iteration takes a
+limited number from each queue, in this order: storage results, peer responses, peer control
+requests such as heartbeats, other peer requests, and client requests. It then executes the node's
+effects and yields to the event loop. A request is rejected on submission if its queue is full.
+Storage operations go through `server/disk_queue.py`.
 
-Runs in one event loop; nothing here is called from another thread.
+The driver runs in one event loop and must not be called from other threads.
 """
 
 import asyncio
@@ -36,23 +38,23 @@ from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerRe
 from dynakv.node.node import Node
 from dynakv.node.status import QueueStats
 from dynakv.server.disk_queue import Disk, DiskQueue
-from dynakv.server.inbox import Clients, PeerAsks, Waiting
+from dynakv.server.inbox import ClientQueue, PeerQueue, QueuedRequest
 
 log = structlog.get_logger()
 
 
-class Links(Protocol):
-    """What the driver needs of the links to the peers (`transport/peers.py`)."""
+class Transport(Protocol):
+    """The part of the peer transport (`transport/peers.py`) that the driver uses."""
 
-    def send(self, ask: SendRequest, /) -> None:
-        """Hand over an ask; exactly one reply comes back through `Driver.handle_response`."""
+    def send(self, request: SendRequest, /) -> None:
+        """Queue a request. Exactly one response comes back through `Driver.handle_response`."""
 
     def flush(self) -> None:
-        """Let what was handed over leave now."""
+        """Send all queued requests now."""
 
 
 def read_clocks() -> Now:
-    """Read both clocks as one moment, whatever the scheduler does in between."""
+    """Read the wall clock and the monotonic clock, retrying if the thread was paused in between."""
     while True:
         before = time.monotonic_ns()
         wall = time.time_ns()
@@ -65,55 +67,64 @@ class Driver:
     """Runs a node in the event loop; implements `interfaces.NodeHandle`."""
 
     def __init__(self, node: Node, disk: Disk, clocks: Callable[[], Now] = read_clocks) -> None:
-        """Own the node; `start` begins the first turn."""
+        """Take ownership of the node. No iteration may run before `start` is called."""
         self._node = node
         self._clocks = clocks
-        self._began_ms = clocks().mono_ms
+        self._started_ms = clocks().mono_ms
         self._loop = asyncio.get_running_loop()
-        self._links: Links | None = None
-        self._store_replies: deque[tuple[int, object]] = deque()
-        self._peer_replies: deque[tuple[int, PeerResponse]] = deque()
-        self._peers = PeerAsks()
-        self._clients = Clients(self._began_ms)
-        self._calls = 0
-        self._queue = DiskQueue(
-            disk, self._stored, node.set_commit_sequence, self._halt, lambda: clocks().mono_ms
+        self._transport: Transport | None = None
+        self._store_results: deque[tuple[int, object]] = deque()
+        self._peer_responses: deque[tuple[int, PeerResponse]] = deque()
+        self._peers = PeerQueue()
+        self._clients = ClientQueue(self._started_ms)
+        self._last_call_id = 0
+        self._disk_queue = DiskQueue(
+            disk,
+            self._on_store_results,
+            node.set_commit_sequence,
+            self._halt,
+            lambda: clocks().mono_ms,
         )
         self._scheduled = False
         self._draining = False
         self._flushing = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms = 0
-        self._hold: asyncio.TimerHandle | None = None  # until clients' messages may leave ...
-        self._hold_s = 0.0  # ... which is then
+        # Fires when the next batch of client requests is due.
+        self._batch_timer: asyncio.TimerHandle | None = None
+        self._batch_due_s = 0.0  # Event loop time at which that timer fires.
+        # Resolves to the reason if the node has to stop immediately.
         self.halted: asyncio.Future[str] = self._loop.create_future()
 
-    def start(self, links: Links) -> None:
-        """Begin to take turns."""
-        self._links = links
+    def start(self, transport: Transport) -> None:
+        """Connect the peer transport and schedule the first iteration."""
+        self._transport = transport
         self.schedule()
 
     # --- NodeHandle --------------------------------------------------------------------------
 
     def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
-        """Queue a client's message; False if too many keys wait for their answer."""
+        """Queue a client request. Return False if too many keys are waiting for a response."""
         if self._draining:
             failure = Failure(ErrorKind.UNAVAILABLE, "nothing was done: the node is shutting down")
             self._loop.call_soon(
                 answer, ErrorResponse(list(range(count_entries(message))), failure)
             )
             return True
-        call = self._calls + 1
-        if self.halted.done() or not self._clients.let_in(call, message, answer, self._loop.time()):
+        call_id = self._last_call_id + 1
+        if self.halted.done() or not self._clients.admit(
+            call_id, message, answer, self._loop.time()
+        ):
             return False
-        self._calls = call
+        self._last_call_id = call_id
         self.schedule()
         return True
 
     def drain(self) -> None:
-        """Refuse clients from now on; what they asked before, and peers, are served.
+        """Reject new client requests, but keep serving peers and the requests already accepted.
 
-        Peers are told, and lead its Raft groups from now on: nobody has to find out by waiting.
+        The node also hands over the leadership of its Raft groups, so that its peers do not have to
+        wait for an election timeout.
         """
         self._draining = True
         self._node.resign(self._clocks())
@@ -126,46 +137,46 @@ class Driver:
         answer: Callable[[PeerResponse], None],
         timeout_ms: int = 0,
     ) -> bool:
-        """Queue a peer's ask; False if too much of the peers' work waits."""
+        """Queue a request from a peer. Return False if the queue is full or the node is stopping."""
         end_s = self._loop.time() + timeout_ms / 1000 if timeout_ms else float("inf")
-        call = self._calls + 1
+        call_id = self._last_call_id + 1
         if self._flushing or self.halted.done():
             return False
-        if not self._peers.let_in(call, message, sender, end_s, answer):
+        if not self._peers.admit(call_id, message, sender, end_s, answer):
             return False
-        self._calls = call
+        self._last_call_id = call_id
         self.schedule()
         return True
 
     def handle_header(self, header: Header) -> bool:
-        """Take note of a frame's header; False: use nothing of the frame."""
+        """Process a frame's header. Return False if the whole frame must be discarded."""
         return self._node.handle_header(header, self._clocks())
 
     def handle_response(self, call_id: int, response: PeerResponse) -> None:
-        """Queue the reply to an ask."""
-        self._peer_replies.append((call_id, response))
+        """Queue a peer's response to a request from this node."""
+        self._peer_responses.append((call_id, response))
         self.schedule()
 
     def header(self) -> Header:
-        """Return the header of a frame that leaves now."""
+        """Return the header for a frame that is sent now."""
         return self._node.header()
 
     def layout(self) -> Layout:
-        """Return the layout in force."""
+        """Return the current cluster layout."""
         return self._node.layout
 
     def former_clusters(self) -> Collection[int]:
-        """Return the ids that this cluster had before majorities of it were lost."""
+        """Return the IDs that this cluster had before its unsafe recoveries."""
         return metadata.former_clusters(self._node.context.store.persisted.metadata)
 
     def member_views(self) -> dict[str, MemberView]:
-        """Return what this node believes of each member, itself included."""
+        """Return this node's view of each member, including itself."""
         return self._node.member_views()
 
     async def flush(self) -> None:
-        """Refuse the peers, and make durable what spares the next start a rebuild of its trees.
+        """Stop accepting peer requests, and checkpoint the Merkle trees before shutdown.
 
-        A node that cannot within FLUSH_MS rebuilds them.
+        If this takes longer than `SHUTDOWN_CHECKPOINT_MS`, the next start has to rebuild the trees.
         """
         self._flushing = True
         flushed: asyncio.Future[None] = self._loop.create_future()
@@ -190,7 +201,7 @@ class Driver:
 
     def uptime_ms(self) -> int:
         """Return the time since the driver was created."""
-        return self._clocks().mono_ms - self._began_ms
+        return self._clocks().mono_ms - self._started_ms
 
     def queue_stats(self) -> QueueStats:
         """Return the numbers of client keys and peer keys that are waiting for a response."""
@@ -198,148 +209,159 @@ class Driver:
         return QueueStats(self.unanswered(), peer_keys, limits.server.CLIENT_KEYS_MAX)
 
     def unanswered(self) -> int:
-        """Return how many keys of clients wait for their answer; large values count as more."""
+        """Return the number of unanswered client keys. Large values count as additional keys."""
         return self._clients.unanswered()
 
-    # --- turns -------------------------------------------------------------------------------
+    # --- Iterations --------------------------------------------------------------------------
 
     def schedule(self) -> None:
         """Schedule an iteration, unless one is already scheduled."""
         if not self._scheduled:
             self._scheduled = True
-            self._loop.call_soon(self._turn)
+            self._loop.call_soon(self._iterate_or_halt)
 
-    def _turn(self) -> None:
-        """Take a turn; one that fails leaves the node in a state that nobody foresaw."""
+    def _iterate_or_halt(self) -> None:
+        """Run one iteration. An exception halts the node, because its state is then undefined."""
         self._scheduled = False
         if self.halted.done():
             return
-        whole = False
+        completed = False
         try:
-            self._take_turn()
-            whole = True
+            self._iterate()
+            completed = True
         finally:
-            if not whole:
-                self._halt("a turn of the node failed: this is a defect of DynaKV, see the log")
+            if not completed:
+                self._halt(
+                    "unexpected exception in the node; this is a bug in DynaKV, see the "
+                    "traceback in the log"
+                )
 
-    def _take_turn(self) -> None:
-        """Take a share of every queue, then perform what the node wants done."""
+    def _iterate(self) -> None:
+        """Pass a limited number of messages from each queue to the node, then execute its effects."""
         node = self._node
         now = self._clocks()
-        node.set_disk_usage(self._queue.fullness)
-        node.set_disk_backlogged(backlogged=self._queue.behind)
+        node.set_disk_usage(self._disk_queue.usage)
+        node.set_disk_backlogged(backlogged=self._disk_queue.backlogged)
         wake_ms = node.wake_at()
         if wake_ms is not None and wake_ms <= now.mono_ms:
             node.tick(now)
         end_ns = time.monotonic_ns() + limits.server.ITERATION_MS_MAX * 1_000_000
-        for queue in (self._store_replies, self._peer_replies):
+        for queue in (self._store_results, self._peer_responses):
             if queue:
                 for _ in range(min(len(queue), limits.server.ITERATION_MESSAGES_MAX)):
-                    call, reply = queue.popleft()
-                    node.handle_response(call, reply, now)
-        for asks in (self._peers.beats, self._peers.others):
-            if asks:
-                self._take_asks(_taken(asks), now, end_ns)
-        for wave in self._clients.leaving(self._loop.time()):
-            self._take_asks(wave, now, end_ns)
-        self._perform(node.take_effects())
-        if self._store_replies or self._peer_replies or self._peers.beats or self._peers.others:
+                    call_id, response = queue.popleft()
+                    node.handle_response(call_id, response, now)
+        for requests in (self._peers.control, self._peers.others):
+            if requests:
+                self._dispatch_requests(_pop_all(requests), now, end_ns)
+        for batch in self._clients.due_batches(self._loop.time()):
+            self._dispatch_requests(batch, now, end_ns)
+        self._execute_effects(node.take_effects())
+        if self._store_results or self._peer_responses or self._peers.control or self._peers.others:
             self.schedule()
-        self._wait_for_clients()
-        self._arm(now)
+        self._arm_batch_timer()
+        self._arm_node_timer(now)
 
-    def _take_asks(self, asks: Iterator[Waiting], now: Now, end_ns: int) -> None:
-        """Take a share of what waits; what is too late nobody waits for any more."""
+    def _dispatch_requests(self, requests: Iterator[QueuedRequest], now: Now, end_ns: int) -> None:
+        """Pass queued requests to the node, and reject those whose deadline has passed."""
         now_s = self._loop.time()
         for taken in range(limits.server.ITERATION_MESSAGES_MAX):
             if taken >= limits.server.ITERATION_MESSAGES_MIN and time.monotonic_ns() > end_ns:
                 break
-            waiting = next(asks, None)
-            if waiting is None:
+            queued = next(requests, None)
+            if queued is None:
                 break
-            call, message, sender, until_s = waiting
-            if until_s < now_s:
-                self._answer(call, _too_late(message))
+            call_id, message, sender, deadline_s = queued
+            if deadline_s < now_s:
+                self._respond(call_id, _reject_expired(message))
             else:
-                left_s = min(until_s - now_s, limits.api.DEADLINE_MS_MAX / 1000)
+                remaining_s = min(deadline_s - now_s, limits.api.DEADLINE_MS_MAX / 1000)
                 self._node.handle_request(
-                    call, message, now, sender, now.mono_ms + int(left_s * 1000)
+                    call_id, message, now, sender, now.mono_ms + int(remaining_s * 1000)
                 )
 
-    def _wait_for_clients(self) -> None:
-        """Take another turn when more of the clients' messages may leave."""
+    def _arm_batch_timer(self) -> None:
+        """Schedule an iteration for the time when the next batch of client requests is due."""
         now_s = self._loop.time()
-        held_s = self._clients.held_s(now_s)
-        if held_s == 0.0:
+        wait_s = self._clients.wait_s(now_s)
+        if wait_s == 0.0:
             self.schedule()
-        elif held_s is not None and (self._hold is None or now_s + held_s < self._hold_s - 0.001):
-            if self._hold is not None:
-                self._hold.cancel()  # it is for the other kind, which has to wait for longer
-            self._hold_s = now_s + held_s
-            self._hold = self._loop.call_later(held_s, self._release)
+        elif wait_s is not None and (
+            self._batch_timer is None or now_s + wait_s < self._batch_due_s - 0.001
+        ):
+            if self._batch_timer is not None:
+                # The timer was set for the other batcher, which is due later.
+                self._batch_timer.cancel()
+            self._batch_due_s = now_s + wait_s
+            self._batch_timer = self._loop.call_later(wait_s, self._on_batch_timer)
 
-    def _release(self) -> None:
-        self._hold = None
+    def _on_batch_timer(self) -> None:
+        self._batch_timer = None
         self.schedule()
 
-    def _arm(self, now: Now) -> None:
-        """Wake up for the node's next timer."""
+    def _arm_node_timer(self, now: Now) -> None:
+        """Schedule an iteration for the node's next timer."""
         wake_ms = self._node.wake_at()
         if wake_ms is None or (self._timer is not None and self._timer_ms == wake_ms):
             return
         if self._timer is not None:
             self._timer.cancel()
         self._timer_ms = wake_ms
-        self._timer = self._loop.call_later(max(wake_ms - now.mono_ms, 0) / 1000, self._wake)
+        self._timer = self._loop.call_later(
+            max(wake_ms - now.mono_ms, 0) / 1000, self._on_node_timer
+        )
 
-    def _wake(self) -> None:
+    def _on_node_timer(self) -> None:
         self._timer = None
         self.schedule()
 
-    def _perform(self, effects: list[Effect]) -> None:
-        assert self._links is not None
+    def _execute_effects(self, effects: list[Effect]) -> None:
+        assert self._transport is not None
         for effect in effects:
             if isinstance(effect, SendRequest):
                 if effect.to != STORE:
-                    self._links.send(effect)
+                    self._transport.send(effect)
                 else:
-                    self._queue.append(effect.call_id, effect.message, effect.deadline_ms)
+                    self._disk_queue.append(effect.call_id, effect.message, effect.deadline_ms)
             elif isinstance(effect, SendResponse):
-                self._answer(effect.call_id, effect.response)
+                self._respond(effect.call_id, effect.response)
             elif isinstance(effect, LogEvent):
-                say = log.warning if effect.event in WARNINGS else log.info
-                say(effect.event, **effect.fields)
+                write_log = log.warning if effect.event in WARNINGS else log.info
+                write_log(effect.event, **effect.fields)
             else:
                 assert isinstance(effect, Halt)
                 self._halt(effect.reason)
-        # Peers first, so that they work while this node serves its clients and writes.
-        self._links.flush()
-        self._queue.pump()
+        # Send to the peers first, so that they work while this node writes to its own disk.
+        self._transport.flush()
+        self._disk_queue.pump()
 
-    def _stored(self, replies: Sequence[tuple[int, object]]) -> None:
-        self._store_replies.extend(replies)
+    def _on_store_results(self, results: Sequence[tuple[int, object]]) -> None:
+        self._store_results.extend(results)
         self.schedule()
 
-    def _answer(self, call: int, reply: object) -> None:
+    def _respond(self, call_id: int, response: object) -> None:
         now_s = self._loop.time()
-        if not self._clients.answer(call, reply, now_s):  # type: ignore[arg-type]
-            self._peers.answer(call, reply)  # type: ignore[arg-type]
+        if not self._clients.respond(call_id, response, now_s):  # type: ignore[arg-type]
+            self._peers.respond(call_id, response)  # type: ignore[arg-type]
 
     def _halt(self, reason: str) -> None:
         if not self.halted.done():
-            self.halted.set_result(reason)  # first: the node ends whatever becomes of its log
+            # Set the result first, so that the node halts even if logging fails.
+            self.halted.set_result(reason)
             log.critical("halted", reason=reason)
 
 
-def _taken(queue: deque[Waiting]) -> Iterator[Waiting]:
-    """Yield what waits, oldest first; what was yielded is gone."""
+def _pop_all(queue: deque[QueuedRequest]) -> Iterator[QueuedRequest]:
+    """Remove and yield the queued requests, oldest first."""
     while queue:
         yield queue.popleft()
 
 
-def _too_late(message: ClientRequest | PeerRequest) -> ClientResponse | PeerResponse:
-    """Return the refusal of a message that waited until its deadline; nothing was done for it."""
+def _reject_expired(message: ClientRequest | PeerRequest) -> ClientResponse | PeerResponse:
+    """Return the rejection for a request that expired in the queue and was not executed."""
     if isinstance(message, ClientRequest):
-        failure = Failure(ErrorKind.EXHAUSTED, "overloaded: the request waited until its deadline")
+        failure = Failure(
+            ErrorKind.EXHAUSTED, "overloaded: the request's deadline passed while it was queued"
+        )
         return ErrorResponse(list(range(count_entries(message))), failure)
     return PeerFailure(FailureReason.OVERLOADED)

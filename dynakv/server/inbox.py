@@ -1,6 +1,7 @@
-"""The clients of a node: what they asked and who waits for which answer.
+"""The driver's queues of incoming client requests and peer requests.
 
-The peers of a node: what they asked and who waits for which reply.
+Each queue limits how much unanswered work it accepts, holds requests until an iteration of the
+driver takes them, and routes each response to the callback of its request.
 """
 
 from collections import deque
@@ -26,55 +27,67 @@ from dynakv.node.messages.repair import KeyDigestsRequest
 from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaScanRequest, ReplicaWriteRequest
 from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.server.admission import bytes_weight
-from dynakv.server.batching import Waves
+from dynakv.server.batching import AdaptiveBatcher
 
-# Call, message, sender (None: a client), and when, by the loop's clock, it is too late.
-Waiting = tuple[int, ClientRequest | PeerRequest, str | None, float]
+# Call ID, request, sender (None for a client), and deadline in event loop seconds.
+QueuedRequest = tuple[int, ClientRequest | PeerRequest, str | None, float]
 
 
-class _Caller:
-    """A client's message that is not answered, or not wholly."""
+class _PendingRequest:
+    """A client request that has not been answered completely."""
 
-    __slots__ = ("answer", "extra", "extra_at_door", "left", "left_s", "wave", "waves")
+    __slots__ = (
+        "admission_extra",
+        "answer",
+        "batch_number",
+        "batcher",
+        "dispatched_s",
+        "extra",
+        "remaining",
+    )
 
     def __init__(
-        self, answer: Callable[[ClientResponse], None], left: int, extra: int, waves: Waves[Waiting]
+        self,
+        answer: Callable[[ClientResponse], None],
+        remaining: int,
+        extra: int,
+        batcher: AdaptiveBatcher[QueuedRequest],
     ) -> None:
         self.answer = answer
-        self.left = left  # entries unanswered
-        self.extra = extra  # keys that its bytes stand for
-        self.extra_at_door = bytes_weight(left, extra) if extra else 0
-        self.waves = waves  # where it waited
-        self.wave = 0  # which it left with ...
-        self.left_s = 0.0  # ... and when
+        self.remaining = remaining  # Number of unanswered entries.
+        self.extra = extra  # Size of the values, in units of BYTES_PER_KEY.
+        self.admission_extra = bytes_weight(remaining, extra) if extra else 0
+        self.batcher = batcher
+        self.batch_number = 0  # Number of the batch in which the request was dispatched.
+        self.dispatched_s = 0.0
 
 
-class Clients:
-    """Lets messages in, hands them out in waves, and takes answers to whoever asked."""
+class ClientQueue:
+    """Admits client requests, dispatches them in batches, and delivers their responses."""
 
     def __init__(self, now_ms: int) -> None:
-        """Begin without any; the time is monotonic."""
-        self._callers: dict[int, _Caller] = {}
+        """Start empty. `now_ms` is the monotonic time."""
+        self._pending: dict[int, _PendingRequest] = {}
         self._unanswered = 0
-        # A write waits for disks and a read does not: neither waits behind the other.
-        self._reads: Waves[Waiting] = Waves(now_ms)
-        self._writes: Waves[Waiting] = Waves(now_ms, costly=True)
+        # Writes wait for disks and reads usually do not, so they are queued separately.
+        self._reads: AdaptiveBatcher[QueuedRequest] = AdaptiveBatcher(now_ms)
+        self._writes: AdaptiveBatcher[QueuedRequest] = AdaptiveBatcher(now_ms, costly=True)
 
     def unanswered(self) -> int:
-        """Return how many keys wait for their answer; large values count as more."""
+        """Return the number of unanswered keys. Large values count as additional keys."""
         return self._unanswered
 
-    def let_in(
+    def admit(
         self,
-        call: int,
+        call_id: int,
         message: ClientRequest,
         answer: Callable[[ClientResponse], None],
         now_s: float,
     ) -> bool:
-        """Queue a message, or refuse it where too much waits already."""
+        """Queue a request, or return False if too much work is already waiting."""
         count = count_entries(message)
         extra = _value_bytes(message) // limits.server.BYTES_PER_KEY
-        waves = (
+        batcher = (
             self._reads
             if isinstance(message, GetRequest | ListRequest | CountRequest)
             else self._writes
@@ -82,68 +95,72 @@ class Clients:
         timeout_ms = message.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS
         if self._unanswered + count + extra > limits.server.CLIENT_KEYS_MAX:
             return False
-        caller = _Caller(answer, count, extra, waves)
-        weight = count + caller.extra_at_door
-        if not waves.admission.admit(weight, timeout_ms, int(now_s * 1000)):
+        caller = _PendingRequest(answer, count, extra, batcher)
+        weight = count + caller.admission_extra
+        if not batcher.admission.admit(weight, timeout_ms, int(now_s * 1000)):
             return False
         self._unanswered += count + extra
-        self._callers[call] = caller
+        self._pending[call_id] = caller
         due_s = now_s + timeout_ms / 1000 / limits.server.BATCH_DEADLINE_DIVISOR
-        waves.append((call, message, None, now_s + timeout_ms / 1000), count, due_s)
+        batcher.append((call_id, message, None, now_s + timeout_ms / 1000), count, due_s)
         return True
 
-    def held_s(self, now_s: float) -> float | None:
-        """Return how long what waits has to wait at most; 0: something may leave; None: nothing."""
-        held = [waves.held_s(now_s) for waves in (self._reads, self._writes) if waves.queue]
-        return min(held) if held else None
+    def wait_s(self, now_s: float) -> float | None:
+        """Return the seconds until the next batch is due (0 for now), or None if nothing is queued."""
+        waits = [batcher.wait_s(now_s) for batcher in (self._reads, self._writes) if batcher.queue]
+        return min(waits) if waits else None
 
-    def leaving(self, now_s: float) -> Iterator[Iterator[Waiting]]:
-        """Yield each wave that may leave now: its messages, of which not all need be taken."""
-        for waves in (self._reads, self._writes):
-            if waves.queue and not waves.held_s(now_s):
-                yield self._wave(waves, now_s)
+    def due_batches(self, now_s: float) -> Iterator[Iterator[QueuedRequest]]:
+        """Yield an iterator over each batch that is due. Requests that are not consumed stay
+        queued.
+        """
+        for batcher in (self._reads, self._writes):
+            if batcher.queue and not batcher.wait_s(now_s):
+                yield self._take_batch(batcher, now_s)
 
-    def _wave(self, waves: Waves[Waiting], now_s: float) -> Iterator[Waiting]:
-        number = waves.begin(now_s)
-        while waves.queue:
-            call, message, sender, until_s = waves.take()
-            caller = self._callers[call]
-            caller.wave, caller.left_s = number, now_s
-            message = _with_time_left(cast("ClientRequest", message), until_s - now_s)
-            yield call, message, sender, until_s
+    def _take_batch(
+        self, batcher: AdaptiveBatcher[QueuedRequest], now_s: float
+    ) -> Iterator[QueuedRequest]:
+        number = batcher.begin(now_s)
+        while batcher.queue:
+            call_id, message, sender, deadline_s = batcher.take()
+            caller = self._pending[call_id]
+            caller.batch_number, caller.dispatched_s = number, now_s
+            message = _with_time_left(cast("ClientRequest", message), deadline_s - now_s)
+            yield call_id, message, sender, deadline_s
 
-    def answer(self, call: int, reply: ClientResponse, now_s: float) -> bool:
-        """Take a reply, which may be a part, to whoever asked; False: `call` is none of theirs."""
-        caller = self._callers.get(call)
+    def respond(self, call_id: int, response: ClientResponse, now_s: float) -> bool:
+        """Deliver a full or partial response. Return False if `call_id` is not a client request."""
+        caller = self._pending.get(call_id)
         if caller is None:
             return False
-        count = len(reply.entries)
-        waves = caller.waves
-        caller.left -= count
+        count = len(response.entries)
+        batcher = caller.batcher
+        caller.remaining -= count
         self._unanswered -= count
-        if caller.left:
-            waves.admission.answered(count)
+        if caller.remaining:
+            batcher.admission.release(count)
         else:
-            del self._callers[call]
+            del self._pending[call_id]
             self._unanswered -= caller.extra
-            waves.admission.answered(count + caller.extra_at_door)
-        waves.answered(caller.wave, count, caller.left_s, now_s)
-        caller.answer(reply)
+            batcher.admission.release(count + caller.admission_extra)
+        batcher.record_response(caller.batch_number, count, caller.dispatched_s, now_s)
+        caller.answer(response)
         return True
 
 
-def _with_time_left(message: ClientRequest, left_s: float) -> ClientRequest:
-    """Return the message as it would be if it had come now: its caller does not wait for longer.
+def _with_time_left(message: ClientRequest, remaining_s: float) -> ClientRequest:
+    """Return the request with its timeout reduced by the time that it spent in the queue.
 
-    A short wait does not count: requests that leave together shall share a deadline, and
-    doors ask for a little less time than their callers have (ANSWER_MS).
+    A short wait is ignored, so that the requests of one batch share a deadline. This is safe
+    because the APIs request slightly less time than their clients allow.
     """
-    left_ms = int(left_s * 1000)
+    remaining_ms = int(remaining_s * 1000)
     if (
         message.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS
-    ) - left_ms <= limits.api.DEADLINE_BUCKET_MS:
+    ) - remaining_ms <= limits.api.DEADLINE_BUCKET_MS:
         return message
-    return replace(message, timeout_ms=max(left_ms, 1))
+    return replace(message, timeout_ms=max(remaining_ms, 1))
 
 
 def _value_bytes(message: ClientRequest) -> int:
@@ -152,49 +169,56 @@ def _value_bytes(message: ClientRequest) -> int:
     return batches_bytes(message.batches) if isinstance(message, ExecuteRequest) else 0
 
 
-Answer = Callable[[PeerResponse], None]
+_PeerCallback = Callable[[PeerResponse], None]
 
 
-class PeerAsks:
-    """Lets asks in, keeps them for a turn, and takes replies to whoever asked.
+class PeerQueue:
+    """Queues peer requests for the driver and delivers their responses.
 
-    What is to be written and what is to be read have room apart: where the disk is stuck at one,
-    the node still does the other. `beats` and `others` are what no turn has taken yet.
+    Reads and writes have separate limits, so that the node can still serve one kind while the disk
+    is stuck on the other. `control` holds the queued control requests, such as heartbeats, and
+    `others` holds the rest.
     """
 
     def __init__(self) -> None:
-        """Begin without any."""
-        self.beats: deque[Waiting] = deque()
-        self.others: deque[Waiting] = deque()
-        self._keys = {True: 0, False: 0}  # unanswered: to be written, or to be read
-        self._callers: dict[int, tuple[Answer, bool, int]] = {}  # with what it adds to `_keys`
+        """Start empty."""
+        self.control: deque[QueuedRequest] = deque()
+        self.others: deque[QueuedRequest] = deque()
+        self._keys = {True: 0, False: 0}  # Unanswered keys of writes (True) and of reads (False).
+        # By call ID: the callback, True for a write, and the number of keys.
+        self._pending: dict[int, tuple[_PeerCallback, bool, int]] = {}
 
     def unanswered(self) -> int:
-        """Return how many keys wait for their reply."""
+        """Return the number of unanswered keys."""
         return sum(self._keys.values())
 
-    def let_in(
-        self, call: int, message: PeerRequest, sender: str, until_s: float, answer: Answer
+    def admit(
+        self,
+        call_id: int,
+        message: PeerRequest,
+        sender: str,
+        deadline_s: float,
+        answer: _PeerCallback,
     ) -> bool:
-        """Queue an ask, or refuse it where too much of its kind waits already."""
-        # A busy node is not a dead one: heartbeats neither fill the queue nor find it full.
-        count, writes = _keys_in(message), isinstance(message, ReplicaWriteRequest)
+        """Queue a request, or return False if too many keys of the same kind are waiting."""
+        # Heartbeats have no keys and are always accepted, so that a busy node does not appear dead.
+        count, writes = _count_keys(message), isinstance(message, ReplicaWriteRequest)
         if count and self._keys[writes] + count > limits.server.PEER_KEYS_MAX:
             return False
         self._keys[writes] += count
-        self._callers[call] = (answer, writes, count)
-        queue = self.beats if isinstance(message, CONTROL_REQUESTS) else self.others
-        queue.append((call, message, sender, until_s))
+        self._pending[call_id] = (answer, writes, count)
+        queue = self.control if isinstance(message, CONTROL_REQUESTS) else self.others
+        queue.append((call_id, message, sender, deadline_s))
         return True
 
-    def answer(self, call: int, reply: PeerResponse) -> None:
-        """Take the one reply to whoever asked."""
-        answer, writes, count = self._callers.pop(call)
+    def respond(self, call_id: int, response: PeerResponse) -> None:
+        """Deliver the only response to a request."""
+        answer, writes, count = self._pending.pop(call_id)
         self._keys[writes] -= count
-        answer(reply)
+        answer(response)
 
 
-def _keys_in(message: PeerRequest) -> int:
+def _count_keys(message: PeerRequest) -> int:
     if isinstance(message, ReplicaWriteRequest):
         return len(message.records)
     if isinstance(message, ReplicaReadRequest):

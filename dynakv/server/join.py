@@ -1,14 +1,16 @@
-"""`dynakv start --join`: becomes a member of a cluster that runs, before there is a data directory.
+"""Joining a running cluster with `dynakv start --join`.
 
-The members that `--join` names tell the layout, and with it all others. The node announces itself
-to every one of them until a layout has it; an operator, or `--auto`, sees to that. Only then is its
-directory made, with that layout in it: a node that joins never begins a cluster of its own. Later
-starts need nobody for that; they look whether the directory belongs to the cluster named, and what
-has changed there meanwhile.
+The seeds, which are the members named by `--join`, return the layout and thus the addresses of all
+other members. The node repeats its join request to all of them until a layout includes it. That
+requires an operator's approval, unless `--auto` is given. Only then is the data directory created,
+with that layout in it, so a joining node never starts a cluster of its own.
 
-A node that is a member already and has no directory has lost it. It comes back with nothing; its
-peers notice (`node/membership/rollback_detection.py`), and what it held it gets from others before
-it answers.
+Later starts do not depend on the seeds. They use them only to check that the data directory belongs
+to the same cluster, and to fetch a newer layout.
+
+A node that is already a member but has no data directory has lost its data, and starts empty. Its
+peers detect this (`node/membership/rollback_detection.py`), and it recovers its data from other
+replicas before it serves reads.
 """
 
 import asyncio
@@ -20,76 +22,86 @@ import structlog
 from dynakv import limits
 from dynakv.core.topology.layout import Layout, Member
 from dynakv.errors import RefusedError
-from dynakv.server.config.schema import Config
+from dynakv.server.config.schema import ServerConfig
 from dynakv.transport.join_client import JoinResponse, fetch_identity, request_join
 
-REPEAT_S: Final = 10.0  # a log says again what is waited for
-ATTEMPT_S: Final = 6.0  # of one announcement: admitting takes a round through the cluster
-LOOK_S: Final = 0.5  # for a member that is asked only which cluster it belongs to
+LOG_REPEAT_S: Final = 10.0  # Interval at which an unchanged waiting message is logged again.
+# Timeout of a join request, which may include a cluster-wide layout change.
+JOIN_TIMEOUT_S: Final = 6.0
+PROBE_TIMEOUT_S: Final = 0.5  # Timeout of the optional queries to the seeds on later starts.
 
 log = structlog.get_logger()
 
 
-async def admitted(config: Config, stop: asyncio.Event) -> Layout | None:
-    """Return the first layout that has this node; None if it was told to stop before.
+async def join_cluster(config: ServerConfig, stop: asyncio.Event) -> Layout | None:
+    """Repeat the join request until the cluster admits this node.
 
-    Raises RefusedError where the cluster cannot have it.
+    Returns:
+        The first layout that includes this node, or None if `stop` was set before that.
+
+    Raises:
+        RefusedError: The cluster cannot accept the node, for example because its ID is taken.
     """
-    joining = _Joining(config)
+    joiner = _Joiner(config)
     stopped = asyncio.create_task(stop.wait())
     try:
         while not stop.is_set():
-            round_ = asyncio.create_task(joining.ask())
-            await asyncio.wait((round_, stopped), return_when=asyncio.FIRST_COMPLETED)
-            if not round_.done():
-                round_.cancel()
+            attempt = asyncio.create_task(joiner.try_join())
+            await asyncio.wait((attempt, stopped), return_when=asyncio.FIRST_COMPLETED)
+            if not attempt.done():
+                attempt.cancel()
                 break
-            found = round_.result()
-            if found is not None:
-                return found
+            layout = attempt.result()
+            if layout is not None:
+                return layout
             await asyncio.wait((stopped,), timeout=limits.topology.JOIN_REQUEST_INTERVAL_MS / 1000)
     finally:
         stopped.cancel()
     return None
 
 
-async def refuse_other_cluster(config: Config, cluster_id: int) -> None:
-    """Raise RefusedError where a member that `--join` names answers for another cluster.
+async def check_same_cluster(config: ServerConfig, cluster_id: int) -> None:
+    """Raise RefusedError if a seed belongs to another cluster than the data directory.
 
-    Who does not answer at once is not waited for: the directory knows the members.
+    Seeds that do not respond quickly are ignored, because the stored layout lists the members.
     """
-    asked = config.cluster.join
-    for address, (_, theirs) in zip(
-        asked, await asyncio.gather(*(fetch_identity(a, LOOK_S) for a in asked)), strict=True
+    seeds = config.cluster.join
+    for address, (_, seed_cluster_id) in zip(
+        seeds,
+        await asyncio.gather(*(fetch_identity(a, PROBE_TIMEOUT_S) for a in seeds)),
+        strict=True,
     ):
-        if theirs not in (0, cluster_id):
+        if seed_cluster_id not in (0, cluster_id):
             raise RefusedError(
                 f"node {config.node_id} cannot start: data directory {config.node.data_dir} belongs"
-                f" to cluster {cluster_id:016x}, and {address} to cluster {theirs:016x}"
+                f" to cluster {cluster_id:016x}, but the --join address {address} belongs to"
+                f" cluster {seed_cluster_id:016x}"
             )
 
 
-async def newer_layout(config: Config, known: Layout) -> Layout | None:
-    """Return the layout of the members that `--join` names, where it is newer than `known`.
+async def fetch_newer_layout(config: ServerConfig, known: Layout) -> Layout | None:
+    """Return the seeds' newest layout if it is newer than `known`, and otherwise None.
 
-    So a node comes back although all whom it knew were replaced while it was away: they are gone,
-    and it would not listen to the others.
+    This lets a node return even if all members that it knew were replaced while it was down.
+    Without the newer layout, it would ignore the new members.
     """
-    mine = next((m for m in known.members if m.node_id == config.node_id), None)
-    if mine is None:
+    member = next((m for m in known.members if m.node_id == config.node_id), None)
+    if member is None:
         return None
-    asked = [request_join(a, mine, admit=False, within_s=LOOK_S) for a in config.cluster.join]
-    answers = await asyncio.gather(*asked, return_exceptions=True)
-    told = [answer.layout for answer in answers if isinstance(answer, JoinResponse)]
-    newest = max(told, key=lambda layout: layout.epoch, default=known)
-    same = newest.cluster_id == known.cluster_id
-    return newest if same and newest.epoch > known.epoch else None
+    requests = [
+        request_join(a, member, admit=False, within_s=PROBE_TIMEOUT_S) for a in config.cluster.join
+    ]
+    answers = await asyncio.gather(*requests, return_exceptions=True)
+    layouts = [answer.layout for answer in answers if isinstance(answer, JoinResponse)]
+    newest = max(layouts, key=lambda layout: layout.epoch, default=known)
+    same_cluster = newest.cluster_id == known.cluster_id
+    return newest if same_cluster and newest.epoch > known.epoch else None
 
 
-class _Joining:
-    """The announcements of one node."""
+class _Joiner:
+    """Sends a node's join requests and logs their progress."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: ServerConfig) -> None:
         assert config.advertised is not None
         node = config.node
         self._config = config
@@ -98,28 +110,30 @@ class _Joining:
             config.node_id, config.advertised, node.zone or "", node.region or "", weight
         )
         self._layout: Layout | None = None
-        self._said = ""
-        self._said_s = 0.0
+        self._last_event = ""
+        self._last_event_s = 0.0
 
-    async def ask(self) -> Layout | None:
-        """Announce the node to everybody known; return the layout if one has it."""
+    async def try_join(self) -> Layout | None:
+        """Send a join request to all known members. Return the layout if it includes this node."""
         addresses = list(self._config.cluster.join)
         if self._layout is not None:
             addresses += [m.address for m in self._layout.members if m.address not in addresses]
-        # One is enough to admit it, and several at once would be in each other's way.
-        admits = self._config.cluster.auto
+        # Only the first member is asked to admit the node, because concurrent changes conflict.
+        auto = self._config.cluster.auto
         answers = await asyncio.gather(
             *(
-                request_join(address, self._member, admit=admits and not place, within_s=ATTEMPT_S)
-                for place, address in enumerate(addresses)
+                request_join(
+                    address, self._member, admit=auto and not index, within_s=JOIN_TIMEOUT_S
+                )
+                for index, address in enumerate(addresses)
             )
         )
-        told = [answer for answer in answers if isinstance(answer, JoinResponse)]
-        if not told:
-            self._say("join_no_seed_reachable", "; ".join(map(str, answers)))
+        responses = [answer for answer in answers if isinstance(answer, JoinResponse)]
+        if not responses:
+            self._log_waiting("join_no_seed_reachable", "; ".join(map(str, answers)))
             return None
-        self._refuse_two_clusters(told)
-        newest = max(told, key=lambda one: one.layout.epoch)
+        self._check_single_cluster(responses)
+        newest = max(responses, key=lambda response: response.layout.epoch)
         self._layout = newest.layout
         if any(m.node_id == self._member.node_id for m in newest.layout.members):
             log.info(
@@ -130,25 +144,27 @@ class _Joining:
                 members=len(newest.layout.members),
             )
             return newest.layout
-        why = next((one.waits_for for one in told if one.waits_for), "an operator")
-        self._say("join_awaiting_approval", why)
+        reason = next(
+            (response.waits_for for response in responses if response.waits_for), "an operator"
+        )
+        self._log_waiting("join_awaiting_approval", reason)
         return None
 
-    def _refuse_two_clusters(self, told: list[JoinResponse]) -> None:
-        clusters = sorted({one.layout.cluster_id for one in told})
+    def _check_single_cluster(self, responses: list[JoinResponse]) -> None:
+        clusters = sorted({response.layout.cluster_id for response in responses})
         if len(clusters) > 1:
-            named = ", ".join(f"{cluster:016x}" for cluster in clusters)
-            raise RefusedError(f"the members to join belong to different clusters: {named}")
+            cluster_ids = ", ".join(f"{cluster:016x}" for cluster in clusters)
+            raise RefusedError(f"the --join addresses belong to different clusters: {cluster_ids}")
 
-    def _say(self, event: str, why: str) -> None:
-        """Log what is waited for, when it changes and every REPEAT_S."""
+    def _log_waiting(self, event: str, reason: str) -> None:
+        """Log why the node is waiting, when the event changes and every LOG_REPEAT_S seconds."""
         now_s = time.monotonic()
-        if event == self._said and now_s - self._said_s < REPEAT_S:
+        if event == self._last_event and now_s - self._last_event_s < LOG_REPEAT_S:
             return
-        self._said, self._said_s = event, now_s
+        self._last_event, self._last_event_s = event, now_s
         node_id = self._member.node_id
         if event == "join_awaiting_approval":
-            todo = f"dynakv-admin join {node_id}, then dynakv-admin ring apply"
-            log.info(event, node_id=node_id, waits_for=why, action=todo)
+            action = f"run `dynakv-admin join {node_id}`, then `dynakv-admin ring apply`"
+            log.info(event, node_id=node_id, waits_for=reason, action=action)
         else:
-            log.warning(event, node_id=node_id, reason=why)
+            log.warning(event, node_id=node_id, reason=reason)

@@ -1,4 +1,4 @@
-"""x"""
+"""Log output of the server process. `docs/events.md` lists the events."""
 
 import logging
 import os
@@ -10,14 +10,14 @@ import structlog
 
 
 class _Stderr:
-    """Stderr for logs: a line that cannot be written is lost, and nothing else with it.
+    """A wrapper around stderr that drops a log line if it cannot be written.
 
-    The terminal was closed, perhaps, or the program behind a pipe has ended. An error would end the
-    node's turn in the middle, and with it whatever else that turn was to do.
+    Writing fails if the terminal was closed or the reader of a pipe has exited. An exception would
+    abort the driver's iteration, and the remaining effects of that iteration would be lost.
     """
 
     def write(self, text: str) -> None:
-        with suppress(OSError, ValueError):  # ValueError: the file is closed
+        with suppress(OSError, ValueError):  # A closed file raises ValueError.
             sys.stderr.write(text)
 
     def flush(self) -> None:
@@ -26,9 +26,10 @@ class _Stderr:
 
 
 def configure_logs() -> None:
-    """Write logs to stderr: lines for people on a terminal, else one JSON object a line.
+    """Send logs to stderr, as readable text on a terminal and as JSON lines otherwise.
 
-    What libraries log (gRPC, asyncio) takes the same way, from warnings up. No log line ever fails.
+    Warnings and errors from libraries such as gRPC and asyncio use the same format. A failure to
+    write a log line never raises an exception.
     """
     stderr = _Stderr()
     to_terminal = sys.stderr.isatty()
@@ -37,11 +38,14 @@ def configure_logs() -> None:
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
     ]
-    ending: list[structlog.typing.Processor] = [structlog.processors.format_exc_info, _json]
+    renderers: list[structlog.typing.Processor] = [
+        structlog.processors.format_exc_info,
+        _render_json,
+    ]
     if to_terminal:
-        ending = [structlog.dev.ConsoleRenderer(colors=not os.environ.get("NO_COLOR"))]
+        renderers = [structlog.dev.ConsoleRenderer(colors=not os.environ.get("NO_COLOR"))]
     structlog.configure(
-        processors=[*shared, *ending],
+        processors=[*shared, *renderers],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
         logger_factory=structlog.PrintLoggerFactory(stderr),  # type: ignore[arg-type]
         cache_logger_on_first_use=True,
@@ -50,14 +54,17 @@ def configure_logs() -> None:
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
             foreign_pre_chain=shared,
-            processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *ending],
+            processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *renderers],
         )
     )
     logging.basicConfig(handlers=[handler], level=logging.WARNING, force=True)
 
 
-def _json(logger: object, name: str, event: "structlog.typing.EventDict") -> str:
-    """Return the event as one line, when and what first; what JSON does not know as its repr."""
+def _render_json(logger: object, name: str, event: "structlog.typing.EventDict") -> str:
+    """Render an event as one JSON line that starts with its timestamp, level and name.
+
+    Values that JSON cannot represent are written as their `repr`.
+    """
     del logger, name
     head = {key: event.pop(key, None) for key in ("timestamp", "level", "event")}
     return orjson.dumps({**head, **event}, default=repr).decode()

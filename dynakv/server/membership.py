@@ -1,17 +1,20 @@
-"""How a process follows the layout: links come and go with the members, and so does this node.
+"""The process's reaction to layout changes: peer connections, address changes and removal.
 
-A node that was started at another address than the layout says has moved: it proposes its own
-address until the layout has it. But where somebody answers under its name at the old one, it does
-not start: a copied directory must not take the place of the node that it was copied from. Who was
-paused just then does not answer, and finds itself moved later: so it looks before each proposal.
-That its address was changed is no sign by itself, since a change of the ring can be reverted. Nor
-is a single look: the other process may have seen this one, and be about to end.
+A node that starts at another address than the layout records has moved. It proposes its new address
+until the layout contains it. It refuses to start if another process answers with the same node ID
+at the old address, because a copy of a data directory must not replace the original node.
 
-Members may have moved all at once, and then nobody hears of any new address. So whoever cannot be
-reached is also dialled where today's `--cluster` has it, by turns; who answers says its name.
+An original that is paused at that moment does not answer, and later finds that its address was
+changed. A node therefore repeats the check before every proposal. The changed address alone does
+not prove that a copy exists, because a ring change can be reverted. One positive check is not
+enough either, because the other process may have detected this one and be about to exit.
 
-Who is removed hears the layout that says so, from its maker or from any member that it still
-reaches. It then drains and ends; its directory refuses to be started again
+If all members move at once, none of them learns a new address. An unreachable peer is therefore
+dialed alternately at its address in the layout and at its address in the current `--cluster` list.
+This is safe because a peer identifies itself when it answers.
+
+A removed node receives the layout that removes it from the meta leader or from any member that it
+can still reach. It then drains and exits, and its data directory cannot be started again
 (`storage/identity.py`).
 """
 
@@ -25,21 +28,21 @@ from dynakv.core.topology.layout import Layout, SetAddress
 from dynakv.errors import RefusedError
 from dynakv.interfaces import NodeView
 from dynakv.node.node import Node
-from dynakv.server.config.schema import Config
+from dynakv.server.config.schema import ServerConfig
 from dynakv.transport.connection import start_task
 from dynakv.transport.join_client import fetch_run_id, request_ring_change
 from dynakv.transport.peers import PeerTransport
 
-PROPOSE_S: Final = 1.0  # between two proposals of an address, or two looks at the old one
-LOOK_S: Final = 1.0  # for whoever may listen at the old address
+PROPOSE_INTERVAL_S: Final = 1.0  # Pause between two address proposals or duplicate checks.
+PROBE_TIMEOUT_S: Final = 1.0  # Timeout of the check for a duplicate at the old address.
 CHANGE_TIMEOUT_S: Final = 5.0  # Timeout of one request to change the address.
-TURN_S: Final = 3.0  # at one of two addresses
+ADDRESS_SWITCH_S: Final = 3.0  # Time spent dialing each of a peer's two possible addresses.
 
 log = structlog.get_logger()
 
 
-def ways(config: Config, layout: Layout) -> dict[str, str]:
-    """Return where this node dials each of its peers."""
+def peer_addresses(config: ServerConfig, layout: Layout) -> dict[str, str]:
+    """Return the address to dial for each peer, by node ID. `peers.via` overrides the layout."""
     return {
         str(member.node_id): config.peers.via.get(member.node_id, member.address)
         for member in layout.members
@@ -47,84 +50,92 @@ def ways(config: Config, layout: Layout) -> dict[str, str]:
     }
 
 
-async def refuse_twin(config: Config, layout: Layout, life: int | None = None) -> None:
-    """Raise RefusedError where this node runs already, at the address that the layout says.
+async def check_no_duplicate(
+    config: ServerConfig, layout: Layout, run_id: int | None = None
+) -> None:
+    """Raise RefusedError if this node is already running at its address in the layout.
 
-    `life` is that of this process, if it listens: one machine may have two addresses.
+    Pass this process's `run_id` if it is already listening. One machine can have two addresses, so
+    the process must be able to recognize itself.
     """
-    known = next(m.address for m in layout.members if m.node_id == config.node_id)
-    if config.advertised in (None, known):
+    layout_address = next(m.address for m in layout.members if m.node_id == config.node_id)
+    if config.advertised in (None, layout_address):
         return
-    if await fetch_run_id(known, config.node_id, layout.cluster_id, LOOK_S) not in (None, life):
+    if await fetch_run_id(
+        layout_address, config.node_id, layout.cluster_id, PROBE_TIMEOUT_S
+    ) not in (None, run_id):
         raise RefusedError(
-            f"node {config.node_id} cannot run at {config.advertised}: it runs at {known}. If"
-            f" data directory {config.node.data_dir} is a copy, begin with an empty one and --join,"
-            " under an id of its own"
+            f"node {config.node_id} cannot run at {config.advertised}: it runs at "
+            f"{layout_address} already. If data directory {config.node.data_dir} is a copy, start "
+            "a new node instead, with an empty directory, its own node ID and --join"
         )
 
 
-class Membership:
-    """Follows the layouts of one node, from `follow` on."""
+class LayoutWatcher:
+    """Applies each new layout to the process, once `start` has been called."""
 
     def __init__(
-        self, config: Config, node: Node, inbox: NodeView, end: Callable[[], None]
+        self, config: ServerConfig, node: Node, view: NodeView, shutdown: Callable[[], None]
     ) -> None:
-        """`end` is called when the node is no member any more, or is served elsewhere."""
+        """Set up the watcher. `shutdown` is called if the node is removed or has a duplicate."""
         self._config = config
         self._node = node
-        self._inbox = inbox
-        self._end = end
+        self._view = view
+        self._shutdown = shutdown
         self._peers: PeerTransport | None = None
-        self._moving: asyncio.Task[None] | None = None
-        self._seeking: asyncio.Task[None] | None = None
-        self._elsewhere: set[str] = set()  # peers dialled where `--cluster` has them
+        self._address_task: asyncio.Task[None] | None = None
+        self._search_task: asyncio.Task[None] | None = None
+        # Peers currently dialed at their `--cluster` address.
+        self._using_configured_address: set[str] = set()
 
-    def follow(self, peers: PeerTransport) -> None:
-        """Keep these links as the layout in force says, and all that come."""
+    def start(self, peers: PeerTransport) -> None:
+        """Update the peer connections for the current layout and for every later one."""
         self._peers = peers
-        self._node.context.topology.subscribe(self._hear)
-        self._changed()
-        if self._listed():
-            self._seeking = start_task(self._seek())
+        self._node.context.topology.subscribe(self._on_layout_change)
+        self._apply_layout()
+        if self._configured_addresses():
+            self._search_task = start_task(self._search_for_moved_peers())
 
-    def _hear(self) -> None:
-        """Wait for the end of the node's turn: a link that ends has something to say to it."""
-        asyncio.get_running_loop().call_soon(self._changed)
+    def _on_layout_change(self) -> None:
+        """Defer the update until the iteration ends, because closing a link calls into the node."""
+        asyncio.get_running_loop().call_soon(self._apply_layout)
 
-    def _changed(self) -> None:
+    def _apply_layout(self) -> None:
         assert self._peers is not None
         config, layout = self._config, self._node.layout
-        self._dial()
-        mine = next((m for m in layout.members if m.node_id == config.node_id), None)
-        if mine is None:
+        self._update_peers()
+        member = next((m for m in layout.members if m.node_id == config.node_id), None)
+        if member is None:
             log.info(
                 "removed",
                 node_id=config.node_id,
                 epoch=layout.epoch,
-                reason="it left the cluster: the others hold what it held, and its data directory"
-                " can be deleted",
+                reason=(
+                    "this node was removed from the cluster; the other nodes have its data, and its"
+                    " data directory can be deleted"
+                ),
             )
-            self._end()
-        elif config.advertised not in (None, mine.address) and self._moving is None:
-            self._moving = start_task(self._move(mine.address))
+            self._shutdown()
+        elif config.advertised not in (None, member.address) and self._address_task is None:
+            self._address_task = start_task(self._change_address(member.address))
 
     async def stop(self) -> None:
-        """Propose nothing and seek nobody any more."""
-        tasks = [task for task in (self._moving, self._seeking) if task is not None]
+        """Cancel the address proposals and the search for moved peers."""
+        tasks = [task for task in (self._address_task, self._search_task) if task is not None]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _dial(self) -> None:
+    def _update_peers(self) -> None:
         assert self._peers is not None
-        listed = self._listed()
-        self._elsewhere &= listed.keys()
-        elsewhere = {peer: listed[peer] for peer in self._elsewhere}
-        self._peers.set_peers(ways(self._config, self._node.layout) | elsewhere)
+        listed = self._configured_addresses()
+        self._using_configured_address &= listed.keys()
+        overrides = {peer: listed[peer] for peer in self._using_configured_address}
+        self._peers.set_peers(peer_addresses(self._config, self._node.layout) | overrides)
 
-    def _listed(self) -> dict[str, str]:
-        """Return the peers that `--cluster` has at another address than the layout."""
-        known = ways(self._config, self._node.layout)
+    def _configured_addresses(self) -> dict[str, str]:
+        """Return the `--cluster` address of each peer for which it differs from the layout."""
+        known = peer_addresses(self._config, self._node.layout)
         via = self._config.peers.via
         return {
             member.id: member.address
@@ -132,56 +143,63 @@ class Membership:
             if known.get(member.id, member.address) != member.address and member.id not in via
         }
 
-    async def _seek(self) -> None:
-        """Dial whom nobody reaches at the other one of its two addresses."""
+    async def _search_for_moved_peers(self) -> None:
+        """Periodically switch each unreachable peer to the other of its two addresses."""
         while True:
-            await asyncio.sleep(TURN_S)
-            views = self._inbox.member_views()
-            lost = {peer for peer in self._listed() if peer in views and not views[peer].up}
-            if lost:
-                self._elsewhere ^= lost
-                self._dial()
+            await asyncio.sleep(ADDRESS_SWITCH_S)
+            views = self._view.member_views()
+            unreachable = {
+                peer
+                for peer in self._configured_addresses()
+                if peer in views and not views[peer].up
+            }
+            if unreachable:
+                self._using_configured_address ^= unreachable
+                self._update_peers()
 
-    async def _move(self, old: str) -> None:
-        """Propose this node's address until the layout has it."""
+    async def _change_address(self, old: str) -> None:
+        """Propose this node's new address until the layout contains it."""
         node_id, new = self._config.node_id, self._config.advertised
         assert new is not None
-        said = ""
-        seen = False  # another process, at the last look
-        while self._address() not in (None, new):
+        last_reason = ""
+        duplicate_seen = False  # True if the previous check found a duplicate.
+        while self._address_in_layout() not in (None, new):
             try:
-                await refuse_twin(
+                await check_no_duplicate(
                     self._config, self._node.layout, self._node.rollback_detector.run_id
                 )
             except RefusedError as error:
-                if seen:
+                if duplicate_seen:
                     log.critical("duplicate_node_id", node_id=node_id, reason=str(error))
-                    self._end()
+                    self._shutdown()
                     return
-                seen = True
+                duplicate_seen = True
             else:
-                seen = False
-                why = await self._propose(SetAddress(node_id, new))
-                if not why:
+                duplicate_seen = False
+                reason = await self._propose(SetAddress(node_id, new))
+                if not reason:
                     log.info("address_changed", node_id=node_id, old_address=old, new_address=new)
-                elif why != said:
-                    said = why
+                elif reason != last_reason:
+                    last_reason = reason
                     log.warning(
-                        "address_change_pending", node_id=node_id, new_address=new, reason=why
+                        "address_change_pending", node_id=node_id, new_address=new, reason=reason
                     )
-            await asyncio.sleep(PROPOSE_S)
-        self._moving = None
+            await asyncio.sleep(PROPOSE_INTERVAL_S)
+        self._address_task = None
 
     async def _propose(self, move: SetAddress) -> str:
-        """Have the change made by others, who cannot answer this node's Raft member yet: they look
-        for it at the old address. Return why it was not made."""
-        views = self._inbox.member_views()
+        """Ask other members to change this node's address. Return the error, or "" on success.
+
+        This node cannot make the change through its own member of the meta group, because the
+        others still send their Raft messages to its old address.
+        """
+        views = self._view.member_views()
         own = views.pop(self._config.node_id).client_address
         known = [view.client_address for view in views.values() if view.client_address]
         if views and not known:
-            return "no other member was heard from"
+            return "no other member has been reached yet"
         return await request_ring_change(known or [own], move, CHANGE_TIMEOUT_S)
 
-    def _address(self) -> str | None:
+    def _address_in_layout(self) -> str | None:
         members = self._node.layout.members
         return next((m.address for m in members if m.node_id == self._config.node_id), None)

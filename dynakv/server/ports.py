@@ -1,5 +1,6 @@
-"""Ports of this machine: whether one can be listened on, and free ones for nodes that are started
-beside each other for a while."""
+"""Helpers that check whether a local TCP port is available, and find free ports for demos and
+tests.
+"""
 
 import random
 import socket
@@ -8,26 +9,27 @@ from typing import Final
 
 HOST: Final = "127.0.0.1"
 
-# Below the ports that a kernel gives to outgoing connections (Linux from 32768, others from 49152).
-# A port that the kernel chose itself, by binding port 0, can be given away again between the look
-# and the use, or while its node is down: to a peer that knocks at the dead node's own port, too.
+# These ports are below the ephemeral range (from 32768 on Linux, from 49152 elsewhere). A port
+# obtained by binding port 0 is ephemeral, so the kernel could assign it to an outgoing connection
+# before the node binds it or while the node is down. That connection could even be a peer's attempt
+# to reach this very port.
 PORTS: Final = range(18_000, 32_000)
-TRIES_MAX: Final = 1_000  # far more than a machine with free ports needs
+TRIES_MAX: Final = 1_000  # Far more than needed on a machine that has free ports.
 
 
 def free_ports(count: int) -> list[int]:
-    """Return distinct ports of 127.0.0.1 that nobody listens on now.
+    """Return `count` distinct ports of 127.0.0.1 that are free at the moment.
 
     Raises:
-        OSError: no free port was found.
+        OSError: Not enough free ports were found.
     """
     ports: list[int] = []
-    with ExitStack() as held:
+    with ExitStack() as sockets:
         for _ in range(TRIES_MAX):
             if len(ports) == count:
                 return ports
-            probe = held.enter_context(socket.socket())
-            # As a server does: a port that was served a minute ago is free.
+            probe = sockets.enter_context(socket.socket())
+            # Like a server, treat a port in TIME_WAIT as free.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             port = random.choice(PORTS)  # noqa: S311 - no secret
             try:
@@ -36,25 +38,26 @@ def free_ports(count: int) -> list[int]:
                 continue
             if port not in ports:
                 ports.append(port)
-    raise OSError(f"no {count} free ports between {PORTS.start} and {PORTS.stop - 1}")
+    raise OSError(f"could not find {count} free ports between {PORTS.start} and {PORTS.stop - 1}")
 
 
-def why_taken(host: str, port: int) -> OSError | None:
-    """Return why nobody can listen on any address of the host now; None: somebody can."""
-    why: OSError | None = None
+def probe_port(host: str, port: int) -> OSError | None:
+    """Try to bind the port. Return None if that works for any address of `host`, else the error."""
+    last_error: OSError | None = None
     try:
-        for family, kind, protocol, _, where in socket.getaddrinfo(
+        for family, kind, protocol, _, address in socket.getaddrinfo(
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         ):
             with socket.socket(family, kind, protocol) as probe:
-                # What TIME_WAIT keeps is free for a listener; a second listener is refused.
+                # With this option a port in TIME_WAIT is free, but one with a listener is not.
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 try:
-                    probe.bind(where)
+                    probe.bind(address)
                 except OSError as error:
-                    why = error
+                    last_error = error
                 else:
                     return None
-    except OSError as error:  # no such name, or no such kind of address on this machine
+    # The host name is unknown, or this machine does not support the address family.
+    except OSError as error:
         return error
-    return why
+    return last_error

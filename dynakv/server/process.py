@@ -1,4 +1,20 @@
-"""x"""
+"""Startup and shutdown of one node process (`dynakv start`).
+
+`run_node` tunes the interpreter, and `serve` assembles the store, the node, the driver, the peer
+transport and the listeners.
+
+The first SIGTERM, SIGINT or SIGHUP starts a graceful shutdown, as does the node's removal from the
+cluster or the discovery of a second process with the same node ID:
+
+1. The health service reports NOT_SERVING, and for `SHUTDOWN_REJECT_MS` new client requests are
+   rejected with an error.
+2. The Redis listener and then the gRPC listener close. Each waits up to `SHUTDOWN_DRAIN_MS` for
+   unfinished calls. Peers are still served during this time.
+3. The Merkle trees are checkpointed, and the WAL is merged into the database.
+
+A second signal exits immediately, which loses no acknowledged write. If the driver halts, for
+example after a disk failure, the process exits immediately with code 70 and writes nothing more.
+"""
 
 import asyncio
 import gc
@@ -28,11 +44,11 @@ from dynakv.node.node import Node, NodeConfig
 from dynakv.server import join, systemd
 from dynakv.server.admin import AdminService
 from dynakv.server.config.load import resume_at_stored_address
-from dynakv.server.config.schema import Config
+from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.server.logs import configure_logs
-from dynakv.server.membership import Membership, refuse_twin, ways
-from dynakv.server.ports import why_taken
+from dynakv.server.membership import LayoutWatcher, check_no_duplicate, peer_addresses
+from dynakv.server.ports import probe_port
 from dynakv.storage.directory import check_usable, is_new
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
@@ -42,36 +58,36 @@ from dynakv.transport.peers import PeerTransport
 from dynakv.version import __version__
 
 STDIN_BYTES: Final = 4_096
-# A thread that needs the GIL (SQLite's, at every statement) waits this long beside a busy event
-# loop. With Python's 5 ms batches of 256 rows got 16,000 rows a second through, so 97,000; the loop
-# keeps 98 % of its pace.
+# While the event loop is busy, another thread waits this long for the GIL, and the SQLite thread
+# needs the GIL for every statement. With batches of 256 rows, Python's default of 5 ms allowed
+# 16,000 rows per second and this value allows 97,000. The event loop keeps 98% of its speed.
 SWITCH_INTERVAL_S: Final = 0.0001
-# Requests make garbage without cycles, which needs no collector. Its default of 700 allocations
-# would walk the youngest objects thousands of times a second and find nothing.
+# Requests create garbage without cycles, which reference counting frees. With the default threshold
+# of 700 allocations, the collector would run thousands of times per second and find nothing.
 GC_THRESHOLDS: Final = (50_000, 20, 50)
 
-Door = TypeVar("Door", server.Server, redis_server.RedisListener)
+Listener = TypeVar("Listener", server.Server, redis_server.RedisListener)
 
 log = structlog.get_logger()
 
 
-def run_node(config: Config, *, until_stdin_closes: bool = False) -> int:
-    """Run the node until it is told to stop; return the exit code, which is 0.
+def run_node(config: ServerConfig, *, until_stdin_closes: bool = False) -> int:
+    """Tune the interpreter, run the node until it is asked to stop, and return exit code 0.
 
-    Raises StorageError and RefusedError where it cannot start. A disk that fails later ends the
+    `serve` describes the arguments and the startup errors. A disk failure after startup ends the
     process with exit code 70.
     """
     configure_logs()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.collect()
-    gc.freeze()  # modules stay for the life of the process: never look at them again
+    gc.freeze()  # Modules are never freed, so the collector does not need to scan them again.
     gc.set_threshold(*GC_THRESHOLDS)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(serve(config, until_stdin_closes=until_stdin_closes))
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Return uvloop's factory where there is one (27 % more unary calls), else asyncio's own."""
+    """Return uvloop's loop factory (27% more unary calls per second), or None if it is missing."""
     try:
         import uvloop
     except ImportError:
@@ -79,39 +95,47 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-async def serve(config: Config, *, until_stdin_closes: bool = False) -> int:
-    """Run the node until a signal, or with `until_stdin_closes` until stdin ends; return 0.
+async def serve(config: ServerConfig, *, until_stdin_closes: bool = False) -> int:
+    """Run the node in the current event loop until it is asked to stop, and return 0.
 
-    Raises StorageError where the data directory is refused and RefusedError where an address is
-    taken.
+    Args:
+        config: The validated configuration.
+        until_stdin_closes: Also stop at the end of stdin. The demo uses this so that its nodes do
+            not outlive it.
+
+    Raises:
+        StorageError: The data directory cannot be used.
+        RefusedError: An address is in use, or the node conflicts with a running cluster.
     """
     _raise_file_limit()
     stop = asyncio.Event()
-    _on_stop(stop, until_stdin_closes=until_stdin_closes)
+    _install_stop_handlers(stop, until_stdin_closes=until_stdin_closes)
     layout = config.layout()
-    with _starting(config):
-        new = is_new(config.node.data_dir)
-    if new:
-        _refuse_taken(config)  # before it leaves a directory behind, or others count on this node
-    if new and config.cluster.join:
-        with _starting(config):
+    with _startup_errors(config):
+        is_first_start = is_new(config.node.data_dir)
+    if is_first_start:
+        # Fail before a data directory is created and before a cluster admits this node.
+        _check_ports(config)
+    if is_first_start and config.cluster.join:
+        with _startup_errors(config):
             check_usable(config.node.data_dir)
-        found = await join.admitted(config, stop)
-        if found is None:
+        joined_layout = await join.join_cluster(config, stop)
+        if joined_layout is None:
             return 0
-        layout = found
-    elif new and len(layout.members) == 1:  # nobody else has to come to the same id
+        layout = joined_layout
+    # A single node can use a random cluster ID, because no peer has to derive the same one.
+    elif is_first_start and len(layout.members) == 1:
         layout = replace(layout, cluster_id=secrets.randbits(64) or 1)
-    with _starting(config):
+    with _startup_errors(config):
         store = await Store.open(
             config.node.data_dir, config.node_id, topology_layout.encode(layout)
         )
     try:
-        known = topology_layout.decode(store.persisted.layout)
-        config = resume_at_stored_address(config, known)
-        await refuse_twin(config, known)
-        await join.refuse_other_cluster(config, known.cluster_id)
-        newer = await join.newer_layout(config, known)
+        stored_layout = topology_layout.decode(store.persisted.layout)
+        config = resume_at_stored_address(config, stored_layout)
+        await check_no_duplicate(config, stored_layout)
+        await join.check_same_cluster(config, stored_layout.cluster_id)
+        newer = await join.fetch_newer_layout(config, stored_layout)
         await _serve_with(store, config, stop, newer)
     finally:
         await store.close()
@@ -120,7 +144,7 @@ async def serve(config: Config, *, until_stdin_closes: bool = False) -> int:
 
 
 def _raise_file_limit() -> None:
-    """Take as many files as the system allows: a shell's 1,024 are few for clients and a disk."""
+    """Raise the limit on open files, because the usual 1,024 is too low for many clients."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = (
         limits.server.OPEN_FILES_MAX
@@ -132,34 +156,34 @@ def _raise_file_limit() -> None:
 
 
 @contextmanager
-def _starting(config: Config) -> Iterator[None]:
-    """Let a data directory that is refused say whose start that ends."""
+def _startup_errors(config: ServerConfig) -> Iterator[None]:
+    """Add the node ID to the message of a StorageError raised during startup."""
     try:
         yield
     except StorageError as error:
         raise StorageError(f"node {config.node_id} cannot start: {error}") from None
 
 
-def _refuse_taken(config: Config) -> None:
-    """Raise RefusedError where the node could not listen on one of its addresses now."""
+def _check_ports(config: ServerConfig) -> None:
+    """Raise RefusedError if the node cannot listen on one of its addresses."""
     redis = config.listen.redis
-    for address, whom in ((config.peer_address, "peers"), (config.listen.client, "clients")):
-        if why_taken(*parse_address(address)) is not None:
-            raise RefusedError(str(listen_error(address, whom)))
+    for address, purpose in ((config.peer_address, "peers"), (config.listen.client, "clients")):
+        if probe_port(*parse_address(address)) is not None:
+            raise RefusedError(str(listen_error(address, purpose)))
     if redis is not None:
-        why = why_taken(*parse_address(redis))
-        if why is not None:
-            raise RefusedError(str(redis_server.listen_error(redis, why)))
+        error = probe_port(*parse_address(redis))
+        if error is not None:
+            raise RefusedError(str(redis_server.listen_error(redis, error)))
 
 
 async def _serve_with(
-    store: Store, config: Config, stop: asyncio.Event, newer: Layout | None
+    store: Store, config: ServerConfig, stop: asyncio.Event, newer: Layout | None
 ) -> None:
-    """Open the doors, stay until `stop` is set, and drain.
+    """Open the listeners, serve until `stop` is set, and shut down gracefully.
 
-    `newer` is a layout that others have already.
+    `newer` is a layout from the seeds that is newer than the stored one, if there is any.
     """
-    random = Random(secrets.randbits(64))  # noqa: S311 - spreads load, hides nothing
+    random = Random(secrets.randbits(64))  # noqa: S311 - not used for secrets
     node = Node(store.persisted, _node_config(config), random, read_clocks())
     driver = Driver(node, store)
     admin = AdminService(node, store, driver)
@@ -168,69 +192,79 @@ async def _serve_with(
         config.snapshots,
         SnapshotOptions(wal_bytes_max=config.storage.snapshot_wal_bytes_max),
     )
-    async with AsyncExitStack() as ending:
-        ending.callback(_no_halt_from_here, driver)
-        ending.push_async_callback(snapshots.stop)
-        peers = PeerTransport(driver, ways(config, driver.layout()))
-        ending.push_async_callback(peers.close)
+    async with AsyncExitStack() as cleanup:
+        cleanup.callback(_ignore_later_halts, driver)
+        cleanup.push_async_callback(snapshots.stop)
+        peers = PeerTransport(driver, peer_addresses(config, driver.layout()))
+        cleanup.push_async_callback(peers.close)
         driver.start(peers)
         if newer is not None:
             driver.submit_peer_request(
                 config.node_id, PushLayoutRequest(topology_layout.encode(newer)), lambda _: None
             )
-        membership = Membership(config, node, driver, stop.set)
-        ending.push_async_callback(membership.stop)
-        membership.follow(peers)
-        candidates = JoinRequests(driver)
-        peer_door = await _opened(server.serve_peers(driver, config.peer_address, candidates))
-        ending.push_async_callback(peer_door.stop)
-        ending.push_async_callback(driver.flush)
-        client_door = await _opened(
+        watcher = LayoutWatcher(config, node, driver, stop.set)
+        cleanup.push_async_callback(watcher.stop)
+        watcher.start(peers)
+        join_requests = JoinRequests(driver)
+        peer_listener = await _open_listener(
+            server.serve_peers(driver, config.peer_address, join_requests)
+        )
+        cleanup.push_async_callback(peer_listener.stop)
+        cleanup.push_async_callback(driver.flush)
+        client_listener = await _open_listener(
             server.serve_clients(
-                driver, admin, config.listen.client, snapshots=snapshots, join_requests=candidates
+                driver,
+                admin,
+                config.listen.client,
+                snapshots=snapshots,
+                join_requests=join_requests,
             )
         )
-        # Last in, first out: clients are drained while the node still reaches its peers.
-        ending.push_async_callback(client_door.stop, limits.server.SHUTDOWN_DRAIN_MS / 1000)
+        # Cleanup runs in reverse order, so clients are drained while the peers are still connected.
+        cleanup.push_async_callback(client_listener.stop, limits.server.SHUTDOWN_DRAIN_MS / 1000)
         if config.listen.redis is not None:
-            redis_door = await _opened(_redis_door(driver, config, config.listen.redis))
-            ending.push_async_callback(redis_door.stop, limits.server.SHUTDOWN_DRAIN_MS / 1000)
-        _say_ready(config, store, driver, client_door.port)
-        systemd.ready()
-        await _stopped_or_halted(stop, driver)
+            redis_listener = await _open_listener(_serve_redis(driver, config, config.listen.redis))
+            cleanup.push_async_callback(redis_listener.stop, limits.server.SHUTDOWN_DRAIN_MS / 1000)
+        _log_ready(config, store, driver, client_listener.port)
+        systemd.notify_ready()
+        await _wait_for_stop(stop, driver)
         log.info("draining", node_id=config.node_id, unanswered_keys=driver.unanswered())
-        systemd.stopping()
-        await client_door.set_serving(serving=False)
-        # Who asks during this phase is told to go elsewhere; a closed door would only cut him off.
+        systemd.notify_stopping()
+        await client_listener.set_serving(serving=False)
+        # For a short time, clients get an error that makes them fail over. Closing the listener
+        # right away would leave them with an unknown outcome.
         driver.drain()
         await asyncio.sleep(limits.server.SHUTDOWN_REJECT_MS / 1000)
 
 
-async def _stopped_or_halted(stop: asyncio.Event, driver: Driver) -> None:
+async def _wait_for_stop(stop: asyncio.Event, driver: Driver) -> None:
     stopped = asyncio.create_task(stop.wait())
-    ends: list[asyncio.Future[Any]] = [stopped, driver.halted]
-    await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+    events: list[asyncio.Future[Any]] = [stopped, driver.halted]
+    await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)
     stopped.cancel()
     _exit_if_halted(driver)
 
 
-def _no_halt_from_here(driver: Driver) -> None:
-    """Whether it drained or was refused an address: that the last turns find the store closed is
-    no failing disk."""
+def _ignore_later_halts(driver: Driver) -> None:
+    """Exit if the driver has halted, and otherwise ignore any later halt.
+
+    The store is closed next, whether after a graceful shutdown or a failed start. A late iteration
+    that finds it closed must not be reported as a disk failure.
+    """
     _exit_if_halted(driver)
     driver.halted.cancel()
 
 
 def _exit_if_halted(driver: Driver) -> None:
-    if driver.halted.done():  # and logged
+    if driver.halted.done():  # The driver has already logged the reason.
         with suppress(OSError, ValueError):
             sys.stderr.flush()
-        # At once, past all cleaning up: storage threads may hang in the disk that failed.
+        # Skip all cleanup, because storage threads may be stuck on the failed disk.
         os._exit(EXIT_SOFTWARE)
 
 
-def _redis_door(
-    driver: Driver, config: Config, address: str
+def _serve_redis(
+    driver: Driver, config: ServerConfig, address: str
 ) -> Awaitable[redis_server.RedisListener]:
     return redis_server.serve(
         driver,
@@ -240,19 +274,19 @@ def _redis_door(
     )
 
 
-async def _opened(opening: Awaitable[Door]) -> Door:
-    """Return the door, or say that its address is taken: not the request is wrong, the moment."""
+async def _open_listener(opening: Awaitable[Listener]) -> Listener:
+    """Wait for a listener to open. Report a bind failure as RefusedError, since it is temporary."""
     try:
         return await opening
     except UsageError as error:
         raise RefusedError(str(error)) from None
 
 
-def _node_config(config: Config) -> NodeConfig:
+def _node_config(config: ServerConfig) -> NodeConfig:
     timing = config.timing
     return NodeConfig(
         node_id=config.node_id,
-        client_address=_reachable(config),
+        client_address=_advertised_client_address(config),
         value_bytes_max=config.limits.value_bytes_max,
         cache_bytes_max=config.storage.cache_bytes_max,
         clock_offset_ms_max=timing.clock_offset_ms_max,
@@ -278,9 +312,11 @@ def _node_config(config: Config) -> NodeConfig:
     )
 
 
-def _reachable(config: Config) -> str:
-    """Return where clients reach this node: an address bound on every interface names none, so the
-    host then is the one under which the peers know this node. Empty where nothing is known."""
+def _advertised_client_address(config: ServerConfig) -> str:
+    """Return the client address that this node advertises, or "" if it is unknown.
+
+    A wildcard host such as 0.0.0.0 is replaced by the host of the advertised peer address.
+    """
     host, port = parse_address(config.listen.client)
     if host in ("0.0.0.0", "::"):  # noqa: S104 - compared, not bound
         if config.advertised is None:
@@ -289,8 +325,8 @@ def _reachable(config: Config) -> str:
     return format_address(host, port) if port else ""
 
 
-def _say_ready(config: Config, store: Store, driver: Driver, port: int) -> None:
-    """Log the one line that tools wait for."""
+def _log_ready(config: ServerConfig, store: Store, driver: Driver, port: int) -> None:
+    """Log the `ready` event, which scripts and tests wait for."""
     layout = driver.layout()
     log.info(
         "ready",
@@ -309,23 +345,24 @@ def _say_ready(config: Config, store: Store, driver: Driver, port: int) -> None:
     )
 
 
-def _on_stop(stop: asyncio.Event, *, until_stdin_closes: bool) -> None:
-    """Let signals, and with `until_stdin_closes` the end of stdin, set the event."""
+def _install_stop_handlers(stop: asyncio.Event, *, until_stdin_closes: bool) -> None:
+    """Set `stop` on a termination signal and, if requested, at the end of stdin."""
     loop = asyncio.get_running_loop()
 
-    def asked(number: int) -> Callable[[], None]:
+    def make_handler(number: int) -> Callable[[], None]:
         def on_signal() -> None:
             if stop.is_set():
-                # Nothing acknowledged is only in memory: there is nothing to lose.
+                # This is safe, because every acknowledged write is already on disk.
                 os._exit(128 + number)
             stop.set()
 
         return on_signal
 
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, asked(number))
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # as under nohup
-        loop.add_signal_handler(signal.SIGHUP, asked(signal.SIGHUP))
+        loop.add_signal_handler(number, make_handler(number))
+    # nohup starts the process with SIGHUP ignored.
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+        loop.add_signal_handler(signal.SIGHUP, make_handler(signal.SIGHUP))
     if until_stdin_closes:
         stdin = sys.stdin.fileno()
 

@@ -1,8 +1,8 @@
-"""Tells a service manager how far this process is: systemd's notification protocol.
+"""Readiness notification for systemd, as described in sd_notify(3).
 
-A manager that wants to know sets NOTIFY_SOCKET to a Unix datagram socket and takes lines there; see
-sd_notify(3). Ten lines instead of a library. Without the variable nothing is sent. A message that
-cannot be delivered is logged and no reason to stop: a manager that waits for it decides by itself.
+The service manager sets NOTIFY_SOCKET to the address of a Unix datagram socket. If the variable is
+not set, nothing is sent. A failure to send is only logged, because a service manager that is
+waiting for the message applies its own timeout. The protocol is too small to justify a library.
 """
 
 import os
@@ -11,31 +11,32 @@ from typing import Final
 
 import structlog
 
-VARIABLE: Final = "NOTIFY_SOCKET"
-SEND_S: Final = 1.0  # a manager that does not read must not hold the event loop for longer
+SOCKET_VARIABLE: Final = "NOTIFY_SOCKET"
+# Limits how long a service manager that does not read can block the event loop.
+SEND_TIMEOUT_S: Final = 1.0
 
 log = structlog.get_logger()
 
 
-def ready() -> None:
-    """Say that clients are served."""
+def notify_ready() -> None:
+    """Notify the service manager that the node is serving clients."""
     _send(b"READY=1")
 
 
-def stopping() -> None:
-    """Say that this process is about to end."""
+def notify_stopping() -> None:
+    """Notify the service manager that the process is shutting down."""
     _send(b"STOPPING=1")
 
 
 def _send(message: bytes) -> None:
-    address = os.environ.get(VARIABLE)
+    address = os.environ.get(SOCKET_VARIABLE)
     if not address:
         return
-    if address.startswith("@"):  # Linux's abstract names, which have no file
+    if address.startswith("@"):  # A name in Linux's abstract socket namespace.
         address = "\0" + address[1:]
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-            manager.settimeout(SEND_S)
+            manager.settimeout(SEND_TIMEOUT_S)
             manager.sendto(message, address)
     except OSError as error:
         log.warning("notify_failed", message=message.decode(), socket=address, reason=str(error))

@@ -16,7 +16,7 @@ from dynakv import limits
 from dynakv.cli.demo import cluster
 from dynakv.server import process
 from dynakv.server.config.load import load
-from dynakv.server.config.schema import Config
+from dynakv.server.config.schema import ServerConfig
 from tests.deploy.files import DEPLOY, compose, image_environment, instructions
 
 SERVICES = ("n1", "n2", "n3")
@@ -28,7 +28,7 @@ def environment(service: str) -> dict[str, str]:
     return {name: value for name, value in given.items() if name.startswith("DYNAKV__")}
 
 
-def config(service: str, monkeypatch: pytest.MonkeyPatch) -> Config:
+def config(service: str, monkeypatch: pytest.MonkeyPatch) -> ServerConfig:
     for name, value in environment(service).items():
         monkeypatch.setenv(name, value)
     return load().config
@@ -59,7 +59,9 @@ def test_advertised_client_port_is_published_on_loopback(
     host, outside, inside = published.split(":")
     assert host == "127.0.0.1"
     assert outside == inside
-    assert process._reachable(config(service, monkeypatch)) == f"{service}:{outside}"
+    assert (
+        process._advertised_client_address(config(service, monkeypatch)) == f"{service}:{outside}"
+    )
 
 
 @pytest.mark.parametrize("service", SERVICES)

@@ -2,8 +2,8 @@
 
 from dynakv import limits
 from dynakv.node.messages.client import PutRequest
-from dynakv.server.admission import Admission
-from dynakv.server.inbox import Clients
+from dynakv.server.admission import AdmissionController
+from dynakv.server.inbox import ClientQueue
 
 STEP_MS = 10
 LUMP_MS = 50  # answers come a transaction at a time
@@ -15,7 +15,7 @@ class Server:
     def __init__(self, speed: int) -> None:
         self.now_ms = 0
         self.speed = speed
-        self.door = Admission(0)
+        self.door = AdmissionController(0)
         self.arrivals_ms: list[int] = []  # of what waits, oldest first
         self.waits_ms: list[int] = []  # of what was answered
         self.refused = 0
@@ -39,11 +39,11 @@ class Server:
     def _answer(self, count: int) -> None:
         done, self.arrivals_ms = self.arrivals_ms[:count], self.arrivals_ms[count:]
         self.waits_ms += [self.now_ms - arrived for arrived in done]
-        self.door.answered(len(done))
+        self.door.release(len(done))
 
 
 def test_a_door_is_open_as_long_as_nothing_is_known_of_the_speed() -> None:
-    door = Admission(0)
+    door = AdmissionController(0)
     assert door.admit(limits.server.CLIENT_KEYS_MAX, limits.defaults.REQUEST_TIMEOUT_MS, 0)
     assert not door.admit(1, limits.defaults.REQUEST_TIMEOUT_MS, 0)
 
@@ -120,7 +120,7 @@ def test_a_very_slow_node_takes_one_full_message_in_any_case() -> None:
     server = Server(speed=20)
     server.run(10, 1_000)
     assert server.door.keys_max == limits.server.ADMITTED_KEYS_MIN
-    server.door.answered(server.door.waiting)
+    server.door.release(server.door.waiting)
     assert server.door.admit(
         limits.api.REQUEST_KEYS_MAX, limits.defaults.REQUEST_TIMEOUT_MS, server.now_ms
     )
@@ -129,7 +129,7 @@ def test_a_very_slow_node_takes_one_full_message_in_any_case() -> None:
 def test_a_very_slow_node_takes_all_that_one_redis_connection_sends_ahead() -> None:
     server = Server(speed=20)
     server.run(10, 1_000)
-    server.door.answered(server.door.waiting)
+    server.door.release(server.door.waiting)
     key = 1  # and what values of 2,000 bytes weigh beside it
     values = limits.redis.UNANSWERED_MAX * 2_000 // limits.server.BYTES_PER_KEY
     for _ in range(limits.redis.UNANSWERED_MAX):
@@ -165,14 +165,14 @@ def test_who_waits_for_less_finds_less_room() -> None:
     server = Server(speed=4_000)
     server.run(5, 12_000)
     bound = server.door.keys_max
-    server.door.answered(server.door.waiting - bound // 2)
+    server.door.release(server.door.waiting - bound // 2)
     assert not server.door.admit(1, limits.defaults.REQUEST_TIMEOUT_MS // 2, server.now_ms)
     assert server.door.admit(1, limits.defaults.REQUEST_TIMEOUT_MS, server.now_ms)
     assert server.door.admit(1, 10 * limits.defaults.REQUEST_TIMEOUT_MS, server.now_ms)
 
 
 def test_a_node_without_work_takes_any_message() -> None:
-    door = Admission(0)
+    door = AdmissionController(0)
     assert door.admit(10 * limits.server.CLIENT_KEYS_MAX, 1, 0)
 
 
@@ -193,12 +193,12 @@ def test_one_large_value_shuts_out_no_small_one() -> None:
     one = PutRequest("default", [b"k"], [bytes(limits.api.REQUEST_BYTES_MAX)])
     many = PutRequest("default", [b"k"] * 1_000, [bytes(16_000)] * 1_000)
     for large in (one, many):
-        clients = Clients(0)
-        assert clients.let_in(1, large, lambda _: None, 0.0)
+        clients = ClientQueue(0)
+        assert clients.admit(1, large, lambda _: None, 0.0)
         assert (
             clients.unanswered() > 2 * limits.server.ADMITTED_KEYS_MIN
         )  # of memory it takes its share
         for call in range(2, 100):
-            assert clients.let_in(
+            assert clients.admit(
                 call, PutRequest("default", [b"k"], [b"v"]), lambda _: None, call * 0.15
             )

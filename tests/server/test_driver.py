@@ -124,7 +124,7 @@ def test_answers_in_parts_release_what_they_answer() -> None:
         await shell.wants(SendResponse(1, second))
         assert shell.driver.unanswered() == 0
         assert got == [first, second]
-        assert shell.driver._clients._callers == {}
+        assert shell.driver._clients._pending == {}
 
     run(test)
 
@@ -221,7 +221,7 @@ def test_an_answer_to_a_peer_goes_to_its_callback_once_and_is_forgotten() -> Non
         loaded = ReplicaReadResponse(None, [None])
         await shell.wants(SendResponse(2, loaded), SendResponse(1, SAVED))
         assert got == [("load", loaded), ("save", SAVED)]
-        assert shell.driver._peers._callers == {}
+        assert shell.driver._peers._pending == {}
 
     run(test)
 

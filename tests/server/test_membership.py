@@ -12,7 +12,7 @@ from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import Layout, SetAddress
 from dynakv.server import membership
 from dynakv.server.config.load import load
-from dynakv.server.membership import Membership
+from dynakv.server.membership import LayoutWatcher
 from tests.support.driver import run
 
 HERE, THERE = "10.0.0.1:1", "10.0.0.9:9"
@@ -37,7 +37,7 @@ class Moved:
         monkeypatch.setattr(membership, "fetch_run_id", self.life_at)
         monkeypatch.setattr(membership, "request_ring_change", self.request_ring_change)
         inbox: Any = SimpleNamespace(member_views=lambda: {"a": MemberView(True, "a:1", 0)})
-        self.membership = Membership(config, self.node, inbox, self.end)
+        self.membership = LayoutWatcher(config, self.node, inbox, self.end)
 
     @staticmethod
     def layout(layout: Layout, address: str) -> Layout:
@@ -62,7 +62,7 @@ class Moved:
 
     async def follow(self) -> None:
         peers: Any = SimpleNamespace(set_peers=lambda addresses: None)
-        self.membership.follow(peers)
+        self.membership.start(peers)
         await asyncio.sleep(10)
         await self.membership.stop()
 

@@ -28,8 +28,8 @@ def test_the_manager_hears_ready_and_stopping(
     manager: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", manager.getsockname())
-    systemd.ready()
-    systemd.stopping()
+    systemd.notify_ready()
+    systemd.notify_stopping()
     assert [manager.recv(100), manager.recv(100)] == [b"READY=1", b"STOPPING=1"]
 
 
@@ -40,7 +40,7 @@ def test_an_abstract_socket_is_reached_too(monkeypatch: pytest.MonkeyPatch) -> N
         made.settimeout(30)
         made.bind("\0" + name)
         monkeypatch.setenv("NOTIFY_SOCKET", "@" + name)
-        systemd.ready()
+        systemd.notify_ready()
         assert made.recv(100) == b"READY=1"
 
 
@@ -52,7 +52,7 @@ def test_without_a_manager_nothing_is_sent(
     if value is not None:
         monkeypatch.setenv("NOTIFY_SOCKET", value)
     with capture_logs() as logs:
-        systemd.ready()
+        systemd.notify_ready()
     assert not logs
 
 
@@ -61,7 +61,7 @@ def test_a_manager_that_is_gone_is_logged_and_no_failure(
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "gone"))
     with capture_logs() as logs:
-        systemd.ready()
+        systemd.notify_ready()
     assert [entry["event"] for entry in logs] == ["notify_failed"]
 
 

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from dynakv.errors import RefusedError, UsageError
-from dynakv.server.ports import HOST, free_ports, why_taken
+from dynakv.server.ports import HOST, free_ports, probe_port
 
 NODES: Final = 3
 NODES_MAX: Final = 16  # processes of one machine; a cluster may have more
@@ -119,7 +119,7 @@ def refuse_taken_ports(plan: Plan) -> None:
             (node.peer_port, "peers"),
             (node.redis_port, "Redis clients"),
         ):
-            error = why_taken(HOST, port)
+            error = probe_port(HOST, port)
             if error is not None:
                 raise RefusedError(_taken(node, port, purpose, error))
 

@@ -1,12 +1,13 @@
-"""The `dynakv` command: run a node, try a cluster, look at a configuration.
+"""The commands and flags of `dynakv`, which runs a node or a local demo cluster.
 
-Only the command line is here; what a command does is imported when it runs, so that `--help` and
-completion answer at once. Exit codes: 0 done, 1 could not start or failed, 64 usage (an unknown
-flag, a wrong configuration), 70 the node stopped because its disk can no longer be trusted.
+Each command imports its implementation when it runs, so that `--help` and shell completion are
+fast.
+
+Exit codes: 0 for success, 1 if the command failed or the node could not start, 64 for a usage or
+configuration error, and 70 if the node halted after a disk failure or an internal error.
 """
 
-# A parameter here is a flag; the configuration takes them all at once from the context.
-# ruff: noqa: ARG001
+# The parameters only declare the flags. `_flags` reads their values from the typer context.
 
 from enum import Enum
 from pathlib import Path
@@ -24,42 +25,48 @@ demo_app = typer.Typer()
 app.add_typer(demo_app, name="demo")
 
 
-class Format(Enum):
-    """How `config show` writes."""
+class OutputFormat(Enum):
+    """The output format of `dynakv config show`."""
 
     TOML = "toml"
     JSON = "json"
 
 
-class Keys(Enum):
-    """Which keys a demo's load asks for."""
+class KeyDistribution(Enum):
+    """The key distribution of the demo's background load."""
 
     UNIFORM = "uniform"
     ZIPF = "zipf"
 
 
-File = Annotated[
+ConfigFile = Annotated[
     Path | None,
     typer.Option(
         "--config",
         "-c",
         metavar="FILE",
-        envvar="DYNAKV_CONFIG",  # which the image's health check reads, too
+        envvar="DYNAKV_CONFIG",  # The container image's health check also reads this variable.
         help="TOML configuration file.",
     ),
 ]
 NodeId = Annotated[
-    str | None, typer.Option("--node-id", metavar="ID", help="This node's name in the cluster.")
+    str | None, typer.Option("--node-id", metavar="ID", help="ID of this node. Default: n1.")
 ]
 DataDir = Annotated[
-    str | None, typer.Option("--data-dir", metavar="DIR", help="Where this node keeps its data.")
+    str | None,
+    typer.Option(
+        "--data-dir", metavar="DIR", help="Directory for this node's data. Default: dynakv-data."
+    ),
 ]
 Cluster = Annotated[
     str | None,
     typer.Option(
         "--cluster",
         metavar="ID=HOST:PORT[,ZONE],...",
-        help="The members that a new cluster begins with, alike on every node.",
+        help=(
+            "Initial members of a new cluster, with their peer addresses. Must be the same on "
+            "every node."
+        ),
     ),
 ]
 ClusterName = Annotated[
@@ -67,7 +74,7 @@ ClusterName = Annotated[
     typer.Option(
         "--cluster-name",
         metavar="NAME",
-        help="Tells a new cluster from others that began with the same members.",
+        help="Name that distinguishes a new cluster from others with the same initial members.",
     ),
 ]
 Join = Annotated[
@@ -75,21 +82,29 @@ Join = Annotated[
     typer.Option(
         "--join",
         metavar="HOST:PORT,...",
-        help="Become a member of the cluster to which these peer addresses belong.",
+        help="Join a running cluster. Give the peer addresses of one or more of its members.",
     ),
 ]
 Auto = Annotated[
-    bool, typer.Option("--auto", help="With --join: at once, without waiting for an operator.")
+    bool, typer.Option("--auto", help="With --join, do not wait for an operator's approval.")
 ]
 ListenClient = Annotated[
-    str | None, typer.Option("--listen-client", metavar="HOST:PORT", help="gRPC for clients.")
+    str | None,
+    typer.Option(
+        "--listen-client",
+        metavar="HOST:PORT",
+        help="Address for gRPC clients. Default: 127.0.0.1:50051.",
+    ),
 ]
 ListenPeer = Annotated[
     str | None,
     typer.Option(
         "--listen-peer",
         metavar="HOST:PORT",
-        help="gRPC for peers. Default: this node's address in the member list.",
+        help=(
+            "Address for connections from other nodes. Default: this node's address in the "
+            "member list."
+        ),
     ),
 ]
 Advertise = Annotated[
@@ -97,13 +112,15 @@ Advertise = Annotated[
     typer.Option(
         "--advertise",
         metavar="HOST:PORT",
-        help="Where peers reach this node, if not where it listens.",
+        help="Address that other nodes should dial, if it differs from --listen-peer.",
     ),
 ]
 ListenRedis = Annotated[
     str | None,
     typer.Option(
-        "--listen-redis", metavar="HOST:PORT", help="Redis protocol for clients. Default: none."
+        "--listen-redis",
+        metavar="HOST:PORT",
+        help="Address for Redis clients. Default: the Redis API is disabled.",
     ),
 ]
 PeerVia = Annotated[
@@ -111,36 +128,68 @@ PeerVia = Annotated[
     typer.Option(
         "--peer-via",
         metavar="ID=HOST:PORT,...",
-        help="Dial these peers at another address than the member list's, such as a tunnel's.",
+        help=(
+            "Dial these peers at other addresses than in the member list, for example through a "
+            "tunnel."
+        ),
     ),
 ]
-Zone = Annotated[str | None, typer.Option("--zone", metavar="NAME", help="Where this node stands.")]
-Region = Annotated[str | None, typer.Option("--region", metavar="NAME")]
+Zone = Annotated[
+    str | None,
+    typer.Option(
+        "--zone", metavar="NAME", help="Zone (failure domain) of this node, such as a rack."
+    ),
+]
+Region = Annotated[
+    str | None, typer.Option("--region", metavar="NAME", help="Region of this node.")
+]
 Weight = Annotated[
-    int | None, typer.Option("--weight", metavar="N", help="Share of the ring; 0: no data.")
+    int | None,
+    typer.Option(
+        "--weight",
+        metavar="N",
+        help="Relative share of the data that this node stores; 0 for none. Default: 1.",
+    ),
 ]
 Insecure = Annotated[
     bool,
-    typer.Option("--insecure", help="Allow listening beyond loopback without authentication."),
+    typer.Option(
+        "--insecure",
+        help=(
+            "Allow non-loopback listen addresses, although there is no authentication or "
+            "encryption."
+        ),
+    ),
 ]
 
 WithLoad = Annotated[
-    Keys | None,
-    typer.Option("--with-load", help="Read and write all the time, and show how that goes."),
+    KeyDistribution | None,
+    typer.Option(
+        "--with-load",
+        help="Run background reads and writes with this key distribution, and show live statistics.",
+    ),
 ]
 LoadRate = Annotated[
     int | None,
-    typer.Option("--load-rate", metavar="N", help="Operations per second. [default: 500]"),
+    typer.Option(
+        "--load-rate", metavar="N", help="Operations per second for --with-load. [default: 500]"
+    ),
 ]
 Prompt = Annotated[
     bool | None,
-    typer.Option("--prompt/--no-prompt", help="Take commands from stdin. [default: on a terminal]"),
+    typer.Option(
+        "--prompt/--no-prompt",
+        help="Read interactive commands from stdin. [default: if stdin is a terminal]",
+    ),
 ]
 Links = Annotated[
     bool | None,
     typer.Option(
         "--links/--no-links",
-        help="Let the links between nodes be cut and slowed. [default: with a prompt]",
+        help=(
+            "Route node-to-node traffic through proxies, which the partition and slow commands "
+            "need. [default: if there is a prompt]"
+        ),
     ),
 ]
 
@@ -148,7 +197,7 @@ Links = Annotated[
 @app.command()
 def start(
     ctx: typer.Context,
-    config: File = None,
+    config: ConfigFile = None,
     node_id: NodeId = None,
     data_dir: DataDir = None,
     cluster: Cluster = None,
@@ -166,12 +215,14 @@ def start(
     insecure: Insecure = False,
     until_stdin_closes: Annotated[bool, typer.Option("--until-stdin-closes", hidden=True)] = False,
 ) -> None:
-    """Run one node until SIGTERM or SIGINT.
+    """Run one node until it receives SIGTERM or SIGINT.
 
-    Without a member list the node is a cluster of its own. With --join it becomes a member of one
-    that runs: it waits until an operator admits it (dynakv-admin join), or with --auto does so
-    itself. The data directory remembers the members: the same command line starts the node again.
-    Every flag can also be given as an environment variable (DYNAKV__NODE__ID, ...) or in the file.
+    Without --cluster or --join, the node forms a single-node cluster. With --join, it joins a
+    running cluster once an operator approves it (dynakv-admin join), or immediately with --auto.
+    The members are stored in the data directory, so the same command also restarts the node.
+
+    Every flag can also be set in the configuration file or as an environment variable, such as
+    DYNAKV__NODE__ID.
     """
     from dynakv.server.config.load import load
     from dynakv.server.process import run_node
@@ -184,25 +235,30 @@ def start(
 def restore(
     *,
     data_dir: Annotated[
-        Path, typer.Option("--data-dir", metavar="DIR", help="Of the node, which must not run.")
+        Path, typer.Option("--data-dir", metavar="DIR", help="Data directory of the stopped node.")
     ],
     snapshot: Annotated[
-        Path, typer.Option("--snapshot", metavar="FILE", help="One of this node's own.")
+        Path,
+        typer.Option("--snapshot", metavar="FILE", help="A snapshot that was taken on this node."),
     ],
     discard_old: Annotated[
-        bool, typer.Option("--discard-old", help="Remove the old database; needs --yes.")
+        bool,
+        typer.Option(
+            "--discard-old", help="Delete the old database instead of keeping it. Requires --yes."
+        ),
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", help="It cannot be undone.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Confirm --discard-old.")] = False,
 ) -> None:
-    """Put a snapshot in the place of a node's database.
+    """Replace a stopped node's database with a snapshot.
 
-    The old database stays in a folder beside it. When the node is started again it takes writes,
-    but of each shard group answers nothing until it has merged enough other replicas: so nothing is
-    lost that was acknowledged since, and nothing comes back that was deleted.
+    The old database is kept in a separate directory. After the next start the node accepts writes,
+    but it serves reads for a shard group only once it has repaired that group from enough other
+    replicas. Writes acknowledged after the snapshot are therefore not lost, and deleted keys do not
+    reappear.
     """
 
     if discard_old and not yes:
-        raise UsageError("--discard-old cannot be undone: say --yes to do it")
+        raise UsageError("--discard-old cannot be undone; add --yes to confirm")
     from dynakv.cli.server.restore import run_restore
 
     run_restore(data_dir, snapshot, discard=discard_old)
@@ -212,50 +268,72 @@ def restore(
 def unsafe_recover(
     *,
     data_dir: Annotated[
-        Path, typer.Option("--data-dir", metavar="DIR", help="Of a survivor, which must not run.")
+        Path,
+        typer.Option(
+            "--data-dir", metavar="DIR", help="Data directory of a stopped surviving node."
+        ),
     ],
     lost: Annotated[
         str | None,
-        typer.Option("--lost", metavar="ID,...", help="Nodes that will never return."),
+        typer.Option(
+            "--lost",
+            metavar="ID,...",
+            help="IDs of the permanently lost nodes. Use this on the first survivor.",
+        ),
     ] = None,
     layout: Annotated[
         Path | None,
-        typer.Option("--layout", metavar="FILE", help="What the first survivor has made."),
+        typer.Option(
+            "--layout",
+            metavar="FILE",
+            help="Layout file written by the first survivor. Use this on all other survivors.",
+        ),
     ] = None,
     accept_loss: Annotated[
-        bool, typer.Option("--accept-loss", help="Do it. It cannot be undone.")
+        bool,
+        typer.Option(
+            "--accept-loss",
+            help="Apply the recovery and accept the data loss. This cannot be undone.",
+        ),
     ] = False,
 ) -> None:
-    """Go on without nodes that are gone for good, where the others are too few to decide anything.
+    """Recover a cluster that has permanently lost its quorum. This can lose data.
 
-    With --lost it says what may be lost and changes nothing; with --accept-loss as well it makes
-    the layout of the survivors, which all others of them then take with --layout. They are another
-    cluster from then on: a lost node that returns after all is refused. Where a majority is left
-    use `dynakv-admin remove` instead.
+    Stop all surviving nodes first. With --lost, the command only reports which data may be lost.
+    Add --accept-loss to create a new layout that contains only the survivors, then apply that
+    layout on every other survivor with --layout. The survivors form a new cluster, which rejects a
+    lost node if it ever returns. If a majority is still available, use `dynakv-admin remove`
+    instead.
     """
 
-    from dynakv.cli.server.unsafe_recovery import run_recover
+    from dynakv.cli.server.unsafe_recovery import run_unsafe_recovery
 
-    run_recover(data_dir, lost, layout, accept_loss=accept_loss)
+    run_unsafe_recovery(data_dir, lost, layout, accept_loss=accept_loss)
 
 
 @demo_app.callback(invoke_without_command=True)
 def demo(
     ctx: typer.Context,
     nodes: Annotated[
-        int | None, typer.Option("--nodes", "-n", metavar="N", help="How many. [default: 3]")
+        int | None, typer.Option("--nodes", "-n", metavar="N", help="Number of nodes. [default: 3]")
     ] = None,
     persist: Annotated[
         Path | None,
-        typer.Option("--persist", metavar="DIR", help="Keep the data here for a next time."),
+        typer.Option(
+            "--persist",
+            metavar="DIR",
+            help="Keep the data in this directory and reuse it on the next run.",
+        ),
     ] = None,
     base_port: Annotated[
         int | None,
         typer.Option(
             "--base-port",
             metavar="P",
-            help="Node i listens on P+i for clients and P+100+i for peers; 0 takes free ports. "
-            "[default: 50050]",
+            help=(
+                "Node i listens on port P+i for clients and P+100+i for peers. Use 0 to pick free "
+                "ports. [default: 50050]"
+            ),
         ),
     ] = None,
     with_load: WithLoad = None,
@@ -263,20 +341,21 @@ def demo(
     prompt: Prompt = None,
     links: Links = None,
     once: Annotated[
-        bool, typer.Option("--once", help="Write, read, show the ring, stop, exit.")
+        bool, typer.Option("--once", help="Write and read one key, show the ring, and exit.")
     ] = False,
 ) -> None:
-    """Run a whole cluster on this machine, one process a node, until Ctrl-C.
+    """Run a local cluster, with one process per node, until you press Ctrl-C.
 
-    On a terminal a prompt can kill, restart, pause, partition and slow the nodes: type help.
+    On a terminal, the demo opens a prompt where you can read and write keys, and kill, restart,
+    pause, partition or slow down nodes. Type 'help' there for the list of commands.
     """
     if ctx.invoked_subcommand is not None:
-        # A flag that was not given is None; of --once, which is on or off, only on can be told.
+        # An omitted flag is None, except for --once, which is False.
         given = [p for p in ctx.params if ctx.params[p] is not (False if p == "once" else None)]
         if given:
             flag = "--" + given[0].replace("_", "-")
             raise UsageError(
-                f"{flag} belongs to the demo itself, not to '{ctx.invoked_subcommand}'"
+                f"{flag} is an option of 'dynakv demo', not of '{ctx.invoked_subcommand}'"
             )
         return
     from dynakv.cli.demo.load import Distribution
@@ -294,21 +373,25 @@ def demo_attach(
     ] = None,
     base_port: Annotated[
         int | None,
-        typer.Option("--base-port", metavar="P", help="The demo's. [default: the only one]"),
+        typer.Option(
+            "--base-port",
+            metavar="P",
+            help="Base port of the demo. Needed only if several demos are running.",
+        ),
     ] = None,
 ) -> None:
     """Open the prompt of a running demo in this terminal."""
     from dynakv.cli.demo.attach import attach
 
     if directory is not None and base_port is not None:
-        raise UsageError("DIR and --base-port exclude each other")
+        raise UsageError("give either DIR or --base-port, not both")
     raise typer.Exit(attach(base_port, directory))
 
 
 @config_app.command("check")
 def config_check(
     ctx: typer.Context,
-    config: File = None,
+    config: ConfigFile = None,
     node_id: NodeId = None,
     data_dir: DataDir = None,
     cluster: Cluster = None,
@@ -325,19 +408,19 @@ def config_check(
     weight: Weight = None,
     insecure: Insecure = False,
 ) -> None:
-    """Say whether `dynakv start` would accept this configuration; exit 64 if not."""
+    """Validate a configuration without starting a node. Exit with code 64 if it is invalid."""
     from dynakv.server.config.load import load
 
     members = load(config, _flags(ctx)).config.cluster.members
     terminal.print_stderr(
-        f"configuration is right: {len(members)} member{'s'[: len(members) != 1]}"
+        f"configuration is valid: {len(members)} member{'s'[: len(members) != 1]}"
     )
 
 
 @config_app.command("show")
 def config_show(
     ctx: typer.Context,
-    config: File = None,
+    config: ConfigFile = None,
     node_id: NodeId = None,
     data_dir: DataDir = None,
     cluster: Cluster = None,
@@ -353,9 +436,11 @@ def config_show(
     region: Region = None,
     weight: Weight = None,
     insecure: Insecure = False,
-    output: Annotated[Format, typer.Option("--output", "-o")] = Format.TOML,
+    output: Annotated[
+        OutputFormat, typer.Option("--output", "-o", help="Output format.")
+    ] = OutputFormat.TOML,
 ) -> None:
-    """Print the effective configuration, and where each value comes from."""
+    """Print the effective configuration and the source of each value."""
     import json
 
     from dynakv.server.config import report
@@ -363,18 +448,18 @@ def config_show(
 
     loaded = load(config, _flags(ctx))
     tables = report.as_tables(loaded.config)
-    if output is Format.TOML:
+    if output is OutputFormat.TOML:
         print(report.as_toml(tables, loaded.origins))
     else:
         print(json.dumps({"config": tables, "origins": dict(loaded.origins)}, indent=2))
 
 
 def _flags(ctx: typer.Context) -> dict[str, object]:
-    """Return the flags of the configuration by dotted name; None where a flag was not given."""
+    """Return the configuration flags by dotted name, with None for each omitted flag."""
     from dynakv.server.config.load import FLAGS
 
     given = {name: ctx.params[flag[2:].replace("-", "_")] for name, flag in FLAGS.items()}
-    # A flag that was left out must not hide `insecure = true` of the file.
+    # An omitted boolean flag must not override `true` in the file or the environment.
     for name in ("insecure", "cluster.auto"):
         given[name] = given[name] or None
     return given

@@ -1,4 +1,4 @@
-"""x"""
+"""The `dynakv restore` command. `storage/snapshot/restore.py` does the actual work."""
 
 from pathlib import Path
 
@@ -7,29 +7,34 @@ from dynakv.storage.snapshot.restore import restore
 
 
 def run_restore(data_dir: Path, snapshot: Path, *, discard: bool) -> None:
-    """Restore, and say what was done and what comes next. Raises UsageError, StorageError."""
-    done = restore(data_dir, snapshot, discard=discard)
+    """Restore a snapshot into a data directory, and print the result and the next steps.
+
+    Raises:
+        UsageError: The snapshot or the directory cannot be used for this restore.
+        StorageError: A file could not be read or written.
+    """
+    result = restore(data_dir, snapshot, discard=discard)
     terminal.print_stderr(
-        f"node {done.node_id} restored as of commit {done.commit_sequence:,}: {done.rows:,} rows; "
-        f"new incarnation {done.incarnation:016x}"
+        f"node {result.node_id} restored as of commit {result.commit_sequence:,}: {result.rows:,} "
+        f"rows; new incarnation {result.incarnation:016x}"
     )
-    if done.corrupt_rows:
+    if result.corrupt_rows:
         terminal.print_stderr(
-            f"{done.corrupt_rows:,} of these rows are damaged: they are never served, and come "
-            "back from other replicas where there are any; where that is not enough, restore "
-            "another one"
+            f"{result.corrupt_rows:,} of these rows are corrupt. They will not be served, and will "
+            "be repaired from other replicas if there are any. Otherwise, restore another snapshot."
         )
-    if done.old_database is not None:
-        terminal.print_stderr(f"the old database is in {done.old_database}")
-    if done.members == 1:
+    if result.old_database is not None:
+        terminal.print_stderr(f"the old database is in {result.old_database}")
+    if result.members == 1:
         terminal.print_stderr(
-            "start the node: it serves nobody until another member tells it what it may have"
-            " forgotten; if there is no other let it go on with what it holds:"
-            f" dynakv-admin recover --accept-loss --node {done.node_id}"
+            "Now start the node. The snapshot lists no other member, so the node cannot recover "
+            "newer data, and will not serve requests until another member contacts it. If it is "
+            "the only member, accept the loss of newer writes with: dynakv-admin "
+            f"accept-data-loss --node {result.node_id}"
         )
         return
     terminal.print_stderr(
-        f"start the node: its {done.recovering_groups:,} shard groups take writes at once, and "
-        "answer when they have merged enough other replicas (`dynakv-admin status` shows how "
-        "many are left)"
+        f"Now start the node. Its {result.recovering_groups:,} shard groups accept writes "
+        "immediately, and serve reads once they have been repaired from enough other replicas. "
+        "`dynakv-admin status` shows how many are still recovering."
     )

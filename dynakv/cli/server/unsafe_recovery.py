@@ -1,4 +1,9 @@
-"""x"""
+"""The `dynakv unsafe-recover` command, for a cluster that has permanently lost its quorum.
+
+On the first survivor, the command reports the possible data loss and creates a layout without the
+lost nodes. On the other survivors, it applies that layout from a file.
+`core/topology/unsafe_recovery.py` computes the layout and `storage/unsafe_recovery.py` stores it.
+"""
 
 import asyncio
 import secrets
@@ -19,156 +24,187 @@ from dynakv.errors import StorageError, UsageError
 from dynakv.storage import unsafe_recovery
 from dynakv.transport.join_client import fetch_identity
 
-LOOK_S: Final = 1.0  # for a member that should be gone
+PROBE_TIMEOUT_S: Final = 1.0  # Timeout of the check that no member is still running.
 
 
-def run_recover(
+def run_unsafe_recovery(
     data_dir: Path, lost: str | None, layout: Path | None, *, accept_loss: bool
 ) -> None:
-    """Say what may be lost, or go on without it. Raises UsageError, StorageError."""
+    """Report the possible data loss and, with `accept_loss`, apply the recovery.
+
+    Args:
+        data_dir: Data directory of a stopped survivor.
+        lost: Comma-separated IDs of the lost nodes; given on the first survivor only.
+        layout: The file that the first survivor wrote; given on the other survivors only.
+        accept_loss: If False, nothing is changed.
+
+    Raises:
+        UsageError: The arguments are invalid, a member is running, or no recovery is needed.
+        StorageError: The data directory cannot be read or written.
+    """
     if (lost is None) == (layout is None):
         raise UsageError(
-            "say which nodes will never return (--lost n3,n4) on the first survivor, and on all"
-            " others which layout the first one made (--layout FILE)"
+            "give exactly one of --lost and --layout: --lost n3,n4 on the first survivor, and"
+            " --layout FILE, with the file that it wrote, on all other survivors"
         )
     if lost is not None:
-        _begin(data_dir, lost, accept_loss=accept_loss)
+        _recover_first_survivor(data_dir, lost, accept_loss=accept_loss)
     elif layout is not None:
-        _follow(data_dir, layout, accept_loss=accept_loss)
+        _recover_other_survivor(data_dir, layout, accept_loss=accept_loss)
 
 
-def _begin(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
-    """Make the layout of the survivors on the first of them."""
+def _recover_first_survivor(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
+    """Plan the recovery on the first survivor, and apply it if the loss is accepted."""
     stored = unsafe_recovery.read_state(data_dir)
     names = [NodeId(name.strip()) for name in lost.split(",") if name.strip()]
     if not names:
-        raise UsageError("--lost names no node")
+        raise UsageError("--lost must list at least one node")
     if stored.node_id in names:
-        raise UsageError(f"data directory {data_dir} is that of {stored.node_id!r}: it is not lost")
+        raise UsageError(
+            f"data directory {data_dir} belongs to {stored.node_id!r}, so that node cannot be "
+            "listed in --lost"
+        )
     file = unsafe_recovery.plan_path(data_dir, stored.layout.cluster_id)
-    _refuse_living(stored.layout)
+    _check_no_member_running(stored.layout)
     members = {member.node_id for member in stored.layout.members}
-    done = unsafe_recovery.read_plan(file) if file.exists() and members.isdisjoint(names) else None
-    if done is not None and set(names) == set(done.lost):
-        _say_done(unsafe_recovery.RecoveryResult(stored.node_id, already_applied=True), done)
-        _say_next(stored.node_id, done, file)
+    saved_plan = (
+        unsafe_recovery.read_plan(file) if file.exists() and members.isdisjoint(names) else None
+    )
+    if saved_plan is not None and set(names) == set(saved_plan.lost):
+        _print_result(
+            unsafe_recovery.RecoveryResult(stored.node_id, already_applied=True), saved_plan
+        )
+        _print_next_steps(stored.node_id, saved_plan, file)
         return
     cluster_id = secrets.randbits(64) or 1
     meta_id = KeyspaceId(1 + secrets.randbits(63))
-    forgot = dict.fromkeys(stored.lost_raft_state, stored.node_id)
-    made = plan_unsafe_recovery(stored.layout, names, cluster_id, meta_id, forgot)
-    if isinstance(made, PlanRejected):
-        raise UsageError(made.reason)
+    lost_state = dict.fromkeys(stored.lost_raft_state, stored.node_id)
+    plan = plan_unsafe_recovery(stored.layout, names, cluster_id, meta_id, lost_state)
+    if isinstance(plan, PlanRejected):
+        raise UsageError(plan.reason)
     terminal.print_stderr(
-        f"node {stored.node_id} knows layout {stored.layout.epoch} of cluster"
-        f" {stored.layout.cluster_id:016x}; without {', '.join(made.lost)} there are left:"
-        f" {', '.join(member.node_id for member in made.layout.members)}"
+        f"Node {stored.node_id} has layout epoch {stored.layout.epoch} of cluster"
+        f" {stored.layout.cluster_id:016x}. Lost nodes: {', '.join(plan.lost)}. Survivors:"
+        f" {', '.join(member.node_id for member in plan.layout.members)}."
     )
-    for line in map(told, assess_data_loss(stored.layout, made.lost)):
+    for line in map(format_data_loss, assess_data_loss(stored.layout, plan.lost)):
         terminal.print_stderr(line)
-    left = _left_to_others(stored, made)
-    if left:
+    given_up = _count_groups_given_up(stored, plan)
+    if given_up:
         terminal.print_stderr(
-            f"in {left:,} shard groups in Raft mode {stored.node_id} had forgotten what it held."
-            " Its copy there is given up for that of another survivor: run this command on that one"
-            " first, without --accept-loss. If it has forgotten too, begin on the node whose copy"
-            " you can do without"
+            f"Node {stored.node_id} has lost its Raft state in {given_up:,} shard groups, so "
+            "another survivor's copy of those groups will be used. First run this command on "
+            "that survivor without --accept-loss. If it has lost its state too, start the "
+            "recovery on the node whose copy you can afford to discard."
         )
     if stored.layout.change is not None or stored.layout.staged:
-        terminal.print_stderr("the change of the ring that was under way or staged is dropped")
+        terminal.print_stderr("The staged or unfinished ring change is discarded by this recovery.")
     if not accept_loss:
-        terminal.print_stderr("nothing was changed. Before you go on:")
+        terminal.print_stderr("This was a dry run; nothing was changed. Before you continue:")
         terminal.print_stderr(
-            "  - bring back any of the lost nodes, or its disk, if that can be done at all;\n"
-            "  - stop all survivors, and look at each like this: begin with the one that knows the"
-            " highest layout;\n"
-            "  - if another survivor has begun already take its layout instead: --layout FILE;\n"
-            "  - then say --accept-loss. The lost nodes can never come back with their data."
+            "  - Bring back a lost node or its disk if that is at all possible.\n"
+            "  - Stop all survivors and repeat this dry run on each. Start the recovery on the one"
+            " with the highest layout epoch.\n"
+            "  - If another survivor has already started the recovery, use its file instead:"
+            " --layout FILE.\n"
+            "  - Then add --accept-loss. The lost nodes can never rejoin with their data."
         )
         return
-    file = unsafe_recovery.save_plan(made, data_dir)
+    file = unsafe_recovery.save_plan(plan, data_dir)
     try:
-        recovered = unsafe_recovery.apply_plan(data_dir, made)
+        recovered = unsafe_recovery.apply_plan(data_dir, plan)
     except (StorageError, UsageError):
-        file.unlink(missing_ok=True)  # nobody may take what this node has not
+        # Other survivors must not apply a layout that this node failed to apply.
+        file.unlink(missing_ok=True)
         raise
-    _say_done(recovered, made)
-    _say_next(stored.node_id, made, file)
+    _print_result(recovered, plan)
+    _print_next_steps(stored.node_id, plan, file)
 
 
-def _left_to_others(stored: unsafe_recovery.DirectoryState, made: UnsafeRecovery) -> int:
-    """Return how many Raft groups this node leaves to another survivor, having forgotten."""
-    placed = {int(keyspace.keyspace_id): keyspace.placement for keyspace in made.layout.keyspaces}
-    return sum(stored.node_id not in placed[where[0]][where[1]] for where in stored.lost_raft_state)
+def _count_groups_given_up(stored: unsafe_recovery.DirectoryState, plan: UnsafeRecovery) -> int:
+    """Count the Raft groups that this node gives up because it has lost their state."""
+    placements = {
+        int(keyspace.keyspace_id): keyspace.placement for keyspace in plan.layout.keyspaces
+    }
+    return sum(
+        stored.node_id not in placements[group_id[0]][group_id[1]]
+        for group_id in stored.lost_raft_state
+    )
 
 
-def _refuse_living(layout: Layout) -> None:
-    """Raise UsageError where a member answers: it is not lost, or has to be stopped."""
+def _check_no_member_running(layout: Layout) -> None:
+    """Raise UsageError if a member responds, because it is either not lost or not yet stopped."""
 
-    async def ask() -> list[tuple[str, int]]:
-        return await asyncio.gather(*(fetch_identity(m.address, LOOK_S) for m in layout.members))
+    async def probe_members() -> list[tuple[str, int]]:
+        return await asyncio.gather(
+            *(fetch_identity(m.address, PROBE_TIMEOUT_S) for m in layout.members)
+        )
 
-    living = [node for node, cluster in asyncio.run(ask()) if cluster == layout.cluster_id]
-    if living:
+    running = [
+        node for node, cluster in asyncio.run(probe_members()) if cluster == layout.cluster_id
+    ]
+    if running:
         raise UsageError(
-            f"{', '.join(living)} answered: who runs is not lost, and survivors have to be stopped"
-            " first"
+            f"these nodes are still running: {', '.join(running)}. A running node is not lost, and"
+            " all survivors must be stopped first"
         )
 
 
-def _follow(data_dir: Path, layout: Path, *, accept_loss: bool) -> None:
-    """Take the layout that the first survivor made."""
-    made = unsafe_recovery.read_plan(layout)
+def _recover_other_survivor(data_dir: Path, layout: Path, *, accept_loss: bool) -> None:
+    """Apply the layout that the first survivor created."""
+    plan = unsafe_recovery.read_plan(layout)
     if not accept_loss:
         raise UsageError(
-            f"{layout} lets the node go on without {', '.join(made.lost)}, which can never come"
-            " back with their data then: say --accept-loss to do it"
+            f"{layout} removes {', '.join(plan.lost)} from the cluster, and they can never rejoin"
+            " with their data; add --accept-loss to confirm"
         )
-    _say_done(unsafe_recovery.apply_plan(data_dir, made), made)
+    _print_result(unsafe_recovery.apply_plan(data_dir, plan), plan)
 
 
-def _say_next(node_id: NodeId, made: UnsafeRecovery, file: Path) -> None:
-    others = [member.node_id for member in made.layout.members if member.node_id != node_id]
+def _print_next_steps(node_id: NodeId, plan: UnsafeRecovery, file: Path) -> None:
+    others = [member.node_id for member in plan.layout.members if member.node_id != node_id]
     if others:
         terminal.print_stderr(
-            f"now copy {file} to {', '.join(others)}, and run there, before any node is started:\n"
+            f"Now copy {file} to {', '.join(others)}, and run this there before you start any "
+            "node:\n"
             f"  dynakv unsafe-recover --data-dir DIR --layout {file.name} --accept-loss"
         )
-    terminal.print_stderr("then start them all as ever")
+    terminal.print_stderr("Then start all survivors as usual.")
 
 
-def _say_done(done: unsafe_recovery.RecoveryResult, made: UnsafeRecovery) -> None:
-    cluster = f"cluster {made.layout.cluster_id:016x}"
-    if done.already_applied:
+def _print_result(result: unsafe_recovery.RecoveryResult, plan: UnsafeRecovery) -> None:
+    cluster = f"cluster {plan.layout.cluster_id:016x}"
+    if result.already_applied:
         terminal.print_stderr(
-            f"node {done.node_id} belongs to {cluster} already: nothing was changed"
+            f"Node {result.node_id} already belongs to {cluster}; nothing was changed."
         )
         return
     terminal.print_stderr(
-        f"node {done.node_id} belongs to {cluster} now, without {', '.join(made.lost)}"
+        f"Node {result.node_id} now belongs to {cluster}, without {', '.join(plan.lost)}."
     )
-    if done.abandoned_recoveries:
+    if result.abandoned_recoveries:
         terminal.print_stderr(
-            f"{done.abandoned_recoveries:,} of its shard groups were recovering from something "
-            "forgotten, and answer with what they hold now: deleted values may be back"
+            f"{result.abandoned_recoveries:,} of its shard groups were still recovering from an "
+            "earlier data loss. They now serve the data that they have, so deleted values may "
+            "reappear."
         )
 
 
-def told(found: DataLossReport) -> str:
-    """Return what may be lost of a keyspace, in words."""
-    mode = "in Raft mode" if found.raft else "leaderless"
-    what = "committed entries" if found.raft else "acknowledged writes"
-    words = {
-        DataLossLevel.NONE: "nothing is lost that was acknowledged at quorum",
-        DataLossLevel.PARTIAL: f"{what} are lost that only the lost nodes had",
-        DataLossLevel.TOTAL: "everything is lost: no replica is left",
+def format_data_loss(report: DataLossReport) -> str:
+    """Describe the possible data loss in one keyspace for the operator."""
+    mode = "in Raft mode" if report.raft else "leaderless"
+    unit = "committed entries" if report.raft else "acknowledged writes"
+    descriptions = {
+        DataLossLevel.NONE: "no write that was acknowledged by a quorum is lost",
+        DataLossLevel.PARTIAL: f"{unit} that only the lost nodes had are lost",
+        DataLossLevel.TOTAL: "all data is lost, because no replica is left",
     }
     lines = [
-        f"keyspace {found.keyspace} ({mode}), {sum(found.group_counts.values()):,} shard groups"
+        f"keyspace {report.keyspace} ({mode}), {sum(report.group_counts.values()):,} shard groups"
     ]
     lines += [
-        f"  in {found.group_counts[fate]:,}: {words[fate]}"
-        for fate in DataLossLevel
-        if found.group_counts[fate]
+        f"  {report.group_counts[level]:,} groups: {descriptions[level]}"
+        for level in DataLossLevel
+        if report.group_counts[level]
     ]
     return "\n".join(lines)

@@ -1,4 +1,8 @@
-"""x"""
+"""Checks of configuration values that are valid separately but conflict with each other.
+
+The member list and the keyspaces become the first layout, which must be identical on every node. A
+zone, region or weight set for the node itself must therefore match its entry in the member list.
+"""
 
 from collections.abc import Iterator
 from itertools import combinations
@@ -9,81 +13,92 @@ from dynakv.core import address as addresses
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
 )
-from dynakv.server.config.schema import Config, MemberEntry
+from dynakv.server.config.schema import MemberEntry, ServerConfig
 
-Wrong = tuple[str, object, str]  # dotted name, value (None: not given), sentence
+# A configuration error: dotted name, value (None if not set) and message.
+Problem = tuple[str, object, str]
 
 _BEYOND_LOOPBACK = (
-    "listens beyond this machine, where nothing is authenticated or encrypted yet; "
-    "say insecure = true (--insecure) if the network is trusted"
+    "listens beyond this machine, but DynaKV has no authentication or encryption yet; "
+    "set insecure = true (--insecure) if the network is trusted"
 )
 
 
-def contradictions(config: Config) -> Iterator[Wrong]:
-    """Yield what is wrong only together with something else."""
+def find_conflicts(config: ServerConfig) -> Iterator[Problem]:
+    """Yield an error for each setting that conflicts with another setting."""
     timing = config.timing
     if timing.suspect_timeout_ms < 2 * timing.heartbeat_interval_ms:
-        least = (
+        minimum_message = (
             f"must be at least twice timing.heartbeat_interval_ms = {timing.heartbeat_interval_ms}"
         )
-        yield "timing.suspect_timeout_ms", timing.suspect_timeout_ms, least
+        yield "timing.suspect_timeout_ms", timing.suspect_timeout_ms, minimum_message
     if timing.recover_after_ms < timing.request_timeout_ms + 1_000:
-        least = f"must exceed timing.request_timeout_ms = {timing.request_timeout_ms} by 1000"
-        yield "timing.recover_after_ms", timing.recover_after_ms, least
+        minimum_message = (
+            f"must exceed timing.request_timeout_ms = {timing.request_timeout_ms} by at least 1000"
+        )
+        yield "timing.recover_after_ms", timing.recover_after_ms, minimum_message
     names = [k.name for k in config.keyspaces]
     count = len({DEFAULT_KEYSPACE, *names})
     if count > limits.topology.KEYSPACES_MAX:
-        sentence = (
-            f"are {count} keyspaces with the default one; at most {limits.topology.KEYSPACES_MAX}"
+        message = (
+            f"has {count} keyspaces, including the default one; "
+            f"must have at most {limits.topology.KEYSPACES_MAX}"
         )
-        yield "keyspaces", None, sentence
+        yield "keyspaces", None, message
     for i, name in enumerate(names):
         if name in names[:i]:
             yield f"keyspaces[{i}].name", name, "is listed twice"
-    yield from _wrong_join(config)
+    yield from _check_join(config)
     if config.cluster.members:
-        yield from _wrong_list(config.cluster.members)
-        yield from _wrong_place(config)
-    completed = config.completed()
+        yield from _check_member_list(config.cluster.members)
+        yield from _check_own_entry(config)
+    completed = config.with_derived_values()
     if not any(m.weight for m in completed.cluster.members):
         yield "cluster.members", None, "must have a member whose weight is not 0"
-    yield from _wrong_ways(completed)
-    yield from _wrong_numbers(config)
-    yield from wrong_listens(completed)
+    yield from _check_peers_via(completed)
+    yield from _check_redis_dbs(config)
+    yield from check_listen_addresses(completed)
 
 
-# Mostly the first node of a machine is named, and the second one has the same default.
-_ITSELF: Final = (
-    "is where this node listens for peers itself: name a member of the cluster, or if that is one"
-    " give this node an address of its own with listen.peer (--listen-peer)"
+# The usual cause is a second node on one machine that has the same default address as the first.
+_JOINS_ITSELF: Final = (
+    "is this node's own peer address; use the address of an existing member or, if a member does"
+    " listen there, give this node another address with listen.peer (--listen-peer)"
 )
 
 
-def _wrong_join(config: Config) -> Iterator[Wrong]:
-    """Yield what keeps a node from joining a cluster that runs."""
+def _check_join(config: ServerConfig) -> Iterator[Problem]:
+    """Yield the errors in the settings for joining a running cluster."""
     cluster = config.cluster
     if not cluster.join:
         if cluster.auto:
-            yield "cluster.auto", True, "is for a node that joins: say whom to ask with --join"
+            yield "cluster.auto", True, "requires cluster.join (--join)"
         return
     if cluster.members:
-        sentence = "excludes cluster.join: who joins takes the members from the cluster"
-        yield "cluster.members", None, sentence
+        message = "cannot be used with cluster.join, which fetches the members from the cluster"
+        yield "cluster.members", None, message
     if cluster.name:
-        yield "cluster.name", cluster.name, "excludes cluster.join: the cluster has a name already"
+        yield (
+            "cluster.name",
+            cluster.name,
+            "cannot be used with cluster.join, because the cluster already has a name",
+        )
     if config.node.id is None:
-        yield "node.id", None, "must name the node that joins, as no member is named"
-    completed = config.completed()
+        yield "node.id", None, "is required for a node that joins a cluster (--node-id)"
+    completed = config.with_derived_values()
     if completed.advertised is None:
-        sentence = "is everywhere: say where peers reach it with listen.advertise (--advertise)"
-        yield "listen.peer", completed.peer_address, sentence
+        message = (
+            "is a wildcard address; set listen.advertise (--advertise) to the address that peers "
+            "should use"
+        )
+        yield "listen.peer", completed.peer_address, message
     for i, address in enumerate(cluster.join):
         if address in (completed.peer_address, completed.advertised):
-            yield f"cluster.join[{i}]", address, _ITSELF
+            yield f"cluster.join[{i}]", address, _JOINS_ITSELF
 
 
-def wrong_listens(completed: Config) -> Iterator[Wrong]:
-    """Yield the addresses that clash, or that strangers could reach."""
+def check_listen_addresses(completed: ServerConfig) -> Iterator[Problem]:
+    """Yield errors for duplicate listen addresses, and for public ones without `insecure`."""
     listens = {"listen.client": completed.listen.client, "listen.peer": completed.peer_address}
     if completed.listen.redis is not None:
         listens["listen.redis"] = completed.listen.redis
@@ -95,53 +110,61 @@ def wrong_listens(completed: Config) -> Iterator[Wrong]:
             yield name, text, f"must differ from {earlier}"
 
 
-def _wrong_numbers(config: Config) -> Iterator[Wrong]:
-    """Yield the Redis numbers that two keyspaces have, or the default one's that another has."""
+def _check_redis_dbs(config: ServerConfig) -> Iterator[Problem]:
+    """Yield errors for duplicate Redis database numbers. Number 0 belongs to the default keyspace."""
     entries = config.keyspaces
     for i, entry in enumerate(entries):
         number = entry.redis_db
         if number is None:
             continue
         if (number == 0) != (entry.name == DEFAULT_KEYSPACE):
-            sentence = f"must be 0 for keyspace {DEFAULT_KEYSPACE!r} and above 0 for all others"
-            yield f"keyspaces[{i}].redis_db", number, sentence
+            message = f"must be 0 for keyspace {DEFAULT_KEYSPACE!r} and above 0 for all others"
+            yield f"keyspaces[{i}].redis_db", number, message
         elif any(number == other.redis_db for other in entries[:i]):
-            yield f"keyspaces[{i}].redis_db", number, "is another keyspace's"
+            yield f"keyspaces[{i}].redis_db", number, "is already used by another keyspace"
 
 
-def _wrong_list(entries: tuple[MemberEntry, ...]) -> Iterator[Wrong]:
-    """Yield what no cluster can have in its member list."""
+def _check_member_list(entries: tuple[MemberEntry, ...]) -> Iterator[Problem]:
+    """Yield errors for a member list that is too long or has duplicate IDs or addresses."""
     if len(entries) > limits.topology.MEMBERS_MAX:
-        sentence = f"has {len(entries)} members; must have at most {limits.topology.MEMBERS_MAX}"
-        yield "cluster.members", None, sentence
+        message = f"has {len(entries)} members; must have at most {limits.topology.MEMBERS_MAX}"
+        yield "cluster.members", None, message
     for i, entry in enumerate(entries):
         if any(entry.id == m.id for m in entries[:i]):
             yield f"cluster.members[{i}].id", entry.id, "is listed twice"
         if any(entry.address == m.address for m in entries[:i]):
-            yield f"cluster.members[{i}].address", entry.address, "is another member's"
+            yield (
+                f"cluster.members[{i}].address",
+                entry.address,
+                "is already used by another member",
+            )
 
 
-def _wrong_place(config: Config) -> Iterator[Wrong]:
-    """Yield where this node and the member list disagree about this node."""
+def _check_own_entry(config: ServerConfig) -> Iterator[Problem]:
+    """Yield errors if this node is missing from the member list or contradicts its entry."""
     node = config.node
-    known = ", ".join(dict.fromkeys(m.id for m in config.cluster.members))
+    member_ids = ", ".join(dict.fromkeys(m.id for m in config.cluster.members))
     if node.id is None:
-        yield "node.id", None, f"must say which member of the cluster this is: {known}"
+        yield "node.id", None, f"is required and must be one of the members: {member_ids}"
         return
-    mine = next((m for m in config.cluster.members if m.id == node.id), None)
-    if mine is None:
-        yield "node.id", node.id, f"is not in cluster.members, which are {known}"
+    entry = next((m for m in config.cluster.members if m.id == node.id), None)
+    if entry is None:
+        yield "node.id", node.id, f"is not in cluster.members, which are {member_ids}"
         return
     for field in ("zone", "region", "weight"):
-        own, listed = getattr(node, field), getattr(mine, field)
+        own, listed = getattr(node, field), getattr(entry, field)
         if own not in (None, listed):
-            sentence = f"contradicts cluster.members, where {mine.id} has {listed!r}"
-            yield f"node.{field}", own, f"{sentence}; the list decides, alike on every node"
+            message = f"contradicts cluster.members, where {entry.id} has {listed!r}"
+            yield (
+                f"node.{field}",
+                own,
+                f"{message}; change the member list instead, identically on every node",
+            )
 
 
-def _wrong_ways(completed: Config) -> Iterator[Wrong]:
-    """Yield the way that leads to this node itself; others may join and be peers later."""
-    where = completed.peers.via.get(completed.node_id)
-    if where is not None:
-        sentence = "is the way to this node itself; name a peer"
-        yield f"peers.via.{completed.node_id}", where, sentence
+def _check_peers_via(completed: ServerConfig) -> Iterator[Problem]:
+    """Yield an error if `peers.via` names this node. Unknown IDs are allowed, as they may join."""
+    address = completed.peers.via.get(completed.node_id)
+    if address is not None:
+        message = "refers to this node itself; only peers can be listed"
+        yield f"peers.via.{completed.node_id}", address, message

@@ -1,4 +1,10 @@
-"""x"""
+"""Loading of a node's configuration from flags, environment variables and a TOML file.
+
+Flags override environment variables (`DYNAKV__SECTION__KEY`), which override the file, which
+overrides the defaults. An unknown key is an error, and the message suggests the closest known key.
+Each error names the field, its value, its source and the violated limit. All errors are reported
+together. This module opens no socket and no data directory.
+"""
 
 import os
 import tomllib
@@ -18,10 +24,10 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.errors import UsageError
 from dynakv.server.config import report
-from dynakv.server.config.checks import contradictions, wrong_listens
-from dynakv.server.config.schema import ENVIRONMENT_PREFIX, Config
+from dynakv.server.config.checks import check_listen_addresses, find_conflicts
+from dynakv.server.config.schema import ENVIRONMENT_PREFIX, ServerConfig
 
-# What a flag of `dynakv start` sets, for complaints that name the flag.
+# The flag of `dynakv start` for each setting that has one.
 FLAGS = {
     "node.id": "--node-id",
     "node.data_dir": "--data-dir",
@@ -42,74 +48,81 @@ FLAGS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Loaded:
-    """A configuration, and where each value that somebody gave came from, by dotted name."""
+class LoadedConfig:
+    """A validated configuration, and the source of each explicitly set value by dotted name."""
 
-    config: Config
+    config: ServerConfig
     origins: Mapping[str, str]
 
 
-def load(file: Path | None = None, flags: Mapping[str, object] | None = None) -> Loaded:
-    """Return the configuration of this process.
+def load(file: Path | None = None, flags: Mapping[str, object] | None = None) -> LoadedConfig:
+    """Load and validate the configuration of this process.
 
-    `flags` maps dotted names to values; None means that the flag was not given. Raises UsageError
-    whose message has one complaint a line.
+    Args:
+        file: The TOML file, if any.
+        flags: Values by dotted name, such as "node.id". None means that the flag was not given.
+
+    Raises:
+        UsageError: The configuration is invalid. The message has one line per error.
     """
     values: dict[str, Any] = {}
     origins: dict[str, str] = {}
-    _merge_below(values, _nested(flags or {}), lambda name: FLAGS.get(name, "flag"), origins)
-    _merge_below(values, _environment(), _variable, origins)
+    _merge_missing(values, _nest_flags(flags or {}), lambda name: FLAGS.get(name, "flag"), origins)
+    _merge_missing(values, _read_environment(), _variable_name, origins)
     if file is not None:
-        _merge_below(values, _toml(file), lambda _: str(file), origins)
+        _merge_missing(values, _read_toml(file), lambda _: str(file), origins)
     try:
-        config = Config(**values)
+        config = ServerConfig(**values)
     except ValidationError as error:
-        raise UsageError("\n".join(report.complaints(error, Config, origins))) from None
-    wrong = list(contradictions(config))
-    if wrong:
+        raise UsageError("\n".join(report.format_errors(error, ServerConfig, origins))) from None
+    problems = list(find_conflicts(config))
+    if problems:
         raise UsageError(
             "\n".join(
-                report.complaint(name, value, report.origin_of(name, origins), sentence)
-                for name, value, sentence in wrong
+                report.format_error(name, value, report.origin_of(name, origins), message)
+                for name, value, message in problems
             )
         )
-    return Loaded(config.completed(), origins)
+    return LoadedConfig(config.with_derived_values(), origins)
 
 
-def resume_at_stored_address(config: Config, known: Layout) -> Config:
-    """Return the same on a directory that knows this layout: it says where the node listens if
-    the configuration does not. Raises UsageError where that address cannot be."""
+def resume_at_stored_address(config: ServerConfig, stored_layout: Layout) -> ServerConfig:
+    """Return the configuration with the peer address from the stored layout, if it sets none.
+
+    Raises:
+        UsageError: The node is not allowed to listen on the stored address.
+    """
     if config.listen.peer is not None:
         return config
-    (address,) = [m.address for m in known.members if m.node_id == config.node_id]
+    (address,) = [m.address for m in stored_layout.members if m.node_id == config.node_id]
     listen = config.listen.model_copy(update={"peer": address, "advertise": address})
     resumed = config.model_copy(update={"listen": listen})
-    for name, value, sentence in wrong_listens(resumed):
-        raise UsageError(report.complaint(name, value, str(config.node.data_dir), sentence))
+    for name, value, message in check_listen_addresses(resumed):
+        raise UsageError(report.format_error(name, value, str(config.node.data_dir), message))
     return resumed
 
 
-def _merge_below(
+def _merge_missing(
     values: dict[str, Any],
     layer: Mapping[str, Any],
     origin: Callable[[str], str],
     origins: dict[str, str],
     prefix: str = "",
 ) -> None:
-    """Add what `values` lack from a layer of less weight; tables are merged, lists replaced."""
+    """Fill gaps in `values` from a lower-priority source. Tables are merged, but lists are not."""
     for key, value in layer.items():
         name = prefix + key
         if isinstance(value, Mapping):
             table = values.setdefault(key, {})
             if isinstance(table, dict):
-                _merge_below(table, value, origin, origins, name + ".")
+                _merge_missing(table, value, origin, origins, name + ".")
         elif key not in values:
             values[key] = value
             origins[name] = origin(name)
 
 
-def _nested(flags: Mapping[str, object]) -> dict[str, Any]:
-    """Return `{"node": {"id": ...}}` for `{"node.id": ...}`, without what is None."""
+def _nest_flags(flags: Mapping[str, object]) -> dict[str, Any]:
+    """Convert `{"node.id": x}` to `{"node": {"id": x}}`, omitting None values."""
     tables: dict[str, Any] = {}
     for name, value in flags.items():
         if value is not None:
@@ -121,32 +134,35 @@ def _nested(flags: Mapping[str, object]) -> dict[str, Any]:
     return tables
 
 
-def _environment() -> dict[str, Any]:
-    """Return what the environment sets, also the keys that nobody knows: they are complained of."""
+def _read_environment() -> dict[str, Any]:
+    """Return the settings from the environment, including unknown keys so that they are reported."""
     try:
-        values = dict(EnvSettingsSource(Config)())
+        values = dict(EnvSettingsSource(ServerConfig)())
     except SettingsError as error:
-        raise UsageError(f"{ENVIRONMENT_PREFIX}*: {error}; a whole section must be JSON") from None
+        raise UsageError(
+            f"{ENVIRONMENT_PREFIX}*: {error}; a variable that sets a whole section must contain "
+            "JSON"
+        ) from None
     for variable, text in os.environ.items():
         if variable.upper().startswith(ENVIRONMENT_PREFIX):
             name = variable[len(ENVIRONMENT_PREFIX) :].lower()
-            if name.split("__")[0] not in Config.model_fields:
+            if name.split("__")[0] not in ServerConfig.model_fields:
                 values[name.replace("__", ".")] = text
     return values
 
 
-def _variable(name: str) -> str:
+def _variable_name(name: str) -> str:
     return ENVIRONMENT_PREFIX + name.replace(".", "__").upper()
 
 
-def _toml(file: Path) -> dict[str, Any]:
+def _read_toml(file: Path) -> dict[str, Any]:
     try:
         values = tomllib.loads(file.read_text(encoding="utf-8"))
     except OSError as error:
         raise UsageError(f"{file}: {error.strerror}") from None
     except ValueError as error:
-        raise UsageError(f"{file}: not TOML: {error}") from None
+        raise UsageError(f"{file}: invalid TOML: {error}") from None
     private = [key for key in values if key.startswith("_")]
-    if private:  # BaseSettings would take them for its own arguments
+    if private:  # BaseSettings would treat these keys as its own arguments.
         raise UsageError(f"{private[0]} ({file}): unknown key")
     return values

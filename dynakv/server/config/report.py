@@ -1,7 +1,7 @@
-"""What is said about a configuration: complaints that can be acted on, and the effective values.
+"""Formatting of configuration errors and of the effective configuration.
 
-A complaint reads `field = value (origin): sentence with the limit`. An origin is a flag, an
-environment variable or a file; a default can not be wrong.
+An error reads `field = value (origin): message`. The origin is the flag, environment variable or
+file that set the value. Defaults have no origin.
 """
 
 import difflib
@@ -14,24 +14,24 @@ from typing import Any, get_args
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
-VALUE_CHARACTERS_MAX = 80  # of a value quoted in a complaint
+VALUE_CHARACTERS_MAX = 80  # Longer values are truncated in error messages.
 
 
-def complaints(
+def format_errors(
     error: ValidationError, model: type[BaseModel], origins: Mapping[str, str]
 ) -> list[str]:
-    """Return one sentence for each thing that pydantic found, in the order of the fields."""
-    return [_complaint(details, model, origins) for details in error.errors()]
+    """Return one line for each error that pydantic found, in the order of the fields."""
+    return [_format_pydantic_error(details, model, origins) for details in error.errors()]
 
 
-def complaint(name: str, value: object, origin: str | None, sentence: str) -> str:
-    """Return `field = value (origin): sentence`; a value of None was not given at all."""
-    shown = "" if value is None else f" = {_quoted(value)}"
-    return f"{name}{shown}{f' ({origin})' if origin else ''}: {sentence}"
+def format_error(name: str, value: object, origin: str | None, message: str) -> str:
+    """Return `field = value (origin): message`. A value of None was not set and is omitted."""
+    shown = "" if value is None else f" = {_quote(value)}"
+    return f"{name}{shown}{f' ({origin})' if origin else ''}: {message}"
 
 
-def dotted(location: tuple[int | str, ...]) -> str:
-    """Return `cluster.members[0].zone` for its path."""
+def dotted_name(location: tuple[int | str, ...]) -> str:
+    """Convert a pydantic error location to a name such as `cluster.members[0].zone`."""
     name = ""
     for part in location:
         name += f"[{part}]" if isinstance(part, int) else f".{part}"
@@ -39,55 +39,57 @@ def dotted(location: tuple[int | str, ...]) -> str:
 
 
 def origin_of(name: str, origins: Mapping[str, str]) -> str | None:
-    """Return where a value came from: its own origin, or that of what is around or inside it."""
+    """Return the origin of a setting, or of a nested or enclosing one. Return None for a default."""
     inside = next((origins[n] for n in origins if n.startswith(f"{name}.")), None)
     if inside is not None:
         return inside
     while name:
         if name in origins:
             return origins[name]
-        cut = max(name.rfind("."), name.rfind("["))
-        name = name[: max(cut, 0)]
+        end = max(name.rfind("."), name.rfind("["))
+        name = name[: max(end, 0)]
     return None
 
 
 def as_tables(config: BaseModel) -> dict[str, Any]:
-    """Return the effective values as plain tables, lists, texts and numbers; None is left out."""
-    return {name: _plain(getattr(config, name)) for name in type(config).model_fields}
+    """Convert a configuration to plain dicts, lists, strings and numbers, omitting None values."""
+    return {name: _to_plain(getattr(config, name)) for name in type(config).model_fields}
 
 
 def as_toml(tables: Mapping[str, Any], origins: Mapping[str, str]) -> str:
-    """Return the tables as TOML that can be read back, with the origin of each value beside it."""
-    loose = {k: v for k, v in tables.items() if not _is_table(v)}
-    lines = list(_pairs("", loose, origins))
+    """Format the tables as loadable TOML, with the origin of each value in a comment."""
+    top_level = {k: v for k, v in tables.items() if not _is_table(v)}
+    lines = list(_format_pairs("", top_level, origins))
     for name, table in tables.items():
         if isinstance(table, dict):
-            lines += ["", f"[{name}]", *_pairs(f"{name}.", table, origins)]
+            lines += ["", f"[{name}]", *_format_pairs(f"{name}.", table, origins)]
     for name, table in tables.items():
         if _is_table(table) and isinstance(table, list):
             for i, entry in enumerate(table):
-                lines += ["", f"[[{name}]]", *_pairs(f"{name}[{i}].", entry, origins)]
+                lines += ["", f"[[{name}]]", *_format_pairs(f"{name}[{i}].", entry, origins)]
     return "\n".join(lines).lstrip("\n")
 
 
-def _complaint(details: ErrorDetails, model: type[BaseModel], origins: Mapping[str, str]) -> str:
-    name = dotted(details["loc"])
+def _format_pydantic_error(
+    details: ErrorDetails, model: type[BaseModel], origins: Mapping[str, str]
+) -> str:
+    name = dotted_name(details["loc"])
     kind = details["type"]
     context = details.get("ctx", {})
     value: object = details["input"]
-    sentence = _SENTENCES.get(kind, details["msg"][:1].lower() + details["msg"][1:])
+    message = _MESSAGES.get(kind, details["msg"][:1].lower() + details["msg"][1:])
     if kind == "extra_forbidden":
-        sentence = f"unknown key{_meant(details['loc'], model)}"
+        message = f"unknown key{_suggest_key(details['loc'], model)}"
     elif kind == "missing":
-        value, sentence = None, "is required"
+        value, message = None, "is required"
     elif kind == "value_error":
-        sentence = str(context["error"])
+        message = str(context["error"])
     elif kind == "enum":
-        sentence = f"must be {context['expected']}"
-    return complaint(name, value, origin_of(name, origins), sentence.format(**context))
+        message = f"must be {context['expected']}"
+    return format_error(name, value, origin_of(name, origins), message.format(**context))
 
 
-_SENTENCES = {
+_MESSAGES = {
     "greater_than_equal": "must be at least {ge}",
     "less_than_equal": "must be at most {le}",
     "int_parsing": "must be an integer",
@@ -96,7 +98,7 @@ _SENTENCES = {
     "int_from_float": "must be an integer",
     "bool_parsing": "must be true or false",
     "bool_type": "must be true or false",
-    "string_type": "must be a text",
+    "string_type": "must be a string",
     "path_type": "must be a path",
     "tuple_type": "must be a list",
     "model_type": "must be a table of keys",
@@ -104,26 +106,26 @@ _SENTENCES = {
 }
 
 
-def _meant(location: tuple[int | str, ...], model: type[BaseModel]) -> str:
-    """Return a hint at the closest known name: of the same table, else of the whole file."""
-    wrong = str(location[-1])
+def _suggest_key(location: tuple[int | str, ...], model: type[BaseModel]) -> str:
+    """Suggest the closest known key, preferably from the same table, or else list the valid keys."""
+    unknown = str(location[-1])
     table: type[BaseModel] | None = model
     for part in location[:-1]:
         if table is not None and isinstance(part, str):
             table = _table_of(table, part)
-    here = list(table.model_fields) if table is not None else []
-    close = difflib.get_close_matches(wrong.lower(), here, n=1)
+    table_keys = list(table.model_fields) if table is not None else []
+    close = difflib.get_close_matches(unknown.lower(), table_keys, n=1)
     if close:
-        return f"; did you mean '{dotted((*location[:-1], close[0]))}'?"
-    everywhere = {name.rsplit(".", 1)[-1]: name for name in _names(model)}
-    close = difflib.get_close_matches(wrong.lower(), everywhere, n=1, cutoff=0.75)
+        return f"; did you mean '{dotted_name((*location[:-1], close[0]))}'?"
+    all_keys = {name.rsplit(".", 1)[-1]: name for name in _all_names(model)}
+    close = difflib.get_close_matches(unknown.lower(), all_keys, n=1, cutoff=0.75)
     if close:
-        return f"; did you mean '{everywhere[close[0]]}'?"
-    return f"; known here: {', '.join(here)}" if here else ""
+        return f"; did you mean '{all_keys[close[0]]}'?"
+    return f"; valid keys here are {', '.join(table_keys)}" if table_keys else ""
 
 
 def _table_of(model: type[BaseModel], field: str) -> type[BaseModel] | None:
-    """Return the model of a section, or of the entries of a list of tables."""
+    """Return the model of a section or of a list's entries, or None for a plain value."""
     info = model.model_fields.get(field)
     if info is None:
         return None
@@ -136,7 +138,7 @@ def _table_of(model: type[BaseModel], field: str) -> type[BaseModel] | None:
     return None
 
 
-def _names(model: type[BaseModel]) -> Iterator[str]:
+def _all_names(model: type[BaseModel]) -> Iterator[str]:
     for field in model.model_fields:
         table = _table_of(model, field)
         if table is None:
@@ -145,45 +147,48 @@ def _names(model: type[BaseModel]) -> Iterator[str]:
             yield from (f"{field}.{name}" for name in table.model_fields)
 
 
-def _quoted(value: object) -> str:
+def _quote(value: object) -> str:
     text = json.dumps(value, default=str, ensure_ascii=False)
     if len(text) > VALUE_CHARACTERS_MAX:
         return f"{text[:VALUE_CHARACTERS_MAX]}... ({len(text)} characters)"
     return text
 
 
-def _plain(value: object) -> Any:
+def _to_plain(value: object) -> Any:
     if isinstance(value, BaseModel):
         return {k: p for k, p in as_tables(value).items() if p is not None}
     if isinstance(value, tuple):
-        return [_plain(v) for v in value]
+        return [_to_plain(v) for v in value]
     if isinstance(value, Enum):
         return value.value
     return str(value) if isinstance(value, Path) else value
 
 
 def _is_table(value: object) -> bool:
-    """Say whether TOML writes this under a header of its own."""
+    """Return True if TOML writes the value under its own header."""
     return isinstance(value, dict) or (
         isinstance(value, list) and bool(value) and isinstance(value[0], dict)
     )
 
 
-def _pairs(prefix: str, table: Mapping[str, Any], origins: Mapping[str, str]) -> Iterator[str]:
+def _format_pairs(
+    prefix: str, table: Mapping[str, Any], origins: Mapping[str, str]
+) -> Iterator[str]:
     for key, value in table.items():
         origin = origin_of(prefix + key, origins) or "default"
         if isinstance(value, list) and value:
-            # An array may stretch over lines in TOML, an inline table may not.
-            entries = "".join(f"    {_inline(v)},\n" for v in value)
+            # TOML allows an array to span several lines, but not an inline table.
+            entries = "".join(f"    {_format_inline(v)},\n" for v in value)
             yield f"{key} = [  # {origin}\n{entries}]"
         else:
-            yield f"{key} = {_inline(value)}  # {origin}"
+            yield f"{key} = {_format_inline(value)}  # {origin}"
 
 
-def _inline(value: object) -> str:
+def _format_inline(value: object) -> str:
     if isinstance(value, dict):
-        return "{ " + ", ".join(f"{k} = {_inline(v)}" for k, v in value.items()) + " }"
+        return "{ " + ", ".join(f"{k} = {_format_inline(v)}" for k, v in value.items()) + " }"
     if isinstance(value, list):
-        return "[" + ", ".join(_inline(v) for v in value) + "]"
-    # JSON's texts, numbers and booleans are TOML's, but for DEL, which TOML wants escaped.
+        return "[" + ", ".join(_format_inline(v) for v in value) + "]"
+    # JSON strings, numbers and booleans are valid TOML, except that TOML requires DEL to be
+    # escaped.
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

@@ -1,4 +1,8 @@
-"""x"""
+"""The settings of a node, with their types, limits and defaults.
+
+Each section class is one table of the TOML file, and `ServerConfig` combines them.
+`deploy/dynakv.toml` explains the settings for operators.
+"""
 
 from pathlib import Path
 from typing import Annotated, Self
@@ -30,81 +34,86 @@ DEFAULT_NODE_ID = "n1"
 DEFAULT_PEER_ADDRESS = "127.0.0.1:50151"
 DEFAULT_CLIENT_ADDRESS = "127.0.0.1:50051"
 
-Int = Annotated[int, BeforeValidator(validators.no_boolean)]
-NodeIdText = Annotated[str, BeforeValidator(validators.node_id)]
-PlaceText = Annotated[str, BeforeValidator(validators.place)]  # a zone or a region
-KeyspaceName = Annotated[str, BeforeValidator(validators.keyspace_name)]
-AddressText = Annotated[str, BeforeValidator(validators.address)]
+Int = Annotated[int, BeforeValidator(validators.reject_boolean)]
+NodeIdText = Annotated[str, BeforeValidator(validators.check_node_id)]
+ZoneText = Annotated[str, BeforeValidator(validators.check_zone)]  # A zone or region name.
+KeyspaceName = Annotated[str, BeforeValidator(validators.check_keyspace_name)]
+AddressText = Annotated[str, BeforeValidator(validators.normalize_address)]
 Weight = Annotated[Int, Field(ge=0, le=limits.topology.WEIGHT_MAX)]
 WalBytes = Annotated[Int, Field(ge=1 << 20, le=limits.storage.SNAPSHOT_WAL_BYTES_HARD_MAX)]
 
 
 class Section(BaseModel):
-    """A table of the configuration."""
+    """Base class for a table of the configuration. It is immutable and rejects unknown keys."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
 
 class NodeSection(Section):
-    """Who this node is."""
+    """The `[node]` table: the identity, data directory and location of this node."""
 
     id: NodeIdText | None = None
     data_dir: Path = Path("dynakv-data")
-    zone: PlaceText | None = None  # None: what the member list says
-    region: PlaceText | None = None
+    zone: ZoneText | None = None  # If None, these three are taken from the member list.
+    region: ZoneText | None = None
     weight: Weight | None = None
 
 
 class MemberEntry(Section):
-    """One line of the member list."""
+    """One entry of the initial member list."""
 
     id: NodeIdText
     address: AddressText
-    zone: PlaceText = ""
-    region: PlaceText = ""
+    zone: ZoneText = ""
+    region: ZoneText = ""
     weight: Weight = 1
 
 
 class ClusterSection(Section):
-    """Whom a new cluster begins with, the same list on every node; or whom this node joins."""
+    """The `[cluster]` table: the initial members of a new cluster, or the cluster to join.
+
+    The member list must be identical on every node.
+    """
 
     members: Annotated[
-        tuple[Annotated[MemberEntry, BeforeValidator(validators.member)], ...],
+        tuple[Annotated[MemberEntry, BeforeValidator(validators.parse_member)], ...],
         NoDecode,
-        BeforeValidator(validators.member_list),
+        BeforeValidator(validators.parse_member_list),
     ] = ()
-    # Peer addresses of members of a running cluster, of which this node wants to become one.
+    # Peer addresses of members of the running cluster that this node should join.
     join: Annotated[
-        tuple[AddressText, ...], NoDecode, BeforeValidator(validators.address_list)
+        tuple[AddressText, ...], NoDecode, BeforeValidator(validators.parse_address_list)
     ] = ()
-    auto: bool = False  # without waiting for an operator
-    # Tells a new cluster from another one that began with the same list: alike on every node.
+    auto: bool = False  # Join without waiting for an operator's approval.
+    # Distinguishes clusters that have the same initial members. Must be the same on every node.
     name: NodeIdText | None = None
 
 
 class ListenSection(Section):
-    """Where this node listens."""
+    """The `[listen]` table: the addresses on which this node accepts connections."""
 
     client: AddressText = DEFAULT_CLIENT_ADDRESS
-    peer: AddressText | None = None  # None: as the member list says, else the directory
-    redis: AddressText | None = None  # None: no Redis door
-    # Where the peers reach this node. None: at `peer`, or where that says less (0.0.0.0, loopback,
-    # the IP address behind a name) at its entry in the member list.
+    # If None, the address comes from the member list, or else from the stored layout.
+    peer: AddressText | None = None
+    redis: AddressText | None = None  # None disables the Redis API.
+    # The address that peers dial. It defaults to `peer`, or to the entry in the member list if
+    # `peer` is less useful to them (0.0.0.0, loopback, or the IP address behind a listed host
+    # name).
     advertise: AddressText | None = None
 
 
 class PeersSection(Section):
-    """How this node reaches its peers."""
+    """The `[peers]` table: settings for outgoing connections to other nodes."""
 
-    # Dialed instead of the address in the member list, which is alike on every node: the near end
-    # of a tunnel, say. The peer must still answer with its own id.
+    # Addresses to dial instead of those in the cluster-wide member list, for example the local end
+    # of a tunnel. The peer must still answer with its own node ID.
     via: Annotated[
-        dict[NodeIdText, AddressText], NoDecode, BeforeValidator(validators.peers_via)
+        dict[NodeIdText, AddressText], NoDecode, BeforeValidator(validators.parse_peers_via)
     ] = {}
 
 
 class LimitsSection(Section):
-    """What a client may ask."""
+    """The `[limits]` table: limits on client requests."""
 
     value_bytes_max: Annotated[Int, Field(ge=1, le=limits.api.VALUE_BYTES_HARD_MAX)] = (
         limits.defaults.VALUE_BYTES_MAX
@@ -112,19 +121,19 @@ class LimitsSection(Section):
 
 
 class StorageSection(Section):
-    """How the disk is used."""
+    """The `[storage]` table: the row cache and backup snapshots."""
 
     cache_bytes_max: Annotated[Int, Field(ge=0, le=limits.storage.CACHE_BYTES_HARD_MAX)] = (
         limits.defaults.CACHE_BYTES_MAX
     )
-    # Nodes of a cluster may share it: each has its `<node id>/snapshots` there.
-    # None: `snapshots` in the data directory.
+    # Nodes can share this directory, because each uses `<node id>/snapshots` inside it.
+    # The default is `snapshots` in the data directory.
     snapshots_dir: Path | None = None
     snapshot_wal_bytes_max: WalBytes = limits.defaults.SNAPSHOT_WAL_BYTES_MAX
 
 
 class TimingSection(Section):
-    """How long a node waits, in milliseconds."""
+    """The `[timing]` table: timeouts and intervals, in milliseconds."""
 
     request_timeout_ms: Annotated[Int, Field(ge=1, le=limits.api.DEADLINE_MS_MAX)] = (
         limits.defaults.REQUEST_TIMEOUT_MS
@@ -141,7 +150,8 @@ class TimingSection(Section):
     hedge_delay_ms: Annotated[Int, Field(ge=1, le=limits.api.DEADLINE_MS_MAX)] = (
         limits.defaults.HEDGE_DELAY_MS
     )
-    # A member that the others ran without for longer rebuilds, which begins so long after a start.
+    # A member that was down for longer than this while the others ran must rebuild its data. The
+    # rebuild begins `recover_after_ms` after it starts.
     downtime_ms_max: Annotated[Int, Field(ge=1_000, le=limits.api.TTL_MS_MAX)] = (
         limits.defaults.DOWNTIME_MS_MAX
     )
@@ -149,7 +159,7 @@ class TimingSection(Section):
 
 
 class HintsSection(Section):
-    """What is kept for peers that are away; with no bytes nothing is."""
+    """The `[hints]` table: hinted handoff for unreachable peers. `bytes_max = 0` disables it."""
 
     bytes_max: Annotated[Int, Field(ge=0, le=limits.hints.BYTES_HARD_MAX)] = (
         limits.defaults.HINT_BYTES_MAX
@@ -159,7 +169,7 @@ class HintsSection(Section):
 
 
 class GCSection(Section):
-    """When deleted and expired records are dropped; `interval_ms` 0: never."""
+    """The `[gc]` table: purging of deleted and expired records. `interval_ms = 0` disables it."""
 
     grace_ms: Annotated[Int, Field(ge=100, le=limits.api.TTL_MS_MAX)] = limits.defaults.GC_GRACE_MS
     interval_ms: Annotated[Int, Field(ge=0, le=limits.api.TTL_MS_MAX)] = (
@@ -169,7 +179,7 @@ class GCSection(Section):
 
 
 class RepairSection(Section):
-    """How replicas are compared in the background; times in milliseconds."""
+    """The `[repair]` table: background anti-entropy repair and scrubbing."""
 
     enabled: bool = True
     interval_ms: Annotated[Int, Field(ge=1_000, le=limits.defaults.SCRUB_INTERVAL_MS)] = (
@@ -189,20 +199,21 @@ class RepairSection(Section):
 
 
 class KeyspaceEntry(Section):
-    """One `[[keyspaces]]` table: a keyspace that a new cluster begins with."""
+    """One `[[keyspaces]]` table: an initial keyspace of a new cluster."""
 
     name: KeyspaceName
-    mode: Annotated[Mode, BeforeValidator(validators.parse_mode)] = Mode.LEADERLESS
+    mode: Annotated[Mode, BeforeValidator(validators.check_mode)] = Mode.LEADERLESS
     replicas: Annotated[Int, Field(ge=1, le=limits.topology.REPLICAS_MAX)] = 3
-    groups: Annotated[Int, BeforeValidator(validators.parse_groups)] = 256  # in Raft mode 16
+    # The default is 16 in Raft mode.
+    groups: Annotated[Int, BeforeValidator(validators.check_groups)] = 256
     hash_tags: bool = False
     default_level: ConsistencyLevel = ConsistencyLevel.QUORUM
     default_ttl_ms: Annotated[Int, Field(ge=0, le=limits.api.TTL_MS_MAX)] = 0
     redis_db: Annotated[Int, Field(ge=0, le=limits.topology.REDIS_DB_MAX)] | None = None
 
 
-class Config(BaseSettings):
-    """All of it, validated and complete: made by `load` only."""
+class ServerConfig(BaseSettings):
+    """The complete, validated configuration of a node. Create it only with `load.load`."""
 
     model_config = SettingsConfigDict(
         env_prefix=ENVIRONMENT_PREFIX, env_nested_delimiter="__", extra="forbid", frozen=True
@@ -212,7 +223,8 @@ class Config(BaseSettings):
     cluster: ClusterSection = ClusterSection()
     listen: ListenSection = ListenSection()
     peers: PeersSection = PeersSection()
-    insecure: bool = False  # allow binds beyond loopback: nothing is authenticated yet
+    # Allows non-loopback listen addresses, although there is no authentication yet.
+    insecure: bool = False
     limits: LimitsSection = LimitsSection()
     storage: StorageSection = StorageSection()
     timing: TimingSection = TimingSection()
@@ -220,7 +232,7 @@ class Config(BaseSettings):
     gc: GCSection = GCSection()
     repair: RepairSection = RepairSection()
     keyspaces: Annotated[
-        tuple[KeyspaceEntry, ...], NoDecode, BeforeValidator(validators.json_list)
+        tuple[KeyspaceEntry, ...], NoDecode, BeforeValidator(validators.parse_json_list)
     ] = ()
 
     @classmethod
@@ -232,49 +244,50 @@ class Config(BaseSettings):
         dotenv_settings: PydanticBaseSettingsSource,  # noqa: ARG003
         file_secret_settings: PydanticBaseSettingsSource,  # noqa: ARG003
     ) -> tuple[PydanticBaseSettingsSource, ...]:
-        """Take only what `load` has put together, so that it knows where each value came from."""
+        """Use only the values that `load` passes in, so that it can track their origins."""
         return (init_settings,)
 
     @property
     def node_id(self) -> NodeId:
-        """Return this node's id."""
+        """The ID of this node."""
         assert self.node.id is not None
         return NodeId(self.node.id)
 
     @property
     def peer_address(self) -> str:
-        """Return where NodeInternal listens."""
+        """The address on which this node listens for peers."""
         return self.listen.peer or DEFAULT_PEER_ADDRESS
 
     @property
     def advertised(self) -> str | None:
-        """Return where peers reach this node, None where the configuration cannot know that."""
-        (mine,) = [m for m in self.cluster.members if m.id == self.node.id]
-        said = [self.listen.advertise, self.listen.peer, mine.address]
-        if self.listen.peer and prefer_listed_address(mine.address, self.listen.peer):
-            said[1:] = [mine.address, self.listen.peer]
-        everywhere = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
-        return next((a for a in said if a and parse_address(a)[0] not in everywhere), None)
+        """The address that peers should dial, or None if only wildcard addresses are configured."""
+        (own_entry,) = [m for m in self.cluster.members if m.id == self.node.id]
+        candidates = [self.listen.advertise, self.listen.peer, own_entry.address]
+        if self.listen.peer and prefer_listed_address(own_entry.address, self.listen.peer):
+            candidates[1:] = [own_entry.address, self.listen.peer]
+        wildcards = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
+        return next((a for a in candidates if a and parse_address(a)[0] not in wildcards), None)
 
     @property
     def snapshots(self) -> Path | None:
-        """Return the folder of this node's snapshots, None where it is in the data directory.
+        """The directory for this node's snapshots, or None to keep them in the data directory.
 
-        No other node of the cluster has the same. Nor is it a data directory, whose database could
-        be removed as a snapshot: such a one may be `snapshots_dir`, or lie in it by the node's id.
+        The path contains the node ID, so no other node uses it. The last component ensures that it
+        is not a data directory, whose database could otherwise be deleted as if it were a snapshot.
+        A data directory may well be `snapshots_dir` itself or `snapshots_dir/<node id>`.
         """
         shared = self.storage.snapshots_dir
         return None if shared is None else shared / self.node_id / "snapshots"
 
     def members(self) -> list[Member]:
-        """Return the members of the first layout, this node among them."""
+        """Return the members of the first layout, including this node."""
         return [
             Member(NodeId(m.id), m.address, m.zone, m.region, m.weight)
             for m in self.cluster.members
         ]
 
     def keyspace_settings(self) -> list[KeyspaceSettings]:
-        """Return what the file says of keyspaces; `default` is added by the layout."""
+        """Return the settings of the configured keyspaces. The layout adds `default` if needed."""
         return [
             KeyspaceSettings(
                 k.name,
@@ -284,42 +297,43 @@ class Config(BaseSettings):
                 k.hash_tags,
                 k.default_level,
                 k.default_ttl_ms,
-                k.redis_db or None,  # 0 is always that of `default`
+                k.redis_db or None,  # Database 0 always belongs to the default keyspace.
             )
             for k in self.keyspaces
         ]
 
     def layout(self) -> Layout:
-        """Return the layout of epoch 1 that every member derives from the same lists."""
+        """Return the layout of epoch 1, which all members derive from the same configuration."""
         settings = self.keyspace_settings()
         return first_layout(self.members(), settings, self.cluster.name or "")
 
-    def completed(self) -> Self:
-        """Return the same with what follows from it written out: id, members, peer address.
+    def with_derived_values(self) -> Self:
+        """Return a copy in which the node ID, the member list and the peer address are filled in.
 
-        Without any word on its address `listen.peer` stays None (`resumed`).
+        If no address is configured, `listen.peer` stays None so that
+        `load.resume_at_stored_address` can set it later.
         """
         node_id = self.node.id
         entries = self.cluster.members
         if node_id is None:
             node_id = DEFAULT_NODE_ID
-        mine = next((m for m in entries if m.id == node_id), None)
-        address = mine.address if mine else self.listen.advertise or self.listen.peer
-        if mine is None:
-            mine = MemberEntry(
+        own_entry = next((m for m in entries if m.id == node_id), None)
+        address = own_entry.address if own_entry else self.listen.advertise or self.listen.peer
+        if own_entry is None:
+            own_entry = MemberEntry(
                 id=node_id,
                 address=address or DEFAULT_PEER_ADDRESS,
                 zone=self.node.zone or "",
                 region=self.node.region or "",
                 weight=1 if self.node.weight is None else self.node.weight,
             )
-            entries = (*entries, mine)
+            entries = (*entries, own_entry)
         node = self.node.model_copy(
             update={
                 "id": node_id,
-                "zone": mine.zone,
-                "region": mine.region,
-                "weight": mine.weight,
+                "zone": own_entry.zone,
+                "region": own_entry.region,
+                "weight": own_entry.weight,
             }
         )
         listen = self.listen.model_copy(update={"peer": self.listen.peer or address})

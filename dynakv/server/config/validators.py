@@ -1,4 +1,8 @@
-"""x"""
+"""Validators and parsers for single configuration values.
+
+They run before pydantic's own type validation, so they return a value of an unexpected type
+unchanged. An invalid value raises ValueError with a message that states the rule.
+"""
 
 import json
 import re
@@ -11,15 +15,15 @@ from dynakv.core.topology.keyspace_changes import UNSUPPORTED_MODES
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 
 
-def no_boolean(value: object) -> object:
-    """Refuse true and false where a number belongs: pydantic would read them as 1 and 0."""
+def reject_boolean(value: object) -> object:
+    """Reject a boolean in an integer field, which pydantic would convert to 0 or 1."""
     if isinstance(value, bool):
         raise ValueError("must be an integer")  # noqa: TRY004 - pydantic collects only ValueError
     return value
 
 
-def node_id(value: object) -> object:
-    """Refuse an id that does not fit file names, environment variables and member lists."""
+def check_node_id(value: object) -> object:
+    """Reject an ID that is unsuitable for file names, environment variables or member lists."""
     if isinstance(value, str):
         if len(value) > limits.topology.NODE_ID_BYTES_MAX:
             raise ValueError(
@@ -27,20 +31,21 @@ def node_id(value: object) -> object:
             )
         if not _ID.fullmatch(value):
             raise ValueError(
-                "must be letters, digits, '.', '_' and '-', the first a letter or digit"
+                "must contain only letters, digits, '.', '_' and '-', "
+                "and start with a letter or digit"
             )
     return value
 
 
-def keyspace_name(value: object) -> object:
-    """Refuse a name that breaks the rules of ids or the limit of keyspace names."""
+def check_keyspace_name(value: object) -> object:
+    """Reject a keyspace name that is too long or has characters that a node ID may not have."""
     if isinstance(value, str) and len(value.encode()) > limits.topology.KEYSPACE_NAME_BYTES_MAX:
         raise ValueError(f"must be at most {limits.topology.KEYSPACE_NAME_BYTES_MAX} bytes")
-    return node_id(value)
+    return check_node_id(value)
 
 
-def place(value: object) -> object:
-    """Refuse a zone or region that is too long or would not survive a member list."""
+def check_zone(value: object) -> object:
+    """Reject a zone or region name that is too long or cannot be written in a member list."""
     if isinstance(value, str):
         size = len(value.encode())
         if size > limits.topology.ZONE_BYTES_MAX:
@@ -50,18 +55,18 @@ def place(value: object) -> object:
     return value
 
 
-def address(value: object) -> object:
-    """Return `host:port` in its one spelling; refuse port 0: peers and clients dial it."""
+def normalize_address(value: object) -> object:
+    """Normalize `host:port`. Port 0 is rejected, because peers and clients must know the port."""
     if not isinstance(value, str):
         return value
     host, port = addresses.parse_address(value)
     if port == 0:
-        raise ValueError("must have a port between 1 and 65535: others have to know it")
+        raise ValueError("must have a fixed port between 1 and 65535")
     return addresses.format_address(host, port)
 
 
-def parse_groups(value: object) -> object:
-    """Refuse a number of shard groups that is no power of two, or too large."""
+def check_groups(value: object) -> object:
+    """Reject a number of shard groups that is too large or not a power of two."""
     if isinstance(value, int) and not isinstance(value, bool):
         in_range = 1 <= value <= limits.topology.GROUPS_MAX
         if not in_range or value & (value - 1):
@@ -69,33 +74,35 @@ def parse_groups(value: object) -> object:
     return value
 
 
-def parse_mode(value: object) -> object:
-    """Refuse by name the modes that this version does not have."""
-    for later, what in UNSUPPORTED_MODES.items():
-        if value in (later, later.value):
-            raise ValueError(f"this version has no {what} yet; there are 'leaderless' and 'raft'")
+def check_mode(value: object) -> object:
+    """Reject a planned keyspace mode that this version does not support, with a specific message."""
+    for mode, description in UNSUPPORTED_MODES.items():
+        if value in (mode, mode.value):
+            raise ValueError(
+                f"this version does not support {description} yet; use 'leaderless' or 'raft'"
+            )
     return value
 
 
-def member(value: object) -> object:
-    """Return the table of a member written as `n1=host:port` or `n1=host:port,zone`."""
+def parse_member(value: object) -> object:
+    """Parse a member written as `n1=host:port` or `n1=host:port,zone` into a dict."""
     if not isinstance(value, str):
         return value
     name, equals, rest = value.partition("=")
     if not equals:
         raise ValueError("must be id=host:port or id=host:port,zone")
-    where, comma, zone = rest.partition(",")
-    entry = {"id": name.strip(), "address": where.strip()}
+    host_port, comma, zone = rest.partition(",")
+    entry = {"id": name.strip(), "address": host_port.strip()}
     return {**entry, "zone": zone.strip()} if comma else entry
 
 
-def member_list(value: object) -> object:
-    """Return the list of `n1=host:port,zone,n2=host:port` or of JSON; lists pass through.
+def parse_member_list(value: object) -> object:
+    """Split `n1=host:port,zone,n2=host:port` into members, or parse a JSON list.
 
-    A part without an equal sign is the zone of the member before it.
+    An item without an equals sign is the zone of the preceding member.
     """
     if not isinstance(value, str) or value.lstrip().startswith("["):
-        return json_list(value)
+        return parse_json_list(value)
     entries: list[str] = []
     for part in filter(None, (p.strip() for p in value.split(","))):
         if "=" in part or not entries:
@@ -105,8 +112,8 @@ def member_list(value: object) -> object:
     return entries
 
 
-def peers_via(value: object) -> object:
-    """Return the table of `n2=host:port,n3=host:port` or of JSON; tables pass through."""
+def parse_peers_via(value: object) -> object:
+    """Parse `n2=host:port,n3=host:port` or a JSON object into a dict."""
     if not isinstance(value, str):
         return value
     if value.lstrip().startswith("{"):
@@ -116,24 +123,24 @@ def peers_via(value: object) -> object:
             raise ValueError(f"must be a JSON object: {error}") from None
     table: dict[str, str] = {}
     for part in filter(None, (p.strip() for p in value.split(","))):
-        name, equals, where = part.partition("=")
+        name, equals, host_port = part.partition("=")
         if not equals:
             raise ValueError("must be id=host:port,id=host:port")
         if name.strip() in table:
             raise ValueError(f"names {name.strip()} twice")
-        table[name.strip()] = where.strip()
+        table[name.strip()] = host_port.strip()
     return table
 
 
-def address_list(value: object) -> object:
-    """Return the list of `host:port,host:port` or of JSON; lists pass through."""
+def parse_address_list(value: object) -> object:
+    """Parse `host:port,host:port` or a JSON list into a list."""
     if not isinstance(value, str) or value.lstrip().startswith("["):
-        return json_list(value)
+        return parse_json_list(value)
     return [part.strip() for part in value.split(",") if part.strip()]
 
 
-def json_list(value: object) -> object:
-    """Return the list that a JSON text (from the environment) holds; others pass through."""
+def parse_json_list(value: object) -> object:
+    """Parse a string, usually from an environment variable, as JSON."""
     if not isinstance(value, str):
         return value
     try:

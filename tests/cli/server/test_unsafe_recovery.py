@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from dynakv.cli.server.unsafe_recovery import run_recover
+from dynakv.cli.server.unsafe_recovery import run_unsafe_recovery
 from dynakv.core.topology.layout import (
     KeyspaceSettings,
     Layout,
@@ -42,7 +42,7 @@ def test_it_says_what_may_be_lost_and_changes_nothing_before_that_is_accepted(
 ) -> None:
     first = node(tmp_path, "n1")
     before = unsafe_recovery.read_state(first)
-    run_recover(first, "n3, n4,n5", None, accept_loss=False)
+    run_unsafe_recovery(first, "n3, n4,n5", None, accept_loss=False)
     said = capsys.readouterr().err
     assert "without n3, n4, n5 there are left: n1, n2" in said
     assert "keyspace default (leaderless), 16 shard groups\n" in said
@@ -61,19 +61,19 @@ def test_all_survivors_end_with_the_layout_that_the_first_has_made(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     first, second = node(tmp_path, "n1"), node(tmp_path, "n2")
-    run_recover(first, "n3,n4,n5", None, accept_loss=True)
+    run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
     said = capsys.readouterr().err
     (file,) = first.glob("recovery-*")
     assert f"now copy {file} to n2" in said
     assert f"dynakv unsafe-recover --data-dir DIR --layout {file.name} --accept-loss" in said
     before = unsafe_recovery.read_state(second)
     with pytest.raises(UsageError, match="say --accept-loss"):
-        run_recover(second, None, file, accept_loss=False)
+        run_unsafe_recovery(second, None, file, accept_loss=False)
     assert unsafe_recovery.read_state(second) == before
-    run_recover(second, None, file, accept_loss=True)
+    run_unsafe_recovery(second, None, file, accept_loss=True)
     assert "node n2 belongs to cluster" in capsys.readouterr().err
     assert unsafe_recovery.read_state(second).layout == unsafe_recovery.read_state(first).layout
-    run_recover(second, None, file, accept_loss=True)
+    run_unsafe_recovery(second, None, file, accept_loss=True)
     assert "already: nothing was changed" in capsys.readouterr().err
 
 
@@ -82,11 +82,11 @@ def test_to_say_it_again_tells_what_comes_next_and_makes_no_second_cluster(
 ) -> None:
     first = node(tmp_path, "n1")
     (first / "recovery-0000000000000001").write_text("of an attempt that was interrupted")
-    run_recover(first, "n3,n4,n5", None, accept_loss=True)
+    run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
     (file,) = first.glob("recovery-*")
     done = unsafe_recovery.read_state(first)
     capsys.readouterr()
-    run_recover(first, "n3,n4,n5", None, accept_loss=True)
+    run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
     said = capsys.readouterr().err
     assert "already: nothing was changed" in said
     assert f"now copy {file} to n2" in said
@@ -97,7 +97,7 @@ def test_it_says_that_a_change_of_the_ring_is_dropped(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     staged = replace(LAYOUT, staged=(Leave(NodeId("n2")),))
-    run_recover(node(tmp_path, "n1", staged), "n3,n4,n5", None, accept_loss=True)
+    run_unsafe_recovery(node(tmp_path, "n1", staged), "n3,n4,n5", None, accept_loss=True)
     assert "the change of the ring that was under way or staged is dropped" in (
         capsys.readouterr().err
     )
@@ -106,9 +106,9 @@ def test_it_says_that_a_change_of_the_ring_is_dropped(
 
 def test_a_second_disaster_is_none_that_was_dealt_with(tmp_path: Path) -> None:
     first = node(tmp_path, "n1")
-    run_recover(first, "n2,n3,n4,n5", None, accept_loss=True)
+    run_unsafe_recovery(first, "n2,n3,n4,n5", None, accept_loss=True)
     with pytest.raises(UsageError, match="n3"):  # the first list was wrong: n2 is alive
-        run_recover(first, "n3,n4,n5", None, accept_loss=True)
+        run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
 
 
 def test_who_answers_is_not_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -118,7 +118,7 @@ def test_who_answers_is_not_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     first = node(tmp_path, "n1")
     monkeypatch.setattr("dynakv.cli.server.unsafe_recovery.fetch_identity", answers)
     with pytest.raises(UsageError, match="n4 answered: who runs is not lost"):
-        run_recover(first, "n3,n4,n5", None, accept_loss=True)
+        run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
 
 
 def test_what_makes_no_sense_is_refused_in_words(tmp_path: Path) -> None:
@@ -132,4 +132,4 @@ def test_what_makes_no_sense_is_refused_in_words(tmp_path: Path) -> None:
         ("n9", None, "'n9' is not a member"),
     ):
         with pytest.raises(UsageError, match=why):
-            run_recover(first, lost, file, accept_loss=True)
+            run_unsafe_recovery(first, lost, file, accept_loss=True)

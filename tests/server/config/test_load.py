@@ -6,7 +6,7 @@ import pytest
 
 from dynakv.core.topology.layout import ConsistencyLevel, Member, NodeId
 from dynakv.errors import UsageError
-from dynakv.server.config.load import FLAGS, Loaded, load, resume_at_stored_address
+from dynakv.server.config.load import FLAGS, LoadedConfig, load, resume_at_stored_address
 
 THREE = '[cluster]\nmembers = ["n1=localhost:1", "n2=localhost:2,west", "n3=localhost:3"]\n'
 
@@ -19,7 +19,7 @@ def config_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "dynakv.toml"
 
 
-def loaded(file: Path, text: str, flags: Mapping[str, object] | None = None) -> Loaded:
+def loaded(file: Path, text: str, flags: Mapping[str, object] | None = None) -> LoadedConfig:
     file.write_text(text)
     return load(file, flags)
 
@@ -222,7 +222,10 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         ),
         (
             "[node]\nrequest_timeout_ms = 4\n",
-            "node.request_timeout_ms = 4 (FILE): unknown key; did you mean 'timing.request_timeout_ms'?",
+            (
+                "node.request_timeout_ms = 4 (FILE): unknown key; did you mean "
+                "'timing.request_timeout_ms'?"
+            ),
         ),
         ("[nodes]\nx = 1\n", "nodes = {\"x\": 1} (FILE): unknown key; did you mean 'node'?"),
         (
@@ -258,7 +261,10 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         ),
         (
             "[timing]\nrecover_after_ms = 1500\n",
-            "timing.recover_after_ms = 1500 (FILE): must exceed timing.request_timeout_ms = 2000 by 1000",
+            (
+                "timing.recover_after_ms = 1500 (FILE): must exceed timing.request_timeout_ms = "
+                "2000 by 1000"
+            ),
         ),
         ("insecure = 'perhaps'\n", 'insecure = "perhaps" (FILE): must be true or false'),
         ("limits = 3\n", "limits = 3 (FILE): must be a table of keys"),

@@ -30,7 +30,7 @@ def test_each_value_is_shown_with_its_origin(tmp_path: Path) -> None:
 
 
 def test_a_long_value_is_cut_in_a_complaint() -> None:
-    text = report.complaint("a.b", "x" * 1000, "FILE", "is wrong")
+    text = report.format_error("a.b", "x" * 1000, "FILE", "is wrong")
     assert text == f'a.b = "{"x" * 79}... (1002 characters) (FILE): is wrong'
 
 
