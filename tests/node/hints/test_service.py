@@ -12,6 +12,7 @@ from dynakv.node.messages.client import ExpireRequest, PutRequest
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
 from tests.support.cluster import Cluster, failure_of, put_response_of, values, warm_cluster
+from tests.support.hints import counter, drain_repair_queue
 
 HINT_BYTES_MAX = 1 << 20
 
@@ -29,19 +30,6 @@ def cluster_failing_writes_to(
     cluster = cluster_with_hinting(**config)
     cluster.failing[peer, ReplicaWriteRequest] = reason
     return cluster
-
-
-def counter(cluster: Cluster, name: str, node: str = "n1") -> int:
-    return int(getattr(cluster.nodes[node].context.metrics, name))
-
-
-def drain_repair_queue(cluster: Cluster, node: str = "n1") -> list[str]:
-    """Empty a node's repair queue, and return the peer of each entry."""
-    queue = cluster.nodes[node].context.tasks.repair_queue
-    found = []
-    while (entry := queue.take()) is not None:
-        found.append(str(entry[2]))
-    return found
 
 
 # --- which writes become hints ---------------------------------------------------------------

@@ -24,8 +24,8 @@ from dynakv.node.hints.store import (
     newest_stamp_ms,
 )
 from dynakv.node.messages.client import PutRequest
-from tests.node.hints.test_delivery import SECOND, cluster_with_hints, count_keys_on
 from tests.support.cluster import Cluster
+from tests.support.hints import SECOND, cluster_with_hints, count_keys_on
 
 
 def drop_keyspace(cluster: Cluster) -> None:
