@@ -17,8 +17,10 @@ Read `service.py` first, then `host.py` and `group.py`.
     reads.py              linearizable reads, stale reads and scans
     snapshot.py           Raft snapshots: their contents, and the leader's consistent view
     snapshot_transfer.py  Raft snapshots: sending, receiving and installing them
-    flow_control.py       log compaction, full disks and proposal batching
-    membership.py         adds and removes members, and rejoins those that lost their state
+    compaction.py         log compaction
+    batching.py           makes all groups submit their proposals and reads together
+    full_disks.py         decides which writes a group accepts when disks are almost full
+    membership/           adds and removes members, and rejoins those that lost their state
     leadership.py         balances and transfers leadership
     expiry.py             removes expired records and client sessions
 

@@ -21,7 +21,7 @@ from dynakv.node.messages.raft import (
     ForwardScanResponse,
     RaftResult,
 )
-from dynakv.node.multiraft.flow_control import propose_all
+from dynakv.node.multiraft.full_disks import propose_all
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.reads import RaftReads, ScanRange

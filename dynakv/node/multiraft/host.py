@@ -25,11 +25,9 @@ from dynakv.core.topology.layout import Layout, NodeId
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.raft import RaftBatchRequest, RaftBatchResponse, RaftResponse, TermAck
-from dynakv.node.multiraft.flow_control import (
-    LogCompaction,
-    ProposalBatcher,
-    strip_entries_if_disk_full,
-)
+from dynakv.node.multiraft.batching import ProposalBatcher
+from dynakv.node.multiraft.compaction import LogCompaction
+from dynakv.node.multiraft.full_disks import strip_entries_if_disk_full
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.leadership import GossipStates, LeaderBalancer, preferred_leaders
 from dynakv.node.multiraft.snapshot import snapshots_to_abort

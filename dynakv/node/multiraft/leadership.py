@@ -15,7 +15,7 @@ from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import NO_MEMBER, MemberId
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.multiraft.flow_control import node_disk_usage
+from dynakv.node.multiraft.full_disks import node_disk_usage
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.state.context import Context
 

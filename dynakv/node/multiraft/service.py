@@ -22,7 +22,9 @@ from dynakv.node.multiraft.forwarded import ForwardedRequests
 from dynakv.node.multiraft.group import GroupId
 from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.leadership import GossipStates
-from dynakv.node.multiraft.membership import MemberRejoin, MemberRemoval, MembershipReconciler
+from dynakv.node.multiraft.membership.reconciler import MembershipReconciler
+from dynakv.node.multiraft.membership.rejoin import MemberRejoin
+from dynakv.node.multiraft.membership.removal import MemberRemoval
 from dynakv.node.multiraft.reads import RaftReads
 from dynakv.node.multiraft.requests import RaftRequests
 from dynakv.node.multiraft.router import Router

@@ -36,7 +36,7 @@ from dynakv.core.store.operations import (
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
-from dynakv.node.multiraft.flow_control import is_disk_full_for
+from dynakv.node.multiraft.full_disks import is_disk_full_for
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.snapshot import OutgoingSnapshot

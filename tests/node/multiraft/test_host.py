@@ -6,10 +6,10 @@ from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.keyspace_changes import CreateKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode
 from dynakv.node.messages.client import ChangeResponse, PutRequest, PutResponse
-from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.effects import STORE, SendRequest
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.raft import RaftBatchRequest
-from tests.node.multiraft.test_membership import wait_until_voter, wipe
+from tests.node.multiraft.membership.test_rejoin import wait_until_voter, wipe
 from tests.node.topology.test_meta_group import cluster_of, create
 from tests.support.cluster import put_response_of
 from tests.support.raft_cluster import RaftNodes

@@ -14,7 +14,7 @@ from dynakv.node.messages.effects import STORE, SendRequest
 from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
 from dynakv.node.multiraft.snapshot import OutgoingSnapshot, create_snapshot
 from dynakv.node.multiraft.snapshot_transfer import SNAPSHOT_GONE, GenerationCleanup
-from tests.node.multiraft.test_membership import wait_until_voter, wipe
+from tests.node.multiraft.membership.test_rejoin import wait_until_voter, wipe
 from tests.support.raft_cluster import RaftNodes
 
 KEYSPACE, OTHER = 1_001, 1_002

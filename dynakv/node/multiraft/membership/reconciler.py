@@ -1,0 +1,179 @@
+"""The leader's removal of members whose node is no longer a replica of the group.
+
+A learner whose node is not a replica is removed immediately. A voter is removed only when every
+current replica is a voter, and a majority of the remaining voters have stored an empty entry that
+the leader proposed for this check. Without the check, the group could be left with members that are
+down or have lost their state, and could never commit again. A leader that has to be removed
+transfers leadership first, and its successor removes it.
+
+Keyspaces whose groups have never moved are skipped, with one exception. In every keyspace, the
+leader removes a learner that its node does not need. Another process may have requested that
+learner under the node's name, running on a copy of its directory, and exited since.
+
+Safety does not depend on this module, only on the Raft configuration. Two successive leaders with
+different layouts can at worst undo each other's changes.
+"""
+
+from dynakv import limits
+from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType, members_of
+from dynakv.core.raft.messages import MemberId
+from dynakv.core.topology.layout import NodeId, majority
+from dynakv.node.multiraft.group import GroupId, RaftGroup
+from dynakv.node.multiraft.host import RaftHost
+from dynakv.node.state.config import NodeConfig
+from dynakv.node.state.placement import Placement
+from dynakv.node.state.runtime import Runtime
+from dynakv.node.state.topology import Topology
+
+_Replicas = tuple[NodeId, ...]
+
+
+class MembershipReconciler:
+    """Removes members that the layout no longer lists from the groups that this node leads."""
+
+    def __init__(
+        self, runtime: Runtime, topology: Topology, config: NodeConfig, host: RaftHost
+    ) -> None:
+        """Start polling if there are Raft groups. Polls are more frequent in a ring change."""
+        self._runtime = runtime
+        self._topology = topology
+        self._config = config
+        self._host = host
+        self._polling = False
+        # The term and index of each group's probe entry, which the remaining voters must store
+        # before a voter is removed.
+        self._probe_entries: dict[GroupId, tuple[int, int]] = {}
+        topology.subscribe(self._on_layout_change)
+        self._on_layout_change()
+
+    def reconciled_groups(self) -> list[GroupId]:
+        """Return the groups that this node leads and whose members match the layout's replicas."""
+        return [
+            group.id
+            for group, placement in self._led_groups()
+            if group.raft.member.committed_in_term
+            and _members_match(group, placement.replicas[group.id[1]])
+        ]
+
+    def _led_groups(self) -> list[tuple[RaftGroup, Placement]]:
+        by_id = self._topology.by_id
+        groups = [group for group in self._host.groups.values() if group.is_leader]
+        return [(group, by_id[group.id[0]]) for group in groups if group.id[0] in by_id]
+
+    def _on_layout_change(self) -> None:
+        if not self._polling and has_raft_groups(self._topology):
+            self._polling = True
+            self._schedule_poll()
+
+    def _schedule_poll(self) -> None:
+        # Poll at least twice per check-quorum interval, because that check briefly marks all
+        # followers as inactive.
+        ticks = (
+            limits.raft.POLL_TICKS
+            if self._topology.layout.change is None
+            else limits.raft.RECONCILE_TICKS
+        )
+        self._runtime.call_at(
+            self._runtime.now.mono_ms + ticks * self._config.raft_tick_ms, self._poll
+        )
+
+    def _poll(self) -> None:
+        if not has_raft_groups(self._topology):
+            self._polling = False
+            return
+        self._schedule_poll()
+        for group, placement in self._led_groups():
+            unneeded = _abandoned_learner(group)
+            if unneeded is not None:
+                self._propose_removal(group, unneeded)
+            elif placement.keyspace.initial_members:
+                self._reconcile(group, placement.replicas[group.id[1]])
+
+    def _reconcile(self, group: RaftGroup, replicas: _Replicas) -> None:
+        if self._config.node_id not in replicas:
+            self._host.leadership.transfer_to_any(group, replicas)
+            return
+        outgoing = _next_member_to_remove(group, replicas)
+        if outgoing is None:
+            self._probe_entries.pop(group.id, None)
+        elif outgoing in group.state.membership.learners or self._remaining_voters_have_quorum(
+            group, outgoing
+        ):
+            self._propose_removal(group, outgoing)
+
+    def _propose_removal(self, group: RaftGroup, outgoing: MemberId) -> None:
+        self._host.schedule(group.id)
+        change = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, outgoing),))
+        if group.raft.propose_conf_change(change) is None:
+            node = group.nodes.get(outgoing, NodeId(""))
+            self._runtime.log_event("raft_member_removed", group=group.id[1], node=node)
+
+    def _remaining_voters_have_quorum(self, group: RaftGroup, outgoing: MemberId) -> bool:
+        """Return True if a majority of the remaining voters have stored the probe entry.
+
+        If there is no probe entry from the current term, propose one and return False.
+        """
+        member = group.raft.member
+        term, index = self._probe_entries.get(group.id, (0, 0))
+        if term != member.term:
+            self._host.schedule(group.id)
+            if group.raft.propose([b""]) is None:
+                self._probe_entries[group.id] = (member.term, member.log.last)
+            return False
+        staying = [voter for voter in group.state.membership.voters if voter != outgoing]
+        progress = member.tracker.progress
+        matching = sum(voter in progress and progress[voter].match >= index for voter in staying)
+        return matching >= majority(len(staying))
+
+
+def has_raft_groups(topology: Topology) -> bool:
+    """Return True if the layout has at least one keyspace that uses Raft."""
+    return any(placement.raft for placement in topology.by_id.values())
+
+
+def _members_match(group: RaftGroup, replicas: _Replicas) -> bool:
+    """Return True if the group's voters are exactly these replicas, and no other node is joining.
+
+    A voter's node may also have a learner, if the voter lost its state. That does not count as a
+    difference, because both members are removed when the node leaves the group.
+    """
+    membership = group.state.membership
+    nodes = sorted(group.nodes.get(member, NodeId("")) for member in membership.voters)
+    has_new_learner = any(group.nodes.get(member) not in nodes for member in membership.learners)
+    return not (membership.joint or has_new_learner) and nodes == sorted(replicas)
+
+
+def _abandoned_learner(group: RaftGroup) -> MemberId | None:
+    """Return an inactive learner whose node still responds as a voter, or None if there is none.
+
+    This never matches a real rejoin. If a node really lost its state, its voter was already
+    inactive before the learner was added. A new learner counts as active until the next quorum
+    check, and that check also clears the voter's activity flag.
+    """
+    membership = group.state.membership
+    if membership.joint or not membership.learners:
+        return None
+    active = [m for m, p in group.raft.member.tracker.progress.items() if p.recently_active]
+    active_voter_nodes = [
+        group.nodes.get(member) for member in membership.voters if member in active
+    ]
+    inactive = [member for member in membership.learners if member not in active]
+    return next(
+        (member for member in inactive if group.nodes.get(member) in active_voter_nodes), None
+    )
+
+
+def _next_member_to_remove(group: RaftGroup, replicas: _Replicas) -> MemberId | None:
+    """Return the member to remove next, or None if no member can be removed at the moment."""
+    membership = group.state.membership
+    surplus = [m for m in members_of(membership) if group.nodes.get(m) not in replicas]
+    if not surplus or membership.joint:
+        return None
+    learners = [member for member in surplus if member in membership.learners]
+    if learners:
+        return learners[0]
+    voter_nodes = {group.nodes.get(member) for member in membership.voters}
+    if any(node not in voter_nodes for node in replicas):
+        return None
+    progress = group.raft.member.tracker.progress
+    return min(surplus, key=lambda member: progress[member].match if member in progress else 0)

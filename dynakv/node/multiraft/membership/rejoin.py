@@ -1,0 +1,302 @@
+"""Adding a member to a Raft group: a new replica, or one that has lost its state.
+
+A member that may have lost its votes or acknowledged entries is stopped. It returns as follows, and
+a new replica joins in the same way:
+
+1. The node generates a new member ID and repeatedly asks the group's leader to admit it.
+2. The leader adds the new ID as a learner.
+3. The node deletes its rows of the group and receives the leader's state. It waits for step 2
+   before it deletes anything, because that step proves that a majority works without it.
+4. When the learner has caught up, one joint configuration change promotes it to voter and
+   removes the old member.
+
+The procedure can restart at any point, because the leader decides each step from the configuration
+alone. A node that restarts in the middle generates another ID, and the leader replaces the earlier
+learner with it. Without a majority of the group, nothing happens.
+
+Source: Ongaro, "Consensus: Bridging Theory and Practice" (2014), sections 4.2.1 and 4.3.
+"""
+
+from collections.abc import Callable
+from functools import partial
+
+from msgspec import Struct
+
+from dynakv import limits
+from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType, members_of
+from dynakv.core.raft.messages import MemberId
+from dynakv.core.statemachine.schema import (
+    ReplacementMember,
+    state_keyspace,
+    system_keyspaces,
+    uninitialized_state,
+)
+from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
+from dynakv.core.topology.layout import NodeId
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import PeerResponse
+from dynakv.node.messages.raft import RaftJoinRequest, RaftJoinResponse, RaftJoinResult
+from dynakv.node.multiraft.group import GroupId, RaftGroup, encode_replacement
+from dynakv.node.multiraft.host import RaftHost
+from dynakv.node.multiraft.snapshot_transfer import GenerationCleanup
+from dynakv.node.state.context import Context
+
+
+class _JoinAttempt(Struct):
+    """The progress of this node's attempt to join or rejoin one group."""
+
+    member: MemberId
+    generation: int = 0  # The generation of the previous member's rows on disk.
+    # The leader has added the new member. Until then, the old rows are kept.
+    admitted: bool = False
+    # It is recorded on disk that the previous member will never vote again.
+    old_id_retired: bool = False
+
+
+class MemberRejoin:
+    """Joins groups under a new member ID, and admits such members to the groups that it leads."""
+
+    def __init__(self, ctx: Context, host: RaftHost) -> None:
+        """Register with `host` to be notified of stopped members and of loaded learners."""
+        self._ctx = ctx
+        self._host = host
+        self.cleanup = GenerationCleanup(ctx)
+        self._attempts: dict[GroupId, _JoinAttempt] = {}
+        self._retry_scheduled = False
+        host.on_stopped = self._on_member_stopped
+        host.on_learner = self._resume_learner
+
+    # --- the joining node's side -------------------------------------------------------------
+
+    def cancel(self, group_id: GroupId) -> None:
+        """Stop trying to join a group that the layout no longer assigns to this node."""
+        self._attempts.pop(group_id, None)
+
+    def pending_member_id(self, group_id: GroupId) -> int:
+        """Return the new member ID that is waiting for admission after a loss of state, or 0."""
+        attempt = self._attempts.get(group_id)
+        is_waiting = attempt is not None and attempt.old_id_retired and not attempt.admitted
+        return attempt.member if attempt is not None and is_waiting else 0
+
+    def _on_member_stopped(self, group_id: GroupId, lost_state: bool, generation: int) -> None:
+        attempt = _JoinAttempt(MemberId(1 + self._ctx.runtime.random.getrandbits(63)), generation)
+        self._attempts[group_id] = attempt
+
+        def on_written(_: object) -> None:
+            attempt.old_id_retired = True
+
+        # The old member must never vote again, even if the new one is never admitted.
+        if lost_state:
+            self._write_uninitialized_state(group_id, attempt, on_written)
+        self._schedule_join_requests()
+
+    def _write_uninitialized_state(
+        self, group_id: GroupId, attempt: _JoinAttempt, callback: Callable[[object], None]
+    ) -> None:
+        incarnation = self._ctx.store.persisted.incarnation
+        state = uninitialized_state(incarnation, attempt.member, attempt.generation)
+        self._ctx.runtime.send_request(
+            STORE, RaftWrite([GroupWrite(*group_id, state)]), 0, callback
+        )
+
+    def _resume_learner(self, group: RaftGroup) -> None:
+        """Resume the join of a member that became a learner in an earlier run of this node."""
+        self._attempts[group.id] = _JoinAttempt(group.raft.member.id, admitted=True)
+        self._schedule_join_requests()
+
+    def _schedule_join_requests(self) -> None:
+        if not self._retry_scheduled:
+            self._retry_scheduled = True
+            ctx = self._ctx
+            ctx.runtime.call_at(
+                ctx.runtime.now.mono_ms + limits.raft.REJOIN_RETRY_TICKS * ctx.config.raft_tick_ms,
+                self._send_join_requests,
+            )
+
+    def _send_join_requests(self) -> None:
+        """Send join requests for a bounded number of groups, and drop the joins that are complete.
+
+        A group that the layout no longer assigns to this node is skipped until its rows are deleted
+        or it is assigned here again.
+        """
+        ctx, self._retry_scheduled = self._ctx, False
+        pending: list[GroupId] = []
+        for group_id, attempt in list(self._attempts.items()):
+            group = self._host.groups.get(group_id)
+            is_complete = group is not None and attempt.admitted and _is_voter(group)
+            placement = self._host.placement(group_id[0])
+            if is_complete or placement is None:
+                del self._attempts[group_id]
+                self._host.stopped.pop(group_id, None)
+            elif placement.is_replica[group_id[1]]:
+                pending.append(group_id)
+        # An admitted member is included every time until it is a voter. The other groups rotate,
+        # because some of them may be waiting for nodes that never return.
+        admitted = [group_id for group_id in pending if self._attempts[group_id].admitted]
+        others = [group_id for group_id in pending if not self._attempts[group_id].admitted]
+        others = others[: max(1, limits.raft.REJOINS_MAX - len(admitted))]
+        for group_id in others:
+            self._attempts[group_id] = self._attempts.pop(group_id)
+        by_peer: dict[NodeId, list[GroupId]] = {}
+        for group_id in admitted + others:
+            for node in ctx.topology.by_id[group_id[0]].replicas[group_id[1]]:
+                if node != ctx.node_id and ctx.peers.is_up(node):
+                    by_peer.setdefault(node, []).append(group_id)
+        for node, group_ids in by_peer.items():
+            members = [self._attempts[group_id].member for group_id in group_ids]
+            request = RaftJoinRequest(
+                [keyspace for keyspace, _ in group_ids],
+                [group for _, group in group_ids],
+                members,
+                ctx.store.persisted.incarnation,
+            )
+            until_ms = ctx.runtime.now.mono_ms + ctx.config.raft_request_timeout_ms
+            ctx.runtime.send_request(
+                node, request, until_ms, partial(self._on_join_response, group_ids, members)
+            )
+        if self._attempts:
+            self._schedule_join_requests()
+
+    def _on_join_response(
+        self, group_ids: list[GroupId], members: list[MemberId], response: object
+    ) -> None:
+        if not isinstance(response, RaftJoinResponse):
+            return
+        for group_id, member, outcome in zip(group_ids, members, response.results, strict=True):
+            attempt = self._attempts.get(group_id)
+            if attempt is None or attempt.member != member or not outcome.admitted:
+                continue
+            group = self._host.groups.get(group_id)
+            if not attempt.admitted:
+                attempt.admitted = True
+                self._reset_group(group_id, attempt, outcome.replacements)
+            elif group is not None and group.state.uninitialized:
+                group.update_members(outcome.replacements)
+
+    def _reset_group(
+        self, group_id: GroupId, attempt: _JoinAttempt, replacements: tuple[ReplacementMember, ...]
+    ) -> None:
+        """Persist the new member ID, delete the group's old rows, and start the new member.
+
+        Persisting the new ID retires the old one.
+        """
+        keyspace, group = group_id
+
+        def on_written(_: object) -> None:
+            keyspaces = [
+                system_keyspace
+                for system_keyspace in system_keyspaces(keyspace)
+                if system_keyspace != states
+            ]
+            self.cleanup.clear([keyspace, *keyspaces], group, start_member)
+
+        def start_member() -> None:
+            if self._attempts.get(group_id) is attempt:
+                new_group = self._host.start_uninitialized(group_id, attempt.member)
+                if new_group is not None:
+                    new_group.bypass_cache = True
+                    new_group.update_members(replacements)
+
+        states = state_keyspace(keyspace)
+        self._write_uninitialized_state(group_id, attempt, on_written)
+
+    # --- the leader's side -------------------------------------------------------------------
+
+    def handle_join_request(
+        self, sender: str, message: RaftJoinRequest, respond: Callable[[PeerResponse], None]
+    ) -> None:
+        """Serve a join request: advance each member's admission in the groups that this node leads.
+
+        If the request has applied indexes, it comes from `MemberRemoval`, and the response says
+        whether each member has been removed. Any member of the group can answer that.
+        """
+        outcomes = []
+        applied = message.applied or [0] * len(message.groups)
+        columns = zip(message.keyspaces, message.groups, message.members, applied, strict=True)
+        for keyspace, number, member, applied_index in columns:
+            # None if the keyspace was dropped in this iteration.
+            placement = self._ctx.topology.by_id.get(keyspace)
+            group = self._host.groups.get((keyspace, number)) if placement else None
+            if applied_index:
+                removed = group is not None and _was_removed(group, member, applied_index)
+                newer = group is not None and group.state.applied > applied_index
+                replacements = group.state.replacements if group is not None and newer else ()
+                outcomes.append(
+                    RaftJoinResult(admitted=False, replacements=replacements, removed=removed)
+                )
+                continue
+            if group is not None and group.leader in (None, sender) and not group.is_leader:
+                self._reset_leader(group)
+            elif group is not None and placement is not None and placement.keyspace.initial_members:
+                # A quiesced group would not notice that its leader is gone.
+                self._host.activate(group.id)
+            if placement is None or group is None or not group.is_leader:
+                outcomes.append(RaftJoinResult(admitted=False, replacements=()))
+                continue
+            candidate = ReplacementMember(member, sender, message.incarnation)
+            if (
+                sender in placement.replicas[number]
+                and not self._ctx.peers[sender].suspected_rollback
+            ):
+                self._admit(group, candidate)
+            admitted = member in members_of(group.state.membership)
+            outcomes.append(RaftJoinResult(admitted, group.state.replacements))
+        respond(RaftJoinResponse(outcomes))
+
+    def _reset_leader(self, group: RaftGroup) -> None:
+        """Activate a group that may be quiesced with the joining node recorded as its leader."""
+        self._host.activate(group.id)
+        group.raft.forget_leader()
+
+    def _admit(self, group: RaftGroup, candidate: ReplacementMember) -> None:
+        """Propose the next configuration change for a joining member.
+
+        Raft rejects the proposal while another change is pending. The node's next request retries
+        it.
+        """
+        change = _next_change(group, candidate)
+        if change is not None:
+            self._host.schedule(group.id)
+            if group.raft.propose_conf_change(change) is None:
+                self._ctx.runtime.log_event(
+                    "raft_member_replaced", group=group.id[1], node=candidate.node
+                )
+
+
+def _next_change(group: RaftGroup, candidate: ReplacementMember) -> ConfChange | None:
+    """Return the next configuration change for a joining member, or None if none is due.
+
+    A node never has more than one voter. The change that promotes the new member also removes the
+    node's other members.
+    """
+    membership = group.state.membership
+    if membership.joint:
+        return None
+    new_id, node = candidate.member, candidate.node
+    former = [m for m in members_of(membership) if group.nodes.get(m) == node and m != new_id]
+    if new_id not in members_of(membership):
+        learners = [
+            ConfChangeSingle(ConfChangeType.REMOVE, m) for m in former if m in membership.learners
+        ]
+        added = ConfChangeSingle(ConfChangeType.ADD_LEARNER, new_id)
+        return ConfChange((*learners, added), context=encode_replacement(candidate))
+    if new_id in membership.voters:
+        return None
+    member = group.raft.member
+    progress = member.tracker.progress.get(new_id)
+    match_index = 0 if progress is None else progress.match
+    if not match_index or match_index + limits.raft.CAUGHT_UP_LAG_MAX < member.log.last:
+        return None
+    removed = [ConfChangeSingle(ConfChangeType.REMOVE, m) for m in former]
+    return ConfChange((ConfChangeSingle(ConfChangeType.ADD_VOTER, new_id), *removed))
+
+
+def _was_removed(group: RaftGroup, member: MemberId, applied: int) -> bool:
+    """Return True if a member that has applied the log up to `applied` has since been removed."""
+    state = group.state
+    return state.applied >= applied and member not in members_of(state.membership)
+
+
+def _is_voter(group: RaftGroup) -> bool:
+    membership = group.state.membership
+    return group.raft.member.id in membership.voters and not membership.joint
