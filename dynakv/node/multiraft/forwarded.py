@@ -11,7 +11,7 @@ from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import OperationResult, RaftCommand
 from dynakv.core.statemachine.overflow import OverflowResults
 from dynakv.core.statemachine.sessions import returned_value_bytes
-from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
+from dynakv.node.messages.peer import FailureReason, PeerFailure, Respond
 from dynakv.node.messages.raft import (
     ForwardProposeRequest,
     ForwardProposeResponse,
@@ -28,7 +28,6 @@ from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.replica.responses import count_fitting
 from dynakv.node.state.context import Context
 
-Respond = Callable[[PeerResponse], None]
 Results = tuple[OperationResult, ...]
 CommandId = tuple[GroupId, int, int]  # (group, client ID, sequence number)
 

@@ -127,15 +127,11 @@ class LeaderBalancer:
         ctx = self._ctx
         placement = ctx.topology.by_id.get(group.id[0])
         replicas = () if placement is None else placement.replicas[group.id[1]]
-        disks = {
-            node: node_disk_usage(ctx, group, node)
-            for node in map(group.nodes.get, preferred_leaders(group))
-            if node in replicas
-        }
+        nodes = [group.nodes.get(member, NodeId("")) for member in preferred_leaders(group)]
+        disks = {node: node_disk_usage(ctx, group, node) for node in nodes if node in replicas}
         own_usage = node_disk_usage(ctx, group, ctx.node_id)
-        if self.transfer_to_any(
-            group, tuple(node for node, usage in disks.items() if usage < own_usage)
-        ):
+        emptier = tuple(node for node, usage in disks.items() if usage < own_usage)
+        if self.transfer_to_any(group, emptier):
             return True
         preferred = next((node for node, usage in disks.items() if usage is own_usage), ctx.node_id)
         # A transfer would abort the outgoing snapshots.

@@ -34,7 +34,7 @@ from dynakv.core.store.operations import (
     scan_for_purge,
 )
 from dynakv.node.messages.effects import STORE
-from dynakv.node.messages.peer import PeerResponse
+from dynakv.node.messages.peer import Respond
 from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
 from dynakv.node.multiraft.full_disks import is_disk_full_for
 from dynakv.node.multiraft.group import GroupId, RaftGroup
@@ -306,7 +306,6 @@ def _ignore_result(_: object) -> None:
 
 
 SNAPSHOT_GONE = SnapshotChunkResponse(True, [], [], last=False)
-Respond = Callable[[PeerResponse], None]
 
 
 class SnapshotSender:

@@ -5,7 +5,7 @@ A group does not participate until it is loaded, and messages for it are dropped
 A group without a state row is bootstrapped. It starts after an implicit first log entry that all
 members share, with the membership that the layout lists. This is allowed only while no group of the
 keyspace has ever moved (`core/topology/transition.py`). After that, a node without a state row must
-join the existing members (`node/multiraft/membership.py`).
+join the existing members (`node/multiraft/membership/rejoin.py`).
 
 A member is not started if its state or log is corrupt, or belongs to another incarnation of the
 data directory, because it may have lost votes or entries that it acknowledged. For the same reason,

@@ -8,7 +8,7 @@ and its members would act as if they had never voted. Each node therefore *binds
 keyspace, to the first incarnation of the peer's data directory that it sees. It persists the
 binding before it processes any Raft message from that peer, and drops the messages of every other
 incarnation. A node that returns without its directory is thus excluded from its groups until its
-members are replaced (`node/multiraft/membership.py`).
+members are replaced (`node/multiraft/membership/rejoin.py`).
 
 This does not detect a directory that is lost before any peer has seen its incarnation. That window
 lasts only seconds, because peer heartbeats also create bindings.

@@ -71,7 +71,7 @@ class Handoff:
         for keyspace, group, marker in metadata.group_entries(
             ctx.store.persisted.metadata, metadata.FORMER_GROUP
         ):
-            # Raft groups are cleaned up by `node/multiraft/membership.py`.
+            # Raft groups are cleaned up by `node/multiraft/membership/removal.py`.
             if self._is_former_group(keyspace, group) and not ctx.topology.by_id[keyspace].raft:
                 ctx.store.former_groups.add((keyspace, group), marker)
         ctx.topology.subscribe(self._on_layout_change)

@@ -244,11 +244,11 @@ class MetaRebootstrap:
 
     This happens when a whole cluster is restored from snapshots, and when a single-node cluster is.
     A member that lost its state never votes under its old ID again, and it cannot rejoin without a
-    majority (`node/multiraft/membership.py`). The old group can therefore never commit again, and
-    has committed nothing since the loss, so the layouts on the members are the newest that exist.
-    The replica with the smallest node ID then creates a layout with a new meta group. Its epoch
-    jumps far ahead, so that it cannot equal an epoch that the old group committed and all nodes
-    have lost.
+    majority (`node/multiraft/membership/rejoin.py`). The old group can therefore never commit
+    again, and has committed nothing since the loss, so the layouts on the members are the newest
+    that exist. The replica with the smallest node ID then creates a layout with a new meta group.
+    Its epoch jumps far ahead, so that it cannot equal an epoch that the old group committed and all
+    nodes have lost.
 
     The members must have been without their state at the same time, because one could have rejoined
     before the next one failed. They are therefore polled twice, and a member counts only if it
