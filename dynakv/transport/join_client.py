@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.codec.topology import encode_member_changes
+from dynakv.codec.layout import encode_member_changes
 from dynakv.core.topology.layout import Layout, Member, MemberChange, decode
 from dynakv.errors import PeerError, RefusedError
 from dynakv.node.messages.peer import PROTOCOL_VERSION
