@@ -12,7 +12,7 @@ import pytest
 
 from dynakv import AsyncClient
 from dynakv.cli.demo import cluster as demo_cluster
-from dynakv.cli.demo.cluster import DemoNode, Plan
+from dynakv.cli.demo.cluster import DemoNode, DemoPlan
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +25,7 @@ class Cluster:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.plan: Plan = demo_cluster.plan(3, 0, None)
+        self.plan: DemoPlan = demo_cluster.make_plan(3, 0, None)
         self.running: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, node: DemoNode) -> None:

@@ -107,7 +107,7 @@ def run(args: list[str], variables: Mapping[str, str]) -> subprocess.CompletedPr
 
 @pytest.mark.slow
 def test_entry_point_starts_a_healthy_cluster_with_the_services_settings(tmp_path: Path) -> None:
-    plan = cluster.plan(3, 0, None)
+    plan = cluster.make_plan(3, 0, None)
     entry = json.loads(next(rest for word, rest in instructions() if word == "ENTRYPOINT"))
     command = json.loads(next(rest for word, rest in instructions() if word == "CMD"))
     assert entry == ["dynakv"]

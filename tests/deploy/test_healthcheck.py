@@ -70,7 +70,7 @@ def test_wildcard_address_is_checked_on_loopback(
 def test_address_comes_from_config_file_unless_the_variable_is_set(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    node = cluster.plan(1, 0, None).nodes[0]
+    node = cluster.make_plan(1, 0, None).nodes[0]
     file = tmp_path / "dynakv.toml"
     file.write_text(
         f'node.data_dir = "{tmp_path / "n1"}"\n'

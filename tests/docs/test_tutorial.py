@@ -120,7 +120,7 @@ def free_base() -> int:
     for _ in range(100):
         base = random.choice(BASES)
         try:
-            cluster.refuse_taken_ports(cluster.plan(3, base, None))
+            cluster.check_ports(cluster.make_plan(3, base, None))
         except RefusedError:
             continue
         return base

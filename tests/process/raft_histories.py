@@ -33,7 +33,7 @@ import grpc.aio
 from msgspec import Struct
 
 from dynakv import AsyncClient
-from dynakv.cli.demo.network import Links
+from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.errors import DynaKVError, RefusedError
 from dynakv.sim.linearizability import checker
 from dynakv.sim.linearizability.checker import Outcome, Verdict
@@ -164,7 +164,7 @@ class _History:
 class Histories:
     """A cluster with a Raft keyspace behind proxies, and what is recorded of it."""
 
-    def __init__(self, cluster: Cluster, links: Links, stubs: Clients, plan: "Plan") -> None:
+    def __init__(self, cluster: Cluster, links: ProxyNetwork, stubs: Clients, plan: "Plan") -> None:
         """Use a running cluster whose nodes find each other by `links`."""
         self._cluster = cluster
         self._links = links

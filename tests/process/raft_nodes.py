@@ -4,15 +4,15 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from dynakv.cli.demo.network import Links
+from dynakv.cli.demo.network import ProxyNetwork
 from tests.process.harness import Cluster
 
 KEYSPACE: Final = "log"
 
 
-def links_of(cluster: Cluster) -> Links:
+def links_of(cluster: Cluster) -> ProxyNetwork:
     """Return proxies between the nodes; use them with `async with`."""
-    return Links({node.node_id: node.peer for node in cluster.nodes})
+    return ProxyNetwork({node.node_id: node.peer for node in cluster.nodes})
 
 
 def configured(
@@ -21,7 +21,7 @@ def configured(
     *,
     groups: int = 4,
     replicas: int = 3,
-    links: Links | None = None,
+    links: ProxyNetwork | None = None,
     program: Sequence[str] | None = None,
 ) -> None:
     """Give every node the Raft keyspace.

@@ -67,7 +67,7 @@ def node(
     file_bytes_max: int | None = None,
 ) -> Iterator[RunningNode]:
     """Yield a node on its own or on free ports; it is gone when the block ends."""
-    ports = ports or cluster.plan(1, 0, None).nodes[0]
+    ports = ports or cluster.make_plan(1, 0, None).nodes[0]
     running = RunningNode(directory, words, ports, file_bytes_max)
     try:
         yield running
@@ -86,7 +86,7 @@ def cli(endpoint: str, *words: str, value: bytes = b"") -> subprocess.CompletedP
 
 def test_a_node_on_its_own_is_another_cluster_each_time_it_begins(tmp_path: Path) -> None:
     """Its directory may have been lost, and those who had joined it must not take it for itself."""
-    ports = cluster.plan(1, 0, None).nodes[0]
+    ports = cluster.make_plan(1, 0, None).nodes[0]
     found = []
     for directory in ("a", "b", "a"):
         with node(tmp_path / directory, ports=ports) as running:
@@ -99,7 +99,7 @@ def test_a_node_on_its_own_is_another_cluster_each_time_it_begins(tmp_path: Path
 @contextmanager
 def two_nodes(tmp_path: Path) -> Iterator[list[RunningNode]]:
     """Yield the nodes of a cluster in which a write needs both."""
-    plan = cluster.plan(2, 0, None)
+    plan = cluster.make_plan(2, 0, None)
     with ExitStack() as stack:
         nodes = []
         for n in plan.nodes:
@@ -172,7 +172,7 @@ def test_the_second_signal_ends_a_node_at_once(tmp_path: Path) -> None:
 
 
 def test_a_killed_node_has_what_it_acknowledged(tmp_path: Path) -> None:
-    ports = cluster.plan(1, 0, None).nodes[0]
+    ports = cluster.make_plan(1, 0, None).nodes[0]
     with node(tmp_path / "n1", ports=ports) as first:
         first.until_ready()
         assert cli(ports.client, "put", "k", "v").returncode == 0
@@ -204,7 +204,7 @@ def test_a_disk_that_fails_halts_the_node_with_exit_code_70(tmp_path: Path) -> N
 @pytest.mark.parametrize("joins", [False, True])
 def test_a_port_in_use_is_exit_code_1_and_one_line(tmp_path: Path, flag: str, joins: bool) -> None:
     """And said before there is a directory, or a cluster counts on the node."""
-    ports = cluster.plan(1, 0, None).nodes[0]
+    ports = cluster.make_plan(1, 0, None).nodes[0]
     with node(tmp_path / "n1", ports=ports) as first:
         first.until_ready()
         words = ("--node-id", "n2", "--join", ports.peer, "--auto") if joins else ()
@@ -236,7 +236,7 @@ def test_who_joins_looks_at_its_directory_before_it_asks_anybody(tmp_path: Path)
     directory = tmp_path / "n4"
     directory.mkdir()
     (directory / "notes.txt").write_text("mine")
-    nobody = cluster.plan(1, 0, None).nodes[0].peer
+    nobody = cluster.make_plan(1, 0, None).nodes[0].peer
     with node(directory, "--node-id", "n4", "--join", nobody, "--auto") as running:
         assert running.ended() == 1
         assert "node n4 cannot start: " in running.log.read_text()

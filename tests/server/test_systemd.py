@@ -69,7 +69,7 @@ def test_a_manager_that_is_gone_is_logged_and_no_failure(
 def test_a_node_says_ready_when_it_serves_and_stopping_when_it_drains(
     manager: socket.socket, tmp_path: Path
 ) -> None:
-    node = cluster.plan(1, 0, None).nodes[0]
+    node = cluster.make_plan(1, 0, None).nodes[0]
     command = [sys.executable, "-m", "dynakv", "start", "--data-dir", str(tmp_path / "n1")]
     command += ["--listen-client", node.client, "--listen-peer", node.peer]
     running = subprocess.Popen(

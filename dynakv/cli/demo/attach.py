@@ -1,4 +1,10 @@
-"""x"""
+"""`dynakv demo attach`, which opens a running demo's prompt from another terminal.
+
+Every demo listens on the Unix socket `$TMPDIR/dynakv-demo-UID/BASE.sock`, where BASE is the demo's
+base port. Only the user can access the directory, and it is not used if another user owns it. A
+socket without a listener is left over from a killed demo and is deleted when it is found. Requests
+and replies are JSON objects, one per line.
+"""
 
 import asyncio
 import os
@@ -15,60 +21,64 @@ from msgspec import Struct
 
 from dynakv.cli.common import terminal
 from dynakv.cli.demo import cluster
-from dynakv.cli.demo.cluster import Plan
+from dynakv.cli.demo.cluster import DemoPlan
 from dynakv.cli.demo.commands import LINE_BYTES_MAX
-from dynakv.cli.demo.control import Control, Reply
-from dynakv.cli.demo.repl import asks_for_prompt, lines, serve
+from dynakv.cli.demo.control import DemoController, Reply
+from dynakv.cli.demo.repl import input_lines, run_prompt, stdin_is_terminal
 from dynakv.errors import RefusedError, UsageError
 
-MESSAGE_BYTES_MAX: Final = 8 * LINE_BYTES_MAX  # a line as JSON: six characters for a control one
+# JSON needs six characters for each control character.
+MESSAGE_BYTES_MAX: Final = 8 * LINE_BYTES_MAX
 SUFFIX: Final = ".sock"
-LOOK_S: Final = 1.0  # for a demo to take a connection
-ANSWER_S: Final = 120.0  # of one command; restarting many nodes takes its time
+CONNECT_TIMEOUT_S: Final = 1.0
+COMMAND_TIMEOUT_S: Final = 120.0  # Timeout of one command. Restarting many nodes is slow.
 
 
 class Request(Struct, frozen=True):
-    """A line that was typed, as Latin-1 of its bytes: keys need not be UTF-8."""
+    """One command line. Its bytes are decoded as Latin-1, because keys need not be valid UTF-8."""
 
     line: str
 
 
 class Hello(Struct, frozen=True):
-    """What a demo says of itself to whom connects."""
+    """The first message that a demo sends to a new connection."""
 
     pid: int
     nodes: list[str]
     endpoints: str
 
 
-class EndedError(RefusedError):
-    """The demo on the other side is gone."""
+class DemoEndedError(RefusedError):
+    """The demo is no longer running or does not respond."""
 
 
-# --- the demo's side -------------------------------------------------------------------------
+# --- Server (the demo) -----------------------------------------------------------------------
 
 
-def directory() -> Path:
-    """Return where the sockets of this user's demos are."""
+def socket_directory() -> Path:
+    """Return the directory that contains the sockets of this user's demos."""
     return Path(tempfile.gettempdir()) / f"dynakv-demo-{os.getuid()}"
 
 
 @asynccontextmanager
-async def listening(control: Control, plan: Plan) -> AsyncIterator[None]:
-    """Let prompts attach while the block runs; where that is impossible say why and go on."""
+async def listening(control: DemoController, plan: DemoPlan) -> AsyncIterator[None]:
+    """Accept attached prompts during the block. If listening fails, print a warning and continue."""
 
     prompts: set[asyncio.Task[None]] = set()
 
-    def attached(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.get_running_loop().create_task(_answer_all(control, plan, reader, writer))
+    def on_connect(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        task = asyncio.get_running_loop().create_task(
+            _serve_connection(control, plan, reader, writer)
+        )
         prompts.add(task)
         task.add_done_callback(prompts.discard)
 
-    path = directory() / f"{plan.name}{SUFFIX}"
+    path = socket_directory() / f"{plan.name}{SUFFIX}"
     try:
         _make_directory()
-        path.unlink(missing_ok=True)  # the ports are ours, so it is of a demo that was killed
-        server = await asyncio.start_unix_server(attached, path, limit=MESSAGE_BYTES_MAX)
+        # This demo owns the ports, so an existing socket must be from a killed demo.
+        path.unlink(missing_ok=True)
+        server = await asyncio.start_unix_server(on_connect, path, limit=MESSAGE_BYTES_MAX)
     except (OSError, RefusedError) as error:
         terminal.print_stderr(f"'dynakv demo attach' will not find this demo: {path}: {error}")
         yield
@@ -83,109 +93,129 @@ async def listening(control: Control, plan: Plan) -> AsyncIterator[None]:
         await asyncio.gather(*prompts, return_exceptions=True)
 
 
-async def _answer_all(
-    control: Control, plan: Plan, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+async def _serve_connection(
+    control: DemoController,
+    plan: DemoPlan,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
 ) -> None:
     nodes = [node.node_id for node in plan.nodes]
     try:
-        writer.write(_line(Hello(os.getpid(), nodes, plan.endpoints())))
+        writer.write(_encode_line(Hello(os.getpid(), nodes, plan.endpoints())))
         while raw := await reader.readline():
             request = msgspec.json.decode(raw, type=Request)
             reply = await control.run(os.fsdecode(request.line.encode("latin-1")))
-            writer.write(_line(reply))
+            writer.write(_encode_line(reply))
             await writer.drain()
     except (OSError, ValueError):
-        pass  # whoever breaks off or talks nonsense loses the connection, nothing else
+        pass  # A disconnect or a malformed request only closes this connection.
     finally:
         writer.close()
 
 
 def _make_directory() -> None:
-    """Make the directory, or refuse the one that is there: /tmp is everybody's."""
-    where = directory()
-    where.mkdir(mode=0o700, exist_ok=True)
-    found = where.lstat()
-    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o077:
-        raise RefusedError("its directory is not yours alone; remove it, or set TMPDIR")
+    """Create the socket directory and verify that it is private, because /tmp is shared."""
+    parent = socket_directory()
+    parent.mkdir(mode=0o700, exist_ok=True)
+    info = parent.lstat()
+    if not stat.S_ISDIR(info.st_mode) or info.st_uid != os.getuid() or info.st_mode & 0o077:
+        raise RefusedError("other users can access its directory; remove it, or set TMPDIR")
 
 
-# --- the prompt's side -----------------------------------------------------------------------
+# --- Client (an attached prompt) -------------------------------------------------------------
 
 
-class Session:
-    """A connection to a running demo. Blocking."""
+class DemoSession:
+    """A blocking connection to a running demo."""
 
     def __init__(self, path: Path) -> None:
-        """Connect. Raises EndedError where nobody listens, OSError where that cannot be tried."""
+        """Connect to the socket at `path`.
+
+        Raises:
+            DemoEndedError: No demo is listening there.
+            OSError: The connection failed for another reason.
+        """
         self._socket = socket.socket(socket.AF_UNIX)
         try:
-            self._socket.settimeout(LOOK_S)
+            self._socket.settimeout(CONNECT_TIMEOUT_S)
             self._socket.connect(os.fspath(path))
             self._file = self._socket.makefile("rwb")
-            self.hello = msgspec.json.decode(self._next(), type=Hello)
-            self._socket.settimeout(ANSWER_S)
+            self.hello = msgspec.json.decode(self._read_line(), type=Hello)
+            self._socket.settimeout(COMMAND_TIMEOUT_S)
         except (ConnectionError, FileNotFoundError):
             self._socket.close()
-            raise EndedError(f"no demo listens on {path}") from None
+            raise DemoEndedError(f"no demo listens on {path}") from None
         except BaseException:
             self._socket.close()
             raise
 
     def run(self, line: str) -> Reply:
-        """Return the demo's answer to a line. Raises EndedError."""
+        """Execute one line in the demo and return its reply. Raises DemoEndedError."""
         if len(os.fsencode(line)) > LINE_BYTES_MAX:
             return Reply(f"the line is too long: at most {LINE_BYTES_MAX} bytes", ok=False)
         try:
-            self._file.write(_line(Request(os.fsencode(line).decode("latin-1"))))
+            self._file.write(_encode_line(Request(os.fsencode(line).decode("latin-1"))))
             self._file.flush()
-            return msgspec.json.decode(self._next(), type=Reply)
+            return msgspec.json.decode(self._read_line(), type=Reply)
         except OSError as error:
             if isinstance(error, TimeoutError):
-                raise EndedError(f"the demo did not answer within {ANSWER_S:.0f} s") from None
-            raise EndedError("the demo has ended") from None
+                raise DemoEndedError(
+                    f"the demo did not answer within {COMMAND_TIMEOUT_S:.0f} s"
+                ) from None
+            raise DemoEndedError("the demo has ended") from None
 
     def close(self) -> None:
-        """Leave."""
+        """Close the connection. The demo keeps running."""
         self._socket.close()
 
-    def _next(self) -> bytes:
+    def _read_line(self) -> bytes:
         raw = self._file.readline()
         if not raw:
-            raise EndedError("the demo has ended")
+            raise DemoEndedError("the demo has ended")
         return raw
 
 
 def attach(base_port: int | None, persist: Path | None) -> int:
-    """Serve a prompt to a running demo until it is left; return the exit code.
+    """Run a prompt for a running demo, selected by its base port or its directory.
 
-    It is 1 where commands were piped in and one of them failed: a person has seen it.
+    Returns:
+        The exit code, which is 1 if commands were piped in and one of them failed. On a terminal it
+        is always 0, because the user has seen the errors.
 
-    Raises UsageError where it is not clear which demo is meant, RefusedError where there is none.
+    Raises:
+        UsageError: The arguments do not identify one demo.
+        RefusedError: The demo is not running.
     """
-    running = _running()
+    running = _connect_to_all()
     try:
-        name = _meant(running, base_port, persist)
+        name = _select_demo(running, base_port, persist)
         session = running.pop(name)
     finally:
         for other in running.values():
             other.close()
     hello = session.hello
-    terminal.print_stderr(f"attached to demo {name} (pid {hello.pid}, {', '.join(hello.nodes)})")
-    terminal.print_stderr("'help' lists the commands; 'quit' leaves and stops nothing")
+    terminal.print_stderr(f"Attached to demo {name} (pid {hello.pid}, {', '.join(hello.nodes)})")
+    terminal.print_stderr(
+        "Type 'help' for a list of commands. 'quit' detaches and leaves the demo running."
+    )
     try:
-        is_well = serve(session.run, lines(hello.nodes))
+        all_ok = run_prompt(session.run, input_lines(hello.nodes))
     finally:
         session.close()
-    return 0 if is_well or asks_for_prompt() else 1
+    return 0 if all_ok or stdin_is_terminal() else 1
 
 
-def _meant(running: Mapping[str, "Session"], base_port: int | None, persist: Path | None) -> str:
-    """Return the name of the one demo that fits. Raises UsageError and RefusedError."""
+def _select_demo(
+    running: Mapping[str, "DemoSession"], base_port: int | None, persist: Path | None
+) -> str:
+    """Return the name of the demo that the arguments select. Raises UsageError or RefusedError."""
     wanted = None if base_port is None else str(base_port)
     if persist is not None:
-        plan = cluster.remembered(persist) if (persist / cluster.PLAN).exists() else None
+        plan = cluster.load_plan(persist) if (persist / cluster.PLAN_FILE).exists() else None
         if plan is None:
-            raise UsageError(f"{persist} is not the directory of a demo: it has no {cluster.PLAN}")
+            raise UsageError(
+                f"{persist} is not the directory of a demo: it has no {cluster.PLAN_FILE}"
+            )
         wanted = plan.name
     if not running:
         raise RefusedError("no demo is running for this user; start one with 'dynakv demo'")
@@ -196,27 +226,27 @@ def _meant(running: Mapping[str, "Session"], base_port: int | None, persist: Pat
     if wanted is None and len(running) > 1:
         raise UsageError(f"several demos are running, choose one: {shown}")
     if wanted is not None and wanted not in running:
-        raise RefusedError(f"no such demo is running; there is {shown}")
+        raise RefusedError(f"no such demo is running; running demos: {shown}")
     return wanted or next(iter(running))
 
 
-def _running() -> dict[str, Session]:
-    """Return a session with every demo that answers; sockets of dead ones are removed."""
-    found: dict[str, Session] = {}
-    where = directory()
-    if not where.is_dir():
-        return found
-    if where.stat().st_uid != os.getuid():
-        raise RefusedError(f"{where} belongs to somebody else; remove it, or set TMPDIR")
-    for path in sorted(where.glob(f"*{SUFFIX}")):
+def _connect_to_all() -> dict[str, DemoSession]:
+    """Connect to every running demo, and delete the sockets of demos that have exited."""
+    sessions: dict[str, DemoSession] = {}
+    parent = socket_directory()
+    if not parent.is_dir():
+        return sessions
+    if parent.stat().st_uid != os.getuid():
+        raise RefusedError(f"{parent} belongs to another user; remove it, or set TMPDIR")
+    for path in sorted(parent.glob(f"*{SUFFIX}")):
         try:
-            found[path.stem] = Session(path)
-        except EndedError:
+            sessions[path.stem] = DemoSession(path)
+        except DemoEndedError:
             path.unlink(missing_ok=True)
         except (OSError, msgspec.MsgspecError) as error:
             terminal.print_stderr(f"{path}: {error}")
-    return found
+    return sessions
 
 
-def _line(message: Struct) -> bytes:
+def _encode_line(message: Struct) -> bytes:
     return msgspec.json.encode(message) + b"\n"

@@ -1,4 +1,12 @@
-"""x"""
+"""The plan of a demo cluster: its node IDs and ports.
+
+Node i listens on port base + i for gRPC clients and on base + 100 + i for peers, so the default
+base of 50050 gives n1 the default ports of a node. The Redis port is 6400 + i with the default
+base, and base + 50 + i otherwise. A base of 0 selects free ports.
+
+A persistent demo stores its plan in `demo.json`. The nodes know each other by address, so a restart
+must use the same ports.
+"""
 
 import errno
 import json
@@ -11,19 +19,19 @@ from msgspec import Struct
 from dynakv.errors import RefusedError, UsageError
 from dynakv.server.ports import HOST, free_ports, probe_port
 
-NODES: Final = 3
-NODES_MAX: Final = 16  # processes of one machine; a cluster may have more
-SPARES: Final = 4  # places for nodes that join while it runs
+DEFAULT_NODES: Final = 3
+NODES_MAX: Final = 16  # Limit for one machine. A real cluster can be larger.
+SPARES: Final = 4  # Port assignments reserved for nodes that are added later.
 BASE_PORT: Final = 50_050
-PEER_PORTS_ABOVE: Final = 100
-REDIS_BASE_PORT: Final = 6_400  # beside BASE_PORT
-REDIS_PORTS_ABOVE: Final = 50  # any other base
-BASE_PORT_MAX: Final = 65_535 - PEER_PORTS_ABOVE - NODES_MAX
-PLAN: Final = "demo.json"
+PEER_PORT_OFFSET: Final = 100
+REDIS_BASE_PORT: Final = 6_400  # Used with the default BASE_PORT.
+REDIS_PORT_OFFSET: Final = 50  # Used with any other base port.
+BASE_PORT_MAX: Final = 65_535 - PEER_PORT_OFFSET - NODES_MAX
+PLAN_FILE: Final = "demo.json"
 
 
 class DemoNode(Struct, frozen=True):
-    """One process of the demo."""
+    """The ID and the ports of one demo node."""
 
     node_id: str
     client_port: int
@@ -32,48 +40,57 @@ class DemoNode(Struct, frozen=True):
 
     @property
     def client(self) -> str:
-        """Where clients reach it."""
+        """The address for gRPC clients."""
         return f"{HOST}:{self.client_port}"
 
     @property
     def peer(self) -> str:
-        """Where its peers reach it."""
+        """The address for other nodes."""
         return f"{HOST}:{self.peer_port}"
 
     @property
     def redis(self) -> str:
-        """Where Redis clients reach it."""
+        """The address for Redis clients."""
         return f"{HOST}:{self.redis_port}"
 
 
-class Plan(Struct, frozen=True):
-    """All of them; `base_port` as it was asked for. The lists follow who joins and who leaves."""
+class DemoPlan(Struct, frozen=True):
+    """The nodes of a demo. Entries move between the two lists as nodes join and leave."""
 
-    base_port: int
+    base_port: int  # As requested, so 0 if free ports were selected.
     nodes: list[DemoNode]
-    spares: list[DemoNode]  # nodes that can be added later
+    spares: list[DemoNode]  # Nodes that can be added later.
 
     @property
     def name(self) -> str:
-        """What tells demos that run at the same time apart: the base port, of free ports too."""
-        places = (*self.nodes, *self.spares)
-        first = min(places, key=lambda place: place.node_id)  # n1, wherever it is now
+        """The name that identifies a running demo, which is n1's client port minus 1.
+
+        This equals the base port if one was given, and is also unique if free ports were selected.
+        """
+        all_nodes = (*self.nodes, *self.spares)
+        # This is n1, even if it has left the cluster.
+        first = min(all_nodes, key=lambda node: node.node_id)
         return str(first.client_port - 1)
 
     def endpoints(self) -> str:
-        """Return what DYNAKV_ENDPOINTS is to be."""
+        """Return the client addresses in the format of DYNAKV_ENDPOINTS."""
         return ",".join(node.client for node in self.nodes)
 
     def members(self) -> str:
-        """Return the member list in the form of `--cluster`."""
+        """Return the member list in the format of `--cluster`."""
         return ",".join(f"{node.node_id}={node.peer}" for node in self.nodes)
 
 
-def plan(nodes: int | None, base_port: int | None, persist: Path | None) -> Plan:
-    """Return the plan for these flags, None standing for a flag that was not given.
+def make_plan(nodes: int | None, base_port: int | None, persist: Path | None) -> DemoPlan:
+    """Return the plan for the given flags, or the plan stored in `persist` if there is one.
 
-    A plan that `persist` remembers decides where a flag is not given. Raises UsageError, also
-    where a flag contradicts it.
+    Args:
+        nodes: Number of nodes, or None for the default.
+        base_port: The base port, 0 for free ports, or None for the default.
+        persist: Directory of a persistent demo, or None for a temporary demo.
+
+    Raises:
+        UsageError: A flag is out of range or contradicts the stored plan.
     """
     if nodes is not None and not 1 <= nodes <= NODES_MAX:
         raise UsageError(f"--nodes = {nodes}: must be between 1 and {NODES_MAX}")
@@ -81,38 +98,38 @@ def plan(nodes: int | None, base_port: int | None, persist: Path | None) -> Plan
         raise UsageError(
             f"--base-port = {base_port}: must be between 1024 and {BASE_PORT_MAX}, or 0"
         )
-    known = remembered(persist) if persist is not None else None
-    if known is not None:
+    stored = load_plan(persist) if persist is not None else None
+    if stored is not None:
         assert persist is not None
-        _refuse_change(known, nodes, base_port, persist)
-        return known
-    count = NODES if nodes is None else nodes
+        _check_flags_match(stored, nodes, base_port, persist)
+        return stored
+    count = DEFAULT_NODES if nodes is None else nodes
     base = BASE_PORT if base_port is None else base_port
-    places = min(count + SPARES, NODES_MAX)
+    slots = min(count + SPARES, NODES_MAX)
     if base == 0:
-        ports = free_ports(3 * places)
-        made = [DemoNode(f"n{i + 1}", *ports[3 * i : 3 * i + 3]) for i in range(places)]
+        ports = free_ports(3 * slots)
+        all_nodes = [DemoNode(f"n{i + 1}", *ports[3 * i : 3 * i + 3]) for i in range(slots)]
     else:
-        redis = REDIS_BASE_PORT if base == BASE_PORT else base + REDIS_PORTS_ABOVE
-        made = [
-            DemoNode(f"n{i}", base + i, base + PEER_PORTS_ABOVE + i, redis + i)
-            for i in range(1, places + 1)
+        redis = REDIS_BASE_PORT if base == BASE_PORT else base + REDIS_PORT_OFFSET
+        all_nodes = [
+            DemoNode(f"n{i}", base + i, base + PEER_PORT_OFFSET + i, redis + i)
+            for i in range(1, slots + 1)
         ]
-    return Plan(base, made[:count], made[count:])
+    return DemoPlan(base, all_nodes[:count], all_nodes[count:])
 
 
-def remember(plan: Plan, persist: Path) -> None:
-    """Write the plan beside the data that depends on it."""
+def save_plan(plan: DemoPlan, persist: Path) -> None:
+    """Write the plan to the demo's directory. Raises RefusedError if that fails."""
     try:
         persist.mkdir(parents=True, exist_ok=True)
         text = json.dumps(msgspec.to_builtins(plan), indent=2)
-        (persist / PLAN).write_text(text + "\n", encoding="utf-8")
+        (persist / PLAN_FILE).write_text(text + "\n", encoding="utf-8")
     except OSError as error:
         raise RefusedError(f"--persist {persist}: {error.strerror}") from None
 
 
-def refuse_taken_ports(plan: Plan) -> None:
-    """Raise RefusedError where somebody listens on one of the ports already."""
+def check_ports(plan: DemoPlan) -> None:
+    """Raise RefusedError if a port of one of the plan's nodes is not available."""
     for node in plan.nodes:
         for port, purpose in (
             (node.client_port, "clients"),
@@ -121,42 +138,52 @@ def refuse_taken_ports(plan: Plan) -> None:
         ):
             error = probe_port(HOST, port)
             if error is not None:
-                raise RefusedError(_taken(node, port, purpose, error))
+                raise RefusedError(_port_error(node, port, purpose, error))
 
 
-def _taken(node: DemoNode, port: int, purpose: str, error: OSError) -> str:
-    why = "is already in use" if error.errno == errno.EADDRINUSE else str(error.strerror)
+def _port_error(node: DemoNode, port: int, purpose: str, error: OSError) -> str:
+    reason = "is already in use" if error.errno == errno.EADDRINUSE else str(error.strerror)
     return (
-        f"port {port} ({node.node_id}, {purpose}) {why}; stop what listens there, or choose other "
-        "ports with --base-port (0 takes free ones)"
+        f"port {port} ({node.node_id}, {purpose}) {reason}; stop the process that uses it, or "
+        "choose other ports with --base-port (0 picks free ones)"
     )
 
 
-def remembered(persist: Path) -> Plan | None:
-    """Return the plan that a directory keeps, None for a new or empty one. Raises UsageError."""
-    file = persist / PLAN
+def load_plan(persist: Path) -> DemoPlan | None:
+    """Return the plan stored in a directory, or None if the directory is missing or empty.
+
+    Raises:
+        UsageError: The directory is unreadable or does not belong to a demo.
+    """
+    file = persist / PLAN_FILE
     try:
-        return msgspec.json.decode(file.read_bytes(), type=Plan)
+        return msgspec.json.decode(file.read_bytes(), type=DemoPlan)
     except FileNotFoundError:
         pass
     except OSError as error:
         raise UsageError(f"--persist {persist}: {error.strerror}") from None
     except msgspec.MsgspecError as error:
-        raise UsageError(f"{file} is not the plan of a demo: {error}") from None
+        raise UsageError(f"{file} is not a valid demo file: {error}") from None
     if persist.is_dir() and any(persist.iterdir()):
-        raise UsageError(f"--persist {persist}: has files in it, but no {PLAN} of a demo")
+        raise UsageError(f"--persist {persist}: the directory is not empty and has no {PLAN_FILE}")
     return None
 
 
-def _refuse_change(known: Plan, nodes: int | None, base_port: int | None, persist: Path) -> None:
-    """Nodes come and go by commands, and if all moved at once none would find another."""
-    if nodes not in (None, len(known.nodes)):
+def _check_flags_match(
+    stored: DemoPlan, nodes: int | None, base_port: int | None, persist: Path
+) -> None:
+    """Raise UsageError if a flag contradicts the stored plan.
+
+    Nodes must be added and removed with commands. The ports cannot change, because nodes that all
+    moved at once would not find each other.
+    """
+    if nodes not in (None, len(stored.nodes)):
         raise UsageError(
-            f"--nodes = {nodes}: {persist} is a demo of {len(known.nodes)} nodes; "
-            "leave the flag out, or choose another directory"
+            f"--nodes = {nodes}: {persist} contains a demo with {len(stored.nodes)} nodes; "
+            "omit the flag or choose another directory"
         )
-    if base_port not in (None, known.base_port):
+    if base_port not in (None, stored.base_port):
         raise UsageError(
-            f"--base-port = {base_port}: the nodes in {persist} know each other by the ports of "
-            f"--base-port {known.base_port}; leave the flag out, or choose another directory"
+            f"--base-port = {base_port}: the demo in {persist} was created with "
+            f"--base-port {stored.base_port}; omit the flag or choose another directory"
         )

@@ -1,4 +1,8 @@
-"""x"""
+"""Execution of the demo prompt's commands.
+
+Commands that change processes or links run one at a time, even if they come from different prompts.
+Status commands, reads and writes do not wait for them.
+"""
 
 import asyncio
 import time
@@ -31,19 +35,19 @@ from dynakv.cli.demo.commands import (
     Ring,
     Slow,
     Status,
-    parsed,
+    parse_command,
 )
-from dynakv.cli.demo.membership import Growth
-from dynakv.cli.demo.network import Links
-from dynakv.cli.demo.process import Child, State
+from dynakv.cli.demo.membership import DemoMembership
+from dynakv.cli.demo.network import ProxyNetwork
+from dynakv.cli.demo.process import NodeProcess, ProcessState
 from dynakv.cli.demo.status import (
-    CONNECT_MS,
+    CONNECT_TIMEOUT_MS,
     Views,
-    as_text,
+    fetch_view,
+    fetch_views,
+    format_status,
     replicas_of,
-    seen_up,
-    view_of,
-    views_of,
+    up_nodes,
 )
 from dynakv.errors import (
     DynaKVError,
@@ -53,98 +57,104 @@ from dynakv.errors import (
     UsageError,
 )
 
-SERVES_MS: Final = 15_000  # for a node that was restarted; a loaded machine may be slow
-NOTICED_MS: Final = 1_000  # for the others to see a broken connection
-SETTLES_MS: Final = 3_000  # for nodes to see each other; nobody waits longer for a nicer picture
-LOOK_MS: Final = 50
-CALL_MS: Final = 3_000  # of one put or get: beyond the node's own attempt of 2 s
-VALUE_CHARACTERS_MAX: Final = 2_000  # of a value shown
+# Time allowed for a node to start serving; generous for busy machines.
+START_TIMEOUT_MS: Final = 15_000
+FAILURE_NOTICE_MS: Final = 1_000  # Time allowed for the other nodes to notice a killed node.
+# Time allowed for the nodes to see each other. This only makes the output more stable.
+CONVERGE_TIMEOUT_MS: Final = 3_000
+POLL_INTERVAL_MS: Final = 50
+# Timeout of one put or get; longer than the node's default of 2 s.
+REQUEST_TIMEOUT_MS: Final = 3_000
+VALUE_CHARACTERS_MAX: Final = 2_000  # Longer values are truncated in the output.
 
 
 class Reply(Struct, frozen=True):
-    """What became of a line: a text to show, and whether the prompt is to be left."""
+    """The result of one command: the text to show, its success, and a flag to leave the prompt."""
 
     text: str
     ok: bool = True
-    leaves: bool = False
+    quits: bool = False
 
 
-class Control:
-    """The commands of one demo. Use it in the event loop of its children."""
+class DemoController:
+    """Executes the commands of one demo. Use it in the event loop that owns the node processes."""
 
     def __init__(
-        self, children: Sequence[Child], links: Links | None, growth: Growth | None = None
+        self,
+        children: Sequence[NodeProcess],
+        network: ProxyNetwork | None,
+        membership: DemoMembership | None = None,
     ) -> None:
-        """Begin with children that are started or about to be; they may come and go."""
+        """Control the processes in `children`, a shared list that changes as nodes join and leave."""
         self._children = children
-        self._links = links
-        self._growth = growth
-        self._changing = asyncio.Lock()
+        self._network = network
+        self._membership = membership
+        self._change_lock = asyncio.Lock()
 
     @property
-    def children(self) -> dict[str, Child]:
-        """The nodes of this moment by name."""
+    def children(self) -> dict[str, NodeProcess]:
+        """The current node processes, by node ID."""
         return {child.node.node_id: child for child in self._children}
 
     async def run(self, line: str) -> Reply:
-        """Do what a line says; whatever goes wrong is a text, never an exception."""
+        """Parse and execute one line. Errors are returned in the reply and are never raised."""
         try:
-            command = parsed(line, list(self.children))
+            command = parse_command(line, list(self.children))
             if command is None:
                 return Reply("")
             if isinstance(command, Quit):
-                return Reply("", leaves=True)
-            return Reply(await self._done(command))
+                return Reply("", quits=True)
+            return Reply(await self._execute(command))
         except DynaKVError as error:
-            return Reply(_complaint(error), ok=False)
-        except Exception as error:  # noqa: BLE001 - the border: the user gets one line
+            return Reply(_format_error(error), ok=False)
+        except Exception as error:  # noqa: BLE001 - show one line instead of a traceback
             return Reply(f"internal error: {type(error).__name__}: {error}", ok=False)
 
-    async def settled(self, within_ms: int = SETTLES_MS) -> Views:
-        """Return what the running nodes see, once they see each other or `within_ms` is over.
+    async def wait_for_convergence(self, within_ms: int = CONVERGE_TIMEOUT_MS) -> Views:
+        """Wait up to `within_ms` for the running nodes to see each other, and return their views.
 
-        Links that are cut are not waited for.
+        Pairs of nodes that are partitioned from each other are ignored.
         """
-        return await self._until(self._see_each_other, within_ms)
+        return await self._poll_views(self._see_each_other, within_ms)
 
-    async def _until(self, fits: Callable[[Views], bool], within_ms: int) -> Views:
-        """Return the first views that fit, or the last ones after `within_ms`."""
+    async def _poll_views(self, condition: Callable[[Views], bool], within_ms: int) -> Views:
+        """Poll the nodes' views until `condition` holds or time runs out, and return the last ones."""
         end = time.monotonic() + within_ms / 1000
         while True:
-            views = await views_of(self.children.values())
-            if fits(views) or time.monotonic() > end:
+            views = await fetch_views(self.children.values())
+            if condition(views) or time.monotonic() > end:
                 return views
-            await asyncio.sleep(LOOK_MS / 1000)
+            await asyncio.sleep(POLL_INTERVAL_MS / 1000)
 
-    async def _done(self, command: Command) -> str:
+    async def _execute(self, command: Command) -> str:
         match command:
             case Help() | Quit():
                 return HELP
             case Status() | Ring() | Leaders():
-                return await self._shown(command)
+                return await self._show(command)
             case Put():
                 return await self._put(command)
             case Get():
                 return await self._get(command)
             case _:
-                async with self._changing:
-                    return await self._changed(command)
+                async with self._change_lock:
+                    return await self._change_cluster(command)
 
-    async def _shown(self, command: Status | Ring | Leaders) -> str:
+    async def _show(self, command: Status | Ring | Leaders) -> str:
         match command:
             case Status():
-                views = await views_of(self.children.values())
-                return as_text(list(self.children.values()), views, self._links)
+                views = await fetch_views(self.children.values())
+                return format_status(list(self.children.values()), views, self._network)
             case Ring():
                 view = structs.replace(await self._any_view(), groups=None)
                 return show.as_table(view, color=False)
             case Leaders():
                 return await self._leaders()
 
-    async def _changed(self, command: Command) -> str:
+    async def _change_cluster(self, command: Command) -> str:
         match command:
             case Add() | Remove():
-                return await self._resized(command)
+                return await self._resize(command)
             case Kill() | Restart() | Pause() | Resume():
                 change = {
                     Kill: self._kill,
@@ -152,11 +162,11 @@ class Control:
                     Pause: self._pause,
                     Resume: self._resume,
                 }[type(command)]
-                return await self._each(command.nodes, change)
+                return await self._for_each_node(command.nodes, change)
             case _:
-                return await self._relinked(command)
+                return await self._change_network(command)
 
-    async def _relinked(self, command: Command) -> str:
+    async def _change_network(self, command: Command) -> str:
         match command:
             case Partition():
                 return self._partition(command)
@@ -169,182 +179,194 @@ class Control:
 
     # --- processes ---------------------------------------------------------------------------
 
-    async def _each(
-        self, nodes: Sequence[str], change: Callable[[Child], Coroutine[Any, Any, str]]
+    async def _for_each_node(
+        self, nodes: Sequence[str], change: Callable[[NodeProcess], Coroutine[Any, Any, str]]
     ) -> str:
-        """Return a line a node; one that refuses does not keep the others from their turn."""
+        """Apply `change` to each node and return one line per node. A usage error affects one node."""
         lines = []
         for node in nodes:
             try:
                 child = self.children.get(node)
-                lines.append(await change(child) if child else f"{node} has left meanwhile")
+                lines.append(await change(child) if child else f"{node} has already left")
             except UsageError as error:
                 lines.append(str(error))
         return "\n".join(lines)
 
-    async def _kill(self, child: Child) -> str:
+    async def _kill(self, child: NodeProcess) -> str:
         name = child.node.node_id
-        _refuse_unless(child, State.RUNNING, State.PAUSED)
+        _require_state(child, ProcessState.RUNNING, ProcessState.PAUSED)
         pid = child.pid
         await child.kill()
-        await self._until(lambda views: not _sees(views, name), NOTICED_MS)
-        return f"{name} (pid {pid}) is killed; 'restart {name}' brings it back with its data"
+        await self._poll_views(lambda views: not _seen_as_up(views, name), FAILURE_NOTICE_MS)
+        return f"killed {name} (pid {pid}); 'restart {name}' brings it back with its data"
 
-    async def _restart(self, child: Child) -> str:
+    async def _restart(self, child: NodeProcess) -> str:
         name = child.node.node_id
-        _refuse_unless(child, State.RUNNING, State.PAUSED, State.KILLED, State.DIED)
-        if child.state in (State.RUNNING, State.PAUSED):
+        _require_state(
+            child, ProcessState.RUNNING, ProcessState.PAUSED, ProcessState.KILLED, ProcessState.DIED
+        )
+        if child.state in (ProcessState.RUNNING, ProcessState.PAUSED):
             await child.stop()
-        took_ms = await self._started(child)
-        return f"{name} (pid {child.pid}) serves again after {took_ms:.0f} ms"
+        duration_ms = await self._start_node(child)
+        return f"restarted {name} (pid {child.pid}) in {duration_ms:.0f} ms"
 
-    async def _started(self, child: Child) -> float:
-        """Start a node and wait until it serves; return how long that took."""
+    async def _start_node(self, child: NodeProcess) -> float:
+        """Start a node, wait until it responds, and return the startup time in milliseconds."""
         name = child.node.node_id
-        began = time.monotonic()
+        started = time.monotonic()
         await child.start()
-        while await view_of(child.node.client) is None:
-            if child.state is not State.RUNNING:
-                raise UsageError(f"{name} ended while it started; see its log")
-            if time.monotonic() - began > SERVES_MS / 1000:
-                raise UsageError(f"{name} did not begin to serve in {SERVES_MS} ms; see its log")
-            await asyncio.sleep(LOOK_MS / 1000)
-        took_ms = (time.monotonic() - began) * 1000
-        await self.settled()
-        return took_ms
+        while await fetch_view(child.node.client) is None:
+            if child.state is not ProcessState.RUNNING:
+                raise UsageError(f"{name} exited during startup; see its log")
+            if time.monotonic() - started > START_TIMEOUT_MS / 1000:
+                raise UsageError(f"{name} did not start within {START_TIMEOUT_MS} ms; see its log")
+            await asyncio.sleep(POLL_INTERVAL_MS / 1000)
+        duration_ms = (time.monotonic() - started) * 1000
+        await self.wait_for_convergence()
+        return duration_ms
 
-    async def _resized(self, command: Add | Remove) -> str:
-        if self._growth is None:
+    async def _resize(self, command: Add | Remove) -> str:
+        if self._membership is None:
             raise UsageError("this demo has a fixed number of nodes")
         if isinstance(command, Remove):
-            return await self._each(command.nodes, partial(self._remove, self._growth))
-        child = self._growth.next()
+            return await self._for_each_node(command.nodes, partial(self._remove, self._membership))
+        child = self._membership.add_node()
         name = child.node.node_id
-        took_ms = await self._started(child)
+        duration_ms = await self._start_node(child)
         return (
-            f"{name} (pid {child.pid}) has joined and serves after {took_ms:.0f} ms on"
-            f" {child.node.client}; it gets its share of the keys now ('ring')"
+            f"{name} (pid {child.pid}) joined in {duration_ms:.0f} ms and listens on"
+            f" {child.node.client}; it is now receiving its share of the data (see 'ring')"
         )
 
-    async def _remove(self, growth: Growth, child: Child) -> str:
-        name, began = child.node.node_id, time.monotonic()
-        await growth.leave(child)
-        took_s = time.monotonic() - began
-        text = f"{name} has left after {took_s:.1f} s: the others hold what it held"
-        left = list(self.children)
-        if len(left) == 1:
-            text += f"\nonly {left[0]} is left, with one copy of each key ('add')"
+    async def _remove(self, membership: DemoMembership, child: NodeProcess) -> str:
+        name, started = child.node.node_id, time.monotonic()
+        await membership.remove_node(child)
+        duration_s = time.monotonic() - started
+        text = f"removed {name} in {duration_s:.1f} s; the other nodes have taken over its data"
+        remaining = list(self.children)
+        if len(remaining) == 1:
+            text += (
+                f"\nonly {remaining[0]} is left, so each key has only one copy; 'add' starts "
+                "another node"
+            )
         return text
 
-    async def _pause(self, child: Child) -> str:
+    async def _pause(self, child: NodeProcess) -> str:
         name = child.node.node_id
-        _refuse_unless(child, State.RUNNING)
+        _require_state(child, ProcessState.RUNNING)
         child.pause()
-        return f"{name} is paused: it holds its connections and says nothing ('resume {name}')"
+        return (
+            f"paused {name}: its connections stay open, but it does not respond until 'resume "
+            f"{name}'"
+        )
 
-    async def _resume(self, child: Child) -> str:
-        _refuse_unless(child, State.PAUSED)
+    async def _resume(self, child: NodeProcess) -> str:
+        _require_state(child, ProcessState.PAUSED)
         child.resume()
-        await self.settled()
-        return f"{child.node.node_id} goes on"
+        await self.wait_for_convergence()
+        return f"resumed {child.node.node_id}"
 
     # --- links -------------------------------------------------------------------------------
 
     def _partition(self, command: Partition) -> str:
-        links = self._the_links()
+        network = self._require_network()
         sides = command.sides
         for i, side in enumerate(sides):
             for other in sides[i + 1 :]:
-                links.cut(side, other)
+                network.cut(side, other)
                 if not command.one_way:
-                    links.cut(other, side)
+                    network.cut(other, side)
         if command.one_way:
             return (
-                f"what {_list(sides[0])} sends to {_list(sides[1])} is lost; the nodes notice "
-                "within seconds ('status'), 'heal' undoes it"
+                f"blocked traffic from {_join_names(sides[0])} to {_join_names(sides[1])}. The "
+                "nodes will notice within seconds (see 'status'); 'heal' undoes it"
             )
-        shown = " | ".join(_list(side) for side in sides)
+        shown = " | ".join(_join_names(side) for side in sides)
         return (
-            f"cut: {shown}; nothing passes. The nodes notice within seconds ('status'), "
+            f"partitioned {shown}. The nodes will notice within seconds (see 'status'); "
             "'heal' undoes it"
         )
 
     def _slow(self, command: Slow) -> str:
-        self._the_links().slow(command.node, command.delay_ms)
+        self._require_network().slow(command.node, command.delay_ms)
         if not command.delay_ms:
             return f"{command.node} is no longer slow"
         return (
-            f"each message from and to {command.node} takes {command.delay_ms} ms longer, "
-            f"a round trip {2 * command.delay_ms} ms; 'slow {command.node} 0' undoes it"
+            f"messages to and from {command.node} are delayed by {command.delay_ms} ms "
+            f"({2 * command.delay_ms} ms per round trip); 'slow {command.node} 0' undoes it"
         )
 
     async def _heal(self) -> str:
-        self._the_links().heal()
-        views = await self.settled(2 * SETTLES_MS)
-        text = "all links are open and fast again"
+        self._require_network().heal()
+        views = await self.wait_for_convergence(2 * CONVERGE_TIMEOUT_MS)
+        text = "removed all partitions and delays"
         if self._see_each_other(views):
-            return f"{text}, and the running nodes see each other"
-        return f"{text}; not all nodes see each other yet ('status')"
+            return f"{text}; all running nodes see each other again"
+        return f"{text}; some nodes do not see each other yet (see 'status')"
 
-    def _the_links(self) -> Links:
-        if self._links is None:
+    def _require_network(self) -> ProxyNetwork:
+        if self._network is None:
             raise UsageError(
-                "this demo has no links to cut or slow: it runs without a prompt or with "
-                "--no-links; start it with --links"
+                "partition, slow and heal are unavailable because this demo was started with "
+                "--no-links or without a prompt; start it with --links"
             )
-        return self._links
+        return self._network
 
     def _see_each_other(self, views: Views) -> bool:
-        """Say whether every running node sees all others that it can reach."""
+        """Return True if every running node sees all running nodes that it can reach as up."""
         for name, view in views.items():
             if view is None:
                 return False
-            up = seen_up(view)
+            up = up_nodes(view)
             for other in views:
                 if other != name and other not in up and not self._is_cut(name, other):
                     return False
         return True
 
     def _is_cut(self, a: str, b: str) -> bool:
-        links = self._links
-        return links is not None and (links.is_cut(a, b) or links.is_cut(b, a))
+        network = self._network
+        return network is not None and (network.is_cut(a, b) or network.is_cut(b, a))
 
     # --- keys --------------------------------------------------------------------------------
 
     async def _put(self, command: Put) -> str:
         async with self._connection(command.via) as connection:
-            version = await connection.put(command.key, command.value, Reach(timeout_ms=CALL_MS))
-            through = self._name_of(connection)
-        view = await view_of(connection.endpoint)
-        replicas = "" if view is None else f", replicas {_list(replicas_of(view, command.key))}"
+            version = await connection.put(
+                command.key, command.value, Reach(timeout_ms=REQUEST_TIMEOUT_MS)
+            )
+            coordinator = self._name_of(connection)
+        view = await fetch_view(connection.endpoint)
+        replicas = (
+            "" if view is None else f", replicas {_join_names(replicas_of(view, command.key))}"
+        )
         stamp = formats.format_stamp(version.time, version.writer)
-        return f"OK through {through}{replicas}\n  stamp {stamp}"
+        return f"OK via {coordinator}{replicas}\n  stamp {stamp}"
 
     async def _get(self, command: Get) -> str:
         async with self._connection(command.via) as connection:
-            found = await connection.get(command.key, Reach(timeout_ms=CALL_MS))
-            through = self._name_of(connection)
+            found = await connection.get(command.key, Reach(timeout_ms=REQUEST_TIMEOUT_MS))
+            coordinator = self._name_of(connection)
         shown = "(no value)"
         if found.value is not None:
             shown = found.value.decode(errors="backslashreplace")
             if len(shown) > VALUE_CHARACTERS_MAX:
                 rest = len(shown) - VALUE_CHARACTERS_MAX
-                shown = f"{shown[:VALUE_CHARACTERS_MAX]}... ({rest} characters more)"
+                shown = f"{shown[:VALUE_CHARACTERS_MAX]}... ({rest} more characters)"
         if found.version is None:
-            return f"{shown}\n  never written, through {through}"
+            return f"{shown}\n  never written, via {coordinator}"
         stamp = formats.format_stamp(found.version.time, found.version.writer)
-        return f"{shown}\n  stamp {stamp}, through {through}"
+        return f"{shown}\n  stamp {stamp}, via {coordinator}"
 
     def _connection(self, via: str | None) -> AdminConnection:
-        """Return a connection to the node named, else to the first that runs and is reachable."""
+        """Return a connection to the node `via` or, if that is None, to any running node."""
         if via is not None:
             child = self.children[via]
-            _refuse_unless(child, State.RUNNING)
-            return AdminConnection([child.node.client], CONNECT_MS)
-        running = [c.node.client for c in self.children.values() if c.state is State.RUNNING]
+            _require_state(child, ProcessState.RUNNING)
+            return AdminConnection([child.node.client], CONNECT_TIMEOUT_MS)
+        running = [c.node.client for c in self.children.values() if c.state is ProcessState.RUNNING]
         if not running:
-            raise UnreachableError("no node runs")
-        return AdminConnection(running, CONNECT_MS)
+            raise UnreachableError("no node is running")
+        return AdminConnection(running, CONNECT_TIMEOUT_MS)
 
     def _name_of(self, connection: AdminConnection) -> str:
         at = connection.endpoint
@@ -352,29 +374,29 @@ class Control:
 
     async def _leaders(self) -> str:
         clients = {name: child.node.client for name, child in self.children.items()}
-        told = await raft.told_by(clients, "")
-        if all(isinstance(said, str) for said in told.values()):
-            raise UnreachableError("no node answers")
-        return raft.as_table(raft.views(told), told)
+        responses = await raft.told_by(clients, "")
+        if all(isinstance(response, str) for response in responses.values()):
+            raise UnreachableError("no node responded")
+        return raft.as_table(raft.views(responses), responses)
 
     async def _any_view(self) -> show.Ring:
         for child in self.children.values():
-            if child.state is State.RUNNING:
-                view = await view_of(child.node.client)
+            if child.state is ProcessState.RUNNING:
+                view = await fetch_view(child.node.client)
                 if view is not None:
                     return view
-        raise UnreachableError("no node answers")
+        raise UnreachableError("no node responded")
 
 
-def _sees(views: Views, node: str) -> bool:
-    return any(view is not None and node in seen_up(view) for view in views.values())
+def _seen_as_up(views: Views, node: str) -> bool:
+    return any(view is not None and node in up_nodes(view) for view in views.values())
 
 
-def _complaint(error: DynaKVError) -> str:
-    """Return what a person is told of an error: what may have happened stands first."""
+def _format_error(error: DynaKVError) -> str:
+    """Format an error for the prompt, starting with whether the request may have been applied."""
     match error:
         case UnreachableError():
-            return "no running node can be reached ('status' shows them)"
+            return "no running node can be reached (see 'status')"
         case RefusedError():
             return f"refused: {error}"
         case UnknownOutcomeError():
@@ -383,11 +405,11 @@ def _complaint(error: DynaKVError) -> str:
             return str(error)
 
 
-def _refuse_unless(child: Child, *states: State) -> None:
+def _require_state(child: NodeProcess, *states: ProcessState) -> None:
     if child.state not in states:
         allowed = " or ".join(state.value for state in states)
         raise UsageError(f"{child.node.node_id} is {child.state.value}, not {allowed}")
 
 
-def _list(nodes: Sequence[str]) -> str:
+def _join_names(nodes: Sequence[str]) -> str:
     return ", ".join(nodes)

@@ -1,4 +1,14 @@
-"""x"""
+"""A light background load for the demo, which shows the effect of a fault while it lasts.
+
+The load is half reads and half writes, at quorum, spread over all nodes. It is open-loop: requests
+are sent at a fixed rate even if earlier ones are unanswered, so a slow node shows up as higher
+latency rather than as a lower rate. Like a real client, the load briefly avoids a node after a
+failure. It is not a benchmark, because it shares a machine with the nodes and sends one key per
+call.
+
+Keys are uniform, or Zipf-distributed with theta 0.99 as in YCSB (Cooper et al., 2010, section 5.3),
+where the k-th key has the weight 1 / k ** theta.
+"""
 
 import asyncio
 import bisect
@@ -14,19 +24,20 @@ import grpc
 import grpc.aio
 from msgspec import Struct, field
 
-from dynakv.cli.demo.status_line import Screen
+from dynakv.cli.demo.status_line import StatusLine
 from dynakv.errors import UsageError
 from dynakv.v1 import kvstore_pb2, kvstore_pb2_grpc
 
 KEYS: Final = 10_000
 VALUE_BYTES: Final = 100
 ZIPF_THETA: Final = 0.99
-RATE: Final = 500  # operations a second
-RATE_MAX: Final = 5_000  # more would measure this process
+DEFAULT_RATE: Final = 500  # Operations per second.
+RATE_MAX: Final = 5_000  # At higher rates this process would be the bottleneck.
 TICK_S: Final = 0.01
-CALL_S: Final = 1.0
-WAITING_MAX: Final = 2_000  # unanswered calls; what is due beyond them is counted as held back
-AVOID_S: Final = 0.5  # after a failure, so that a node that is down gets two tries a second
+REQUEST_TIMEOUT_S: Final = 1.0
+IN_FLIGHT_MAX: Final = 2_000  # Limit on unanswered calls. Further requests are skipped and counted.
+# Time to avoid a node after a failure, so a dead node is tried twice per second.
+AVOID_S: Final = 0.5
 _OPTIONS: Final = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.enable_retries", 0),
@@ -37,30 +48,32 @@ _OPTIONS: Final = (
 
 
 class Distribution(Enum):
-    """Which keys are asked for."""
+    """The distribution from which keys are drawn."""
 
     UNIFORM = "uniform"
     ZIPF = "zipf"
 
 
-class Second(Struct):
-    """What was finished since the last look."""
+class IntervalStats(Struct):
+    """The results of the requests that finished since the last status line."""
 
     latencies_ms: list[float] = field(default_factory=list)
     failed: Counter[str] = field(default_factory=Counter)
-    held_back: int = 0
+    skipped: int = 0
 
 
-def refuse_rate(rate: int) -> None:
-    """Raise UsageError for a rate outside its limits."""
+def check_rate(rate: int) -> None:
+    """Raise UsageError if the rate is out of range."""
     if not 1 <= rate <= RATE_MAX:
         raise UsageError(f"--load-rate = {rate}: must be between 1 and {RATE_MAX} operations/s")
 
 
-def chooser(distribution: Distribution, random: Random, keys: int = KEYS) -> Callable[[], int]:
-    """Return what draws the number of a key, 0 to keys - 1; 0 is the most frequent one of zipf.
+def make_key_chooser(
+    distribution: Distribution, random: Random, keys: int = KEYS
+) -> Callable[[], int]:
+    """Return a function that draws a key number from 0 to `keys` - 1 in O(log keys) time.
 
-    O(log keys) a draw.
+    With the Zipf distribution, 0 is the most frequent number.
     """
     if distribution is Distribution.UNIFORM:
         return lambda: random.randrange(keys)
@@ -69,35 +82,35 @@ def chooser(distribution: Distribution, random: Random, keys: int = KEYS) -> Cal
     return lambda: min(bisect.bisect_right(sums, random.random() * total), keys - 1)
 
 
-def percentile(sorted_values: Sequence[float], share: float) -> float:
-    """Return the smallest value that at least this share of the values does not exceed."""
+def percentile(sorted_values: Sequence[float], fraction: float) -> float:
+    """Return the nearest-rank percentile of the values, for a `fraction` between 0 and 1."""
     assert sorted_values
-    place = -int(-share * len(sorted_values) // 1) - 1
-    return sorted_values[max(place, 0)]
+    index = -int(-fraction * len(sorted_values) // 1) - 1
+    return sorted_values[max(index, 0)]
 
 
-class Load:
-    """The running load. Use it with `async with`; it ends with the block."""
+class LoadGenerator:
+    """The load generator. It runs for the duration of an `async with` block."""
 
     def __init__(self, endpoints: dict[str, str], distribution: Distribution, rate: int) -> None:
-        """Prepare it: node id -> address for clients."""
+        """Prepare `rate` requests per second to `endpoints`, the client addresses by node ID."""
         self._targets = [_Target(node, endpoint) for node, endpoint in endpoints.items()]
-        self._random = Random()  # noqa: S311 - spreads load, hides nothing
-        self._choose = chooser(distribution, self._random)
+        self._random = Random()  # noqa: S311 - not used for secrets
+        self._choose = make_key_chooser(distribution, self._random)
         self._name = f"load {distribution.value}"
         self._rate = rate
         self._calls: set[asyncio.Task[None]] = set()
-        self._second = Second()
-        self._failed: Counter[str] = Counter()  # since the start
+        self._stats = IntervalStats()
+        self._failed: Counter[str] = Counter()  # Totals since the start.
         self._task: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
-        """Begin to send."""
+        """Start sending requests."""
         self._task = asyncio.get_running_loop().create_task(self._send())
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Stop, without waiting for answers."""
+        """Stop sending, and cancel the unanswered requests."""
         assert self._task is not None
         self._task.cancel()
         pending = [self._task, *self._calls]
@@ -107,85 +120,85 @@ class Load:
         for target in self._targets:
             await target.channel.close()
 
-    def line(self, seconds: float) -> str:
-        """Return what happened in the last `seconds`, which end now, in one line."""
-        second, self._second = self._second, Second()
-        self._failed.update(second.failed)
-        latencies = sorted(second.latencies_ms)
+    def take_summary(self, seconds: float) -> str:
+        """Summarize the `seconds` since the previous call in one line, and start a new interval."""
+        stats, self._stats = self._stats, IntervalStats()
+        self._failed.update(stats.failed)
+        latencies = sorted(stats.latencies_ms)
         parts = [self._name, f"{len(latencies) / seconds:.0f} ops/s"]
         if latencies:
             p50, p99 = percentile(latencies, 0.5), percentile(latencies, 0.99)
             parts += [f"p50 {p50:.1f} ms", f"p99 {p99:.1f} ms"]
-        errors = f"errors {second.failed.total()}"
+        errors = f"errors {stats.failed.total()}"
         if self._failed:
             kinds = ", ".join(f"{count} {kind}" for kind, count in self._failed.most_common())
-            errors += f" (since the start {kinds})"
+            errors += f" (total: {kinds})"
         parts.append(errors)
-        if second.held_back:
-            parts.append(f"held back {second.held_back}")
+        if stats.skipped:
+            parts.append(f"skipped {stats.skipped}")
         return "  ".join(parts)
 
     async def _send(self) -> None:
         sent = 0
-        began = time.monotonic()
+        started = time.monotonic()
         while True:
-            due = int((time.monotonic() - began) * self._rate)
-            # After a pause of this process nothing is caught up: that would be a burst.
+            due = int((time.monotonic() - started) * self._rate)
+            # After a pause of this process, catch up by at most one second to avoid a large burst.
             sent = max(sent, due - self._rate)
             for _ in range(due - sent):
-                self._begin()
+                self._start_call()
             sent = due
             await asyncio.sleep(TICK_S)
 
-    def _begin(self) -> None:
-        if len(self._calls) >= WAITING_MAX:
-            self._second.held_back += 1
+    def _start_call(self) -> None:
+        if len(self._calls) >= IN_FLIGHT_MAX:
+            self._stats.skipped += 1
             return
         call = asyncio.get_running_loop().create_task(self._call())
         self._calls.add(call)
         call.add_done_callback(self._calls.discard)
 
     async def _call(self) -> None:
-        target = self._target()
+        target = self._pick_target()
         key = b"load:%05d" % self._choose()
-        began = time.monotonic()
+        started = time.monotonic()
         try:
             if self._random.random() < 0.5:
-                await target.stub.Get(kvstore_pb2.GetRequest(key=key), timeout=CALL_S)
+                await target.stub.Get(kvstore_pb2.GetRequest(key=key), timeout=REQUEST_TIMEOUT_S)
             else:
                 value = self._random.randbytes(VALUE_BYTES)
                 request = kvstore_pb2.PutRequest(key=key, value=value)
-                await target.stub.Put(request, timeout=CALL_S)
+                await target.stub.Put(request, timeout=REQUEST_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
-            self._second.failed[error.code().name] += 1
+            self._stats.failed[error.code().name] += 1
             target.avoid_until = time.monotonic() + AVOID_S
         else:
-            self._second.latencies_ms.append((time.monotonic() - began) * 1000)
+            self._stats.latencies_ms.append((time.monotonic() - started) * 1000)
 
-    def _target(self) -> "_Target":
-        """Return any node that did not just fail; else the one that failed longest ago."""
+    def _pick_target(self) -> "_Target":
+        """Return a random node that has not failed recently, or else the one that failed first."""
         now = time.monotonic()
-        willing = [t for t in self._targets if t.avoid_until <= now]
-        if willing:
-            return self._random.choice(willing)
+        healthy = [t for t in self._targets if t.avoid_until <= now]
+        if healthy:
+            return self._random.choice(healthy)
         return min(self._targets, key=lambda t: t.avoid_until)
 
 
 class _Target:
-    """One node and whether it is left alone."""
+    """The connection to one node, and the time until which the node is avoided."""
 
     def __init__(self, node: str, endpoint: str) -> None:
         self.node = node
-        self.avoid_until = 0.0  # monotonic seconds
+        self.avoid_until = 0.0  # Monotonic time in seconds.
         self.channel = grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
         self.stub: Any = kvstore_pb2_grpc.KVStoreStub(self.channel)  # type: ignore[no-untyped-call]
 
 
-async def show(load: Load, screen: Screen) -> None:
-    """Show a line a second for ever."""
+async def show_statistics(load: LoadGenerator, status_line: StatusLine) -> None:
+    """Update the status line every second until cancelled."""
     last = time.monotonic()
     while True:
         await asyncio.sleep(1)
         now = time.monotonic()
-        screen.show(load.line(now - last))
+        status_line.show(load.take_summary(now - last))
         last = now

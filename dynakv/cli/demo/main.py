@@ -1,8 +1,8 @@
-"""`dynakv demo`: a whole cluster on this machine to play with, one process a node.
+"""The life cycle of `dynakv demo`: start the nodes, store a sample key, wait, and stop them.
 
-On a terminal it has a prompt that kills, pauses, cuts and slows nodes (`cli/demo/commands.py` lists
-what can be said), and `dynakv demo attach` opens the same prompt elsewhere. Without one it serves
-until a signal comes.
+On a terminal the demo opens a prompt, whose commands are listed in `cli/demo/commands.py`.
+`dynakv demo attach` opens the same prompt from another terminal. Without a prompt, the demo runs
+until it receives a signal.
 """
 
 import asyncio
@@ -24,16 +24,17 @@ from dynakv.cli.common import formats, terminal
 from dynakv.cli.common.connection import AdminConnection, Reach, Value, Version
 from dynakv.cli.demo import attach, cluster, repl
 from dynakv.cli.demo import load as demo_load
-from dynakv.cli.demo.cluster import Plan
-from dynakv.cli.demo.control import Control, Reply
-from dynakv.cli.demo.membership import Growth, forget_who_left
-from dynakv.cli.demo.network import Links
-from dynakv.cli.demo.process import Child, ChildDiedError
+from dynakv.cli.demo.cluster import DemoPlan
+from dynakv.cli.demo.control import DemoController, Reply
+from dynakv.cli.demo.membership import DemoMembership, discard_departed_nodes
+from dynakv.cli.demo.network import ProxyNetwork
+from dynakv.cli.demo.process import NodeExitedError, NodeProcess
 from dynakv.cli.demo.status import replicas_of
-from dynakv.cli.demo.status_line import Screen
+from dynakv.cli.demo.status_line import StatusLine
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 
-READY_MS: Final = 20_000  # until the sample is written; a loaded machine may be slow to start
+# Time allowed until the sample key is stored; generous for busy machines.
+READY_TIMEOUT_MS: Final = 20_000
 RETRY_MS: Final = 25
 
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -41,39 +42,41 @@ _SAMPLE_KEY: Final = b"demo:hello"
 _SAMPLE_VALUE: Final = b"world"
 
 
-class Options(Struct, frozen=True):
-    """What the flags say; None stands for one that was not given."""
+class DemoOptions(Struct, frozen=True):
+    """The flags of `dynakv demo`. None means that a flag was not given."""
 
     nodes: int | None = None
     persist: Path | None = None
     base_port: int | None = None
-    once: bool = False  # show itself and end
-    prompt: bool | None = None  # None: where stdin is a terminal
-    links: bool | None = None  # None: with a prompt
+    once: bool = False  # Store the sample key, show the ring and exit.
+    prompt: bool | None = None  # By default, there is a prompt if stdin is a terminal.
+    links: bool | None = None  # By default, proxies are used if there is a prompt.
     load: demo_load.Distribution | None = None
-    load_rate: int | None = None  # operations a second; None: demo_load.RATE
+    load_rate: int | None = None  # Operations per second.
 
 
-def run_demo(options: Options) -> int:
-    """Run the demo until a signal or the end of its prompt, or with `once` until it has shown
-    itself; return 0.
+def run_demo(options: DemoOptions) -> int:
+    """Run the demo until it gets a signal, its prompt ends, or `once` is done. Return 0.
 
-    Raises UsageError and RefusedError before anything is started, ChildDiedError afterwards.
+    Raises:
+        UsageError: The options are invalid.
+        RefusedError: A port is in use, or the cluster did not become ready.
+        NodeExitedError: A node exited unexpectedly while there was no prompt to report it on.
     """
     if options.load_rate is not None:
-        demo_load.refuse_rate(options.load_rate)
+        demo_load.check_rate(options.load_rate)
         if options.load is None:
-            text = "there is no load without --with-load uniform or zipf"
+            text = "requires --with-load uniform or --with-load zipf"
             raise UsageError(f"--load-rate = {options.load_rate}: {text}")
     if options.once and (options.load or options.prompt or options.links):
-        raise UsageError("--once ends by itself: it excludes --prompt, --links and --with-load")
-    plan = cluster.plan(options.nodes, options.base_port, options.persist)
-    cluster.refuse_taken_ports(plan)
+        raise UsageError("--once cannot be used with --prompt, --links or --with-load")
+    plan = cluster.make_plan(options.nodes, options.base_port, options.persist)
+    cluster.check_ports(plan)
     with _directory(plan, options.persist) as directory, repl.restored_terminal():
         return asyncio.run(_run(options, plan, directory))
 
 
-async def _run(options: Options, plan: Plan, directory: Path) -> int:
+async def _run(options: DemoOptions, plan: DemoPlan, directory: Path) -> int:
     try:
         return await _Demo(options, plan, directory).run()
     finally:
@@ -81,57 +84,60 @@ async def _run(options: Options, plan: Plan, directory: Path) -> int:
 
 
 def _ignore_signals() -> None:
-    """Let nobody's impatience leave a part of the directory behind: the nodes are gone by now."""
+    """Ignore further signals once the nodes have exited, so that the cleanup is not interrupted."""
     loop = asyncio.get_running_loop()
     for number in _SIGNALS:
-        loop.remove_signal_handler(number)  # else the loop's end would bring back the default
+        # Otherwise, closing the loop would restore the default handler.
+        loop.remove_signal_handler(number)
         signal.signal(number, signal.SIG_IGN)
 
 
 class _Demo:
-    """One run of a demo. Make it in the event loop that runs it."""
+    """One run of a demo. Create it inside the event loop that runs it."""
 
-    def __init__(self, options: Options, plan: Plan, directory: Path) -> None:
+    def __init__(self, options: DemoOptions, plan: DemoPlan, directory: Path) -> None:
         self._options = options
         self._plan = plan
         self._directory = directory
-        prompts = repl.asks_for_prompt() if options.prompt is None else options.prompt
+        prompts = repl.stdin_is_terminal() if options.prompt is None else options.prompt
         self._has_prompt = prompts and not options.once
         self._has_links = self._has_prompt if options.links is None else options.links
         self._is_serving = False
         self._stop = asyncio.Event()
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._children: list[Child] = []
+        self._children: list[NodeProcess] = []
 
     async def run(self) -> int:
-        """Start everything, stay, and stop everything."""
-        self._on_signals()
-        async with AsyncExitStack() as ending:
-            links = None
+        """Start all parts of the demo, wait for a stop request, and stop them again."""
+        self._install_signal_handlers()
+        async with AsyncExitStack() as cleanup:
+            network = None
             if self._has_links:
-                places = (*self._plan.nodes, *self._plan.spares)
-                peers = {node.node_id: node.peer for node in places}
-                links = await ending.enter_async_context(Links(peers))
-            growth = Growth(self._plan, self._directory, links, self._children, self._died)
-            await ending.enter_async_context(self._running())
-            control = Control(self._children, links, growth)
-            await self._unless_stopped(self._show(control))
+                all_nodes = (*self._plan.nodes, *self._plan.spares)
+                peers = {node.node_id: node.peer for node in all_nodes}
+                network = await cleanup.enter_async_context(ProxyNetwork(peers))
+            membership = DemoMembership(
+                self._plan, self._directory, network, self._children, self._on_node_exit
+            )
+            await cleanup.enter_async_context(self._run_nodes())
+            control = DemoController(self._children, network, membership)
+            await self._run_until_stopped(self._print_introduction(control))
             self._is_serving = True
             if not self._options.once and not self._stop.is_set():
-                await ending.enter_async_context(attach.listening(control, self._plan))
-                await ending.enter_async_context(self._load())
-                await ending.enter_async_context(self._prompt(control))
-                await self._unless_stopped(self._stop.wait())
-            terminal.print_stderr("stopping")
+                await cleanup.enter_async_context(attach.listening(control, self._plan))
+                await cleanup.enter_async_context(self._run_load())
+                await cleanup.enter_async_context(self._run_prompt(control))
+                await self._run_until_stopped(self._stop.wait())
+            terminal.print_stderr("Stopping the cluster.")
         return 0
 
-    async def _unless_stopped(self, work: Coroutine[Any, Any, object]) -> None:
-        """Wait for some work, for the order to stop or for a child's death, which is raised."""
+    async def _run_until_stopped(self, work: Coroutine[Any, Any, object]) -> None:
+        """Wait until `work` finishes or a stop is requested. Raise the error if the demo fails."""
         task = asyncio.create_task(work)
         stopped = asyncio.create_task(self._stop.wait())
         try:
-            ends: list[asyncio.Future[Any]] = [task, stopped, self._failed]
-            done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            events: list[asyncio.Future[Any]] = [task, stopped, self._failed]
+            done, _ = await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)
             for future in done:
                 future.result()
         finally:
@@ -139,8 +145,8 @@ class _Demo:
             stopped.cancel()
 
     @asynccontextmanager
-    async def _running(self) -> AsyncIterator[None]:
-        """Start all children; they are gone when the block ends."""
+    async def _run_nodes(self) -> AsyncIterator[None]:
+        """Start all nodes, and stop them when the block ends."""
         try:
             for child in list(self._children):
                 await child.start()
@@ -148,49 +154,50 @@ class _Demo:
         finally:
             await asyncio.gather(*(child.stop() for child in self._children))
 
-    def _died(self, error: ChildDiedError) -> None:
-        """A death ends a demo that nobody attends; at a prompt it is only said."""
+    def _on_node_exit(self, error: NodeExitedError) -> None:
+        """Report a node's unexpected exit at the prompt, or fail the demo if there is no prompt."""
         if self._has_prompt and self._is_serving:
             terminal.print_stderr(f"\n{error}\n'restart {error.node_id}' brings it back")
         elif not self._failed.done():
             self._failed.set_exception(error)
 
-    def _on_signals(self) -> None:
+    def _install_signal_handlers(self) -> None:
         loop = asyncio.get_running_loop()
 
         def on_signal() -> None:
-            if self._stop.is_set():  # the second signal does not wait
+            if self._stop.is_set():  # A second signal kills the nodes immediately.
                 for child in self._children:
-                    child.send(signal.SIGKILL)
+                    child.send_signal(signal.SIGKILL)
             self._stop.set()
 
         for number in _SIGNALS:
             if number is not signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:
-                loop.add_signal_handler(number, on_signal)  # nohup has SIGHUP ignored
+                loop.add_signal_handler(number, on_signal)  # Under nohup, SIGHUP stays ignored.
 
     @asynccontextmanager
-    async def _load(self) -> AsyncIterator[None]:
-        """Run and show the load that was asked for."""
+    async def _run_load(self) -> AsyncIterator[None]:
+        """Run the background load during the block, if one was requested, and show its statistics."""
         options = self._options
         if options.load is None:
             yield
             return
         endpoints = {node.node_id: node.client for node in self._plan.nodes}
-        screen = Screen(beside_prompt=self._has_prompt and repl.is_edited())
-        with screen:
-            rate = options.load_rate or demo_load.RATE
-            async with demo_load.Load(endpoints, options.load, rate) as load:
-                showing = asyncio.create_task(demo_load.show(load, screen))
+        status_line = StatusLine(beside_prompt=self._has_prompt and repl.is_interactive())
+        with status_line:
+            rate = options.load_rate or demo_load.DEFAULT_RATE
+            async with demo_load.LoadGenerator(endpoints, options.load, rate) as load:
+                display = asyncio.create_task(demo_load.show_statistics(load, status_line))
                 try:
                     yield
                 finally:
-                    showing.cancel()
+                    display.cancel()
 
     @asynccontextmanager
-    async def _prompt(self, control: Control) -> AsyncIterator[None]:
-        """Serve the prompt in a thread; its end stops the demo, and the end of the block its work.
+    async def _run_prompt(self, control: DemoController) -> AsyncIterator[None]:
+        """Run the prompt in a thread during the block.
 
-        A daemon: a thread that waits for a line cannot be woken, and must not keep the process.
+        Leaving the prompt stops the demo, and leaving the block cancels the current command. The
+        thread is a daemon, because a thread that is waiting for input cannot be interrupted.
         """
         if not self._has_prompt:
             yield
@@ -202,7 +209,7 @@ class _Demo:
         async def answer(line: str) -> Reply:
             nonlocal command
             command = asyncio.current_task()
-            return Reply("", leaves=True) if self._stop.is_set() else await control.run(line)
+            return Reply("", quits=True) if self._stop.is_set() else await control.run(line)
 
         def run(line: str) -> Reply:
             return asyncio.run_coroutine_threadsafe(answer(line), loop).result()
@@ -215,13 +222,13 @@ class _Demo:
         def serve() -> None:
             error: OSError | None = None
             try:
-                repl.serve(run, repl.lines(nodes))
-            except CancelledError:  # the demo ends
+                repl.run_prompt(run, repl.input_lines(nodes))
+            except CancelledError:  # The demo is stopping.
                 pass
-            except OSError as unwritable:  # nobody reads the answers any more, or a disk is full
+            except OSError as unwritable:  # The output pipe was closed, or the disk is full.
                 error = unwritable
             finally:
-                with contextlib.suppress(RuntimeError):  # the loop has ended before
+                with contextlib.suppress(RuntimeError):  # The event loop is already closed.
                     loop.call_soon_threadsafe(ended, error)
 
         threading.Thread(target=serve, daemon=True, name="prompt").start()
@@ -229,52 +236,63 @@ class _Demo:
             yield
         finally:
             self._stop.set()
-            if command is not None:  # else it might start a node that nobody stops
+            # Otherwise the command could start a node that is never stopped.
+            if command is not None:
                 command.cancel()
                 await asyncio.wait([command])
 
-    # --- what it shows -----------------------------------------------------------------------
+    # --- Startup output ----------------------------------------------------------------------
 
-    async def _show(self, control: Control) -> None:
-        """Write a key through one node, read it through another, say how to reach all of them."""
-        began = time.monotonic()
+    async def _print_introduction(self, control: DemoController) -> None:
+        """Write a key through one node, read it through another, and print the result and
+        addresses.
+
+        The load tests parse the lines that start with `export DYNAKV_ENDPOINTS=` and `get `.
+        """
+        started = time.monotonic()
         nodes = self._plan.nodes
         first, second = nodes[0], nodes[1 % len(nodes)]
-        async with AdminConnection([first.client]) as one, AdminConnection([second.client]) as two:
-            await _answered(one, began)  # a new cluster begins to serve first: no part of the put
-            asked = time.monotonic()
-            version = await _written(one, began)
-            waited_ms = (time.monotonic() - asked) * 1000
-            found = await _read(two, began)
-        views = await control.settled()
+        async with (
+            AdminConnection([first.client]) as writer,
+            AdminConnection([second.client]) as reader,
+        ):
+            # Wait for the cluster first, so that its startup does not count as latency of the put.
+            await _read_sample(writer, started)
+            put_started = time.monotonic()
+            version = await _write_sample(writer, started)
+            put_ms = (time.monotonic() - put_started) * 1000
+            found = await _verify_sample(reader, started)
+        views = await control.wait_for_convergence()
         view = views[first.node_id]
-        print(f"{len(nodes)} nodes are serving; data and logs in {self._directory}")
+        print(f"Started a {len(nodes)}-node cluster. Data and logs are in {self._directory}")
         for node in nodes:
             print(f"  {node.node_id}  clients {node.client}  peers {node.peer}  redis {node.redis}")
+        print("\nTo use dynakv-cli and dynakv-admin with it, run this in another terminal:")
         print(f"export DYNAKV_ENDPOINTS={self._plan.endpoints()}")
         key, value = _SAMPLE_KEY.decode(), _SAMPLE_VALUE.decode()
-        print(f"put {key} {value} through {first.node_id}: OK after {waited_ms:.0f} ms")
+        print("\nWriting a sample key and reading it back:")
+        print(f"put {key} {value} via {first.node_id}: OK in {put_ms:.0f} ms")
         print(f"  stamp {formats.format_stamp(version.time, version.writer)}")
         if view is not None:
             print(f"  replicas {', '.join(replicas_of(view, _SAMPLE_KEY))}")
-        same = "the same stamp" if found == version else "a newer stamp"
-        print(f"get {key} through {second.node_id}: {value}, {same}", flush=True)
+        comparison = "same stamp" if found == version else "newer stamp"
+        print(f"get {key} via {second.node_id}: {value} ({comparison})", flush=True)
         if self._options.once:
             print(f"\n{(await control.run('ring')).text}", flush=True)
         elif self._has_prompt:
             terminal.print_stderr(
-                "'help' lists what can be done to it; 'quit' or Ctrl-C stops the cluster"
+                "\nType 'help' for a list of commands. 'quit' or Ctrl-C stops the cluster."
             )
         else:
-            terminal.print_stderr("Ctrl-C stops the cluster")
+            terminal.print_stderr("\nCtrl-C stops the cluster.")
 
 
 @contextlib.contextmanager
-def _directory(plan: Plan, persist: Path | None) -> Iterator[Path]:
-    """Yield where data and logs go; removed at the end unless it was asked for."""
+def _directory(plan: DemoPlan, persist: Path | None) -> Iterator[Path]:
+    """Yield the directory for data and logs. It is deleted afterwards unless it is `persist`."""
     if persist is not None:
-        cluster.remember(plan, persist)
-        forget_who_left(plan, persist)
+        cluster.save_plan(plan, persist)
+        discard_departed_nodes(plan, persist)
         yield persist.resolve()
         return
     directory = Path(tempfile.mkdtemp(prefix="dynakv-demo-"))
@@ -284,37 +302,37 @@ def _directory(plan: Plan, persist: Path | None) -> Iterator[Path]:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-async def _written(connection: AdminConnection, began: float) -> Version:
-    """Return the stamp of the sample, written as soon as a quorum is there.
+async def _write_sample(connection: AdminConnection, started: float) -> Version:
+    """Write the sample key as soon as a quorum is available, and return its stamp.
 
-    Repeated while the cluster starts, also after an unknown outcome: every repetition writes the
-    same value, and nobody else writes this key.
+    A retry is safe even after an unknown outcome, because every attempt writes the same value and
+    no other client writes this key.
     """
     while True:
         try:
             return await connection.put(_SAMPLE_KEY, _SAMPLE_VALUE, Reach())
         except (RefusedError, UnknownOutcomeError) as error:
-            await _again(error, began)
+            await _pause_before_retry(error, started)
 
 
-async def _answered(connection: AdminConnection, began: float) -> Value:
-    """Return what is read under the sample's key, as soon as a quorum is there."""
+async def _read_sample(connection: AdminConnection, started: float) -> Value:
+    """Read the sample key as soon as a quorum is available."""
     while True:
         try:
             return await connection.get(_SAMPLE_KEY, Reach())
         except RefusedError as error:
-            await _again(error, began)
+            await _pause_before_retry(error, started)
 
 
-async def _read(connection: AdminConnection, began: float) -> Version | None:
-    found = await _answered(connection, began)
+async def _verify_sample(connection: AdminConnection, started: float) -> Version | None:
+    found = await _read_sample(connection, started)
     if found.value != _SAMPLE_VALUE:
-        raise RefusedError(f"read {found.value!r} where {_SAMPLE_VALUE!r} was written")
+        raise RefusedError(f"wrote {_SAMPLE_VALUE!r} but read back {found.value!r}")
     return found.version
 
 
-async def _again(error: DynaKVError, began: float) -> None:
-    """Wait a moment before the next attempt, or raise the error when that took too long."""
-    if (time.monotonic() - began) * 1000 > READY_MS:
-        raise RefusedError(f"the cluster did not begin to serve in {READY_MS} ms: {error}")
+async def _pause_before_retry(error: DynaKVError, started: float) -> None:
+    """Pause before the next attempt, or raise RefusedError if the startup time is used up."""
+    if (time.monotonic() - started) * 1000 > READY_TIMEOUT_MS:
+        raise RefusedError(f"the cluster was not ready within {READY_TIMEOUT_MS} ms: {error}")
     await asyncio.sleep(RETRY_MS / 1000)

@@ -1,4 +1,13 @@
-"""x"""
+"""Adding nodes to a running demo and removing them.
+
+A node that is added later has a spare entry in the plan from the start. The running nodes therefore
+already have proxies for it, and its links can be cut like all others. It joins in the normal way,
+with `dynakv start --join --auto`. When a node has left, its data is deleted and its entry becomes a
+spare again.
+
+The demo is not notified when a node is removed with `dynakv-admin`. It therefore checks the member
+list when a node exits by itself, and checks the stored layouts when a persistent demo starts.
+"""
 
 import asyncio
 import shutil
@@ -10,136 +19,161 @@ from typing import Final
 
 from dynakv.cli.admin.ring.staging import change_now, members_of
 from dynakv.cli.common import terminal
-from dynakv.cli.demo.cluster import PLAN, DemoNode, Plan, refuse_taken_ports, remember
-from dynakv.cli.demo.network import Links
-from dynakv.cli.demo.process import Child, ChildDiedError, State
+from dynakv.cli.demo.cluster import PLAN_FILE, DemoNode, DemoPlan, check_ports, save_plan
+from dynakv.cli.demo.network import ProxyNetwork
+from dynakv.cli.demo.process import NodeExitedError, NodeProcess, ProcessState
 from dynakv.core.topology.layout import Leave, NodeId
 from dynakv.errors import StorageError, UnreachableError, UsageError
 
-LEAVES_S: Final = 100  # for a node to hand over what it holds
-LOOK_S: Final = 0.1
+LEAVE_TIMEOUT_S: Final = 100  # Time allowed for a leaving node to hand off its data.
+POLL_INTERVAL_S: Final = 0.1
 
 
-class Growth:
-    """Changes who belongs to one demo. `children` are those of the demo, which stops them."""
+class DemoMembership:
+    """Adds and removes the nodes of one demo.
+
+    The list `children` is shared with the demo, which stops the processes at the end.
+    """
 
     def __init__(
         self,
-        plan: Plan,
+        plan: DemoPlan,
         directory: Path,
-        links: Links | None,
-        children: list[Child],
-        died: Callable[[ChildDiedError], None],
+        network: ProxyNetwork | None,
+        children: list[NodeProcess],
+        on_exit: Callable[[NodeExitedError], None],
     ) -> None:
-        """Add the nodes of the plan to `children`, not started. `died` hears of a member's end."""
+        """Append the plan's nodes to `children`, without starting them.
+
+        `on_exit` is called when a member exits unexpectedly.
+        """
         self._plan = plan
         self._directory = directory
-        self._links = links
+        self._network = network
         self._children = children
-        self._died = died
-        children.extend(map(self._child, plan.nodes))
+        self._on_exit = on_exit
+        children.extend(map(self._make_process, plan.nodes))
 
-    def _child(self, node: DemoNode) -> Child:
-        return Child(node, self._plan, self._directory, self._links, self._ended)
+    def _make_process(self, node: DemoNode) -> NodeProcess:
+        return NodeProcess(node, self._plan, self._directory, self._network, self._handle_exit)
 
-    def next(self) -> Child:
-        """Return a node that may be started to join. Raises UsageError and RefusedError."""
+    def add_node(self) -> NodeProcess:
+        """Add a spare node to the demo and return it. It joins the cluster when it is started.
+
+        Raises:
+            UsageError: There is no spare node, or no running node to join.
+            RefusedError: One of its ports is in use.
+        """
         if not self._plan.spares:
-            most = len(self._plan.nodes)
-            raise UsageError(f"this demo has room for {most} nodes: remove one, or start another")
-        running = [child for child in self._children if child.state is State.RUNNING]
+            limit = len(self._plan.nodes)
+            raise UsageError(
+                f"this demo is limited to {limit} nodes; remove one, or start a demo with more "
+                "--nodes"
+            )
+        running = [child for child in self._children if child.state is ProcessState.RUNNING]
         if not running:
-            raise UsageError("no node runs that another one could join")
+            raise UsageError("no node is running, so a new node cannot join; restart one first")
         node = self._plan.spares[0]
-        refuse_taken_ports(Plan(self._plan.base_port, [node], []))
-        child = self._child(node)
-        child.joins_at = running[0].node.peer
+        check_ports(DemoPlan(self._plan.base_port, [node], []))
+        child = self._make_process(node)
+        child.join_address = running[0].node.peer
         self._children.append(child)
         self._plan.nodes.append(self._plan.spares.pop(0))
-        _remember(self._plan, self._directory)
+        _save_if_persistent(self._plan, self._directory)
         return child
 
-    async def leave(self, child: Child) -> None:
-        """Let a node, alive or dead, leave the cluster; return when it has. Raises DynaKVError."""
-        name, others = child.node.node_id, self._others(child)
+    async def remove_node(self, child: NodeProcess) -> None:
+        """Remove a running or dead node from the cluster, and wait until it has left.
+
+        Raises:
+            DynaKVError: The node cannot leave, or has not left within the time limit.
+        """
+        name, others = child.node.node_id, self._other_endpoints(child)
         if not others:
-            raise UsageError(f"{name} cannot leave: no other node runs that could take its keys")
-        if child.state is State.PAUSED:
+            raise UsageError(
+                f"{name} cannot leave, because no other node is running to take over its data"
+            )
+        if child.state is ProcessState.PAUSED:
             raise UsageError(f"{name} is paused: resume or kill it first")
         if name in await members_of(others):
             await change_now(others, Leave(NodeId(name)))
-        if child.state is State.RUNNING:
-            child.state = State.LEAVING
-        end = time.monotonic() + LEAVES_S
-        while child.runs or name in await members_of(others):
+        if child.state is ProcessState.RUNNING:
+            child.state = ProcessState.LEAVING
+        end = time.monotonic() + LEAVE_TIMEOUT_S
+        while child.is_alive or name in await members_of(others):
             if time.monotonic() > end:
-                raise UsageError(f"{name} has not left after {LEAVES_S} s; it goes on ('ring')")
-            await asyncio.sleep(LOOK_S)
-        self._forget(child)
+                raise UsageError(
+                    f"{name} is still leaving after {LEAVE_TIMEOUT_S} s; 'ring' shows the progress"
+                )
+            await asyncio.sleep(POLL_INTERVAL_S)
+        self._discard(child)
 
-    async def _ended(self, child: Child, error: ChildDiedError) -> None:
-        """Forget a node that ended because it has left; any other end is a death.
+    async def _handle_exit(self, child: NodeProcess, error: NodeExitedError) -> None:
+        """Discard a node that exited because it left the cluster, and report any other exit.
 
-        One that was never admitted has no directory yet.
+        A node that failed to join is not a member either, but it has no data directory yet.
         """
         name = child.node.node_id
         try:
-            gone = name not in await members_of(self._others(child))
+            has_left = name not in await members_of(self._other_endpoints(child))
         except UnreachableError:
-            gone = False
-        if child.state is not State.DIED:
-            return  # it was started again meanwhile, or all are being stopped
-        if gone and (self._directory / name).exists():
-            self._forget(child)
-            terminal.print_stderr(f"\n{_has_left(child.node)}")
+            has_left = False
+        if child.state is not ProcessState.DIED:
+            return  # The node was restarted in the meantime, or the demo is stopping.
+        if has_left and (self._directory / name).exists():
+            self._discard(child)
+            terminal.print_stderr(f"\n{_left_message(child.node)}")
         else:
-            self._died(error)
+            self._on_exit(error)
 
-    def _others(self, child: Child) -> list[str]:
-        """Return where the other nodes that run serve clients."""
-        running = (c for c in self._children if c.state is State.RUNNING)
+    def _other_endpoints(self, child: NodeProcess) -> list[str]:
+        """Return the client addresses of the other running nodes."""
+        running = (c for c in self._children if c.state is ProcessState.RUNNING)
         return [other.node.client for other in running if other is not child]
 
-    def _forget(self, child: Child) -> None:
+    def _discard(self, child: NodeProcess) -> None:
         if child in self._children:
             self._children.remove(child)
-            _forget(child.node, self._plan, self._directory)
+            _discard_node(child.node, self._plan, self._directory)
 
 
-def forget_who_left(plan: Plan, directory: Path) -> None:
-    """Forget the nodes of a kept cluster that are no members any more, and say so.
+def discard_departed_nodes(plan: DemoPlan, directory: Path) -> None:
+    """Remove the nodes that are no longer members from a persistent demo, and report each one.
 
-    The newest layout in its data directories counts.
+    The member list is taken from the newest layout in the demo's data directories.
     """
-    # takes longer to import than the whole demo
+    # Imported here because it takes longer to import than the rest of the demo.
     from dynakv.storage.unsafe_recovery import read_state
 
     layouts = []
     for node in plan.nodes:
-        with suppress(StorageError):  # of no data yet; or the node itself will say what is wrong
+        # The node has no data yet, or will report the error itself when it starts.
+        with suppress(StorageError):
             layouts.append(read_state(directory / node.node_id).layout)
     newest = max(layouts, key=lambda layout: layout.epoch, default=None)
     members = [] if newest is None else [member.node_id for member in newest.members]
-    gone = [node for node in plan.nodes if node.node_id not in members]
-    if gone == plan.nodes:
-        return  # it is new; or all were replaced by others, and each says so when it is started
-    for node in gone:
-        _forget(node, plan, directory)
-        terminal.print_stderr(_has_left(node))
+    departed = [node for node in plan.nodes if node.node_id not in members]
+    if departed == plan.nodes:
+        # Either the demo is new, or all of its nodes were replaced and each will report that on
+        # start.
+        return
+    for node in departed:
+        _discard_node(node, plan, directory)
+        terminal.print_stderr(_left_message(node))
 
 
-def _has_left(node: DemoNode) -> str:
-    return f"{node.node_id} has left the cluster: the others hold what it held"
+def _left_message(node: DemoNode) -> str:
+    return f"{node.node_id} has left the cluster; the other nodes have taken over its data"
 
 
-def _forget(node: DemoNode, plan: Plan, directory: Path) -> None:
-    """Remove what a node that has left keeps, and free its place."""
+def _discard_node(node: DemoNode, plan: DemoPlan, directory: Path) -> None:
+    """Delete the data of a node that has left, and make its entry a spare."""
     plan.nodes.remove(node)
     plan.spares.insert(0, node)
-    _remember(plan, directory)
+    _save_if_persistent(plan, directory)
     shutil.rmtree(directory / node.node_id, ignore_errors=True)
 
 
-def _remember(plan: Plan, directory: Path) -> None:
-    if (directory / PLAN).exists():
-        remember(plan, directory)
+def _save_if_persistent(plan: DemoPlan, directory: Path) -> None:
+    if (directory / PLAN_FILE).exists():
+        save_plan(plan, directory)

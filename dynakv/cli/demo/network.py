@@ -1,13 +1,13 @@
-"""The network between the nodes of a demo, which can be cut and slowed while they run.
+"""TCP proxies between the nodes of a demo, which can partition and delay their traffic.
 
-Every node dials every peer through a proxy of its own (`peers.via` of its configuration), so that
-all that passes between two nodes passes here. What a node asks and what it is answered travel on
-the connection that it dialed, what its peer asks on the peer's: a cut from A to B therefore stops
-one direction of both, and a cut both ways stops all of it.
+Each node dials each peer through a separate proxy (the `peers.via` setting), so all traffic between
+nodes passes through here. Two nodes have two connections, one dialed by each, and a response uses
+the same connection as its request. A cut from A to B therefore blocks one direction of both
+connections.
 
-Nothing is lost that TCP would repeat: what meets a cut waits in order and goes on when the way is
-open again. As with a pulled cable there is no reset and no refusal; the nodes notice by silence. A
-delay shifts in time and does not narrow: what is under way is not counted.
+No data is lost, just as TCP would retransmit it: data that meets a cut is buffered, and delivered
+in order when the link is healed. As with an unplugged cable, there is no reset or refusal, and the
+nodes detect the cut only by timeouts. A delay adds latency but does not limit the bandwidth.
 """
 
 import asyncio
@@ -19,58 +19,62 @@ from typing import Final, Self, cast
 from dynakv.core import address
 
 HOST: Final = "127.0.0.1"
-DELAY_MS_MAX: Final = 60_000  # beyond every deadline: a longer one is a cut
-HELD_BYTES_MAX: Final = 4 << 20  # of one direction of one connection; then its sender has to wait
+DELAY_MS_MAX: Final = 60_000  # This exceeds every deadline, so a longer delay would equal a cut.
+# Buffer size per connection and direction. When it is full, the sender blocks.
+BUFFER_BYTES_MAX: Final = 4 << 20
 
 
-class Way:
-    """What one node sends to another: the only two things that can be wrong with it."""
+class ProxyLink:
+    """The traffic from one node to another, which can be cut or delayed."""
 
     def __init__(self) -> None:
-        """Begin open and without delay."""
+        """Start without a cut or a delay."""
         self.is_cut = False
         self.delay_ms = 0
-        self.ends: dict[_End, None] = {}  # whose bytes go this way, in the order they came
+        # Ordered set of the sockets whose incoming data uses this link.
+        self.sockets: dict[_ProxySocket, None] = {}
 
     def pump(self) -> None:
-        """Let go on what may go on now."""
-        for end in list(self.ends):
+        """Forward all buffered data that is due."""
+        for end in list(self.sockets):
             end.pump()
 
 
-class Links:
-    """The proxies of a cluster. Create, use and close them in one event loop."""
+class ProxyNetwork:
+    """All proxies of a demo cluster. Create, use and close them in one event loop."""
 
     def __init__(self, peers: Mapping[str, str]) -> None:
-        """Remember where NodeInternal of each node really listens: node id -> host:port."""
-        self._peers = {node: address.parse_address(where) for node, where in peers.items()}
-        self._ways = {(a, b): Way() for a in peers for b in peers if a != b}
+        """Prepare the links. `peers` maps each node ID to the node's real peer address."""
+        self._peers = {
+            node: address.parse_address(peer_address) for node, peer_address in peers.items()
+        }
+        self._links = {(a, b): ProxyLink() for a in peers for b in peers if a != b}
         self._slow_ms = dict.fromkeys(peers, 0)
         self._servers: dict[tuple[str, str], asyncio.Server] = {}
 
     async def __aenter__(self) -> Self:
-        """Listen, on a free port for each directed pair of nodes."""
+        """Start a proxy on a free port for each ordered pair of nodes."""
         loop = asyncio.get_running_loop()
-        for dialer, dialed in self._ways:
+        for dialer, dialed in self._links:
 
-            def accepted(dialer: str = dialer, dialed: str = dialed) -> asyncio.Protocol:
-                ways = self._ways[dialer, dialed], self._ways[dialed, dialer]
-                return _Connection(self._peers[dialed], *ways).near
+            def make_protocol(dialer: str = dialer, dialed: str = dialed) -> asyncio.Protocol:
+                links = self._links[dialer, dialed], self._links[dialed, dialer]
+                return _Connection(self._peers[dialed], *links).near
 
-            self._servers[dialer, dialed] = await loop.create_server(accepted, HOST, 0)
+            self._servers[dialer, dialed] = await loop.create_server(make_protocol, HOST, 0)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Stop listening and end all connections."""
+        """Stop listening and abort all connections."""
         for server in self._servers.values():
             server.close()
-        for way in self._ways.values():
-            for end in list(way.ends):
+        for link in self._links.values():
+            for end in list(link.sockets):
                 end.abort()
                 end.other.abort()
 
     def via(self, node: str) -> dict[str, str]:
-        """Return where a node finds its peers: node id -> host:port of its proxy."""
+        """Return the proxy addresses that `node` must dial, by node ID of the peer."""
         return {
             dialed: address.format_address(HOST, server.sockets[0].getsockname()[1])
             for (dialer, dialed), server in self._servers.items()
@@ -78,64 +82,64 @@ class Links:
         }
 
     def cut(self, senders: Iterable[str], receivers: Iterable[str]) -> None:
-        """Stop what any of the senders sends to any of the receivers."""
-        into = list(receivers)
+        """Block the traffic from each of the senders to each of the receivers."""
+        targets = list(receivers)
         for sender in senders:
-            for receiver in into:
-                self._ways[sender, receiver].is_cut = True
+            for receiver in targets:
+                self._links[sender, receiver].is_cut = True
 
     def slow(self, node: str, delay_ms: int) -> None:
-        """Delay all that a node sends and all that is sent to it; two slow nodes add up."""
+        """Delay the traffic to and from a node. Between two slow nodes, the delays add up."""
         self._slow_ms[node] = delay_ms
-        for (sender, receiver), way in self._ways.items():
-            way.delay_ms = self._slow_ms[sender] + self._slow_ms[receiver]
+        for (sender, receiver), link in self._links.items():
+            link.delay_ms = self._slow_ms[sender] + self._slow_ms[receiver]
 
     def heal(self) -> None:
-        """Open all ways and take off all delays."""
+        """Remove all cuts and delays."""
         self._slow_ms = dict.fromkeys(self._slow_ms, 0)
-        for way in self._ways.values():
-            way.is_cut = False
-            way.delay_ms = 0
-        for way in self._ways.values():
-            way.pump()
+        for link in self._links.values():
+            link.is_cut = False
+            link.delay_ms = 0
+        for link in self._links.values():
+            link.pump()
 
     def delay_ms(self, node: str) -> int:
-        """Return what `slow` said last of a node."""
+        """Return the delay that is currently set for a node."""
         return self._slow_ms[node]
 
     def is_cut(self, sender: str, receiver: str) -> bool:
-        """Say whether what `sender` sends to `receiver` is stopped."""
-        return self._ways[sender, receiver].is_cut
+        """Return True if the traffic from `sender` to `receiver` is blocked."""
+        return self._links[sender, receiver].is_cut
 
     def cuts(self) -> Iterator[str]:
-        """Yield `n1 | n2` for a cut both ways and `n1 > n2` for one of one way."""
-        for (a, b), way in self._ways.items():
-            back = self._ways[b, a]
-            if way.is_cut and not back.is_cut:
+        """Yield `n1 | n2` for each two-way cut and `n1 > n2` for each one-way cut."""
+        for (a, b), link in self._links.items():
+            back = self._links[b, a]
+            if link.is_cut and not back.is_cut:
                 yield f"{a} > {b}"
-            elif way.is_cut and a < b:
+            elif link.is_cut and a < b:
                 yield f"{a} | {b}"
 
 
 class _Connection:
-    """What a node dialed: its socket here, and ours to the node that it meant."""
+    """One proxied connection. `near` is the dialing node's socket and `far` is the target's."""
 
-    def __init__(self, target: tuple[str, int], forth: Way, back: Way) -> None:
-        self.near = _End(self, forth)
-        self.far = _End(self, back)
+    def __init__(self, target: tuple[str, int], outbound: ProxyLink, inbound: ProxyLink) -> None:
+        self.near = _ProxySocket(self, outbound)
+        self.far = _ProxySocket(self, inbound)
         self.near.other, self.far.other = self.far, self.near
         self._target = target
-        self._ways = (forth, back)
+        self._links = (outbound, inbound)
         self._dialing: asyncio.Task[None] | None = None
 
     @property
     def is_dialed(self) -> bool:
-        """Whether there was an attempt to reach the target."""
+        """True once an attempt to connect to the target has started."""
         return self._dialing is not None
 
     def dial(self) -> None:
-        """Connect to the target once; a handshake needs both ways open."""
-        if self._dialing is None and not any(way.is_cut for way in self._ways):
+        """Connect to the target, at most once. A TCP handshake needs both directions to be open."""
+        if self._dialing is None and not any(link.is_cut for link in self._links):
             self._dialing = asyncio.get_running_loop().create_task(self._dial())
 
     async def _dial(self) -> None:
@@ -143,29 +147,31 @@ class _Connection:
         try:
             await asyncio.get_running_loop().create_connection(lambda: self.far, host, port)
         except OSError:
-            self.far.is_lost = True  # nobody listens: the dialer learns that as a broken connection
+            # The target is not listening. The dialing node sees a broken connection.
+            self.far.is_lost = True
             self.near.abort()
             self.near.pump()
             self.far.pump()
 
 
-class _End(asyncio.Protocol):
-    """One socket of a connection; what it reads waits here until it may leave by the other.
+class _ProxySocket(asyncio.Protocol):
+    """One socket of a proxied connection, which buffers incoming data for the other socket.
 
-    Invariant: registered with its way until nothing can come from here any more.
+    Invariant: the socket is registered with its link for as long as it may have data to forward.
     """
 
-    def __init__(self, connection: _Connection, way: Way) -> None:
-        self.other: _End = self
+    def __init__(self, connection: _Connection, link: ProxyLink) -> None:
+        self.other: _ProxySocket = self
         self.is_lost = False
         self.transport: asyncio.Transport | None = None
-        self.is_full = False  # the socket takes no more for now
+        self.is_full = False  # True while the socket's write buffer is full.
         self._connection = connection
-        self._way = way
-        self._held: deque[tuple[float, bytes]] = deque()  # when due; no bytes: the end
+        self._link = link
+        # Due time and data of each chunk. Empty data marks the end of the stream.
+        self._buffer: deque[tuple[float, bytes]] = deque()
         self._bytes = 0
         self._timer: asyncio.TimerHandle | None = None
-        way.ends[self] = None
+        link.sockets[self] = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -173,12 +179,12 @@ class _End(asyncio.Protocol):
         self.other.pump()
 
     def data_received(self, data: bytes) -> None:
-        self._hold(data)
+        self._enqueue(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        del exc  # that it is gone is all that the other side learns
+        del exc  # The other side only learns that the connection was closed.
         self.is_lost = True
-        self._hold(b"")
+        self._enqueue(b"")
         self.other.pump()
 
     def pause_writing(self) -> None:
@@ -189,47 +195,47 @@ class _End(asyncio.Protocol):
         self.other.pump()
 
     def abort(self) -> None:
-        """End the socket at once."""
+        """Close the socket immediately."""
         if self.transport is not None:
             self.transport.abort()
 
     def pump(self) -> None:
-        """Hand on what is due, as far as the way is open and the other socket takes it."""
-        if self.other.is_lost or (self.is_lost and not self._held):
-            self.forget()
+        """Forward the data that is due, if the link is open and the other socket accepts it."""
+        if self.other.is_lost or (self.is_lost and not self._buffer):
+            self.discard()
         elif self.other.transport is not None:
-            self._hand_on(self.other.transport)
+            self._forward(self.other.transport)
         elif self.is_lost and not self._connection.is_dialed:
-            self.forget()  # nobody waits for it any more
-            self.other.forget()
+            self.discard()  # The dialing node gave up before the target was dialed.
+            self.other.discard()
         else:
             self._connection.dial()
 
-    def _hold(self, data: bytes) -> None:
-        due_s = asyncio.get_running_loop().time() + self._way.delay_ms / 1000
-        self._held.append((due_s, data))
+    def _enqueue(self, data: bytes) -> None:
+        due_s = asyncio.get_running_loop().time() + self._link.delay_ms / 1000
+        self._buffer.append((due_s, data))
         self._bytes += len(data)
-        if self._bytes > HELD_BYTES_MAX and self.transport is not None:
+        if self._bytes > BUFFER_BYTES_MAX and self.transport is not None:
             self.transport.pause_reading()
         self.pump()
 
-    def _hand_on(self, out: asyncio.Transport) -> None:
+    def _forward(self, out: asyncio.Transport) -> None:
         loop = asyncio.get_running_loop()
-        while self._held and not self._way.is_cut and not self.other.is_full:
-            due_s, data = self._held[0]
-            if due_s > loop.time() + self._way.delay_ms / 1000:
-                due_s = 0.0  # the delay was taken off since
+        while self._buffer and not self._link.is_cut and not self.other.is_full:
+            due_s, data = self._buffer[0]
+            if due_s > loop.time() + self._link.delay_ms / 1000:
+                due_s = 0.0  # The delay has been reduced since this data arrived.
             if due_s > loop.time():
                 self._wake_at(due_s)
                 return
-            self._held.popleft()
+            self._buffer.popleft()
             self._bytes -= len(data)
             if data:
                 out.write(data)
             else:
                 out.close()
-        if self._bytes <= HELD_BYTES_MAX and self.transport is not None and not self.is_lost:
-            with suppress(RuntimeError):  # it is closing
+        if self._bytes <= BUFFER_BYTES_MAX and self.transport is not None and not self.is_lost:
+            with suppress(RuntimeError):  # Raised if the socket is closing.
                 self.transport.resume_reading()
 
     def _wake_at(self, due_s: float) -> None:
@@ -237,10 +243,10 @@ class _End(asyncio.Protocol):
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_at(due_s, self.pump)
 
-    def forget(self) -> None:
-        """Drop what is held: nobody can get it any more."""
-        self._held.clear()
+    def discard(self) -> None:
+        """Drop the buffered data, which can no longer be delivered, and unregister from the link."""
+        self._buffer.clear()
         self._bytes = 0
-        self._way.ends.pop(self, None)
+        self._link.sockets.pop(self, None)
         if self._timer is not None:
             self._timer.cancel()

@@ -1,4 +1,13 @@
-"""x"""
+"""The child process of one demo node, which can be started, stopped, killed and paused.
+
+Each child has its own process group, so that Ctrl-C in the terminal does not reach it and the demo
+can stop all nodes in an orderly way.
+
+Children must also exit if the demo is killed. The stdin of each child is therefore a pipe, and the
+child stops when the pipe closes. A paused child cannot read the pipe, but its process group becomes
+orphaned, and POSIX then sends it SIGHUP and SIGCONT. This works only within the parent's session,
+so the children do not get sessions of their own.
+"""
 
 import asyncio
 import contextlib
@@ -10,155 +19,158 @@ from enum import Enum
 from pathlib import Path
 from typing import Final
 
-from dynakv.cli.demo.cluster import DemoNode, Plan
-from dynakv.cli.demo.network import Links
+from dynakv.cli.demo.cluster import DemoNode, DemoPlan
+from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.errors import DynaKVError
 
-STOP_MS: Final = 10_000  # for a child to drain; then it is killed
-LOG_LINES: Final = 10  # of a child that died
+STOP_TIMEOUT_MS: Final = 10_000  # Time allowed for a graceful shutdown before the child is killed.
+LOG_LINES: Final = 10  # Number of log lines shown when a child exits unexpectedly.
 
 
-class ChildDiedError(DynaKVError):
-    """A node ended although nobody had asked it to."""
+class NodeExitedError(DynaKVError):
+    """A node process exited unexpectedly."""
 
     def __init__(self, node_id: str, text: str) -> None:
-        """Say which."""
+        """Record the node's ID with the message."""
         super().__init__(text)
         self.node_id = node_id
 
 
-class State(Enum):
-    """What a node's process does."""
+class ProcessState(Enum):
+    """The state of a node process."""
 
     RUNNING = "running"
-    PAUSED = "paused"  # by SIGSTOP: it is silent and forgets nothing
+    PAUSED = "paused"  # Stopped by SIGSTOP: unresponsive, but with its memory intact.
     KILLED = "killed"
-    LEAVING = "leaving"  # it hands over what it holds, and then ends of itself
-    DIED = "died"  # of itself
+    LEAVING = "leaving"  # Handing off its data, after which it exits.
+    DIED = "died"  # Exited unexpectedly.
 
 
-class Child:
-    """One node across its lives."""
+class NodeProcess:
+    """The process of one node, across restarts."""
 
     def __init__(
         self,
         node: DemoNode,
-        plan: Plan,
+        plan: DemoPlan,
         directory: Path,
-        links: Links | None,
-        died: Callable[["Child", ChildDiedError], Awaitable[None]],
+        network: ProxyNetwork | None,
+        on_exit: Callable[["NodeProcess", NodeExitedError], Awaitable[None]],
     ) -> None:
-        """Prepare it; nothing is started. `died` hears of an end that nobody had asked for."""
+        """Prepare the node without starting it. `on_exit` is called after an unexpected exit."""
         self.node = node
-        self.state = State.KILLED
-        self.joins_at = ""  # peer address of a member; empty: it began with the cluster
+        self.state = ProcessState.KILLED
+        self.join_address = ""  # Peer address for --join; empty for an initial member.
         self._plan = plan
         self._directory = directory
-        self._links = links
-        self._died = died
+        self._network = network
+        self._on_exit = on_exit
         self._process: Process | None = None
         self._watch: asyncio.Task[None] | None = None
 
     @property
     def pid(self) -> int:
-        """The process id of this life."""
+        """The ID of the most recently started process."""
         assert self._process is not None
         return self._process.pid
 
     @property
-    def runs(self) -> bool:
-        """Whether the process of this life is there."""
+    def is_alive(self) -> bool:
+        """True if the process has been started and has not exited."""
         return self._process is not None and self._process.returncode is None
 
     async def start(self) -> None:
-        """Begin a life on the same ports, with the data of the last one."""
-        assert self.state in (State.KILLED, State.DIED)
-        with self._log().open("ab") as log:
+        """Start the process, with the same ports and data directory as before."""
+        assert self.state in (ProcessState.KILLED, ProcessState.DIED)
+        with self._log_path().open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-m", "dynakv", "start", "--until-stdin-closes"),
-                *self._words(),
+                *self._arguments(),
                 stdin=PIPE,
                 stdout=log,
                 stderr=STDOUT,
                 process_group=0,
             )
-        self.state = State.RUNNING
-        self._watch = asyncio.create_task(self._watched(self._process))
+        self.state = ProcessState.RUNNING
+        self._watch = asyncio.create_task(self._watch_for_exit(self._process))
 
     async def kill(self) -> None:
-        """End it without a word, as a power cut would."""
-        self.state = State.KILLED
-        self.send(signal.SIGKILL)
-        await self.ended()
+        """Kill the process with SIGKILL, as in a crash, and wait for it to exit."""
+        self.state = ProcessState.KILLED
+        self.send_signal(signal.SIGKILL)
+        await self.wait()
 
-    def ask_to_stop(self) -> None:
-        """Let it drain and end."""
-        paused = self.state is State.PAUSED
-        self.state = State.KILLED
-        self.send(signal.SIGTERM)
+    def request_stop(self) -> None:
+        """Start a graceful shutdown without waiting for it."""
+        paused = self.state is ProcessState.PAUSED
+        self.state = ProcessState.KILLED
+        self.send_signal(signal.SIGTERM)
         if paused:
-            self.send(signal.SIGCONT)
+            self.send_signal(signal.SIGCONT)
 
     async def stop(self) -> None:
-        """Let it drain, and return when it has ended; it is killed if it takes too long."""
-        self.ask_to_stop()
+        """Shut the process down gracefully and wait for it. Kill it if that takes too long."""
+        self.request_stop()
         try:
-            async with asyncio.timeout(STOP_MS / 1000):
-                await self.ended()
+            async with asyncio.timeout(STOP_TIMEOUT_MS / 1000):
+                await self.wait()
         except TimeoutError:
             await self.kill()
 
     def pause(self) -> None:
-        """Stop it where it stands."""
-        self.state = State.PAUSED
-        self.send(signal.SIGSTOP)
+        """Suspend the process with SIGSTOP."""
+        self.state = ProcessState.PAUSED
+        self.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Let it go on where it stood."""
-        self.state = State.RUNNING
-        self.send(signal.SIGCONT)
+        """Continue the suspended process with SIGCONT."""
+        self.state = ProcessState.RUNNING
+        self.send_signal(signal.SIGCONT)
 
-    async def ended(self) -> None:
-        """Wait until the process is gone."""
+    async def wait(self) -> None:
+        """Wait until the process has exited."""
         if self._process is not None:
             await self._process.wait()
         if self._watch is not None:
             await self._watch
 
-    def send(self, number: signal.Signals) -> None:
-        """Send a signal to a process that is still there."""
+    def send_signal(self, number: signal.Signals) -> None:
+        """Send a signal to the process, unless it has exited."""
         if self._process is not None and self._process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
                 self._process.send_signal(number)
 
-    def _words(self) -> list[str]:
+    def _arguments(self) -> list[str]:
         node = self.node
-        words = ["--node-id", node.node_id, "--data-dir", str(self._directory / node.node_id)]
-        if self.joins_at:
-            words += ["--join", self.joins_at, "--auto"]
+        arguments = ["--node-id", node.node_id, "--data-dir", str(self._directory / node.node_id)]
+        if self.join_address:
+            arguments += ["--join", self.join_address, "--auto"]
         else:
-            words += ["--cluster", self._plan.members()]
-        words += ["--listen-client", node.client, "--listen-peer", node.peer]
-        words += ["--listen-redis", node.redis]
-        via = self._links.via(node.node_id) if self._links is not None else {}
+            arguments += ["--cluster", self._plan.members()]
+        arguments += ["--listen-client", node.client, "--listen-peer", node.peer]
+        arguments += ["--listen-redis", node.redis]
+        via = self._network.via(node.node_id) if self._network is not None else {}
         if via:
-            words += ["--peer-via", ",".join(f"{n}={where}" for n, where in via.items())]
-        return words
+            arguments += ["--peer-via", ",".join(f"{n}={address}" for n, address in via.items())]
+        return arguments
 
-    async def _watched(self, process: Process) -> None:
-        """Report an end that nobody had asked for."""
+    async def _watch_for_exit(self, process: Process) -> None:
+        """Wait for the process to exit, and report the exit if it was unexpected."""
         code = await process.wait()
-        if self.state in (State.KILLED, State.LEAVING):
+        if self.state in (ProcessState.KILLED, ProcessState.LEAVING):
             return
-        self.state = State.DIED
-        how = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
-        lines = self._log().read_text(errors="replace").splitlines()[-LOG_LINES:]
-        error = ChildDiedError(
+        self.state = ProcessState.DIED
+        cause = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
+        lines = self._log_path().read_text(errors="replace").splitlines()[-LOG_LINES:]
+        error = NodeExitedError(
             self.node.node_id,
-            f"node {self.node.node_id} (process {process.pid}) ended: {how}; "
-            "the end of its log:\n" + "\n".join(f"  {line}" for line in lines),
+            (
+                f"node {self.node.node_id} (pid {process.pid}) exited unexpectedly ({cause}). "
+                "Last lines of its log:\n"
+            )
+            + "\n".join(f"  {line}" for line in lines),
         )
-        await self._died(self, error)
+        await self._on_exit(self, error)
 
-    def _log(self) -> Path:
+    def _log_path(self) -> Path:
         return self._directory / f"{self.node.node_id}.log"

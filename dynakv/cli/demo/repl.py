@@ -1,4 +1,11 @@
-"""x"""
+"""The demo prompt's input loop, which reads commands from a terminal or a pipe.
+
+On a terminal, readline provides editing, history, and completion of commands and node IDs. Piped
+lines are echoed before their results, so that the output of a script is easy to follow.
+
+These functions block. The demo runs them in a thread next to its event loop, and an attached prompt
+has nothing else to do.
+"""
 
 import contextlib
 import os
@@ -14,42 +21,42 @@ PROMPT: Final = "dynakv> "
 _READ_BYTES: Final = 65_536
 
 
-def is_edited() -> bool:
-    """Say whether a person types at a terminal and sees the answers there."""
+def is_interactive() -> bool:
+    """Return True if both stdin and stdout are terminals, so that line editing can be used."""
     return _is_terminal(0) and _is_terminal(1)
 
 
-def asks_for_prompt() -> bool:
-    """Say whether stdin is a terminal, so that somebody may type."""
+def stdin_is_terminal() -> bool:
+    """Return True if stdin is a terminal."""
     return _is_terminal(0)
 
 
-def lines(nodes: Sequence[str]) -> Iterator[str]:
-    """Yield what is typed or piped in."""
-    return _edited(nodes) if is_edited() else lines_of(0)
+def input_lines(nodes: Sequence[str]) -> Iterator[str]:
+    """Return the input lines. On a terminal, `nodes` are the IDs offered for completion."""
+    return _readline_lines(nodes) if is_interactive() else read_lines(0)
 
 
-def serve(run: Callable[[str], Reply], lines: Iterable[str]) -> bool:
-    """Hand every line to `run` and show its answer, until one leaves or there are no more.
+def run_prompt(run: Callable[[str], Reply], lines: Iterable[str]) -> bool:
+    """Execute each line with `run` and print the result, until `quit` or the end of the input.
 
-    Answers go to stdout, complaints to stderr. Returns whether all commands succeeded.
+    Results go to stdout and errors to stderr. Return True if all commands succeeded.
     """
-    is_well = True
+    all_ok = True
     for line in lines:
         reply = run(line)
-        if reply.leaves:
+        if reply.quits:
             break
-        is_well = is_well and reply.ok
+        all_ok = all_ok and reply.ok
         if reply.ok and reply.text:
             print(reply.text, flush=True)
         elif reply.text:
             terminal.print_stderr(reply.text)
-    return is_well
+    return all_ok
 
 
 @contextlib.contextmanager
 def restored_terminal() -> Iterator[None]:
-    """Leave the terminal as it was, also where a thread still waits in readline."""
+    """Restore the terminal settings on exit, even if a thread is still blocked in readline."""
     if not _is_terminal(0):
         yield
         return
@@ -59,18 +66,19 @@ def restored_terminal() -> Iterator[None]:
     try:
         yield
     finally:
-        with contextlib.suppress(termios.error):  # it is gone
+        with contextlib.suppress(termios.error):  # The terminal was closed.
             termios.tcsetattr(0, termios.TCSADRAIN, before)
 
 
-def _edited(nodes: Sequence[str]) -> Iterator[str]:
-    with contextlib.suppress(ImportError):  # a Python without readline: no history, no editing
+def _readline_lines(nodes: Sequence[str]) -> Iterator[str]:
+    with contextlib.suppress(ImportError):  # Without readline there is no history or editing.
         import readline
 
-        readline.set_completer(completer(nodes, readline.get_begidx))
+        readline.set_completer(make_completer(nodes, readline.get_begidx))
         readline.set_completer_delims(" ,|>")
         readline.parse_and_bind("tab: complete")
-        # It would have to be switched off again at an end that a thread does not see.
+        # If the demo exits while this thread is in readline, the mode would stay on in the
+        # terminal.
         readline.parse_and_bind("set enable-bracketed-paste off")
     while True:
         try:
@@ -79,19 +87,19 @@ def _edited(nodes: Sequence[str]) -> Iterator[str]:
             print()
             return
         except UnicodeDecodeError:
-            terminal.print_stderr("that is not UTF-8")
+            terminal.print_stderr("the input is not valid UTF-8")
 
 
-def lines_of(fd: int) -> Iterator[str]:
-    """Yield the lines of a file descriptor, the last one also without its end.
+def read_lines(fd: int) -> Iterator[str]:
+    """Yield the lines read from a file descriptor, including a last line without a newline.
 
-    Read past Python's buffer of stdin: at the end of the process its lock must not be held by a
-    thread that still waits.
+    This bypasses `sys.stdin`, because a blocked thread must not hold its lock when the process
+    exits.
     """
     rest = b""
-    typed = _is_terminal(fd)
+    is_terminal = _is_terminal(fd)
     while True:
-        if typed:
+        if is_terminal:
             print(PROMPT, end="", file=sys.stderr, flush=True)
         while b"\n" not in rest:
             chunk = os.read(fd, _READ_BYTES)
@@ -99,25 +107,26 @@ def lines_of(fd: int) -> Iterator[str]:
                 break
             rest += chunk
             if len(rest) > 2 * LINE_BYTES_MAX and b"\n" not in rest:
-                rest = rest[: LINE_BYTES_MAX + 1]  # enough to be refused for its length
+                # Keep just enough for the parser to reject the line as too long.
+                rest = rest[: LINE_BYTES_MAX + 1]
         if not rest:
             return
         raw, _, rest = rest.partition(b"\n")
         line = os.fsdecode(raw.removesuffix(b"\r"))
-        if not typed:
+        if not is_terminal:
             terminal.print_stderr(f"{PROMPT}{line[:200]}".encode(errors="replace").decode())
         yield line
 
 
-def completer(
-    nodes: Sequence[str], begins_at: Callable[[], int]
+def make_completer(
+    nodes: Sequence[str], word_start: Callable[[], int]
 ) -> Callable[[str, int], str | None]:
-    """Return what readline asks: commands at the beginning of a line, nodes further on."""
+    """Return a readline completer for commands at the start of a line and node IDs after that."""
 
-    def complete(text: str, place: int) -> str | None:
-        words = nodes if begins_at() else VERBS
-        fitting = [f"{word} " for word in words if word.startswith(text)]
-        return fitting[place] if place < len(fitting) else None
+    def complete(text: str, index: int) -> str | None:
+        words = nodes if word_start() else VERBS
+        matches = [f"{word} " for word in words if word.startswith(text)]
+        return matches[index] if index < len(matches) else None
 
     return complete
 

@@ -359,10 +359,10 @@ def demo(
             )
         return
     from dynakv.cli.demo.load import Distribution
-    from dynakv.cli.demo.main import Options, run_demo
+    from dynakv.cli.demo.main import DemoOptions, run_demo
 
     load = None if with_load is None else Distribution(with_load.value)
-    options = Options(nodes, persist, base_port, once, prompt, links, load, load_rate)
+    options = DemoOptions(nodes, persist, base_port, once, prompt, links, load, load_rate)
     raise typer.Exit(run_demo(options))
 
 

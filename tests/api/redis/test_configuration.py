@@ -57,11 +57,11 @@ def test_a_new_cluster_may_begin_with_numbered_keyspaces(tmp_path: Path) -> None
 
 
 def test_demo_nodes_have_a_redis_port_each() -> None:
-    plan = cluster.plan(None, None, None)
+    plan = cluster.make_plan(None, None, None)
     assert [node.redis for node in plan.nodes] == [f"127.0.0.1:{6400 + i}" for i in (1, 2, 3)]
-    moved = cluster.plan(16, 41_000, None)
+    moved = cluster.make_plan(16, 41_000, None)
     ports = {p for n in moved.nodes for p in (n.client_port, n.peer_port, n.redis_port)}
     assert len(ports) == 48
     assert moved.nodes[0].redis_port == 41_051
-    free = cluster.plan(3, 0, None)
+    free = cluster.make_plan(3, 0, None)
     assert len({p for n in free.nodes for p in (n.client_port, n.peer_port, n.redis_port)}) == 9

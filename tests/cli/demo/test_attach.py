@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from dynakv.cli.demo import attach, cluster, commands
-from dynakv.cli.demo.attach import EndedError, Session
-from dynakv.cli.demo.cluster import Plan
-from dynakv.cli.demo.control import Control
-from dynakv.cli.demo.process import Child
+from dynakv.cli.demo.attach import DemoEndedError, DemoSession
+from dynakv.cli.demo.cluster import DemoPlan
+from dynakv.cli.demo.control import DemoController
+from dynakv.cli.demo.process import NodeProcess
 from dynakv.errors import RefusedError, UsageError
 
 WITHIN_S = 10
@@ -34,12 +34,12 @@ def _own_directory(
         yield
 
 
-def planned(base: int, nodes: int = 2) -> Plan:
-    return cluster.plan(nodes, base, None)
+def planned(base: int, nodes: int = 2) -> DemoPlan:
+    return cluster.make_plan(nodes, base, None)
 
 
 @contextmanager
-def listening(*plans: Plan) -> Iterator[None]:
+def listening(*plans: DemoPlan) -> Iterator[None]:
     """Run demos without processes in a loop of their own."""
     started, stop = threading.Event(), asyncio.Event()
     loops: list[asyncio.AbstractEventLoop] = []
@@ -49,14 +49,16 @@ def listening(*plans: Plan) -> Iterator[None]:
         async with asyncio.timeout(WITHIN_S):
             await nested(list(plans))
 
-    async def nested(rest: list[Plan]) -> None:
+    async def nested(rest: list[DemoPlan]) -> None:
         if not rest:
             started.set()
             await stop.wait()
             return
         plan = rest[0]
-        children = [Child(n, plan, Path("/nowhere"), None, lambda _: None) for n in plan.nodes]
-        async with attach.listening(Control(children, None), plan):
+        children = [
+            NodeProcess(n, plan, Path("/nowhere"), None, lambda _: None) for n in plan.nodes
+        ]
+        async with attach.listening(DemoController(children, None), plan):
             await nested(rest[1:])
 
     thread = threading.Thread(target=lambda: asyncio.run(serve()))
@@ -69,12 +71,12 @@ def listening(*plans: Plan) -> Iterator[None]:
         thread.join(WITHIN_S)
 
 
-def path_of(plan: Plan) -> Path:
-    return attach.directory() / f"{plan.name}.sock"
+def path_of(plan: DemoPlan) -> Path:
+    return attach.socket_directory() / f"{plan.name}.sock"
 
 
-def with_session(plan: Plan, use: Callable[[Session], None]) -> None:
-    session = Session(path_of(plan))
+def with_session(plan: DemoPlan, use: Callable[[DemoSession], None]) -> None:
+    session = DemoSession(path_of(plan))
     try:
         use(session)
     finally:
@@ -84,7 +86,7 @@ def with_session(plan: Plan, use: Callable[[Session], None]) -> None:
 def test_a_session_gets_the_answer_to_each_line() -> None:
     plan = planned(41_000)
 
-    def use(session: Session) -> None:
+    def use(session: DemoSession) -> None:
         assert session.hello.nodes == ["n1", "n2"]
         assert session.hello.pid == os.getpid()
         assert session.run("help").text == commands.HELP
@@ -93,7 +95,7 @@ def test_a_session_gets_the_answer_to_each_line() -> None:
         assert (refused.ok, refused.text) == (False, "no such command: 'bogus'; 'help' lists all")
         assert session.run("get \udcff").text.startswith("no running node can be reached")
         assert session.run("x" * 70_000).text == "the line is too long: at most 65536 bytes"
-        assert session.run("quit").leaves
+        assert session.run("quit").quits
 
     with listening(plan):
         with_session(plan, use)
@@ -103,8 +105,8 @@ def test_a_session_gets_the_answer_to_each_line() -> None:
 def test_several_sessions_are_served_at_once() -> None:
     plan = planned(41_000)
 
-    def use(first: Session) -> None:
-        def also(second: Session) -> None:
+    def use(first: DemoSession) -> None:
+        def also(second: DemoSession) -> None:
             assert second.run("help") == first.run("help")
 
         with_session(plan, also)
@@ -117,8 +119,8 @@ def test_several_sessions_are_served_at_once() -> None:
 def test_a_session_learns_that_its_demo_has_ended() -> None:
     plan = planned(41_000)
     with listening(plan):
-        session = Session(path_of(plan))
-    with pytest.raises(EndedError, match="the demo has ended"):
+        session = DemoSession(path_of(plan))
+    with pytest.raises(DemoEndedError, match="the demo has ended"):
         session.run("status")
     session.close()
 
@@ -137,14 +139,14 @@ def test_nonsense_costs_the_connection_and_nothing_else() -> None:
 
 def test_a_demo_is_found_by_itself_by_port_and_by_directory(tmp_path: Path) -> None:
     plan = planned(41_000)
-    cluster.remember(plan, tmp_path)
+    cluster.save_plan(plan, tmp_path)
     with listening(plan):
-        running = attach._running()
-        assert attach._meant(running, None, None) == "41000"
-        assert attach._meant(running, 41_000, None) == "41000"
-        assert attach._meant(running, None, tmp_path) == "41000"
+        running = attach._connect_to_all()
+        assert attach._select_demo(running, None, None) == "41000"
+        assert attach._select_demo(running, 41_000, None) == "41000"
+        assert attach._select_demo(running, None, tmp_path) == "41000"
         with pytest.raises(RefusedError, match="no such demo is running; there is --base-port 41"):
-            attach._meant(running, 42_000, None)
+            attach._select_demo(running, 42_000, None)
         running["41000"].close()
 
 
@@ -207,8 +209,8 @@ def test_a_new_demo_takes_the_place_of_a_killed_one() -> None:
 
 
 def test_a_directory_open_to_others_is_not_used(capsys: pytest.CaptureFixture[str]) -> None:
-    attach.directory().mkdir(mode=0o755)
-    attach.directory().chmod(0o755)
+    attach.socket_directory().mkdir(mode=0o755)
+    attach.socket_directory().chmod(0o755)
     plan = planned(41_000)
     with listening(plan):
         assert not path_of(plan).exists()

@@ -9,20 +9,20 @@ from dynakv.server.ports import HOST, PORTS, free_ports
 
 
 def test_the_default_ports_are_those_of_three_local_nodes() -> None:
-    plan = cluster.plan(None, None, None)
+    plan = cluster.make_plan(None, None, None)
     assert plan.endpoints() == "127.0.0.1:50051,127.0.0.1:50052,127.0.0.1:50053"
     assert plan.members() == "n1=127.0.0.1:50151,n2=127.0.0.1:50152,n3=127.0.0.1:50153"
 
 
 def test_a_base_port_moves_all_of_them() -> None:
-    plan = cluster.plan(2, 41_000, None)
+    plan = cluster.make_plan(2, 41_000, None)
     assert plan.endpoints() == "127.0.0.1:41001,127.0.0.1:41002"
     assert plan.members() == "n1=127.0.0.1:41101,n2=127.0.0.1:41102"
 
 
 def test_base_port_0_takes_distinct_free_ports() -> None:
-    plan = cluster.plan(16, 0, None)
-    cluster.refuse_taken_ports(plan)
+    plan = cluster.make_plan(16, 0, None)
+    cluster.check_ports(plan)
     ports = [port for node in plan.nodes for port in (node.client_port, node.peer_port)]
     assert len(set(ports)) == 32
 
@@ -51,58 +51,58 @@ def test_numbers_outside_their_limits_are_usage_errors(
     nodes: int | None, base_port: int | None, sentence: str
 ) -> None:
     with pytest.raises(UsageError) as refusal:
-        cluster.plan(nodes, base_port, None)
+        cluster.make_plan(nodes, base_port, None)
     assert str(refusal.value) == sentence
 
 
 def test_a_kept_directory_remembers_its_plan(tmp_path: Path) -> None:
-    plan = cluster.plan(2, 0, tmp_path)
-    cluster.remember(plan, tmp_path)
-    assert cluster.plan(None, None, tmp_path) == plan
-    assert cluster.plan(2, 0, tmp_path) == plan
+    plan = cluster.make_plan(2, 0, tmp_path)
+    cluster.save_plan(plan, tmp_path)
+    assert cluster.make_plan(None, None, tmp_path) == plan
+    assert cluster.make_plan(2, 0, tmp_path) == plan
 
 
 def test_a_demo_keeps_its_name_whoever_leaves() -> None:
     for base in (41_000, 0):
-        plan = cluster.plan(3, base, None)
+        plan = cluster.make_plan(3, base, None)
         name = plan.name
         plan.spares.insert(0, plan.nodes.pop(0))
         assert plan.name == name
 
 
 def test_a_kept_directory_refuses_other_ports_or_nodes(tmp_path: Path) -> None:
-    cluster.remember(cluster.plan(None, 41_000, tmp_path), tmp_path)
+    cluster.save_plan(cluster.make_plan(None, 41_000, tmp_path), tmp_path)
     with pytest.raises(UsageError, match="know each other by the ports of --base-port 41000"):
-        cluster.plan(None, 42_000, tmp_path)
+        cluster.make_plan(None, 42_000, tmp_path)
     with pytest.raises(UsageError, match="is a demo of 3 nodes"):
-        cluster.plan(5, None, tmp_path)
+        cluster.make_plan(5, None, tmp_path)
 
 
 def test_a_directory_of_somebody_else_is_refused(tmp_path: Path) -> None:
     (tmp_path / "thesis.tex").touch()
     with pytest.raises(UsageError, match=r"has files in it, but no demo\.json"):
-        cluster.plan(None, None, tmp_path)
+        cluster.make_plan(None, None, tmp_path)
 
 
 def test_a_plan_that_is_none_is_a_usage_error(tmp_path: Path) -> None:
     (tmp_path / "demo.json").write_text("{}")
     with pytest.raises(UsageError, match="is not the plan of a demo"):
-        cluster.plan(None, None, tmp_path)
+        cluster.make_plan(None, None, tmp_path)
 
 
 def test_a_persist_that_is_no_directory_is_a_usage_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(UsageError, match="Not a directory"):
-        cluster.plan(None, None, tmp_path / "file")
+        cluster.make_plan(None, None, tmp_path / "file")
 
 
 def test_a_taken_port_is_named_with_the_way_out() -> None:
-    plan = cluster.plan(1, 0, None)
+    plan = cluster.make_plan(1, 0, None)
     with socket.socket() as taken:
         taken.bind((HOST, plan.nodes[0].peer_port))
         taken.listen()
         with pytest.raises(RefusedError) as refusal:
-            cluster.refuse_taken_ports(plan)
+            cluster.check_ports(plan)
     assert str(refusal.value) == (
         f"port {plan.nodes[0].peer_port} (n1, peers) is already in use; stop what listens there, "
         "or choose other ports with --base-port (0 takes free ones)"

@@ -41,7 +41,7 @@ NODES = ["n1", "n2", "n3"]
     ],
 )
 def test_a_line_means_a_command(line: str, command: commands.Command | None) -> None:
-    assert commands.parsed(line, NODES) == command
+    assert commands.parse_command(line, NODES) == command
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_a_line_means_a_command(line: str, command: commands.Command | None) -> 
 )
 def test_what_is_no_command_gets_one_clear_line(line: str, complaint: str) -> None:
     with pytest.raises(UsageError) as refusal:
-        commands.parsed(line, NODES)
+        commands.parse_command(line, NODES)
     assert str(refusal.value).startswith(complaint)
     assert "\n" not in str(refusal.value)
 

@@ -6,21 +6,21 @@ from pathlib import Path
 import pytest
 
 from dynakv.cli.demo import cluster
-from dynakv.cli.demo.control import Control, Reply
-from dynakv.cli.demo.membership import Growth
-from dynakv.cli.demo.network import Links
-from dynakv.cli.demo.process import Child, State
+from dynakv.cli.demo.control import DemoController, Reply
+from dynakv.cli.demo.membership import DemoMembership
+from dynakv.cli.demo.network import ProxyNetwork
+from dynakv.cli.demo.process import NodeProcess, ProcessState
 
 
-def run(line: str, *, with_links: bool = False, state: State = State.KILLED) -> Reply:
+def run(line: str, *, with_links: bool = False, state: ProcessState = ProcessState.KILLED) -> Reply:
     """Return the answer of a demo of two nodes, none of which has a process."""
-    plan = cluster.plan(2, 41_000, None)
-    children: list[Child] = []
-    Growth(plan, Path("/nowhere"), None, children, lambda _: None)
+    plan = cluster.make_plan(2, 41_000, None)
+    children: list[NodeProcess] = []
+    DemoMembership(plan, Path("/nowhere"), None, children, lambda _: None)
     for child in children:
         child.state = state
-    links = Links({node.node_id: node.peer for node in plan.nodes}) if with_links else None
-    return asyncio.run(Control(children, links).run(line))
+    links = ProxyNetwork({node.node_id: node.peer for node in plan.nodes}) if with_links else None
+    return asyncio.run(DemoController(children, links).run(line))
 
 
 @pytest.mark.parametrize(
@@ -57,11 +57,11 @@ def test_links_say_what_was_done_to_them() -> None:
 
 def test_a_blank_line_says_nothing_and_quit_leaves() -> None:
     assert run("  ") == Reply("")
-    assert run("quit") == Reply("", leaves=True)
+    assert run("quit") == Reply("", quits=True)
 
 
 def test_what_nobody_expected_is_one_line_and_no_exception() -> None:
-    reply = run("kill 1", state=State.RUNNING)  # it runs without a process: that cannot be
+    reply = run("kill 1", state=ProcessState.RUNNING)  # it runs without a process: that cannot be
     assert not reply.ok
     assert reply.text.startswith("internal error: AssertionError")
     assert "\n" not in reply.text

@@ -148,7 +148,7 @@ def test_a_kept_cluster_comes_back_on_the_same_ports_with_its_data(tmp_path: Pat
     words = ("--persist", str(directory), "--nodes", "2")
     with demo(*words, "--once", "--base-port", "0") as process:
         assert process.wait(WITHIN_S) == 0
-    plan = cluster.plan(None, None, directory)
+    plan = cluster.make_plan(None, None, directory)
     with demo(*words) as process:
         assert f"export DYNAKV_ENDPOINTS={plan.endpoints()}" in serving(process)
         process.terminate()

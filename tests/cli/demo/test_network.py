@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import ParamSpec
 
 from dynakv.cli.demo import network
-from dynakv.cli.demo.network import Links
+from dynakv.cli.demo.network import ProxyNetwork
 
 WITHIN_S = 10
 DELAY_MS = 40
@@ -55,10 +55,10 @@ class Listener:
 
 
 @asynccontextmanager
-async def linked() -> AsyncIterator[tuple[Links, Listener, "Dialed"]]:
+async def linked() -> AsyncIterator[tuple[ProxyNetwork, Listener, "Dialed"]]:
     """Yield the links of a and b, what stands for b, and what a has dialed."""
     listener = Listener()
-    async with Links({"a": "127.0.0.1:1", "b": await listener.listen()}) as links:
+    async with ProxyNetwork({"a": "127.0.0.1:1", "b": await listener.listen()}) as links:
         host, _, port = links.via("a")["b"].rpartition(":")
         dialed = Dialed(host, int(port))
         try:
@@ -98,8 +98,8 @@ async def turns() -> None:
         await asyncio.sleep(0.001)
 
 
-def ends(links: Links) -> int:
-    return sum(len(way.ends) for way in links._ways.values())
+def ends(links: ProxyNetwork) -> int:
+    return sum(len(way.sockets) for way in links._links.values())
 
 
 @bounded
@@ -251,13 +251,13 @@ async def test_much_data_passes_whole_though_the_reader_is_slow() -> None:
         writer.write(data)
         far_reader, _ = await listener.accepted.get()
         assert await nothing_from(asyncio.StreamReader())
-        held = [end._bytes for way in links._ways.values() for end in way.ends]
-        assert max(held) <= network.HELD_BYTES_MAX + (1 << 20)
+        held = [end._bytes for way in links._links.values() for end in way.sockets]
+        assert max(held) <= network.BUFFER_BYTES_MAX + (1 << 20)
         assert await far_reader.readexactly(len(data)) == data
 
 
 def test_cuts_are_named_once_for_both_ways() -> None:
-    links = Links(dict.fromkeys("abc", "127.0.0.1:1"))
+    links = ProxyNetwork(dict.fromkeys("abc", "127.0.0.1:1"))
     links.cut(["a"], ["b", "c"])
     links.cut(["b"], ["a"])
     assert list(links.cuts()) == ["a | b", "a > c"]
@@ -268,10 +268,10 @@ def test_cuts_are_named_once_for_both_ways() -> None:
 
 
 def test_two_slow_nodes_add_up() -> None:
-    links = Links(dict.fromkeys("abc", "127.0.0.1:1"))
+    links = ProxyNetwork(dict.fromkeys("abc", "127.0.0.1:1"))
     links.slow("a", 10)
     links.slow("b", 5)
-    delays = {pair: way.delay_ms for pair, way in links._ways.items()}
+    delays = {pair: way.delay_ms for pair, way in links._links.items()}
     assert delays["a", "b"] == delays["b", "a"] == 15
     assert delays["a", "c"] == delays["c", "a"] == 10
     assert delays["b", "c"] == 5

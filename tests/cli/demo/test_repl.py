@@ -31,22 +31,22 @@ def piped(data: bytes) -> Iterator[int]:
 )
 def test_lines_of_a_pipe_come_as_they_are(data: bytes, lines: list[str]) -> None:
     with piped(data) as fd:
-        assert list(repl.lines_of(fd)) == lines
+        assert list(repl.read_lines(fd)) == lines
 
 
 def test_lines_of_a_pipe_are_shown_before_their_answers(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with piped(b"status\n") as fd:
-        list(repl.lines_of(fd))
+        list(repl.read_lines(fd))
     assert capsys.readouterr().err == "dynakv> status\n"
 
 
 def test_commands_are_completed_first_and_nodes_further_on() -> None:
     nodes = ["n1", "n2", "n12"]
-    first = repl.completer(nodes, lambda: 0)
+    first = repl.make_completer(nodes, lambda: 0)
     assert [first("res", i) for i in range(3)] == ["restart ", "resume ", None]
-    later = repl.completer(nodes, lambda: 5)
+    later = repl.make_completer(nodes, lambda: 5)
     assert [later("n1", i) for i in range(3)] == ["n1 ", "n12 ", None]
 
 
@@ -54,19 +54,19 @@ def test_answers_go_to_stdout_and_complaints_to_stderr_until_one_leaves(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     asked: list[str] = []
-    replies = {"good": Reply("done"), "bad": Reply("no", ok=False), "quit": Reply("", leaves=True)}
+    replies = {"good": Reply("done"), "bad": Reply("no", ok=False), "quit": Reply("", quits=True)}
 
     def run(line: str) -> Reply:
         asked.append(line)
         return replies[line]
 
-    assert not repl.serve(run, ["good", "bad", "quit", "good"])
+    assert not repl.run_prompt(run, ["good", "bad", "quit", "good"])
     assert asked == ["good", "bad", "quit"]
     assert capsys.readouterr() == ("done\n", "no\n")
 
 
 def test_a_prompt_is_well_where_all_commands_were() -> None:
-    replies = {"good": Reply("done"), "bad": Reply("no", ok=False), "quit": Reply("", leaves=True)}
-    assert repl.serve(replies.__getitem__, ["good", "quit"])
-    assert repl.serve(replies.__getitem__, [])
-    assert not repl.serve(replies.__getitem__, ["bad", "good"])
+    replies = {"good": Reply("done"), "bad": Reply("no", ok=False), "quit": Reply("", quits=True)}
+    assert repl.run_prompt(replies.__getitem__, ["good", "quit"])
+    assert repl.run_prompt(replies.__getitem__, [])
+    assert not repl.run_prompt(replies.__getitem__, ["bad", "good"])

@@ -4,8 +4,8 @@ from pathlib import Path
 
 from dynakv.cli.admin.ring.show import Balance, Group, Node, Ring
 from dynakv.cli.demo import cluster, status
-from dynakv.cli.demo.network import Links
-from dynakv.cli.demo.process import Child, State
+from dynakv.cli.demo.network import ProxyNetwork
+from dynakv.cli.demo.process import NodeProcess, ProcessState
 from dynakv.cli.demo.status import replicas_of
 
 
@@ -22,16 +22,16 @@ def view(*up: str, replicas: list[list[str]] | None = None) -> Ring:
     )
 
 
-def children(*states: State) -> list[Child]:
-    plan = cluster.plan(3, 41_000, None)
-    made = [Child(node, plan, Path("/nowhere"), None, lambda _: None) for node in plan.nodes]
+def children(*states: ProcessState) -> list[NodeProcess]:
+    plan = cluster.make_plan(3, 41_000, None)
+    made = [NodeProcess(node, plan, Path("/nowhere"), None, lambda _: None) for node in plan.nodes]
     for child, state in zip(made, states, strict=True):
         child.state = state
     return made
 
 
-def links(*cuts: tuple[str, str]) -> Links:
-    made = Links(dict.fromkeys(("n1", "n2", "n3"), "127.0.0.1:1"))
+def links(*cuts: tuple[str, str]) -> ProxyNetwork:
+    made = ProxyNetwork(dict.fromkeys(("n1", "n2", "n3"), "127.0.0.1:1"))
     for sender, receiver in cuts:
         made.cut([sender], [receiver])
     return made
@@ -53,10 +53,10 @@ def test_a_group_on_the_move_needs_a_majority_of_all_its_replicas() -> None:
 def test_a_cut_of_either_way_makes_a_node_unreachable() -> None:
     cut = links(("n1", "n2"))
     nodes = ["n1", "n2", "n3"]
-    assert status.reachable("n1", nodes, cut) == {"n1", "n3"}
-    assert status.reachable("n2", nodes, cut) == {"n2", "n3"}
-    assert status.reachable("n3", nodes, cut) == {"n1", "n2", "n3"}
-    assert status.reachable("n1", nodes, None) == {"n1", "n2", "n3"}
+    assert status.reachable_nodes("n1", nodes, cut) == {"n1", "n3"}
+    assert status.reachable_nodes("n2", nodes, cut) == {"n2", "n3"}
+    assert status.reachable_nodes("n3", nodes, cut) == {"n1", "n2", "n3"}
+    assert status.reachable_nodes("n1", nodes, None) == {"n1", "n2", "n3"}
 
 
 def test_a_minority_serves_no_key_and_the_majority_all() -> None:
@@ -64,7 +64,7 @@ def test_a_minority_serves_no_key_and_the_majority_all() -> None:
     views = {n: view("n1", "n2", "n3") for n in ("n1", "n2", "n3")}
     shares = status.quorum_shares(views, cut)
     assert shares == {"n1": 0.0, "n2": 1.0, "n3": 1.0}
-    text = status.verdict({}, shares, list(cut.cuts()))
+    text = status.summarize_health({}, shares, list(cut.cuts()))
     assert text == "DEGRADED: cut n1 | n2, n1 | n3; every key has a quorum through n2, n3"
 
 
@@ -74,25 +74,25 @@ def test_a_node_that_does_not_answer_counts_for_nobody() -> None:
 
 
 def test_the_verdict_stands_first() -> None:
-    assert status.verdict({}, {"n1": 1.0, "n2": 1.0}, []) == "OK: all 2 nodes serve"
-    assert status.verdict({"n2": "killed"}, {"n1": 1.0}, []) == (
+    assert status.summarize_health({}, {"n1": 1.0, "n2": 1.0}, []) == "OK: all 2 nodes serve"
+    assert status.summarize_health({"n2": "killed"}, {"n1": 1.0}, []) == (
         "DEGRADED: n2 killed; every key has a quorum through n1"
     )
-    assert status.verdict({"n2": "paused"}, {"n1": 0.25}, []) == (
+    assert status.summarize_health({"n2": "paused"}, {"n1": 0.25}, []) == (
         "UNAVAILABLE in part: n2 paused; at best 25 % of the keys have a quorum"
     )
-    assert status.verdict({"n2": "killed"}, {"n1": 0.0}, ["n1 > n3"]) == (
+    assert status.summarize_health({"n2": "killed"}, {"n1": 0.0}, ["n1 > n3"]) == (
         "UNAVAILABLE: n2 killed; cut n1 > n3; no key has a quorum"
     )
-    assert status.verdict({"n1": "killed"}, {}, []).startswith("UNAVAILABLE: n1 killed;")
+    assert status.summarize_health({"n1": "killed"}, {}, []).startswith("UNAVAILABLE: n1 killed;")
 
 
 def test_every_node_has_a_line_whatever_its_state() -> None:
-    nodes = children(State.KILLED, State.DIED, State.KILLED)
+    nodes = children(ProcessState.KILLED, ProcessState.DIED, ProcessState.KILLED)
     views: dict[str, Ring | None] = {"n3": view("n2", "n3")}
     slow = links()
     slow.slow("n2", 50)
-    lines = status.as_text(nodes, views, slow).splitlines()
+    lines = status.format_status(nodes, views, slow).splitlines()
     assert lines[0].startswith("UNAVAILABLE: n1 killed; n2 died;")
     assert [line.split() for line in lines[2:4]] == [
         ["n1", "killed", "127.0.0.1:41001", "-", "-"],
@@ -100,7 +100,7 @@ def test_every_node_has_a_line_whatever_its_state() -> None:
     ]
     assert lines[4].split()[:5] == ["n3", "killed", "127.0.0.1:41003", "n2", "n3"]
     assert lines[5] == "  slow: n2 +50 ms"
-    silent = status.as_text(nodes, {"n3": None}, None)
+    silent = status.format_status(nodes, {"n3": None}, None)
     assert "does not answer" in silent
     assert "n3 silent" in silent
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from dynakv.cli.demo.status_line import ROWS_MIN, Screen
+from dynakv.cli.demo.status_line import ROWS_MIN, StatusLine
 
 
 def written_to_terminal(rows: int, show: Callable[[], None]) -> str:
@@ -27,7 +27,7 @@ def written_to_terminal(rows: int, show: Callable[[], None]) -> str:
 
 def two_texts(*, beside_prompt: bool) -> Callable[[], None]:
     def show() -> None:
-        with Screen(beside_prompt=beside_prompt) as screen:
+        with StatusLine(beside_prompt=beside_prompt) as screen:
             screen.show("one")
             screen.show("2" * 50)
 
