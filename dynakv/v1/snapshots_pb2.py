@@ -24,15 +24,15 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19\x64ynakv/v1/snapshots.proto\x12\tdynakv.v1\"%\n\x15\x43reateSnapshotRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"?\n\x16\x43reateSnapshotResponse\x12%\n\x08snapshot\x18\x01 \x01(\x0b\x32\x13.dynakv.v1.Snapshot\"\x16\n\x14ListSnapshotsRequest\"a\n\x15ListSnapshotsResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07wall_ms\x18\x02 \x01(\x04\x12&\n\tsnapshots\x18\x03 \x03(\x0b\x32\x13.dynakv.v1.Snapshot\"%\n\x15\x44\x65leteSnapshotRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x18\n\x16\x44\x65leteSnapshotResponse\"\xd3\x01\n\x08Snapshot\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\'\n\x05state\x18\x03 \x01(\x0e\x32\x18.dynakv.v1.SnapshotState\x12\x12\n\nbytes_done\x18\x04 \x01(\x04\x12\x17\n\x0f\x62ytes_estimated\x18\x05 \x01(\x04\x12\x12\n\nstarted_ms\x18\x06 \x01(\x04\x12\x13\n\x0b\x64uration_ms\x18\x07 \x01(\x04\x12\x17\n\x0f\x63ommit_sequence\x18\x08 \x01(\x04\x12\r\n\x05\x65rror\x18\n \x01(\tJ\x04\x08\t\x10\n*\x83\x01\n\rSnapshotState\x12\x1e\n\x1aSNAPSHOT_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16SNAPSHOT_STATE_RUNNING\x10\x01\x12\x1b\n\x17SNAPSHOT_STATE_COMPLETE\x10\x02\x12\x19\n\x15SNAPSHOT_STATE_FAILED\x10\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19\x64ynakv/v1/snapshots.proto\x12\tdynakv.v1\"%\n\x15\x43reateSnapshotRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"?\n\x16\x43reateSnapshotResponse\x12%\n\x08snapshot\x18\x01 \x01(\x0b\x32\x13.dynakv.v1.Snapshot\"\x16\n\x14ListSnapshotsRequest\"a\n\x15ListSnapshotsResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07wall_ms\x18\x02 \x01(\x04\x12&\n\tsnapshots\x18\x03 \x03(\x0b\x32\x13.dynakv.v1.Snapshot\"%\n\x15\x44\x65leteSnapshotRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x18\n\x16\x44\x65leteSnapshotResponse\"\xcd\x01\n\x08Snapshot\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\'\n\x05state\x18\x03 \x01(\x0e\x32\x18.dynakv.v1.SnapshotState\x12\x12\n\nbytes_done\x18\x04 \x01(\x04\x12\x17\n\x0f\x62ytes_estimated\x18\x05 \x01(\x04\x12\x12\n\nstarted_ms\x18\x06 \x01(\x04\x12\x13\n\x0b\x64uration_ms\x18\x07 \x01(\x04\x12\x17\n\x0f\x63ommit_sequence\x18\x08 \x01(\x04\x12\r\n\x05\x65rror\x18\n \x01(\t*\x83\x01\n\rSnapshotState\x12\x1e\n\x1aSNAPSHOT_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16SNAPSHOT_STATE_RUNNING\x10\x01\x12\x1b\n\x17SNAPSHOT_STATE_COMPLETE\x10\x02\x12\x19\n\x15SNAPSHOT_STATE_FAILED\x10\x03\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynakv.v1.snapshots_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_SNAPSHOTSTATE']._serialized_start=547
-  _globals['_SNAPSHOTSTATE']._serialized_end=678
+  _globals['_SNAPSHOTSTATE']._serialized_start=541
+  _globals['_SNAPSHOTSTATE']._serialized_end=672
   _globals['_CREATESNAPSHOTREQUEST']._serialized_start=40
   _globals['_CREATESNAPSHOTREQUEST']._serialized_end=77
   _globals['_CREATESNAPSHOTRESPONSE']._serialized_start=79
@@ -46,5 +46,5 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_DELETESNAPSHOTRESPONSE']._serialized_start=306
   _globals['_DELETESNAPSHOTRESPONSE']._serialized_end=330
   _globals['_SNAPSHOT']._serialized_start=333
-  _globals['_SNAPSHOT']._serialized_end=544
+  _globals['_SNAPSHOT']._serialized_end=538
 # @@protoc_insertion_point(module_scope)
