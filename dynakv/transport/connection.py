@@ -39,7 +39,7 @@ class ConnectionHandler(Protocol):
         """Handle a received message. Raising `PeerError` closes the connection."""
 
     def writable(self) -> None:
-        """Send pending messages. This is called on connecting, and when the connection has drained."""
+        """Send pending messages. Called on connecting, and when the connection has drained."""
 
 
 class PeerConnection(asyncio.Protocol):
@@ -100,7 +100,7 @@ class PeerConnection(asyncio.Protocol):
         self._handler.writable()
 
     def data_received(self, data: bytes) -> None:
-        """Pass each complete message to the handler, and close the connection on a protocol error."""
+        """Pass each complete message to the handler. A protocol error closes the connection."""
         self._received_data = True
         try:
             for message in self._stream.receive(data):

@@ -151,7 +151,7 @@ class Http2Stream:
         return messages
 
     def _frames(self, chunk: memoryview, messages: list[bytes]) -> int:
-        """Process the complete frames in a chunk without copying them. Return the bytes consumed."""
+        """Process the complete frames in a chunk without copying. Return the bytes consumed."""
         start, size = 0, len(chunk)
         while size - start >= _HEAD.size:
             head, flags, stream = _HEAD.unpack_from(chunk, start)

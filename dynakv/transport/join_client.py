@@ -1,4 +1,7 @@
-"""What a node asks members of a cluster that it does not belong to yet, or not at this address."""
+"""The calls that a node makes to a cluster while it is joining or has changed its address.
+
+The node has no links to its peers at that point, so these are unary calls through the gRPC library.
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -26,19 +29,30 @@ _PERMANENT_ERRORS: Final = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.FA
 
 
 class JoinResponse(Struct, frozen=True):
-    """What a member told a node that wants to join."""
+    """A member's response to a join request."""
 
     layout: Layout
-    waits_for: str  # why the layout does not have it yet; empty: it has
+    waits_for: str  # The reason why the node is not a member yet. Empty if it is one.
 
 
 async def request_join(
     address: str, member: Member, *, admit: bool, within_s: float
 ) -> JoinResponse | str:
-    """Say to the member at `address` who wants to join; return its layout, or why there is none.
+    """Send a join request to one member of a cluster.
 
-    Raises RefusedError where asking again is no use: the node's id or address is taken, or no
-    member listens there.
+    Args:
+        address: The peer address of that member.
+        member: The node that wants to join.
+        admit: Add the node immediately, without an operator's approval.
+        within_s: Timeout of the call.
+
+    Returns:
+        The member's response, or the error message of a failure that is worth retrying.
+
+    Raises:
+        RefusedError: A retry would not help. The node's ID or address is taken, the protocol
+            versions differ, or the address is not a peer port.
+        PeerError: The member returned a layout that cannot be decoded.
     """
     request = pb.AddNodeRequest(
         node_id=member.node_id,
@@ -58,11 +72,11 @@ async def request_join(
     try:
         return JoinResponse(decode(response.layout), response.waits_for)
     except msgspec.DecodeError as error:
-        raise PeerError(f"{address} answered with a layout that does not parse: {error}") from None
+        raise PeerError(f"{address} returned a layout that cannot be decoded: {error}") from None
 
 
 async def fetch_identity(address: str, within_s: float) -> tuple[str, int]:
-    """Return node id and cluster id of the member that answers there; ("", 0): nobody does."""
+    """Return the node ID and cluster ID of the node at a peer address, or ("", 0) on failure."""
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)  # type: ignore[no-untyped-call]
         try:
@@ -73,17 +87,17 @@ async def fetch_identity(address: str, within_s: float) -> tuple[str, int]:
 
 
 async def fetch_run_id(address: str, node_id: str, cluster_id: int, within_s: float) -> int | None:
-    """Return the life of a node, where that one answers there; None: it does not."""
-    # Its answer is headed like every frame, also where it takes nothing from who asks.
+    """Return the run ID of the given node, or None if it does not respond at that address."""
+    # The response has a header with the run ID even if the node rejects this heartbeat.
     request = pb.HeartbeatRequest(header=pb.Header(version=PROTOCOL_VERSION, node_id=node_id))
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)  # type: ignore[no-untyped-call]
         try:
-            found = (await stub.Heartbeat(request, timeout=within_s)).header
+            header = (await stub.Heartbeat(request, timeout=within_s)).header
         except grpc.aio.AioRpcError:
             return None
-    same = (found.node_id, found.cluster_id) == (node_id, cluster_id)
-    return int(found.run_id) if same else None
+    same = (header.node_id, header.cluster_id) == (node_id, cluster_id)
+    return int(header.run_id) if same else None
 
 
 async def request_ring_change(
@@ -126,11 +140,12 @@ async def request_ring_change(
 
 
 def _describe_error(address: str, error: grpc.aio.AioRpcError) -> str:
+    """Return the message of a failed join request, or raise `RefusedError` if it is permanent."""
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
         raise RefusedError(
-            f"{address} does not talk to nodes that join: name an address where a member listens"
-            " for its peers (50151 by default), not for clients"
+            f"{address} does not accept join requests. Use the peer address of a member (port"
+            " 50151 by default), not its client address."
         )
     if error.code() in _PERMANENT_ERRORS:
-        raise RefusedError(f"{address} refused: {error.details()}")
+        raise RefusedError(f"{address} rejected the join request: {error.details()}")
     return f"{address}: {error.details()}"

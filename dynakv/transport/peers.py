@@ -145,7 +145,7 @@ class PeerTransport:
 
 
 class _BodyCache:
-    """The encoding of the most recent request, which a write sends unchanged to all its replicas."""
+    """The encoding of the latest request, which a write sends unchanged to all its replicas."""
 
     __slots__ = ("_body", "_message")
 
@@ -192,7 +192,7 @@ class _Link:
         self._bulk = _Lane(self)
 
     def send(self, request: SendRequest) -> "_Lane | FailureReason":
-        """Append a request to its lane and return the lane, or return the reason for rejecting it."""
+        """Append a request to its lane and return the lane, or else the reason for rejection."""
         timeout_ms = request.deadline_ms - self._mono_ms()
         message = request.message
         assert isinstance(message, PeerRequest)
@@ -363,7 +363,7 @@ class _Lane:
         return was_open
 
     async def _connect(self) -> None:
-        """Connect to the first reachable address of the peer, or raise `OSError` if there is none."""
+        """Connect to the peer's first reachable address, or raise `OSError` if there is none."""
         addresses = await self._link.resolver.addresses()
         for address in addresses:
             self._connection = connection = PeerConnection(self, CLIENT_OPENING)
@@ -432,7 +432,7 @@ def _identity(connection: PeerConnection) -> PeerConnection:
 
 
 def _is_control(message: object) -> bool:
-    """Return True for requests that must not wait behind data: heartbeats, gossip and Raft votes."""
+    """Return True for heartbeats, gossip and Raft messages without log entries."""
     if isinstance(message, RaftBatchRequest):
         return not any(raft_message.entries for raft_message in message.messages)
     return isinstance(message, CONTROL_REQUESTS)

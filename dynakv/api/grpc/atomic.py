@@ -53,7 +53,7 @@ class AtomicMethods:
         self._hlc = hlc
 
     def handlers(self) -> dict[str, Method]:
-        """Return the handlers of Append, Increment and Execute. `KVStore` calls the other methods."""
+        """Return the handlers of Append, Increment and Execute. `KVStore` routes the others."""
         return {
             "Append": unary(self.append, pb.AppendRequest),
             "Increment": unary(self.increment, pb.IncrementRequest),

@@ -122,7 +122,7 @@ _OFFSET_MAX: Final = (1 << 62) - 1
 
 
 def default_ttl_ms(node: NodeView, keyspace: str) -> int:
-    """Return a keyspace's default TTL, or 0 if it has none. Raft commands must carry it explicitly."""
+    """Return a keyspace's default TTL, or 0 for none. Raft commands must carry it explicitly."""
     entry = node.layout().keyspace(keyspace)
     return 0 if entry is None else entry.settings.default_ttl_ms
 

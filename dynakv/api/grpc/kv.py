@@ -30,7 +30,7 @@ from dynakv.api.grpc.handler import (
     unary,
 )
 from dynakv.api.grpc.join import JoinRequests
-from dynakv.api.grpc.pipeline import OverflowCache
+from dynakv.api.grpc.overflow import OverflowCache
 from dynakv.api.grpc.ring_state import RingState
 from dynakv.codec.layout import decode_level
 from dynakv.core.record import Record

@@ -18,10 +18,10 @@ from grpc import stream_stream_rpc_method_handler
 from grpc.aio import InternalError
 
 from dynakv import limits
-from dynakv.api.grpc import handler
 from dynakv.api.grpc.handler import Context, Method, unary
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.api.grpc.ring_state import RingState
+from dynakv.api.grpc.status import abort
 from dynakv.codec import frame as codec_frame
 from dynakv.codec import membership, replica
 from dynakv.errors import ErrorKind, Failure, PeerError
@@ -126,7 +126,7 @@ class NodeInternal:
                     await emptied.wait()
         except PeerError as error:
             self.malformed_frames += 1
-            await handler.abort(context, Failure(ErrorKind.INVALID, str(error)))
+            await abort(context, Failure(ErrorKind.INVALID, str(error)))
         finally:
             responses.close()
             writer.cancel()
@@ -190,7 +190,7 @@ class ResponseQueue:
                     respond(PeerFailure(FailureReason.OVERLOADED))
 
     def next_frame(self) -> bytes:
-        """Remove the next frame of responses from the queue. Return empty bytes if there is none."""
+        """Dequeue the next frame of responses, or return empty bytes if there is none."""
         if self._flush_timer is not None:
             self._flush_timer.cancel()
             self._flush_timer = None

@@ -50,7 +50,7 @@ class Server:
         health_servicer: health.aio.HealthServicer | None = None,
         listener: PeerListener | None = None,
     ) -> None:
-        """Wrap a started server. If a `listener` is in front of it, `port` is the listener's port."""
+        """Wrap a started server. If it is behind a `listener`, `port` is the listener's port."""
         self._server = server
         self._listener = listener
         self._health = health_servicer
