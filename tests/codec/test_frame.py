@@ -229,18 +229,18 @@ COLUMNS = (
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_column_of_another_length_is_refused(name: str, count: int) -> None:
     entry = b"" if name == "values" else 1
-    with pytest.raises(PeerError, match="columns of"):
+    with pytest.raises(PeerError, match="record columns of the lengths"):
         frame.decode_frame(damaged_save(**{name: [entry] * count}))
 
 
 @pytest.mark.parametrize("name", ["expiry_times", "expiry_writers"])
 def test_half_of_the_expiry_stamps_is_refused(name: str) -> None:
-    with pytest.raises(PeerError, match="columns of"):
+    with pytest.raises(PeerError, match="record columns of the lengths"):
         frame.decode_frame(damaged_save(**{name: []}))
 
 
 def test_a_tombstone_beyond_the_records_is_refused() -> None:
-    with pytest.raises(PeerError, match="tombstone 2 of 2"):
+    with pytest.raises(PeerError, match="tombstone index 2 for 2 records"):
         frame.decode_frame(damaged_save(tombstones=[2]))
 
 
@@ -252,7 +252,7 @@ def test_absent_entries_that_do_not_rise_or_fit_are_refused(absent: list[int]) -
     )
     whole = pb.Frame.FromString(raw)
     whole.responses[0].replica_read.records.absent.extend(absent)
-    with pytest.raises(PeerError, match="absent entry"):
+    with pytest.raises(PeerError, match="invalid absent index"):
         frame.decode_frame(whole.SerializeToString())
 
 

@@ -33,5 +33,5 @@ def test_columns_that_say_nothing_are_left_out() -> None:
 def test_floors_fit_their_records_or_are_left_out() -> None:
     assert decode_watermarks([], 2) is None
     assert decode_watermarks([1, 2], 2) == [1, 2]
-    with pytest.raises(PeerError, match="1 floors for 2 records"):
+    with pytest.raises(PeerError, match="1 GC watermarks for 2 records"):
         decode_watermarks([1], 2)

@@ -48,10 +48,10 @@ def test_a_taken_id_and_the_port_for_clients_are_final(inbox: Any, run: Run) -> 
     async def scenario() -> None:
         peers = await serve_peers(inbox, "127.0.0.1:0")
         taken = Member(NodeId("n2"), "10.0.0.9:1")
-        with pytest.raises(RefusedError, match="'n2' is a member at"):
+        with pytest.raises(RefusedError, match="'n2' is already a member at"):
             await request_join(f"127.0.0.1:{peers.port}", taken, admit=False, within_s=5)
         clients = await serve_clients(inbox, inbox, "127.0.0.1:0")
-        with pytest.raises(RefusedError, match="not for clients"):
+        with pytest.raises(RefusedError, match="not its client address"):
             await request_join(f"127.0.0.1:{clients.port}", NEW, admit=False, within_s=5)
         await peers.stop()
         await clients.stop()

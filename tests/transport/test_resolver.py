@@ -65,7 +65,7 @@ def test_who_has_no_address_is_not_reached_and_an_address_needs_no_look_up(
     async def test() -> None:
         names, host = Names(monkeypatch), Resolver("n1.example")
         names.answer.set_exception(OSError("no such name"))
-        with pytest.raises(OSError, match="no address of n1"):
+        with pytest.raises(OSError, match="cannot resolve the host name n1"):
             await host.addresses()
         assert await Resolver("::1").addresses() == ["::1"]
         assert names.asked == 1

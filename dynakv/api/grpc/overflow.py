@@ -3,9 +3,9 @@
 gRPC discards a response that is too large, and a value that a write replaced or deleted cannot be
 read again. A response therefore includes as many of these values as fit:
 
-* In a Raft keyspace, the remaining batch results are cached on this node for a few seconds, keyed by
-  request ID, and the client fetches them by retrying here. The Raft group itself keeps only a few
-  large results for retries.
+* In a Raft keyspace, the remaining batch results are cached on this node for a few seconds, keyed
+  by request ID, and the client fetches them by retrying here. The Raft group itself keeps only a
+  few large results for retries.
 * A leaderless keyspace has no request IDs. Its reads are failed to make space for the replaced
   values, because a read can be repeated.
 """

@@ -258,10 +258,12 @@ def test_levels_and_stamps_are_refused_beside_conditions(
             put.stamp.time = 4
             code, text, _ = await refused(stub.Put(put))
             assert code is CODES.INVALID_ARGUMENT
-            assert text.startswith("put: w and stamp cannot be chosen together with a condition")
+            assert text.startswith("put: w and stamp cannot be combined with a condition")
             step = pb.Step(execute=pb.ExecuteStep())
             code, text, _ = await refused(stub.Pipeline(pb.PipelineRequest(w=1, steps=[step])))
-            assert text.startswith("steps[0].execute: a keyspace in Raft mode knows no level")
+            assert text.startswith(
+                "steps[0].execute: a keyspace in Raft mode does not accept level"
+            )
             assert not inbox.asked
 
     run(scenario())

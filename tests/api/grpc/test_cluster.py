@@ -6,13 +6,16 @@ from typing import Any
 from dynakv import limits
 from dynakv.api.grpc.cluster import CHANGE_TIMEOUT_MS, Cluster
 from dynakv.api.grpc.handler import QUEUE_FULL
+from dynakv.codec.layout import encode_member_changes
+from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.node.status import PeerStatus
 from dynakv.v1 import keyspaces_pb2 as pb
-from dynakv.v1 import ring_pb2
+from dynakv.v1 import ring_changes_pb2, ring_pb2
+from tests.codec.test_layout import CHANGES
 
 
 class Context:
@@ -80,5 +83,44 @@ def test_the_list_says_who_is_behind_and_leaves_the_groups_out(inbox: Any, run: 
         (keyspace,) = found.keyspaces
         assert (keyspace.name, keyspace.group_count, keyspace.redis_db) == ("default", 4, 0)
         assert not keyspace.groups
+
+    run(scenario())
+
+
+def test_ring_changes_reach_the_node_and_return_their_epoch(inbox: Any, run: Any) -> None:
+    inbox.client_reply = lambda message: [ChangeResponse([0], 5, 0)]
+    methods = Cluster(inbox, inbox)
+
+    async def scenario() -> None:
+        context: Any = Context()
+        request = ring_changes_pb2.ChangeRingRequest(
+            changes=encode_member_changes(CHANGES), apply=True, if_epoch=4
+        )
+        changed = await methods.change_ring(request, context)
+        assert isinstance(changed, ring_changes_pb2.ChangeRingResponse)
+        assert changed.epoch == 5
+        reverted = await methods.revert_ring(
+            ring_changes_pb2.RevertRingRequest(if_epoch=5), context
+        )
+        assert isinstance(reverted, ring_changes_pb2.RevertRingResponse)
+        assert reverted.epoch == 5
+
+    run(scenario())
+    assert inbox.asked == [
+        ChangeRing(CHANGES, apply=True, if_epoch=4, timeout_ms=CHANGE_TIMEOUT_MS),
+        RevertRing(5, CHANGE_TIMEOUT_MS),
+    ]
+
+
+def test_a_rejected_ring_change_returns_the_failure(inbox: Any, run: Any) -> None:
+    failure = Failure(ErrorKind.PRECONDITION, "nothing is staged")
+    inbox.client_reply = lambda message: [ErrorResponse([0], failure)]
+
+    async def scenario() -> None:
+        context: Any = Context()
+        assert (
+            await Cluster(inbox, inbox).change_ring(ring_changes_pb2.ChangeRingRequest(), context)
+            == failure
+        )
 
     run(scenario())

@@ -108,7 +108,7 @@ def test_values_without_an_expiry_take_that_of_the_keyspace() -> None:
 @pytest.mark.parametrize(
     ("wire", "complaint"),
     [
-        (operation(), "batch.operations[0] is of no kind that this node knows"),
+        (operation(), "batch.operations[0] is empty or of an unknown kind"),
         (put(ttl_ms=-1), "batch.operations[0].ttl_ms is -1; it must not be negative"),
         (put(ttl_ms=1, expires_at_ms=2), "at most one of ttl_ms, expires_at_ms and keep_ttl"),
         (put(ttl_ms=1, keep_ttl=True), "at most one of ttl_ms, expires_at_ms and keep_ttl"),
@@ -118,15 +118,15 @@ def test_values_without_an_expiry_take_that_of_the_keyspace() -> None:
         ),
         (
             operation(expire=pb.ExpireOperation(when=9)),  # type: ignore[arg-type]
-            "batch.operations[0].when is 9",
+            "batch.operations[0].when has the unknown value 9",
         ),
         (
             operation(increment=1, condition=pb.Condition(present=True)),
-            "only puts, deletes and reads take one, not increment",
+            "only for put, delete and read, not for increment",
         ),
         (
             operation(delete=pb.DeleteOperation(), condition=pb.Condition()),
-            "batch.operations[0].condition is of no kind",
+            "batch.operations[0].condition is empty or of an unknown kind",
         ),
     ],
 )
@@ -190,7 +190,7 @@ def test_a_cursor_goes_on_behind_its_key(after: bytes | None) -> None:
 
 @pytest.mark.parametrize("cursor", [b"\x00", b"k", b"\x01" + bytes(limits.api.KEY_BYTES_MAX + 1)])
 def test_a_cursor_that_no_listing_returned_is_refused(cursor: bytes) -> None:
-    with pytest.raises(UsageError, match=f"its {len(cursor)} bytes"):
+    with pytest.raises(UsageError, match=f"cursor is invalid .{len(cursor)} bytes"):
         convert.decode_cursor(cursor)
 
 

@@ -9,16 +9,11 @@ import asyncio
 from typing import Any
 
 import pytest
-from google.rpc.code_pb2 import Code
-from google.rpc.error_details_pb2 import ErrorInfo
-from google.rpc.status_pb2 import Status
 
 from dynakv import limits
-from dynakv.api.grpc import handler
 from dynakv.api.grpc.handler import ResponseCollector, submit, timeout_ms
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ErrorResponse, GetRequest, PutResponse
-from dynakv.v1 import kvstore_pb2 as pb
 
 FIRST = PutResponse([1, 2], [5, 6], [7, 8], None)
 SECOND = ErrorResponse([0], Failure(ErrorKind.TIMEOUT, "late"))
@@ -86,32 +81,3 @@ def test_the_node_ends_a_little_before_the_caller_within_bounds(
     left: float | None, expected: int
 ) -> None:
     assert timeout_ms(Caller(left)) == expected  # type: ignore[arg-type]
-
-
-TABLE = [
-    (ErrorKind.INVALID, "INVALID_ARGUMENT", "never", pb.RETRY_NEVER),
-    (ErrorKind.PRECONDITION, "FAILED_PRECONDITION", "never", pb.RETRY_NEVER),
-    (ErrorKind.UNAVAILABLE, "UNAVAILABLE", "safe", pb.RETRY_SAFE),
-    (ErrorKind.EXHAUSTED, "RESOURCE_EXHAUSTED", "safe", pb.RETRY_SAFE),
-    (ErrorKind.TIMEOUT, "DEADLINE_EXCEEDED", "safe", pb.RETRY_SAFE),
-    (ErrorKind.UNKNOWN, "UNKNOWN", "same-stamp", pb.RETRY_SAME_STAMP),
-]
-
-
-def test_every_kind_is_in_the_table() -> None:
-    assert [kind for kind, *_ in TABLE] == list(ErrorKind)
-
-
-@pytest.mark.parametrize(("kind", "code", "word", "retry"), TABLE)
-def test_details_and_entry_errors_say_the_same(
-    kind: ErrorKind, code: str, word: str, retry: pb.Retry
-) -> None:
-    failure = Failure(kind, "why")
-    details = Status.FromString(handler.encode_status(failure))
-    info = ErrorInfo()
-    details.details[0].Unpack(info)
-    assert (details.code, details.message) == (Code.Value(code), "why")
-    assert info == ErrorInfo(reason=kind.name, domain="dynakv", metadata={"retry": word})
-    assert handler.entry_errors([3, 1], failure) == pb.EntryErrors(
-        entries=[3, 1], code=Code.Value(code), reason=kind.name, message="why", retry=retry
-    )

@@ -76,14 +76,16 @@ def test_name_and_address_of_another_member_are_taken_but_not_those_of_a_dead_on
     inbox.up = {"n1": True, "n2": True, "n3": False}
     taken = asked(JoinRequests(inbox), node_id="n2")
     assert isinstance(taken, Failure)
-    assert "'n2' is a member at 127.0.0.1:2, not at 10.0.0.9:1" in taken.reason
+    assert "'n2' is already a member at 127.0.0.1:2, not at 10.0.0.9:1" in taken.reason
     taken = asked(JoinRequests(inbox), address="127.0.0.1:2")
     assert isinstance(taken, Failure)
-    assert "127.0.0.1:2 is where member 'n2' is reached" in taken.reason
+    assert "127.0.0.1:2 is already the address of member 'n2'" in taken.reason
     inbox.client_reply = lambda message: [ChangeResponse([0], 2, 0)]
     heir = asked(JoinRequests(inbox), address="127.0.0.1:3", admit=True)
     assert isinstance(heir, pb.AddNodeResponse)
-    assert heir.waits_for == "an operator: n3 had its address; replace n3, or remove it"
+    assert (
+        heir.waits_for == "an operator: the member n3 has the same address. Replace or remove n3."
+    )
 
 
 def test_an_address_that_is_none_is_refused(inbox: Any) -> None:
@@ -98,6 +100,6 @@ def test_a_node_that_could_not_talk_to_the_members_is_refused_with_both_versions
     refused = asked(candidates, version=PROTOCOL_VERSION + 1, admit=True)
     assert isinstance(refused, Failure)
     assert refused.kind is ErrorKind.PRECONDITION
-    assert f"'n9' speaks version {PROTOCOL_VERSION + 1}" in refused.reason
-    assert f"this cluster version {PROTOCOL_VERSION}" in refused.reason
+    assert f"'n9' uses peer protocol version {PROTOCOL_VERSION + 1}" in refused.reason
+    assert f"this cluster uses version {PROTOCOL_VERSION}" in refused.reason
     assert candidates.pending() == []

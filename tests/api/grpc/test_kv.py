@@ -252,7 +252,7 @@ def test_a_failure_shows_its_status_and_what_to_do_next(
         ("Put", pb.PutRequest(key=b"k", expires_at_ms=KEEP_EXPIRY), "expires_at_ms is -1"),
         ("Put", pb.PutRequest(key=b"k", ttl_ms=1, expires_at_ms=1), "at most one"),
         ("Put", pb.PutRequest(key=b"k", ttl_ms=1, keep_ttl=True), "at most one"),
-        ("List", pb.ListRequest(prefix=b"a", start=b"b"), "prefix excludes"),
+        ("List", pb.ListRequest(prefix=b"a", start=b"b"), "prefix cannot be combined"),
         ("List", pb.ListRequest(cursor=b"forged"), "cursor"),
         ("List", pb.ListRequest(cursor=b"\x01" + bytes(4097)), "4098 bytes"),
         ("Expire", pb.ExpireRequest(key=b"k"), "ttl_ms or expires_at_ms"),

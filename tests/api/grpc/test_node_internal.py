@@ -169,7 +169,7 @@ def test_a_full_inbox_is_overloaded(inbox: Any, run: Run) -> None:
             codec_frame.encode_frame(
                 HEADER, [codec_frame.encode_response(1, ReplicaWriteResponse(None, None))]
             ),
-            "replies",
+            "responses",
         ),
     ],
 )
@@ -292,7 +292,7 @@ def test_replicate_saves_one_message(inbox: Any, run: Run) -> None:
         async with door(inbox) as (stub, _):
             reply = await stub.Replicate(request)
             assert list(reply.write.statuses) == [pb.KEY_STATUS_TIMESTAMP_IN_FUTURE]
-            assert list(reply.write.before.absent) == [0]
+            assert list(reply.write.previous.absent) == [0]
             assert reply.header.node_id == "n1"
             inbox.known = False
             assert (

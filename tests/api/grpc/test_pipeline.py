@@ -11,9 +11,9 @@ import grpc
 import pytest
 
 from dynakv import limits
-from dynakv.api.grpc import pipeline
-from dynakv.api.grpc.pipeline import _ConcurrentKeys, _FailedKeys, _select_entries, keys_of
+from dynakv.api.grpc.pipeline import _ConcurrentKeys, _FailedKeys, _select_entries
 from dynakv.api.grpc.server import serve_clients
+from dynakv.api.grpc.steps import decode_steps, keys_of
 from dynakv.core.record import make_record
 from dynakv.core.statemachine.commands import Applied
 from dynakv.core.statemachine.commands import Put as PutOperation
@@ -83,7 +83,7 @@ def test_each_kind_becomes_one_message() -> None:
         r=1,
         w=2,
     )
-    assert pipeline.decode_steps(FakeInbox(), whole) == [
+    assert decode_steps(FakeInbox(), whole) == [
         PutRequest("ks", [b"a", b"c"], [b"1", b"2"], w=2),
         GetRequest("ks", [b"a", b"b"], r=1),
         PutRequest("ks", [b"d"], [None], w=2, previous=True),
@@ -95,13 +95,13 @@ def test_each_kind_becomes_one_message() -> None:
 def test_a_column_of_one_holds_for_all_keys() -> None:
     keys, values = [b"a", b"b"], [b"1", b"2"]
     put = pb.PutStep(keys=keys, values=values, ttls_ms=[7], times=[1, 2], writers=[9])
-    (message,) = pipeline.decode_steps(FakeInbox(), request(step(put=put)))
+    (message,) = decode_steps(FakeInbox(), request(step(put=put)))
     assert message == PutRequest("default", keys, values, [7, 7], None, [1, 2], [9, 9])
 
 
 def test_keep_ttl_holds_for_all_keys() -> None:
     put = pb.PutStep(keys=[b"a", b"b"], values=[b"1", b"2"], keep_ttl=True)
-    (message,) = pipeline.decode_steps(FakeInbox(), request(step(put=put)))
+    (message,) = decode_steps(FakeInbox(), request(step(put=put)))
     assert isinstance(message, PutRequest)
     assert message.expiries_ms == [KEEP_EXPIRY] * 2
 
@@ -127,13 +127,13 @@ K = [b"a", b"b", b"c"]
         (step(delete=pb.DeleteStep(keys=K, times=[1])), "delete.times has 1 entries"),
         (step(expire=pb.ExpireStep(keys=K)), "entry 0 needs"),
         (step(expire=pb.ExpireStep(keys=K, ttls_ms=[1, 2, 0])), "entry 2 needs"),
-        (step(), "of no kind"),
+        (step(), "empty or of an unknown kind"),
         (step(get=pb.GetStep(keys=[b"k"] * limits.api.REQUEST_KEYS_MAX)), "1002 keys"),
     ],
 )
 def test_a_bad_step_is_named_and_nothing_of_the_pipeline_is_done(bad: pb.Step, names: str) -> None:
     with pytest.raises(UsageError, match=names):
-        pipeline.decode_steps(FakeInbox(), request(GET, bad))
+        decode_steps(FakeInbox(), request(GET, bad))
 
 
 def test_parts_in_any_order_make_one_result_per_step(inbox: Any, run: Run) -> None:

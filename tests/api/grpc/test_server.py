@@ -21,7 +21,11 @@ def channel_to(port: int) -> grpc.aio.Channel:
     return grpc.aio.insecure_channel(f"127.0.0.1:{port}")
 
 
-@pytest.mark.parametrize("serve", [serve_clients, serve_peers])
+@pytest.mark.parametrize(
+    "serve",
+    [lambda node, address: serve_clients(node, node, address), serve_peers],
+    ids=["clients", "peers"],
+)
 def test_a_port_in_use_is_a_usage_error_that_names_the_address(
     inbox: Any, run: Run, serve: Any
 ) -> None:

@@ -69,13 +69,16 @@ def test_repair_of_everything_a_keyspace_and_a_group() -> None:
 @pytest.mark.parametrize(
     ("request_", "words"),
     [
-        (pb.StartRepairRequest(keyspace="no"), "keyspace 'no' does not exist; there are: default"),
-        (pb.StartRepairRequest(keyspace="default", group=4), "no group 4: they are 0 to 3"),
-        (pb.StartRepairRequest(group=1), "group 1 of which keyspace?"),
+        (
+            pb.StartRepairRequest(keyspace="no"),
+            "keyspace 'no' does not exist. The keyspaces are: default",
+        ),
+        (pb.StartRepairRequest(keyspace="default", group=4), "no group 4. Its groups are 0 to 3"),
+        (pb.StartRepairRequest(group=1), "group 1 was given without a keyspace"),
     ],
 )
 def test_what_does_not_exist_is_named(request_: pb.StartRepairRequest, words: str) -> None:
-    with pytest.raises(UsageError, match=words.replace("?", r"\?")):
+    with pytest.raises(UsageError, match=words):
         asyncio.run(TaskMethods(Inbox(), Inbox()).repair(request_, None))  # type: ignore[arg-type]
 
 

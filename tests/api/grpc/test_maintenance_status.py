@@ -221,19 +221,19 @@ def test_what_is_held_is_told_apart(run: Run, reply: PeerResponse, held: int) ->
 
 
 def test_what_the_disk_could_not_read_in_time_does_not_pass_for_absent(run: Run) -> None:
-    with pytest.raises(grpc.aio.AioRpcError, match="cannot say now"):
+    with pytest.raises(grpc.aio.AioRpcError, match="cannot read the key"):
         inspected(Inbox(), run, ReplicaReadResponse([KeyStatus.RETRY], [None]))
 
 
 @pytest.mark.parametrize(
     ("request_", "code", "text"),
     [
-        (pb.InspectKeyRequest(), "INVALID_ARGUMENT", "key has 0 bytes: 1 to 4096"),
+        (pb.InspectKeyRequest(), "INVALID_ARGUMENT", "key has 0 bytes, but must have 1 to 4096"),
         (pb.InspectKeyRequest(key=b"k" * 4097), "INVALID_ARGUMENT", "key has 4097 bytes"),
         (
             pb.InspectKeyRequest(keyspace="x", key=b"k"),
             "INVALID_ARGUMENT",
-            "keyspace 'x' does not exist; there are: default",
+            "keyspace 'x' does not exist. The keyspaces are: default",
         ),
     ],
 )

@@ -9,7 +9,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.api.grpc import pipeline
-from dynakv.api.grpc.pipeline import RESULT_TOO_LARGE, OverflowCache
+from dynakv.api.grpc.overflow import RESULT_TOO_LARGE, OverflowCache
 from dynakv.core.record import make_value_record
 from dynakv.core.statemachine.commands import Applied, Delete
 from dynakv.node.messages.client import (

@@ -73,10 +73,10 @@ def test_leadership_is_taken_of_groups_that_exist_and_refusals_say_why() -> None
     with pytest.raises(RefusedError, match="n1 cannot lead group 3 of keyspace 'a': no leader"):
         asyncio.run(raft.take(request, None))
     for name, group, text in (
-        ("", 0, "name the keyspace"),
+        ("", 0, "keyspace is empty"),
         ("c", 0, "'c' does not exist"),
-        ("a", 4, "no group 4: they are 0 to 3"),
-        ("default", 0, "'default' is leaderless: only Raft keyspaces have leaders"),
+        ("a", 4, "no group 4. Its groups are 0 to 3"),
+        ("default", 0, "'default' is in leaderless mode, and only Raft keyspaces have leaders"),
     ):
         with pytest.raises(UsageError, match=text):
             asyncio.run(raft.take(pb.TakeLeadershipRequest(keyspace=name, group=group), None))
