@@ -52,10 +52,10 @@ async def test_neither_values_nor_deletions_of_absent_keys_end_a_node(tmp_path: 
             puts = deletions = 0
             while not (why := await taken(clients, put(puts))):
                 puts += 1
-            assert "nearly full disks, where room must be made: n1" in why
+            assert "whose disks are nearly full: n1" in why
             while not (why := await taken(clients, absent(deletions))):
                 deletions += 1
-            assert "nearly full disks, where room must be made: n1" in why
+            assert "whose disks are nearly full: n1" in why
             assert puts > DISK_MB * 2
             assert deletions
             cluster.kill()

@@ -88,8 +88,8 @@ async def test_a_node_that_was_away_past_the_horizon_answers_when_it_merged_the_
             await until(lambda: bool(noted(cluster, "recovering")), "it knows that it forgot")
             (note,) = noted(cluster, "recovering")
             assert note["groups"] == GROUPS
-            assert f"the horizon is {HORIZON_MS}" in note["reason"]
-            assert "dynakv-admin recover --accept-loss --node n3" in note["what_to_do"]
+            assert f"the maximum downtime is {HORIZON_MS}" in note["reason"]
+            assert "dynakv-admin accept-data-loss --node n3" in note["what_to_do"]
             assert await recovering(clients) == GROUPS
             code, said = await admin("status", cluster=cluster)
             assert f"n3 recovers {GROUPS} shard groups; its answers do not count there" in said

@@ -1,23 +1,7 @@
 """Helpers for tests of hinted handoff."""
 
-import pytest
-from msgspec.structs import replace
-
-from dynakv import limits
-from dynakv.core.record import Record
-from dynakv.core.store.disk_space import DiskUsage
-from dynakv.core.store.operations import ScanRecords
-from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.client import PutRequest
-from dynakv.node.messages.peer import FailureReason
-from dynakv.node.messages.replica import (
-    KeyStatus,
-    ReplicaReadRequest,
-    ReplicaWriteRequest,
-    ReplicaWriteResponse,
-)
-from dynakv.node.state.tasks import TaskStatus
-from tests.support.cluster import Cluster, put_response_of, values, warm_cluster
+from tests.support.cluster import Cluster, warm_cluster
 
 SECOND = 1_000
 

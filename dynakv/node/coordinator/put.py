@@ -106,13 +106,19 @@ class PutBatch:
             return
         self._ctx.metrics.puts += len(self._keys)
         if self._times is not None:
-            # Advance the clock past client-supplied timestamps, so that later writes win over
-            # these.
+            # Advance the clock past client-supplied timestamps, so that later writes are newer.
             self._ctx.clock.hlc.observe(max(self._times), self._ctx.clock.wall_now_ms())
         if self._previous and not self._existence_only:
-            target, consistency = (self._ctx, self._replica, self._placement), self._consistency
-            found, on_failed = self._on_previous_read, as_write_failure(self._callers.fail)
-            read(*target, self._keys, consistency, self._deadline_ms, found, on_failed)
+            read(
+                self._ctx,
+                self._replica,
+                self._placement,
+                self._keys,
+                self._consistency,
+                self._deadline_ms,
+                self._on_previous_read,
+                as_write_failure(self._callers.fail),
+            )
         elif self._times is None:
             self._timestamps.allocate(
                 len(self._keys), self._deadline_ms, self._on_timestamps, self._callers.fail_all

@@ -81,7 +81,7 @@ class QuorumRead:
         # Fast path: the number of responses for every entry, while all responses are identical and
         # none has failed. It is None after that.
         self._uniform_count: int | None = 0
-        # For each entry, the replicas that will not give a valid response.
+        # For each entry, the number of replicas that will not give a valid response.
         self._failure_counts = [0] * len(keys)
         self._recovering: set[NodeId] = set()  # Replicas that are recovering from data loss.
         self._mismatched: set[int] = set()  # Entries for which the replicas disagree.

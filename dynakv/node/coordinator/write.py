@@ -98,12 +98,12 @@ class QuorumWrite:
         self._wants_previous = previous
         self._previous: list[Record | None] = [None] * len(records) if previous else []
         self._undecided = len(records)
-        # For each entry, the replicas that have it on disk. See `_FAILED_OFFSET`.
+        # For each entry, the number of replicas that have it on disk. See `_FAILED_OFFSET`.
         self._acks = [0] * len(records)
         # Fast path: the acknowledgement count of every entry, while all counts are equal and no
         # replica has failed. It is None after that.
         self._uniform_count: int | None = 0
-        # For each entry, the replicas that will not acknowledge it.
+        # For each entry, the number of replicas that will not acknowledge it.
         self._failure_counts = [0] * len(records)
         # Replicas that rejected a record for lack of disk space.
         self._full_replicas: list[NodeId] = []

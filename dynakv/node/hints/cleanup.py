@@ -84,9 +84,10 @@ class HintCleanup:
 
         def on_purged(page: ScanRecordsResult, result: object) -> None:
             assert isinstance(result, PurgeRecordsResult)
+            # These rows are corrupt.
             remaining = [
                 key for key, row in zip(page.keys, result.rows, strict=True) if row is None
-            ]  # These rows are corrupt.
+            ]
             purge_corrupt_rows(self._runtime, system_keyspace, [group] * len(remaining), remaining)
             next_page = partial(
                 self._clear_page, system_keyspace, groups_count, group, page.keys[-1]

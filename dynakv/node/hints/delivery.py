@@ -219,9 +219,8 @@ class HintDelivery:
             delivery_pass.placement.keyspace_id, delivery_pass.placement.epoch, records
         )
         callback = partial(self._on_response, delivery_pass, records, old)
-        deadline_ms = self._ctx.runtime.deadline(
-            self._ctx.config.repair_timeout_ms
-        )  # A page of hints is as large as a page of repair, so it gets the same timeout.
+        # A page of hints is as large as a page of repair, so it gets the same timeout.
+        deadline_ms = self._ctx.runtime.deadline(self._ctx.config.repair_timeout_ms)
         self._ctx.runtime.send_request(
             delivery_pass.store.target.peer, request, deadline_ms, callback
         )

@@ -8,8 +8,8 @@ not detect corruption; reads, scans, repair sessions and scrubs do.
 There are two cases in which a quorum read cannot work:
 
 * The shard group has just shrunk to two replicas. An acknowledged write may then exist only in the
-  corrupt row and on the node that left. That node does not hand off a record that this row should
-  hold (`node/topology/handoff.py`), so it is read first, followed by the other replica.
+  corrupt row and on the node that left. That node keeps its copy for as long as this row lacks it
+  (`node/topology/handoff.py`), so it is read first, followed by the other replica.
 * Too few other replicas will ever respond. The row then stays corrupt and its key stays unavailable
   until an operator accepts the data loss. After that, the row is repaired from the replicas that
   are up. If there are none, the key is treated as never written.

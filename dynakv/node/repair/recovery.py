@@ -53,7 +53,7 @@ class ReplicaRecovery:
         self._advice = (
             "keep the other nodes running; this node copies their data and then serves reads again"
             " (see `dynakv-admin status`). If too few of them will ever return, run"
-            f" `dynakv-admin recover --accept-loss --node {ctx.node_id}`"
+            f" `dynakv-admin accept-data-loss --node {ctx.node_id}`"
         )
         if ctx.store.recovering:
             ctx.runtime.log_event(

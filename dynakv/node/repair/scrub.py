@@ -103,9 +103,8 @@ class Scrubber:
 
     def _start_group(self, group_id: _GroupId, *, scrub: bool) -> None:
         self._busy = True
-        if (
-            group_id[0] not in self._ctx.topology.by_id
-        ):  # The keyspace was dropped, so its rows are removed without updates to the trees.
+        if group_id[0] not in self._ctx.topology.by_id:
+            # The keyspace was dropped, so its rows are removed without updates to the trees.
             self._to_rebuild.pop(group_id, None)
             self._to_scrub.pop(group_id, None)
             self._count_done(scrub=scrub)

@@ -202,9 +202,8 @@ class RepairSession:
         # Keys that could not be repaired. Only the first one is reported.
         self._unrepaired_keys: list[bytes] = []
         self._failure_reason = ""
-        self._work_unit = ctx.runtime.throttle.begin(
-            ctx.runtime.now.mono_ms
-        )  # The throttle's unit of work is the current page.
+        # The throttle's unit of work is the current page.
+        self._work_unit = ctx.runtime.throttle.begin(ctx.runtime.now.mono_ms)
         # Page requests in flight. A failed one ends the session and is never subtracted.
         self._pages_in_flight = 0
         self._stats = RepairStats()

@@ -65,8 +65,7 @@ class TombstoneGC:
         self._ctx = ctx
         self._gc_fence = gc_fence
         self._sync = sync
-        # The results of the latest attempt for each (keyspace ID, group) that this node
-        # coordinates.
+        # The results of the latest attempt, by (keyspace ID, group).
         self._pending_records: dict[tuple[int, int], int] = {}  # Purgeable records that remain.
         self._blockers: dict[tuple[int, int], NodeId] = {}  # The replica that blocked the attempt.
         interval_ms = ctx.config.gc_interval_ms

@@ -126,9 +126,8 @@ class GCFenceService:
         ctx, keyspace = self._ctx, placement.keyspace_id
         current = ctx.topology.by_id.get(keyspace)
         is_replica = current is not None and current.replicates(group)
-        if (
-            not is_replica or (keyspace, group) not in ctx.store.recovering
-        ):  # An operator may have ended the recovery.
+        if not is_replica or (keyspace, group) not in ctx.store.recovering:
+            # An operator may have ended the recovery.
             callback()
             return
         encoded = ctx.store.gc_watermarks.raise_fence(keyspace, group, watermark)

@@ -17,7 +17,7 @@ from dynakv.node.messages.replica import (
     ReplicaWriteResponse,
 )
 from dynakv.node.state.tasks import TaskStatus
-from tests.support.cluster import Cluster, put_response_of, values, warm_cluster
+from tests.support.cluster import Cluster, put_response_of, values
 from tests.support.hints import (
     SECOND,
     cluster_with_hints,
@@ -199,9 +199,8 @@ def test_a_rejected_hint_does_not_block_the_others() -> None:
 
 def test_a_hint_too_large_for_the_link_does_not_block_the_others() -> None:
     cluster = cluster_with_hints("n3", keys=40)
-    cluster.put(
-        b"a", bytes(limits.storage.PAGE_BYTES_MAX)
-    )  # The first key of its groups, and large enough to fill a page.
+    # The first key of its groups, and large enough to fill a page.
+    cluster.put(b"a", bytes(limits.storage.PAGE_BYTES_MAX))
     cluster.unreachable.clear()
     for _ in range(30):
         cluster.hold("n3", ReplicaWriteRequest)

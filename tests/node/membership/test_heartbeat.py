@@ -223,11 +223,12 @@ def test_a_mismatched_shared_setting_is_logged_once_with_both_values() -> None:
     cluster = Cluster(settled=False)
     cluster.config["gc_grace_ms"] = 7_200_000
     cluster.nodes["n2"] = cluster.start("n2")
+    # n2 therefore keeps sending its settings to n1.
     cluster.alter = lambda node, response: (
         PeerFailure(FailureReason.CONNECTION_LOST)
         if node == "n1" and isinstance(response, PeerHeartbeatResponse)
         else response
-    )  # n2 therefore keeps sending its settings to n1.
+    )
     cluster.run()
     cluster.pass_ms(5_000)
     found = [event.fields for event in cluster.events if event.event == "config_mismatch"]

@@ -250,7 +250,7 @@ def test_marked_groups_are_persisted_and_then_recover() -> None:
     node.recovery.mark_recovering(groups, "again")
     cluster.run()
     (event,) = [event for event in cluster.events if event.event == "recovering"]
-    assert "dynakv-admin recover --accept-loss --node n2" in str(event.fields["what_to_do"])
+    assert "dynakv-admin accept-data-loss --node n2" in str(event.fields["what_to_do"])
     assert sum(name.startswith("recovering/") for name in cluster.disks[NODE].metadata) == 5
     cluster.unreachable.clear()
     cluster.pass_ms(20_000)

@@ -183,9 +183,8 @@ def test_a_group_handed_off_while_its_watermark_is_persisted_gets_no_watermark()
     done: list[None] = []
     placement = node.context.topology.by_id[gc.keyspace]
     node._gc_fence.adopt_for_recovery(placement, gc.group, CUTOFF, lambda: done.append(None))
-    node.context.store.gc_watermarks.remove_group(
-        *row_id
-    )  # The handoff does this when it finds no rows.
+    # The handoff does this when it finds no rows.
+    node.context.store.gc_watermarks.remove_group(*row_id)
     cluster.release_disk("n1")
     cluster.pass_ms(200)
     assert done
