@@ -38,7 +38,7 @@ class ExpireBatch:
         self._replica = replica
         self._on_missed = on_missed
         self._timestamps = timestamps
-        self._expire = expire
+        self._request = expire
         self._placement = ctx.topology.by_name[expire.keyspace]
         self._consistency = consistency
         self._deadline_ms = deadline_ms
@@ -53,7 +53,7 @@ class ExpireBatch:
             self._callers.fail_all(refusal.kind, refusal.reason)
         else:
             self._timestamps.allocate(
-                len(self._expire.keys),
+                len(self._request.keys),
                 self._deadline_ms,
                 self._on_timestamps,
                 self._callers.fail_all,
@@ -65,7 +65,7 @@ class ExpireBatch:
             self._ctx,
             self._replica,
             self._placement,
-            self._expire.keys,
+            self._request.keys,
             Consistency(ConsistencyLevel.QUORUM),
             self._deadline_ms,
             self._on_read,
@@ -129,8 +129,8 @@ class ExpireBatch:
     def _make_change(self, i: int, key: bytes) -> Record:
         """Return the record to write for entry `i`: a tombstone if the new expiry has passed."""
         time, writer = self._first_timestamp + i, self._ctx.clock.writer
-        expiry_ms = self._expire.expiries_ms[i] if self._expire.expiries_ms else 0
-        ttl_ms = self._expire.ttls_ms[i] if self._expire.ttls_ms else 0
+        expiry_ms = self._request.expiries_ms[i] if self._request.expiries_ms else 0
+        ttl_ms = self._request.ttls_ms[i] if self._request.ttls_ms else 0
         if not expiry_ms and ttl_ms:
             expiry_ms = wall_ms_of(time) + ttl_ms
         if 0 < expiry_ms <= wall_ms_of(time):

@@ -96,12 +96,12 @@ class QuorumRead:
     def start(self) -> None:
         """Send requests to as many replicas as needed, preferring the local one and live ones."""
         ctx = self._ctx
-        needed, own = self._needed, ctx.node_id
+        needed, local_id = self._needed, ctx.node_id
         requested: dict[NodeId, list[int]] = {}
         # Replicas that must send full values instead of digests.
         value_sources: set[NodeId] = set()
-        sets = self._placement.split_by_replicas(self._resolver.keys)
-        for replicas, entries in sets.items():
+        replica_sets = self._placement.split_by_replicas(self._resolver.keys)
+        for replicas, entries in replica_sets.items():
             ordered = by_preference(ctx, replicas)
             value_sources.add(ordered[0])
             for position, replica in enumerate(ordered):
@@ -116,14 +116,14 @@ class QuorumRead:
             ctx.runtime.call_at(
                 ctx.runtime.now.mono_ms + ctx.runtime.latency.hedge_after_ms(), self._hedge
             )
-        if len(sets) > 1:
+        if len(replica_sets) > 1:
             requested = {replica: sorted(entries) for replica, entries in requested.items()}
         for replica, entries in requested.items():
-            if replica != own:
+            if replica != local_id:
                 self._send_read(replica, entries, digests=replica not in value_sources)
         # The local replica comes last, so that the slower remote requests start first.
-        if own in requested:
-            self._send_read(own, requested[own])
+        if local_id in requested:
+            self._send_read(local_id, requested[local_id])
 
     def _send_read(self, replica: NodeId, entries: list[int], *, digests: bool = False) -> None:
         ctx, keys = self._ctx, self._resolver.keys
@@ -179,8 +179,8 @@ class QuorumRead:
             self._process_digests(replica, entries, response)
             return
         good = [position for position, status in enumerate(statuses) if status is KeyStatus.OK]
-        answered, selected = select_entries(entries, response, good)
-        self._merge(replica, answered, selected.records, selected.watermarks)
+        valid_entries, selected = select_entries(entries, response, good)
+        self._merge(replica, valid_entries, selected.records, selected.watermarks)
         pairs = zip(entries, statuses, strict=True)
         self._process_errors(replica, [(i, o) for i, o in pairs if o is not KeyStatus.OK])
 
@@ -205,11 +205,11 @@ class QuorumRead:
         to_retry = [
             position for position, o in enumerate(response.statuses or ()) if o is KeyStatus.RETRY
         ]
-        wanted = [
+        needed_entries = [
             entries[position] for position in to_retry if self._needs_response(entries[position])
         ]
-        if wanted:
-            self._send_read(replica, wanted, digests=True)
+        if needed_entries:
+            self._send_read(replica, needed_entries, digests=True)
         deferred = {*early, *unknown, *to_retry}
         others = [position for position in range(len(entries)) if position not in deferred]
         if others:
@@ -218,9 +218,9 @@ class QuorumRead:
     def _process_errors(self, replica: NodeId, statuses: list[tuple[int, KeyStatus]]) -> None:
         """Handle the entries for which a replica returned an error status instead of a record."""
         to_retry = [i for i, status in statuses if status is KeyStatus.RETRY]
-        wanted = [i for i in to_retry if self._needs_response(i)]
-        if wanted:
-            self._send_read(replica, wanted)
+        needed_entries = [i for i in to_retry if self._needs_response(i)]
+        if needed_entries:
+            self._send_read(replica, needed_entries)
         for i, status in statuses:
             self._read_repair.record_corruption(replica, i, status)
             if status is KeyStatus.RECOVERING:
@@ -253,7 +253,7 @@ class QuorumRead:
             self._needed,
         )
         reported, max_watermarks = self._resolver.reported, self._resolver.watermarks
-        own = replica == self._ctx.node_id
+        is_local = replica == self._ctx.node_id
         ready: list[int] = []
         late: list[int] = []
         invalid: list[int] = []
@@ -263,7 +263,7 @@ class QuorumRead:
                 continue
             # A record that equals an already verified one needs no checksum verification.
             if winners[i] != record:
-                if record is not None and not own and not self._is_valid(i, record):
+                if record is not None and not is_local and not self._is_valid(i, record):
                     invalid.append(i)
                     continue
                 self._merge_record(i, record, watermark)
@@ -384,11 +384,13 @@ class QuorumRead:
 
     def _read_from_spares(self, entries: list[int] | None = None) -> None:
         """Request entries from the replicas that are still unused. None means all open entries."""
-        wanted = None if entries is None else set(entries)
+        needed_entries = None if entries is None else set(entries)
         for replica in sorted(self._spare):
             spare = self._spare[replica]
             requested = [
-                i for i in spare if self._needs_response(i) and (wanted is None or i in wanted)
+                i
+                for i in spare
+                if self._needs_response(i) and (needed_entries is None or i in needed_entries)
             ]
             if requested:
                 chosen = set(requested)

@@ -14,13 +14,14 @@ def by_preference(ctx: Context, replicas: tuple[NodeId, ...]) -> list[NodeId]:
     """
     offset = ctx.metrics.gets % len(replicas)  # Spreads the load over replicas of equal rank.
     rotated = replicas[offset:] + replicas[:offset]
-    own = ctx.node_id
+    local_id = ctx.node_id
     now_ms, up, slow = ctx.runtime.now.mono_ms, ctx.peers.is_up, ctx.runtime.latency.is_slow
     ranks = [
-        3 if r != own and not up(r) else 2 if slow(r, now_ms) else int(r != own) for r in rotated
+        3 if r != local_id and not up(r) else 2 if slow(r, now_ms) else int(r != local_id)
+        for r in rotated
     ]
     if sum(ranks) < len(ranks):  # Fast path: all replicas are healthy and one of them is local.
-        return [own, *[r for r in rotated if r != own]]
+        return [local_id, *[r for r in rotated if r != local_id]]
     return [r for _, _, r in sorted(zip(ranks, range(len(ranks)), rotated, strict=True))]
 
 

@@ -95,9 +95,9 @@ class QuorumScan:
             return
         groups_by_replica: dict[NodeId, list[int]] = {}
         requested_groups = self._message.groups
-        wanted = None if requested_groups is None else frozenset(requested_groups)
+        selected_groups = None if requested_groups is None else frozenset(requested_groups)
         for group, replicas in enumerate(self._placement.replicas):
-            if wanted is not None and group not in wanted:
+            if selected_groups is not None and group not in selected_groups:
                 continue
             ordered, read_quorum = by_preference(ctx, replicas), quorums_of(group).r
             for replica in ordered[:read_quorum]:

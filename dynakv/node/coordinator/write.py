@@ -123,12 +123,12 @@ class QuorumWrite:
 
         The local replica comes last, so that the slower remote requests start first.
         """
-        ctx, own = self._ctx, self._ctx.node_id
+        ctx, local_id = self._ctx, self._ctx.node_id
         keys = [record.key for record in self._records]
         entries_by_replica: dict[NodeId, list[int]] = {}
-        sets = self._placement.split_by_replicas(keys)
-        for replicas, entries in sets.items():
-            up = sum(replica == own or ctx.peers.is_up(replica) for replica in replicas)
+        replica_sets = self._placement.split_by_replicas(keys)
+        for replicas, entries in replica_sets.items():
+            up = sum(replica == local_id or ctx.peers.is_up(replica) for replica in replicas)
             if up < self._w:
                 self._fail(
                     entries, ErrorKind.UNAVAILABLE, self._describe_too_few("up", up, len(replicas))
@@ -142,17 +142,17 @@ class QuorumWrite:
                 )
         if not entries_by_replica:
             return  # All entries were refused, so no deadline timer is needed.
-        if len(sets) > 1:
+        if len(replica_sets) > 1:
             entries_by_replica = {
                 replica: sorted(entries) for replica, entries in entries_by_replica.items()
             }
         self._awaiting = entries_by_replica
         ctx.runtime.call_at(self._deadline_ms, self._on_deadline)
         full_request = self._make_request(self._records)
-        for replica in [replica for replica in entries_by_replica if replica != own]:
+        for replica in [replica for replica in entries_by_replica if replica != local_id]:
             self._send(replica, entries_by_replica[replica], full_request)
-        if own in entries_by_replica:
-            self._send(own, entries_by_replica[own], full_request)
+        if local_id in entries_by_replica:
+            self._send(local_id, entries_by_replica[local_id], full_request)
 
     def _make_request(self, records: list[Record]) -> ReplicaWriteRequest:
         placement = self._placement

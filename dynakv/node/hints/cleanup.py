@@ -84,7 +84,7 @@ class HintCleanup:
 
         def on_purged(page: ScanRecordsResult, result: object) -> None:
             assert isinstance(result, PurgeRecordsResult)
-            # These rows are corrupt.
+            # The rows that were not purged are corrupt.
             remaining = [
                 key for key, row in zip(page.keys, result.rows, strict=True) if row is None
             ]

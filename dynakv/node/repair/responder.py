@@ -81,19 +81,21 @@ class RepairResponder:
         self._ctx.runtime.send_request(STORE, scan, 0, on_page)
 
     def _compare_root(self, placement: Placement, group: int, root: int) -> TreeComparison:
-        own = None
+        local_root = None
         recovering = (placement.keyspace_id, group) in self._ctx.store.recovering
         if placement.replicates(group) and not recovering:
-            own = self._ctx.store.trees.root(placement.keyspace_id, group)
-        if own is None:
+            local_root = self._ctx.store.trees.root(placement.keyspace_id, group)
+        if local_root is None:
             return TreeComparison.UNKNOWN
-        return TreeComparison.EQUAL if own == root else TreeComparison.DIFFERS
+        return TreeComparison.EQUAL if local_root == root else TreeComparison.DIFFERS
 
 
 def differing_leaves(local: list[int], remote: list[int]) -> dict[int, None]:
     """Return the indices of the leaves that differ between two trees, in ascending order."""
     pairs = enumerate(zip(local, remote, strict=True))
-    return dict.fromkeys(leaf for leaf, (own, other) in pairs if own != other)
+    return dict.fromkeys(
+        leaf for leaf, (local_hash, remote_hash) in pairs if local_hash != remote_hash
+    )
 
 
 def key_digest_scan(keyspace: int, group: int, after: bytes | None, rows_max: int) -> ScanRecords:

@@ -122,21 +122,21 @@ class RepairResult(Struct, frozen=True):
 class RepairStats:
     """Counts the keys that a session has listed and the records that it has transferred."""
 
-    __slots__ = ("_in", "_out", "keys_listed")
+    __slots__ = ("_pulled", "_pushed", "keys_listed")
 
     def __init__(self) -> None:
         """Start with all counts at zero."""
         self.keys_listed = 0
-        self._in = [0, 0]  # Records and bytes.
-        self._out = [0, 0]
+        self._pulled = [0, 0]  # Records and bytes.
+        self._pushed = [0, 0]
 
     def count_pulled(self, records: Iterable[Record]) -> None:
         """Count records that were received from the peer."""
-        _add(self._in, records)
+        _add(self._pulled, records)
 
     def count_pushed(self, records: Iterable[Record]) -> None:
         """Count records that were sent to the peer."""
-        _add(self._out, records)
+        _add(self._pushed, records)
 
     def to_result(self, outcome: RepairOutcome, reason: str, *, differed: bool) -> RepairResult:
         """Return the session's result with these statistics."""
@@ -145,10 +145,10 @@ class RepairStats:
             reason,
             differed,
             self.keys_listed,
-            records_in=self._in[0],
-            records_out=self._out[0],
-            bytes_in=self._in[1],
-            bytes_out=self._out[1],
+            records_in=self._pulled[0],
+            records_out=self._pushed[0],
+            bytes_in=self._pulled[1],
+            bytes_out=self._pushed[1],
         )
 
 

@@ -36,17 +36,17 @@ class Purger:
     def __init__(self, ctx: Context) -> None:
         """Create the purger, with the groups that the previous run left unfinished in its queue."""
         self._ctx = ctx
-        self._waiting: dict[tuple[int, int], None] = dict.fromkeys(
+        self._queue: dict[tuple[int, int], None] = dict.fromkeys(
             ctx.store.gc_watermarks.groups_to_purge()
         )
         self._busy = False
         self._task: Task | None = None  # The progress that operators see. None while idle.
-        if self._waiting:
+        if self._queue:
             self._after_pause(self._next_group)
 
     def on_watermark_raised(self, keyspace: int, group: int) -> None:
         """Queue a group for purging because its GC watermark may have risen."""
-        self._waiting[keyspace, group] = None
+        self._queue[keyspace, group] = None
         if not self._busy:
             self._after_pause(self._next_group)
 
@@ -60,15 +60,15 @@ class Purger:
         ctx, task = self._ctx, self._task
         if task is not None:
             task.done += 1
-        for group_id in list(self._waiting):
-            del self._waiting[group_id]
+        for group_id in list(self._queue):
+            del self._queue[group_id]
             if group_id[0] not in ctx.topology.by_id:  # The keyspace has been dropped.
                 continue
             subject = "purging tombstones"
             self._task = task = task or ctx.tasks.begin(
                 TaskKind.CLEANUP, subject, 0, ctx.runtime.now.mono_ms
             )
-            task.total = task.done + 1 + len(self._waiting)
+            task.total = task.done + 1 + len(self._queue)
             self._scan_page(*group_id, ctx.store.gc_watermarks.watermark(*group_id), None)
             return
         self._busy = False

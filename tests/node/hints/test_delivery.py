@@ -199,7 +199,7 @@ def test_a_rejected_hint_does_not_block_the_others() -> None:
 
 def test_a_hint_too_large_for_the_link_does_not_block_the_others() -> None:
     cluster = cluster_with_hints("n3", keys=40)
-    # The first key of its groups, and large enough to fill a page.
+    # This key is the first of its groups, and large enough to fill a page.
     cluster.put(b"a", bytes(limits.storage.PAGE_BYTES_MAX))
     cluster.unreachable.clear()
     for _ in range(30):

@@ -223,7 +223,7 @@ def test_a_mismatched_shared_setting_is_logged_once_with_both_values() -> None:
     cluster = Cluster(settled=False)
     cluster.config["gc_grace_ms"] = 7_200_000
     cluster.nodes["n2"] = cluster.start("n2")
-    # n2 therefore keeps sending its settings to n1.
+    # The responses of n1 are lost, so n2 keeps sending its settings.
     cluster.alter = lambda node, response: (
         PeerFailure(FailureReason.CONNECTION_LOST)
         if node == "n1" and isinstance(response, PeerHeartbeatResponse)
