@@ -118,7 +118,7 @@ SEARCHES = {
     "outcomes_forgotten": Search(scenarios.RAFT_RETRIES, 1, "raft equal states"),
     "snapshot_of_two_moments": Search(scenarios.RAFT_SNAPSHOTS, 1, "raft equal states"),
     "snapshot_without_sessions": Search(scenarios.RAFT_SNAPSHOTS, 1, "raft equal states"),
-    "snapshot_without_members": Search(scenarios.RAFT_SNAPSHOTS, 1, "raft converge"),
+    "snapshot_without_members": Search(scenarios.RAFT_SNAPSHOTS, 1, "valid frames"),
     "retry_under_another_id": Search(scenarios.RAFT_LOST_RESPONSES, 1, "raft not"),
     "broken_means_nothing_done": Search(scenarios.RAFT_LOST_RESPONSES, 1, "raft not"),
     "lost_means_nothing_done": Search(scenarios.RAFT_LEADER_STEPS_DOWN, 1, "raft not"),

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from dynakv.core.record import Record
 from dynakv.core.topology.layout import KeyspaceSettings, Member, Mode, NodeId, encode, first_layout
+from dynakv.errors import PeerError
 from dynakv.node.messages.peer import FailureReason
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.disk import Disk
@@ -154,6 +155,9 @@ def outcome_of(universe: Universe) -> Result:
         universe.run()
     except Violation as violation:
         return universe.result(violation)
+    except PeerError as error:
+        # The codec rejected a frame. All nodes run the same code, so the sender has a bug.
+        return universe.result(Violation("valid frames", str(error)))
     return universe.result(None)
 
 
