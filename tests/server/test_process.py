@@ -240,7 +240,7 @@ def test_who_joins_looks_at_its_directory_before_it_asks_anybody(tmp_path: Path)
     with node(directory, "--node-id", "n4", "--join", nobody, "--auto") as running:
         assert running.ended() == 1
         assert "node n4 cannot start: " in running.log.read_text()
-        assert "holds 'notes.txt' and no dynakv.db" in running.log.read_text()
+        assert "contains 'notes.txt' and no dynakv.db" in running.log.read_text()
 
 
 def test_a_node_whose_clock_was_ahead_says_so_and_its_data_go_into_a_new_directory(
