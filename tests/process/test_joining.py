@@ -209,7 +209,9 @@ async def test_who_cannot_join_is_told_why(tmp_path: Path) -> None:
             other[0].kill()
             words = list(other[0].words[: list(other[0].words).index("--cluster")])
             other[0].words = [*words, "--join", cluster[0].peer]
-            assert re.search(r"belongs to cluster \w+, and \S+ to cluster", await refusal(other[0]))
+            assert re.search(
+                r"belongs to cluster \w+, but .* belongs to cluster", await refusal(other[0])
+            )
         alone = cluster.joining("n6")
         alone.words = [*alone.words[:-1], "127.0.0.1:1"]
         alone.start()

@@ -92,7 +92,10 @@ def test_a_session_gets_the_answer_to_each_line() -> None:
         assert session.run("help").text == commands.HELP
         assert session.run("kill 1").text == "n1 is killed, not running or paused"
         refused = session.run("bogus")
-        assert (refused.ok, refused.text) == (False, "no such command: 'bogus'; 'help' lists all")
+        assert (refused.ok, refused.text) == (
+            False,
+            "no such command: 'bogus'; type 'help' for a list",
+        )
         assert session.run("get \udcff").text.startswith("no running node can be reached")
         assert session.run("x" * 70_000).text == "the line is too long: at most 65536 bytes"
         assert session.run("quit").quits
@@ -110,7 +113,7 @@ def test_several_sessions_are_served_at_once() -> None:
             assert second.run("help") == first.run("help")
 
         with_session(plan, also)
-        assert first.run("heal").text.startswith("this demo has no links to cut or slow")
+        assert first.run("heal").text.startswith("partition, slow and heal are unavailable")
 
     with listening(plan):
         with_session(plan, use)
@@ -145,7 +148,9 @@ def test_a_demo_is_found_by_itself_by_port_and_by_directory(tmp_path: Path) -> N
         assert attach._select_demo(running, None, None) == "41000"
         assert attach._select_demo(running, 41_000, None) == "41000"
         assert attach._select_demo(running, None, tmp_path) == "41000"
-        with pytest.raises(RefusedError, match="no such demo is running; there is --base-port 41"):
+        with pytest.raises(
+            RefusedError, match="no such demo is running; running demos: --base-port 41"
+        ):
             attach._select_demo(running, 42_000, None)
         running["41000"].close()
 

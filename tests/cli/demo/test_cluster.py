@@ -33,7 +33,7 @@ def test_free_ports_are_none_that_the_kernel_gives_away_to_connections() -> None
 
 
 def test_more_ports_than_there_are_is_an_error() -> None:
-    with pytest.raises(OSError, match="no 20000 free ports between 18000 and 31999"):
+    with pytest.raises(OSError, match="could not find 20000 free ports between 18000 and 31999"):
         free_ports(20_000)
 
 
@@ -72,21 +72,21 @@ def test_a_demo_keeps_its_name_whoever_leaves() -> None:
 
 def test_a_kept_directory_refuses_other_ports_or_nodes(tmp_path: Path) -> None:
     cluster.save_plan(cluster.make_plan(None, 41_000, tmp_path), tmp_path)
-    with pytest.raises(UsageError, match="know each other by the ports of --base-port 41000"):
+    with pytest.raises(UsageError, match="was created with --base-port 41000"):
         cluster.make_plan(None, 42_000, tmp_path)
-    with pytest.raises(UsageError, match="is a demo of 3 nodes"):
+    with pytest.raises(UsageError, match="contains a demo with 3 nodes"):
         cluster.make_plan(5, None, tmp_path)
 
 
 def test_a_directory_of_somebody_else_is_refused(tmp_path: Path) -> None:
     (tmp_path / "thesis.tex").touch()
-    with pytest.raises(UsageError, match=r"has files in it, but no demo\.json"):
+    with pytest.raises(UsageError, match=r"is not empty and has no demo\.json"):
         cluster.make_plan(None, None, tmp_path)
 
 
 def test_a_plan_that_is_none_is_a_usage_error(tmp_path: Path) -> None:
     (tmp_path / "demo.json").write_text("{}")
-    with pytest.raises(UsageError, match="is not the plan of a demo"):
+    with pytest.raises(UsageError, match="is not a valid demo file"):
         cluster.make_plan(None, None, tmp_path)
 
 
@@ -104,6 +104,6 @@ def test_a_taken_port_is_named_with_the_way_out() -> None:
         with pytest.raises(RefusedError) as refusal:
             cluster.check_ports(plan)
     assert str(refusal.value) == (
-        f"port {plan.nodes[0].peer_port} (n1, peers) is already in use; stop what listens there, "
-        "or choose other ports with --base-port (0 takes free ones)"
+        f"port {plan.nodes[0].peer_port} (n1, peers) is already in use; stop the process that uses "
+        "it, or choose other ports with --base-port (0 picks free ones)"
     )

@@ -30,10 +30,10 @@ def run(line: str, *, with_links: bool = False, state: ProcessState = ProcessSta
         ("pause 1,2", "n1 is killed, not running\nn2 is killed, not running"),
         ("resume 1", "n1 is killed, not paused"),
         ("get k via 1", "n1 is killed, not running"),
-        ("get k", "no running node can be reached ('status' shows them)"),
-        ("put k v", "no running node can be reached ('status' shows them)"),
-        ("ring", "no running node can be reached ('status' shows them)"),
-        ("leaders", "no running node can be reached ('status' shows them)"),
+        ("get k", "no running node can be reached (see 'status')"),
+        ("put k v", "no running node can be reached (see 'status')"),
+        ("ring", "no running node can be reached (see 'status')"),
+        ("leaders", "no running node can be reached (see 'status')"),
     ],
 )
 def test_a_node_that_does_not_run_is_named(line: str, text: str) -> None:
@@ -44,14 +44,14 @@ def test_a_node_that_does_not_run_is_named(line: str, text: str) -> None:
 def test_without_links_nothing_can_be_cut(line: str) -> None:
     reply = run(line)
     assert not reply.ok
-    assert reply.text.startswith("this demo has no links to cut or slow")
+    assert reply.text.startswith("partition, slow and heal are unavailable")
     assert reply.text.endswith("start it with --links")
 
 
 def test_links_say_what_was_done_to_them() -> None:
-    assert run("partition 1", with_links=True).text.startswith("cut: n1 | n2; nothing passes.")
-    assert run("partition 1>2", with_links=True).text.startswith("what n1 sends to n2 is lost;")
-    assert "50 ms longer, a round trip 100 ms" in run("slow 1 50", with_links=True).text
+    assert run("partition 1", with_links=True).text.startswith("partitioned n1 | n2.")
+    assert run("partition 1>2", with_links=True).text.startswith("blocked traffic from n1 to n2.")
+    assert "50 ms (100 ms per round trip)" in run("slow 1 50", with_links=True).text
     assert run("slow 1 0", with_links=True).text == "n1 is no longer slow"
 
 

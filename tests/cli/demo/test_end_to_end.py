@@ -109,7 +109,7 @@ def tmp() -> Iterator[str]:
 def playing(tmp: str, *words: str) -> Iterator[Prompt]:
     """Yield the prompt of a demo that serves; it and its nodes are gone when the block ends."""
     with closing(Prompt("--prompt", "--base-port", "0", *words, tmp=tmp)) as prompt:
-        prompt.until("'help' lists")
+        prompt.until("Type 'help'")
         yield prompt
 
 
@@ -127,7 +127,7 @@ def alive(pid: int) -> bool:
 def test_all_nodes_see_each_other_at_once_and_the_end_of_stdin_stops_them(tmp: str) -> None:
     with playing(tmp) as prompt:
         status = prompt.ask("status")
-        assert status.startswith("OK: all 3 nodes serve")
+        assert status.startswith("OK: 3 of 3 nodes are serving")
         assert status.count("n1 n2 n3") == 3
         assert "DN" not in prompt.ask("ring")
         nodes = pids(status)
@@ -139,19 +139,19 @@ def test_all_nodes_see_each_other_at_once_and_the_end_of_stdin_stops_them(tmp: s
 def test_a_killed_node_is_done_without_and_returns_with_its_data(tmp: str) -> None:
     with playing(tmp) as prompt:
         first = pids(prompt.ask("status"))
-        assert prompt.ask("put before 1").startswith("OK through n1, replicas n")
-        assert prompt.ask("kill 2").startswith(f"n2 (pid {first['n2']}) is killed")
+        assert prompt.ask("put before 1").startswith("OK via n1, replicas n")
+        assert prompt.ask("kill 2").startswith(f"killed n2 (pid {first['n2']})")
         assert not alive(first["n2"])
         status = prompt.ask("status")
-        assert status.startswith("DEGRADED: n2 killed; every key has a quorum through n1, n3")
-        assert prompt.ask("put during 2 via 3").startswith("OK through n3")
+        assert status.startswith("DEGRADED: n2 killed; every key has a quorum via n1, n3")
+        assert prompt.ask("put during 2 via 3").startswith("OK via n3")
         assert prompt.ask("get during via 1").startswith("2\n")
         assert prompt.ask("kill 2") == "n2 is killed, not running or paused"
         assert prompt.ask("get during via 2") == "n2 is killed, not running"
-        assert re.match(r"n2 \(pid \d+\) serves again after \d+ ms", prompt.ask("restart 2"))
-        assert prompt.ask("status").startswith("OK: all 3 nodes serve")
+        assert re.match(r"restarted n2 \(pid \d+\) in \d+ ms", prompt.ask("restart 2"))
+        assert prompt.ask("status").startswith("OK: 3 of 3 nodes are serving")
         assert prompt.ask("get before via 2").startswith("1\n")
-        assert prompt.ask("kill 1,3").count("is killed") == 2
+        assert prompt.ask("kill 1,3").count("killed n") == 2
         assert prompt.ask("status").startswith("UNAVAILABLE: n1 killed; n3 killed; no key has")
         assert prompt.ask("put after 3").startswith(("refused: ", "unknown outcome: "))
         assert prompt.end() == 0
@@ -159,18 +159,20 @@ def test_a_killed_node_is_done_without_and_returns_with_its_data(tmp: str) -> No
 
 def test_a_node_joins_and_others_leave_alive_or_dead(tmp: str) -> None:
     with playing(tmp) as prompt:
-        assert prompt.ask("put k v").startswith("OK through n1")
-        assert re.match(r"n4 \(pid \d+\) has joined and serves", prompt.ask("add"))
+        assert prompt.ask("put k v").startswith("OK via n1")
+        assert re.match(r"n4 \(pid \d+\) joined in", prompt.ask("add"))
         prompt.ask_until("ring", lambda answer: "the ring is changing" not in answer)
-        assert prompt.ask("partition n4").startswith("cut: n4 | n1, n2, n3")  # its links, too
-        assert prompt.ask("heal").startswith("all links are open")
-        assert re.match(r"n1 has left after", prompt.ask("remove 1"))
-        assert prompt.ask("status").startswith("OK: all 3 nodes serve")
+        assert prompt.ask("partition n4").startswith(
+            "partitioned n4 | n1, n2, n3"
+        )  # its links, too
+        assert prompt.ask("heal").startswith("removed all partitions")
+        assert re.match(r"removed n1 in", prompt.ask("remove 1"))
+        assert prompt.ask("status").startswith("OK: 3 of 3 nodes are serving")
         assert prompt.ask("get k via 4").startswith("v\n")
         prompt.ask("kill 2")
-        assert re.fullmatch(r"n2 has left after .* what it held", prompt.ask("remove 2"))
+        assert re.fullmatch(r"removed n2 in .* taken over its data", prompt.ask("remove 2"))
         assert prompt.ask("remove 3").endswith(
-            "\nonly n4 is left, with one copy of each key ('add')"
+            "\nonly n4 is left, so each key has only one copy; 'add' starts another node"
         )
         assert prompt.ask("get k via 4").startswith("v\n")
         assert prompt.end() == 0
@@ -189,64 +191,64 @@ def test_nodes_that_leave_by_the_commands_of_an_operator_are_let_go(tmp: str) ->
         admin(endpoints, "leave", "n4")
         admin(endpoints, "ring", "apply", "--wait")
         prompt.until("n4 has left the cluster")
-        assert prompt.ask("status").startswith("OK: all 3 nodes serve")
+        assert prompt.ask("status").startswith("OK: 3 of 3 nodes are serving")
         prompt.ask("kill 1,3")
         prompt.ask("restart 1")
         admin(endpoints, "remove", "n3")
         admin(endpoints, "ring", "apply", "--wait")
         assert "n3 killed" in prompt.ask("status")
-        assert re.match(r"n3 has left after", prompt.ask("remove 3"))
-        assert prompt.ask("status").startswith("OK: all 2 nodes serve")
+        assert re.match(r"removed n3 in", prompt.ask("remove 3"))
+        assert prompt.ask("status").startswith("OK: 2 of 2 nodes are serving")
         assert prompt.end() == 0
 
 
 def test_a_partition_leaves_the_majority_alone_and_healing_ends_it(tmp: str) -> None:
     with playing(tmp) as prompt:
-        assert prompt.ask("partition n1 | n2,n3").startswith("cut: n1 | n2, n3; nothing passes.")
+        assert prompt.ask("partition n1 | n2,n3").startswith("partitioned n1 | n2, n3.")
         status = prompt.ask("status")
         assert status.startswith(
-            "DEGRADED: cut n1 | n2, n1 | n3; every key has a quorum through n2, n3"
+            "DEGRADED: partitioned n1 | n2, n1 | n3; every key has a quorum via n2, n3"
         )
         assert prompt.ask("put k minority via 1").startswith(("refused: ", "unknown outcome: "))
         assert prompt.ask("get k via 1").startswith("refused: ")
-        assert prompt.ask("put k majority via 2").startswith("OK through n2")
+        assert prompt.ask("put k majority via 2").startswith("OK via n2")
         assert prompt.ask("get k via 3").startswith("majority\n")
         # Once it has noticed it refuses before anything is sent. Another key: what it tried until
         # then has an unknown outcome, and may win over what the majority wrote before.
         prompt.ask_until("put other 1 via 1", lambda answer: answer.startswith("refused: "))
-        assert prompt.ask("put other 1").startswith(("OK through n2", "OK through n3"))
-        assert prompt.ask("heal").startswith("all links are open and fast again")
+        assert prompt.ask("put other 1").startswith(("OK via n2", "OK via n3"))
+        assert prompt.ask("heal").startswith("removed all partitions and delays")
         prompt.ask_until("get k via 1", lambda answer: answer.startswith("majority\n"))
-        prompt.ask_until("put k healed via 1", lambda answer: answer.startswith("OK through n1"))
-        assert prompt.ask("status").startswith("OK: all 3 nodes serve")
+        prompt.ask_until("put k healed via 1", lambda answer: answer.startswith("OK via n1"))
+        assert prompt.ask("status").startswith("OK: 3 of 3 nodes are serving")
 
 
 def test_a_cut_of_one_way_costs_both_nodes_each_other(tmp: str) -> None:
     with playing(tmp, "--nodes", "2") as prompt:
         prompt.ask("partition 1 > 2")
-        assert "cut n1 > n2" in prompt.ask("status")
+        assert "partitioned n1 > n2" in prompt.ask("status")
         assert prompt.ask("put k v via 1").startswith(("refused: ", "unknown outcome: "))
         assert prompt.ask("put k v via 2").startswith(("refused: ", "unknown outcome: "))
         prompt.ask("heal")
-        prompt.ask_until("put k v via 2", lambda answer: answer.startswith("OK through n2"))
+        prompt.ask_until("put k v via 2", lambda answer: answer.startswith("OK via n2"))
 
 
 def test_a_slow_node_makes_a_quorum_that_needs_it_slow(tmp: str) -> None:
     with playing(tmp, "--nodes", "2") as prompt:
-        assert "a round trip 300 ms" in prompt.ask("slow 2 150")
+        assert "300 ms per round trip" in prompt.ask("slow 2 150")
         assert "slow: n2 +150 ms" in prompt.ask("status")
         began = time.monotonic()
-        assert prompt.ask("put k v via 1").startswith("OK through n1")
+        assert prompt.ask("put k v via 1").startswith("OK via n1")
         assert time.monotonic() - began >= 0.3
 
 
 def test_a_paused_node_goes_on_and_never_outlives_a_killed_demo(tmp: str) -> None:
     with playing(tmp) as prompt:
         nodes = pids(prompt.ask("status"))
-        assert prompt.ask("pause 2").startswith("n2 is paused")
+        assert prompt.ask("pause 2").startswith("paused n2")
         assert ") T " in Path(f"/proc/{nodes['n2']}/stat").read_text()
-        assert prompt.ask("put k v").startswith("OK through n1")
-        assert prompt.ask("resume 2") == "n2 goes on"
+        assert prompt.ask("put k v").startswith("OK via n1")
+        assert prompt.ask("resume 2") == "resumed n2"
         prompt.ask("pause 2")
         prompt.process.kill()
         end = time.monotonic() + WITHIN_S
@@ -259,10 +261,10 @@ def test_a_node_that_dies_is_said_at_the_prompt_and_can_be_restarted(tmp: str) -
     with playing(tmp) as prompt:
         nodes = pids(prompt.ask("status"))
         os.kill(nodes["n3"], signal.SIGKILL)
-        prompt.until(rf"node n3 \(process {nodes['n3']}\) ended: SIGKILL; the end of its log:")
+        prompt.until(rf"node n3 \(pid {nodes['n3']}\) exited unexpectedly \(SIGKILL\)\. Last lines")
         prompt.until("'restart n3' brings it back")
         assert "n3 died" in prompt.ask("status")
-        assert "serves again" in prompt.ask("restart 3")
+        assert "restarted n3" in prompt.ask("restart 3")
         assert prompt.end() == 0
 
 
@@ -270,13 +272,13 @@ def test_a_second_prompt_attaches_and_leaves_without_stopping_anything(tmp: str)
     with ExitStack() as stack, playing(tmp) as prompt:
         second, third = (stack.enter_context(closing(Prompt("attach", tmp=tmp))) for _ in range(2))
         for attached in (second, third):
-            attached.until("'help' lists the commands")
-        assert "is killed" in second.ask("kill 3")
+            attached.until("Type 'help'")
+        assert "killed n3" in second.ask("kill 3")
         assert third.ask("status").startswith("DEGRADED: n3 killed")
         assert prompt.ask("put k 'from the first'").startswith("OK")
         assert third.ask("get k").startswith("from the first\n")
         assert second.end() == 0
-        assert "serves again" in prompt.ask("restart 3")
+        assert "restarted n3" in prompt.ask("restart 3")
         assert prompt.end() == 0
         assert third.end() == 0
     with closing(Prompt("attach", tmp=tmp)) as late:
@@ -288,9 +290,9 @@ def test_without_a_terminal_there_are_no_links_and_attaching_works(tmp: str) -> 
     with closing(Prompt("--base-port", "0", "--nodes", "1", tmp=tmp)) as demo:
         demo.until("Ctrl-C stops the cluster")
         with closing(Prompt("attach", tmp=tmp)) as attached:
-            attached.until("'help' lists the commands")
-            assert attached.ask("heal").startswith("this demo has no links to cut or slow")
-            assert attached.ask("put k v").startswith("OK through n1")
+            attached.until("Type 'help'")
+            assert attached.ask("heal").startswith("partition, slow and heal are unavailable")
+            assert attached.ask("put k v").startswith("OK via n1")
             assert attached.end() == 1  # heal was refused
         demo.process.terminate()
         assert demo.process.wait(WITHIN_S) == 0
@@ -322,10 +324,10 @@ def test_ctrl_c_at_a_terminal_stops_the_nodes_and_restores_it(tmp: str) -> None:
     try:
         until(b"dynakv> ")
         os.write(ours, b"sta\t\n")
-        until(b"OK: all 1 nodes serve")
+        until(b"OK: 1 of 1 nodes are serving")
         until(b"dynakv> ")
         os.write(ours, b"half a comm\x03")
-        until(b"stopping")
+        until(b"Stopping the cluster.")
         assert process.wait(WITHIN_S) == 0
         assert termios.tcgetattr(theirs) == before
     finally:
@@ -346,7 +348,9 @@ def test_a_signal_ends_a_command_at_work_and_leaves_nothing_behind(tmp: str) -> 
         prompt.process.send_signal(signal.SIGINT)
         assert prompt.process.wait(WITHIN_S) == 0
         prompt.close()
-        assert prompt.said[prompt.said.index("dynakv> restart 1 2") + 1 :] == ["stopping"]
+        assert prompt.said[prompt.said.index("dynakv> restart 1 2") + 1 :] == [
+            "Stopping the cluster."
+        ]
         assert not list(Path(tmp).glob("dynakv-demo-*/n*"))
 
 
@@ -355,6 +359,6 @@ def test_a_load_shows_its_figures_every_second_while_a_node_dies(tmp: str) -> No
         line = r"load zipf  [1-9]\d* ops/s  p50 [0-9.]+ ms  p99 [0-9.]+ ms  errors "
         prompt.until(line)
         prompt.ask("kill 2")
-        prompt.until(r".*errors [1-9]\d* \(since the start \d+ UNAVAILABLE")
+        prompt.until(r".*errors [1-9]\d* \(total: \d+ UNAVAILABLE")
         prompt.until(line)
         assert prompt.end() == 0

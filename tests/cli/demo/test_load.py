@@ -57,14 +57,14 @@ def test_the_line_counts_one_look_and_sums_up_errors() -> None:
     load._stats.latencies_ms += [3.0, 1.0, 2.0, 10.0]
     load._stats.failed["UNAVAILABLE"] += 2
     assert load.take_summary(2.0) == (
-        "load zipf  2 ops/s  p50 2.0 ms  p99 10.0 ms  errors 2 (since the start 2 UNAVAILABLE)"
+        "load zipf  2 ops/s  p50 2.0 ms  p99 10.0 ms  errors 2 (total: 2 UNAVAILABLE)"
     )
     load._stats.failed["UNKNOWN"] += 3
     load._stats.skipped = 1
     assert load.take_summary(1.0) == (
-        "load zipf  0 ops/s  errors 3 (since the start 3 UNKNOWN, 2 UNAVAILABLE)  held back 1"
+        "load zipf  0 ops/s  errors 3 (total: 3 UNKNOWN, 2 UNAVAILABLE)  skipped 1"
     )
-    assert load.take_summary(1.0).endswith("errors 0 (since the start 3 UNKNOWN, 2 UNAVAILABLE)")
+    assert load.take_summary(1.0).endswith("errors 0 (total: 3 UNKNOWN, 2 UNAVAILABLE)")
 
 
 @pytest.mark.parametrize("rate", [0, -1, 5_001])

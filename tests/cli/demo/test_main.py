@@ -75,11 +75,11 @@ def test_once_shows_the_cluster_and_leaves_nothing_behind() -> None:
         assert process.returncode == 0, err
         assert time.monotonic() - began < WITHIN_S
     lines = out.splitlines()
-    assert lines[0].startswith("3 nodes are serving; data and logs in ")
-    assert lines[4].startswith("export DYNAKV_ENDPOINTS=127.0.0.1:")
-    assert lines[5].startswith("put demo:hello world through n1: OK after ")
-    assert sorted(lines[7].split("replicas ")[1].split(", ")) == ["n1", "n2", "n3"]
-    assert lines[8] == "get demo:hello through n2: world, the same stamp"
+    assert lines[0].startswith("Started a 3-node cluster. Data and logs are in ")
+    assert lines[6].startswith("export DYNAKV_ENDPOINTS=127.0.0.1:")
+    assert lines[9].startswith("put demo:hello world via n1: OK in ")
+    assert sorted(lines[11].split("replicas ")[1].split(", ")) == ["n1", "n2", "n3"]
+    assert lines[12] == "get demo:hello via n2: world (same stamp)"
     assert sum(line.startswith("UN  n") for line in lines) == 3
     assert not Path(lines[0].rpartition(" ")[2]).exists()
 
@@ -97,7 +97,7 @@ def test_a_signal_stops_every_node_and_exits_0(number: signal.Signals) -> None:
 
 def test_who_goes_on_pressing_ctrl_c_leaves_nothing_behind_either() -> None:
     with demo("--nodes", "1", "--base-port", "0") as process:
-        directory = Path(next(line for line in serving(process) if "data and" in line).split()[-1])
+        directory = Path(next(line for line in serving(process) if "Data and" in line).split()[-1])
         for i in range(5_000):  # so that removing them takes a while
             (directory / str(i)).touch()
         end = time.monotonic() + WITHIN_S
@@ -138,7 +138,7 @@ def test_a_node_that_dies_is_named_with_the_end_of_its_log() -> None:
         os.kill(nodes[1], signal.SIGKILL)
         _, err = process.communicate(timeout=WITHIN_S)
         assert process.returncode == 1
-        assert f"dynakv: node n2 (process {nodes[1]}) ended: SIGKILL; the end of its log:" in err
+        assert f"dynakv: node n2 (pid {nodes[1]}) exited unexpectedly (SIGKILL). Last lines" in err
         assert '"event":"ready"' in err
         assert not any(alive(pid) for pid in nodes)
 
@@ -176,7 +176,7 @@ def test_a_node_that_leaves_ends_neither_the_demo_nor_a_later_one(tmp_path: Path
         out, err = process.communicate(timeout=WITHIN_S)
         assert process.returncode == 0, err
     assert "n1 has left the cluster" in err
-    assert out.startswith("2 nodes are serving")
+    assert out.startswith("Started a 2-node cluster")
 
 
 def test_a_taken_port_is_said_before_anything_starts() -> None:

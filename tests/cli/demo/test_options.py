@@ -7,16 +7,16 @@ from dynakv.cli.server.main import app
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        (["--nodes", "3", "attach"], "--nodes belongs to the demo itself, not to 'attach'"),
-        (["--no-links", "attach"], "--links belongs to the demo itself, not to 'attach'"),
-        (["attach", "dir", "--base-port", "1"], "DIR and --base-port exclude each other"),
+        (["--nodes", "3", "attach"], "--nodes is an option of 'dynakv demo', not of 'attach'"),
+        (["--no-links", "attach"], "--links is an option of 'dynakv demo', not of 'attach'"),
+        (["attach", "dir", "--base-port", "1"], "give either DIR or --base-port, not both"),
         (["atach"], "No such command 'atach'"),
         (["--with-load", "bogus"], "'bogus' is not one of 'uniform', 'zipf'"),
         (["--load-rate", "0"], "--load-rate = 0: must be between 1 and 5000 operations/s"),
-        (["--once", "--with-load", "zipf"], "it excludes --prompt, --links and --with-load"),
-        (["--once", "--prompt"], "it excludes --prompt, --links and --with-load"),
-        (["--once", "--links"], "it excludes --prompt, --links and --with-load"),
-        (["--load-rate", "5"], "--load-rate = 5: there is no load without --with-load"),
+        (["--once", "--with-load", "zipf"], "cannot be used with --prompt, --links or --with-load"),
+        (["--once", "--prompt"], "cannot be used with --prompt, --links or --with-load"),
+        (["--once", "--links"], "cannot be used with --prompt, --links or --with-load"),
+        (["--load-rate", "5"], "--load-rate = 5: requires --with-load"),
     ],
 )
 def test_bad_words_are_usage_errors_of_one_line(

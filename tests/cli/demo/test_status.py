@@ -65,7 +65,7 @@ def test_a_minority_serves_no_key_and_the_majority_all() -> None:
     shares = status.quorum_shares(views, cut)
     assert shares == {"n1": 0.0, "n2": 1.0, "n3": 1.0}
     text = status.summarize_health({}, shares, list(cut.cuts()))
-    assert text == "DEGRADED: cut n1 | n2, n1 | n3; every key has a quorum through n2, n3"
+    assert text == "DEGRADED: partitioned n1 | n2, n1 | n3; every key has a quorum via n2, n3"
 
 
 def test_a_node_that_does_not_answer_counts_for_nobody() -> None:
@@ -74,15 +74,15 @@ def test_a_node_that_does_not_answer_counts_for_nobody() -> None:
 
 
 def test_the_verdict_stands_first() -> None:
-    assert status.summarize_health({}, {"n1": 1.0, "n2": 1.0}, []) == "OK: all 2 nodes serve"
+    assert status.summarize_health({}, {"n1": 1.0, "n2": 1.0}, []) == "OK: 2 of 2 nodes are serving"
     assert status.summarize_health({"n2": "killed"}, {"n1": 1.0}, []) == (
-        "DEGRADED: n2 killed; every key has a quorum through n1"
+        "DEGRADED: n2 killed; every key has a quorum via n1"
     )
     assert status.summarize_health({"n2": "paused"}, {"n1": 0.25}, []) == (
-        "UNAVAILABLE in part: n2 paused; at best 25 % of the keys have a quorum"
+        "PARTLY UNAVAILABLE: n2 paused; at most 25 % of the keys have a quorum"
     )
     assert status.summarize_health({"n2": "killed"}, {"n1": 0.0}, ["n1 > n3"]) == (
-        "UNAVAILABLE: n2 killed; cut n1 > n3; no key has a quorum"
+        "UNAVAILABLE: n2 killed; partitioned n1 > n3; no key has a quorum"
     )
     assert status.summarize_health({"n1": "killed"}, {}, []).startswith("UNAVAILABLE: n1 killed;")
 
@@ -101,8 +101,8 @@ def test_every_node_has_a_line_whatever_its_state() -> None:
     assert lines[4].split()[:5] == ["n3", "killed", "127.0.0.1:41003", "n2", "n3"]
     assert lines[5] == "  slow: n2 +50 ms"
     silent = status.format_status(nodes, {"n3": None}, None)
-    assert "does not answer" in silent
-    assert "n3 silent" in silent
+    assert "no response" in silent
+    assert "n3 unresponsive" in silent
 
 
 def test_the_replicas_of_a_key_are_those_of_its_group() -> None:

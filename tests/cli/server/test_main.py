@@ -23,7 +23,7 @@ def _no_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_config_check_accepts_a_right_configuration(capsys: pytest.CaptureFixture[str]) -> None:
     assert run("config", "check", "--node-id", "a", "--cluster", "a=localhost:1,b=localhost:2") == 0
-    assert capsys.readouterr() == ("", "configuration is right: 2 members\n")
+    assert capsys.readouterr() == ("", "configuration is valid: 2 members\n")
 
 
 def test_config_check_makes_every_complaint(
@@ -63,7 +63,7 @@ def test_a_flag_left_out_does_not_hide_insecure_of_the_file(
         (["start", "--weight", "65"], "node.weight = 65 (--weight): must be at most 64"),
         (["start", "--bogus"], "No such option: --bogus"),
         (["start", "--config", "/nowhere"], "/nowhere: No such file or directory"),
-        (["start", "--listen-client", "0.0.0.0:1"], "say insecure = true (--insecure)"),
+        (["start", "--listen-client", "0.0.0.0:1"], "set insecure = true (--insecure)"),
         (["start", "--listen-client", "localhost:x"], "must have a port between 0 and 65535"),
         (["demo", "--nodes", "0"], "--nodes = 0: must be between 1 and 16"),
         (["demo", "--base-port", "80"], "--base-port = 80: must be between 1024 and 65419, or 0"),

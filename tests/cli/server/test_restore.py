@@ -10,7 +10,7 @@ from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.store import Store
 
-ACCEPT = "dynakv-admin recover --accept-loss --node n1"
+ACCEPT = "dynakv-admin accept-data-loss --node n1"
 
 
 def snapshot_of(path: Path, count: int) -> Path:
@@ -37,5 +37,5 @@ def test_only_who_has_others_to_merge_is_said_to_come_back_by_itself(
         run_restore(path, snapshot_of(path, count), discard=True)
         said = capsys.readouterr().err
         assert "node n1 restored as of commit" in said
-        assert ("merged enough other replicas" in said) == (count > 1)
+        assert ("repaired from enough other replicas" in said) == (count > 1)
         assert (ACCEPT in said) == (count == 1)

@@ -1,6 +1,7 @@
 """What `dynakv unsafe-recover` says to an operator, step by step."""
 
 import asyncio
+import re
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,7 @@ SETTINGS = [
     KeyspaceSettings("log", Mode.RAFT, groups=16),
 ]
 LAYOUT = first_layout(MEMBERS, SETTINGS)
+ALREADY_DONE = r"already belongs to cluster \w+; nothing was changed"
 
 
 def node(path: Path, node_id: str, layout: Layout = LAYOUT) -> Path:
@@ -44,15 +46,15 @@ def test_it_says_what_may_be_lost_and_changes_nothing_before_that_is_accepted(
     before = unsafe_recovery.read_state(first)
     run_unsafe_recovery(first, "n3, n4,n5", None, accept_loss=False)
     said = capsys.readouterr().err
-    assert "without n3, n4, n5 there are left: n1, n2" in said
+    assert "Lost nodes: n3, n4, n5. Survivors: n1, n2." in said
     assert "keyspace default (leaderless), 16 shard groups\n" in said
     assert "keyspace log (in Raft mode), 16 shard groups\n" in said
-    assert ": nothing is lost that was acknowledged at quorum" in said
-    assert ": acknowledged writes are lost that only the lost nodes had" in said
-    assert ": committed entries are lost that only the lost nodes had" in said
-    assert ": everything is lost: no replica is left" in said
+    assert ": no write that was acknowledged by a quorum is lost" in said
+    assert ": acknowledged writes that only the lost nodes had are lost" in said
+    assert ": committed entries that only the lost nodes had are lost" in said
+    assert ": all data is lost, because no replica is left" in said
     # Its directory is new: another one's copy counts wherever there is one.
-    assert "shard groups in Raft mode n1 had forgotten what it held" in said
+    assert "n1 has lost its Raft state in" in said
     assert "nothing was changed" in said
     assert unsafe_recovery.read_state(first) == before
 
@@ -64,17 +66,17 @@ def test_all_survivors_end_with_the_layout_that_the_first_has_made(
     run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
     said = capsys.readouterr().err
     (file,) = first.glob("recovery-*")
-    assert f"now copy {file} to n2" in said
+    assert f"Now copy {file} to n2" in said
     assert f"dynakv unsafe-recover --data-dir DIR --layout {file.name} --accept-loss" in said
     before = unsafe_recovery.read_state(second)
-    with pytest.raises(UsageError, match="say --accept-loss"):
+    with pytest.raises(UsageError, match="add --accept-loss"):
         run_unsafe_recovery(second, None, file, accept_loss=False)
     assert unsafe_recovery.read_state(second) == before
     run_unsafe_recovery(second, None, file, accept_loss=True)
-    assert "node n2 belongs to cluster" in capsys.readouterr().err
+    assert "Node n2 now belongs to cluster" in capsys.readouterr().err
     assert unsafe_recovery.read_state(second).layout == unsafe_recovery.read_state(first).layout
     run_unsafe_recovery(second, None, file, accept_loss=True)
-    assert "already: nothing was changed" in capsys.readouterr().err
+    assert re.search(ALREADY_DONE, capsys.readouterr().err)
 
 
 def test_to_say_it_again_tells_what_comes_next_and_makes_no_second_cluster(
@@ -88,8 +90,8 @@ def test_to_say_it_again_tells_what_comes_next_and_makes_no_second_cluster(
     capsys.readouterr()
     run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
     said = capsys.readouterr().err
-    assert "already: nothing was changed" in said
-    assert f"now copy {file} to n2" in said
+    assert re.search(ALREADY_DONE, said)
+    assert f"Now copy {file} to n2" in said
     assert unsafe_recovery.read_state(first) == done
 
 
@@ -98,9 +100,7 @@ def test_it_says_that_a_change_of_the_ring_is_dropped(
 ) -> None:
     staged = replace(LAYOUT, staged=(Leave(NodeId("n2")),))
     run_unsafe_recovery(node(tmp_path, "n1", staged), "n3,n4,n5", None, accept_loss=True)
-    assert "the change of the ring that was under way or staged is dropped" in (
-        capsys.readouterr().err
-    )
+    assert "The staged or unfinished ring change is discarded" in (capsys.readouterr().err)
     assert unsafe_recovery.read_state(tmp_path / "n1").layout.staged == ()
 
 
@@ -117,17 +117,17 @@ def test_who_answers_is_not_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
     first = node(tmp_path, "n1")
     monkeypatch.setattr("dynakv.cli.server.unsafe_recovery.fetch_identity", answers)
-    with pytest.raises(UsageError, match="n4 answered: who runs is not lost"):
+    with pytest.raises(UsageError, match="these nodes are still running: n4"):
         run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
 
 
 def test_what_makes_no_sense_is_refused_in_words(tmp_path: Path) -> None:
     first = node(tmp_path, "n1")
     for lost, file, why in (
-        (None, None, "say which nodes will never return"),
-        ("n3", tmp_path, "say which nodes will never return"),
-        (" ,", None, "--lost names no node"),
-        ("n1,n3", None, "is that of 'n1': it is not lost"),
+        (None, None, "give exactly one of --lost and --layout"),
+        ("n3", tmp_path, "give exactly one of --lost and --layout"),
+        (" ,", None, "--lost must list at least one node"),
+        ("n1,n3", None, "belongs to 'n1', so that node cannot be listed"),
         ("n3", None, "dynakv-admin remove n3"),
         ("n9", None, "'n9' is not a member"),
     ):

@@ -88,16 +88,18 @@ def test_a_data_directory_is_never_the_folder_of_snapshots(config_file: Path) ->
 def test_who_joins_a_cluster_does_not_name_it(config_file: Path) -> None:
     flags = {"node.id": "n4", "cluster.join": "localhost:1", "cluster.name": "second"}
     (complaint,) = complaints(config_file, "", flags)
-    assert complaint.startswith('cluster.name = "second" (--cluster-name): excludes cluster.join')
+    assert complaint.startswith(
+        'cluster.name = "second" (--cluster-name): cannot be used with cluster.join'
+    )
 
 
 def test_who_joins_through_its_own_address_is_told_how_to_get_another(config_file: Path) -> None:
     flags = {"node.id": "n4", "cluster.join": "127.0.0.1:50151"}  # the default of both nodes
     (complaint,) = complaints(config_file, "", flags)
     assert complaint == (
-        'cluster.join[0] = "127.0.0.1:50151" (--join): is where this node listens for peers itself:'
-        " name a member of the cluster, or if that is one give this node an address of its own with"
-        " listen.peer (--listen-peer)"
+        'cluster.join[0] = "127.0.0.1:50151" (--join): is this node\'s own peer address; use the'
+        " address of an existing member or, if a member does listen there, give this node another"
+        " address with listen.peer (--listen-peer)"
     )
 
 
@@ -301,16 +303,16 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         (
             "[[keyspaces]]\nname = 'a'\nmode = 'ordered'\n",
             (
-                'keyspaces[0].mode = "ordered" (FILE): this version has no ordered keyspaces '
+                'keyspaces[0].mode = "ordered" (FILE): this version does not support ordered keyspaces '
                 "(linearizable reads and writes in two quorum rounds) yet; "
-                "there are 'leaderless' and 'raft'"
+                "use 'leaderless' or 'raft'"
             ),
         ),
         (
             "[node]\nid = 'a/b'\n",
             (
-                "node.id = \"a/b\" (FILE): must be letters, digits, '.', '_' and '-', "
-                "the first a letter or digit"
+                "node.id = \"a/b\" (FILE): must contain only letters, digits, '.', '_' and '-', "
+                "and start with a letter or digit"
             ),
         ),
         (
@@ -319,10 +321,7 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         ),
         (
             "[listen]\nclient = 'localhost:0'\n",
-            (
-                'listen.client = "localhost:0" (FILE): must have a port between 1 and 65535: '
-                "others have to know it"
-            ),
+            ('listen.client = "localhost:0" (FILE): must have a fixed port between 1 and 65535'),
         ),
         (
             "[listen]\npeer = '127.0.0.1:50051'\n",
@@ -331,12 +330,12 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         (
             "[listen]\nclient = '0.0.0.0:50051'\n",
             (
-                'listen.client = "0.0.0.0:50051" (FILE): listens beyond this machine, where '
-                "nothing is authenticated or encrypted yet; say insecure = true (--insecure) if "
+                'listen.client = "0.0.0.0:50051" (FILE): listens beyond this machine, but DynaKV '
+                "has no authentication or encryption yet; set insecure = true (--insecure) if "
                 "the network is trusted"
             ),
         ),
-        (THREE, "node.id: must say which member of the cluster this is: n1, n2, n3"),
+        (THREE, "node.id: is required and must be one of the members: n1, n2, n3"),
         (
             THREE + "[node]\nid = 'n4'\n",
             'node.id = "n4" (FILE): is not in cluster.members, which are n1, n2, n3',
@@ -345,7 +344,7 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
             THREE + "[node]\nid = 'n2'\nzone = 'east'\n",
             (
                 "node.zone = \"east\" (FILE): contradicts cluster.members, where n2 has 'west'; "
-                "the list decides, alike on every node"
+                "change the member list instead, identically on every node"
             ),
         ),
         (
@@ -354,7 +353,7 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         ),
         (
             "[node]\nid = 'n1'\n[cluster]\nmembers = ['n1=localhost:1', 'n2=localhost:1']\n",
-            'cluster.members[1].address = "localhost:1" (FILE): is another member\'s',
+            'cluster.members[1].address = "localhost:1" (FILE): is already used by another member',
         ),
         (
             "[node]\nid = 'n1'\n[cluster]\nmembers = ['n1=localhost:1', 'n1=localhost:2']\n",
@@ -364,7 +363,7 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
             "[node]\nweight = 0\n",
             "cluster.members: must have a member whose weight is not 0",
         ),
-        ("a = \n", "FILE: not TOML: Invalid value (at line 1, column 5)"),
+        ("a = \n", "FILE: invalid TOML: Invalid value (at line 1, column 5)"),
         ("_env_file = 'x'\n", "_env_file (FILE): unknown key"),
     ],
 )
@@ -444,7 +443,7 @@ def test_a_file_that_is_missing_is_a_usage_error(tmp_path: Path) -> None:
 
 def test_a_file_that_is_no_text_is_a_usage_error(config_file: Path) -> None:
     config_file.write_bytes(b"\xff\xfe")
-    with pytest.raises(UsageError, match="not TOML"):
+    with pytest.raises(UsageError, match="invalid TOML"):
         load(config_file)
 
 

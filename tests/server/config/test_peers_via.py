@@ -56,8 +56,8 @@ def test_the_environment_and_a_file_can_say_it_too(
         ("b", 'peers.via = "b" (--peer-via): must be id=host:port,id=host:port'),
         ("b=h:1,b=h:2", 'peers.via = "b=h:1,b=h:2" (--peer-via): names b twice'),
         ("b=h", 'peers.via.b = "h" (--peer-via): must be host:port, such as 127.0.0.1:50051'),
-        ("b=h:0", "must have a port between 1 and 65535"),
-        ("a=h:1", 'peers.via.a = "h:1" (--peer-via): is the way to this node itself; name a peer'),
+        ("b=h:0", "must have a fixed port between 1 and 65535"),
+        ("a=h:1", 'peers.via.a = "h:1" (--peer-via): refers to this node itself'),
         ("{", "must be a JSON object"),
     ],
 )

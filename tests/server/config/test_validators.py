@@ -35,7 +35,7 @@ def test_a_zone_that_a_member_list_cannot_carry_is_refused(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["", ".a", "-a", "a b", "ä", "a" * 65])
 def test_an_id_that_file_names_cannot_carry_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="must be"):
+    with pytest.raises(ValueError, match="must (be at most|contain only)"):
         validators.check_node_id(text)
 
 
