@@ -1,4 +1,4 @@
-"""What the driver adds to a node's figures: its queues, its age, its disk."""
+"""Tests for the status that `AdminService` collects from the node, the driver and the disk."""
 
 import asyncio
 from typing import Any
@@ -7,7 +7,7 @@ import pytest
 
 from dynakv.errors import StorageError
 from dynakv.node.status import NodeStatus, StoreStats
-from tests.support.driver import FakeNode, Shell, get, ignore, run, turns
+from tests.support.driver import DriverHarness, FakeNode, get, ignore, run, run_iterations
 
 NODE = NodeStatus(
     starts=1,
@@ -34,36 +34,36 @@ class Node(FakeNode):
         return NODE
 
 
-def test_unanswered_keys_and_uptime_stand_beside_the_node_s_own_figures() -> None:
+def test_status_includes_queue_lengths_and_uptime() -> None:
     async def test() -> None:
-        shell = Shell(Node())
+        harness = DriverHarness(Node())
         await asyncio.sleep(5)
-        shell.driver.submit(get(3), ignore)
-        shell.driver.submit(get(4), ignore)
-        await turns()
-        figures = shell.admin.status()
-        assert figures.node is NODE
-        assert (figures.queues.client_keys, figures.queues.peer_keys) == (7, 0)
-        assert figures.uptime_ms == 5_000
+        harness.driver.submit(get(3), ignore)
+        harness.driver.submit(get(4), ignore)
+        await run_iterations()
+        status = harness.admin.status()
+        assert status.node is NODE
+        assert (status.queues.client_keys, status.queues.peer_keys) == (7, 0)
+        assert status.uptime_ms == 5_000
 
     run(test)
 
 
-def test_the_disk_s_part_is_the_disk_s_to_say() -> None:
+def test_store_stats_and_their_errors_come_from_the_disk() -> None:
     async def test() -> None:
-        shell = Shell(Node())
-        disk: Any = shell.disk
+        harness = DriverHarness(Node())
+        disk: Any = harness.disk
 
-        async def measured() -> StoreStats:
+        async def return_stats() -> StoreStats:
             return STORE
 
-        async def failed() -> StoreStats:
+        async def fail() -> StoreStats:
             raise StorageError("gone")
 
-        disk.stats = measured
-        assert await shell.admin.store_stats() is STORE
-        disk.stats = failed
+        disk.stats = return_stats
+        assert await harness.admin.store_stats() is STORE
+        disk.stats = fail
         with pytest.raises(StorageError):
-            await shell.admin.store_stats()
+            await harness.admin.store_stats()
 
     run(test)

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.server.disk_queue`: what need not wait, and what is not worth doing."""
+"""Tests for the priorities and deadlines of storage operations."""
 
 import asyncio
 
@@ -6,62 +6,62 @@ from dynakv import limits
 from dynakv.core.store.operations import RaiseClockBound, ScanRecords
 from dynakv.node.messages.effects import STORE, SendRequest
 from dynakv.node.messages.peer import FailureReason, PeerFailure
-from tests.support.driver import FastLoop, Shell, merge, read, run, turns
+from tests.support.driver import DriverHarness, VirtualTimeLoop, merge, read, run, run_iterations
 
 LATE = PeerFailure(FailureReason.OVERLOADED)
 
 
-def test_the_clocks_ceiling_does_not_wait_behind_rows() -> None:
+def test_raising_the_clock_bound_does_not_wait_behind_row_writes() -> None:
     async def test() -> None:
-        shell, ceiling = Shell(), RaiseClockBound(5)
-        await shell.wants(merge(1))
-        await shell.wants(
+        harness, clock_bound = DriverHarness(), RaiseClockBound(5)
+        await harness.emit(merge(1))
+        await harness.emit(
             *(merge(call, limits.storage.TRANSACTION_ROWS_MAX // 2) for call in range(2, 9))
         )
-        await shell.wants(SendRequest(9, STORE, ceiling, 0))
-        assert ceiling not in shell.disk.commit()
-        assert ceiling in shell.disk.commit()
+        await harness.emit(SendRequest(9, STORE, clock_bound, 0))
+        assert clock_bound not in harness.disk.commit()
+        assert clock_bound in harness.disk.commit()
 
     run(test)
 
 
-def test_pages_that_nobody_waits_for_are_not_read_and_keys_behind_them_are() -> None:
+def test_expired_scans_are_skipped_and_later_reads_are_served() -> None:
     async def test() -> None:
-        shell, loop = Shell(), asyncio.get_running_loop()
-        assert isinstance(loop, FastLoop)
+        harness, loop = DriverHarness(), asyncio.get_running_loop()
+        assert isinstance(loop, VirtualTimeLoop)
         soon_ms = loop.now().mono_ms + 1_000
-        await shell.wants(
+        await harness.emit(
             *(read(call, limits.storage.READ_KEYS_MAX) for call in range(limits.storage.READERS))
         )
         page = ScanRecords(
             1, [0], b"", None, None, limits.storage.PAGE_ROWS_MAX, limits.storage.PAGE_BYTES_MAX
         )
-        await shell.wants(*(SendRequest(call, STORE, page, soon_ms) for call in range(10, 20)))
+        await harness.emit(*(SendRequest(call, STORE, page, soon_ms) for call in range(10, 20)))
         loop.seconds += 1.1
-        await shell.wants(read(20, 1, soon_ms + 1_000))
-        await turns()
-        assert shell.fake.told == [(f"reply to {call}", LATE) for call in range(10, 20)]
-        shell.disk.read()
-        assert [len(requests) for requests, _ in shell.disk.reads] == [1, 1]
+        await harness.emit(read(20, 1, soon_ms + 1_000))
+        await run_iterations()
+        assert harness.fake.events == [(f"reply to {call}", LATE) for call in range(10, 20)]
+        harness.disk.read()
+        assert [len(requests) for requests, _ in harness.disk.reads] == [1, 1]
 
     run(test)
 
 
-def test_writes_that_nobody_waits_for_are_not_done_before_live_ones() -> None:
+def test_expired_writes_are_skipped_and_later_writes_are_committed() -> None:
     async def test() -> None:
-        shell, loop = Shell(), asyncio.get_running_loop()
-        assert isinstance(loop, FastLoop)
+        harness, loop = DriverHarness(), asyncio.get_running_loop()
+        assert isinstance(loop, VirtualTimeLoop)
         soon_ms = loop.now().mono_ms + 1_000
-        await shell.wants(merge(1))
+        await harness.emit(merge(1))
         rows = merge(0, limits.storage.TRANSACTION_ROWS_MAX).message
-        await shell.wants(*(SendRequest(call, STORE, rows, soon_ms) for call in range(2, 12)))
-        await shell.wants(SendRequest(12, STORE, rows, soon_ms + 9_000))
+        await harness.emit(*(SendRequest(call, STORE, rows, soon_ms) for call in range(2, 12)))
+        await harness.emit(SendRequest(12, STORE, rows, soon_ms + 9_000))
         loop.seconds += 5
-        shell.disk.commit()
-        shell.disk.commit()
-        assert not shell.disk.commits
-        await turns()
-        replies = [(what, reply) for what, reply in shell.fake.told if what != "committed"]
+        harness.disk.commit()
+        harness.disk.commit()
+        assert not harness.disk.commits
+        await run_iterations()
+        replies = [(kind, reply) for kind, reply in harness.fake.events if kind != "committed"]
         assert replies[1:-1] == [(f"reply to {call}", LATE) for call in range(2, 12)]
         assert [replies[0][0], replies[-1][0]] == ["reply to 1", "reply to 12"]
 

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.server.driver`: its turns, its bounds, group commit, and when it halts."""
+"""Tests for the driver's queue limits, iteration order, group commit, batching and halting."""
 
 import asyncio
 from random import Random
@@ -36,23 +36,23 @@ from dynakv.node.node import Node, NodeConfig
 from dynakv.server.driver import read_clocks
 from tests.support.driver import (
     HEADER,
-    FastLoop,
-    Shell,
+    DriverHarness,
+    VirtualTimeLoop,
     clocks,
     get,
     ignore,
     merge,
     read,
     run,
-    turns,
+    run_iterations,
 )
 
-BEAT, SAVE, LOAD = (
+HEARTBEAT, WRITE, READ = (
     PeerHeartbeatRequest(1, 2, 3),
     ReplicaWriteRequest(1, 1, []),
     ReplicaReadRequest(1, 1, [b"k"]),
 )
-SAVED = ReplicaWriteResponse(None, None)
+WRITE_RESPONSE = ReplicaWriteResponse(None, None)
 
 
 # --- bounds ----------------------------------------------------------------------------------
@@ -64,36 +64,37 @@ def _unlimited_iteration_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits.server, "ITERATION_MS_MAX", 60_000)
 
 
-def test_clients_are_refused_while_too_many_of_their_keys_wait() -> None:
+def test_clients_are_rejected_while_too_many_keys_are_unanswered() -> None:
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         driver = shell.driver
         for _ in range(limits.server.CLIENT_KEYS_MAX // 1000):
             assert driver.submit(get(1000), ignore)
         assert not driver.submit(get(), ignore)
         assert driver.unanswered() == limits.server.CLIENT_KEYS_MAX
-        await turns()  # the node has taken them all, but answered none
+        await run_iterations()  # The node has received all requests but answered none.
         assert not driver.submit(get(), ignore)
-        await shell.wants(SendResponse(1, GetResponse(list(range(1000)), [])))
+        await shell.emit(SendResponse(1, GetResponse(list(range(1000)), [])))
         assert driver.submit(get(1000), ignore)
         assert not driver.submit(get(), ignore)
 
     run(test)
 
 
-def test_a_client_is_refused_whose_keys_would_wait_too_long_but_not_reads_for_slow_writes() -> None:
+def test_slow_writes_cause_writes_to_be_rejected_but_not_reads() -> None:
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         driver, loop = shell.driver, asyncio.get_running_loop()
-        assert isinstance(loop, FastLoop)
+        assert isinstance(loop, VirtualTimeLoop)
         put = PutRequest("default", [b"k"] * 1000, [b"v"] * 1000)
-        for call in range(1, 51):  # a message is answered every 500 ms, two are asked for
+        for call in range(1, 51):  # Every 500 ms, two requests arrive and one is answered.
             driver.submit(put, ignore)
             driver.submit(put, ignore)
             loop.seconds += 0.5
-            await shell.wants(SendResponse(call, PutResponse(list(range(1000)), [], [], None)))
+            await shell.emit(SendResponse(call, PutResponse(list(range(1000)), [], [], None)))
         driver.submit(put, ignore)
-        assert driver.unanswered() == 2_000  # the bound is 1,536: one was below it, two are not
+        # The limit is 1,536 keys, so the second request was still admitted but a third is not.
+        assert driver.unanswered() == 2_000
         assert not driver.submit(put, ignore)
         assert driver.submit(get(1000), ignore)
 
@@ -102,28 +103,28 @@ def test_a_client_is_refused_whose_keys_would_wait_too_long_but_not_reads_for_sl
 
 def test_large_values_count_as_more_keys_until_they_are_answered() -> None:
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         shell.driver.submit(PutRequest("default", [b"a", b"b"], [b"", bytes(8192)]), ignore)
         assert shell.driver.unanswered() == 4
-        await shell.wants(SendResponse(1, PutResponse([0], [], [], None)))
+        await shell.emit(SendResponse(1, PutResponse([0], [], [], None)))
         assert shell.driver.unanswered() == 3
-        await shell.wants(SendResponse(1, PutResponse([1], [], [], None)))
+        await shell.emit(SendResponse(1, PutResponse([1], [], [], None)))
         assert shell.driver.unanswered() == 0
 
     run(test)
 
 
-def test_answers_in_parts_release_what_they_answer() -> None:
+def test_a_partial_response_releases_only_its_own_keys() -> None:
     async def test() -> None:
-        shell = Shell()
-        got: list[object] = []
-        shell.driver.submit(get(5), got.append)
+        shell = DriverHarness()
+        responses: list[object] = []
+        shell.driver.submit(get(5), responses.append)
         first, second = GetResponse([1, 3], []), GetResponse([0, 2, 4], [])
-        await shell.wants(SendResponse(1, first))
+        await shell.emit(SendResponse(1, first))
         assert shell.driver.unanswered() == 3
-        await shell.wants(SendResponse(1, second))
+        await shell.emit(SendResponse(1, second))
         assert shell.driver.unanswered() == 0
-        assert got == [first, second]
+        assert responses == [first, second]
         assert shell.driver._clients._pending == {}
 
     run(test)
@@ -131,10 +132,10 @@ def test_answers_in_parts_release_what_they_answer() -> None:
 
 def test_a_message_without_keys_counts_as_one() -> None:
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         shell.driver.submit(GetRequest("default", []), ignore)
         assert shell.driver.unanswered() == 1
-        await shell.wants(SendResponse(1, GetResponse([0], [])))
+        await shell.emit(SendResponse(1, GetResponse([0], [])))
         assert shell.driver.unanswered() == 0
 
     run(test)
@@ -149,90 +150,96 @@ def test_an_iteration_takes_a_bounded_number_of_messages_and_leaves_the_rest(
         monkeypatch.setattr(limits.server, "ITERATION_MS_MAX", -1)
 
     async def test() -> None:
-        shell = Shell()
-        await turns(1)
+        shell = DriverHarness()
+        await run_iterations(1)
         for _ in range(3 * most):
             shell.driver.submit(get(), ignore)
         await asyncio.sleep(0)
-        assert len(shell.fake.told) == (least if time_is_up else most)
+        assert len(shell.fake.events) == (least if time_is_up else most)
         # The batcher holds a small remainder until a timer fires, so virtual time has to pass.
         await asyncio.sleep(1)
-        assert len(shell.fake.told) == 3 * most
+        assert len(shell.fake.events) == 3 * most
 
     run(test)
 
 
-# --- the order of a turn ---------------------------------------------------------------------
+# --- order within iterations -----------------------------------------------------------------
 
 
-def test_a_turn_takes_disk_then_peer_replies_then_beats_peers_and_clients() -> None:
+def test_an_iteration_serves_storage_then_peer_responses_heartbeats_peers_and_clients() -> None:
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         driver, client = shell.driver, get()
-        await shell.wants(merge(41))
-        shell.fake.told.clear()
+        await shell.emit(merge(41))
+        shell.fake.events.clear()
         driver.submit(client, ignore)
-        driver.submit_peer_request("n2", SAVE, ignore)
-        driver.submit_peer_request("n2", BEAT, ignore)
-        driver.submit_peer_request("n3", LOAD, ignore)
-        driver.handle_response(42, SAVED)
+        driver.submit_peer_request("n2", WRITE, ignore)
+        driver.submit_peer_request("n2", HEARTBEAT, ignore)
+        driver.submit_peer_request("n3", READ, ignore)
+        driver.handle_response(42, WRITE_RESPONSE)
         shell.disk.commit()
-        before = shell.fake.turns
-        await turns(1)
-        assert shell.fake.turns == before + 1
-        told = shell.fake.told
-        assert [what for what, _ in told[:3]] == ["committed", "reply to 41", "reply to 42"]
-        assert told[3:] == [("n2", BEAT), ("n2", SAVE), ("n3", LOAD), ("client", client)]
+        before = shell.fake.iterations
+        await run_iterations(1)
+        assert shell.fake.iterations == before + 1
+        events = shell.fake.events
+        assert [what for what, _ in events[:3]] == ["committed", "reply to 41", "reply to 42"]
+        assert events[3:] == [("n2", HEARTBEAT), ("n2", WRITE), ("n3", READ), ("client", client)]
 
     run(test)
 
 
-def test_beats_are_taken_in_the_next_turn_behind_any_flood_of_work() -> None:
+def test_a_heartbeat_overtakes_queued_work() -> None:
     async def test() -> None:
-        shell = Shell()
-        await turns(1)
+        shell = DriverHarness()
+        await run_iterations(1)
         for _ in range(2_000):
-            shell.driver.submit_peer_request("n2", LOAD, ignore)
+            shell.driver.submit_peer_request("n2", READ, ignore)
             shell.driver.submit(get(), ignore)
-        shell.driver.submit_peer_request("n3", BEAT, ignore)
+        shell.driver.submit_peer_request("n3", HEARTBEAT, ignore)
         await asyncio.sleep(0)
-        assert shell.fake.told[0] == ("n3", BEAT)
-        kinds = {what for what, _ in shell.fake.told}
-        assert kinds == {"n3", "n2", "client"}  # each has its share
+        assert shell.fake.events[0] == ("n3", HEARTBEAT)
+        kinds = {what for what, _ in shell.fake.events}
+        assert kinds == {"n3", "n2", "client"}  # Every queue was served.
 
     run(test)
 
 
-def test_a_frame_is_heard_at_once() -> None:
+def test_a_frame_header_is_processed_immediately() -> None:
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         assert shell.driver.handle_header(HEADER)
         assert not shell.driver.handle_header(Header(PROTOCOL_VERSION, "n9", 1, 2, 3, 4, 5))
 
     run(test)
 
 
-def test_an_answer_to_a_peer_goes_to_its_callback_once_and_is_forgotten() -> None:
+def test_a_response_to_a_peer_is_delivered_once_and_its_callback_is_released() -> None:
     async def test() -> None:
-        shell = Shell()
-        got: list[tuple[str, object]] = []
-        shell.driver.submit_peer_request("n2", SAVE, lambda reply: got.append(("save", reply)))
-        shell.driver.submit_peer_request("n3", LOAD, lambda reply: got.append(("load", reply)))
+        shell = DriverHarness()
+        responses: list[tuple[str, object]] = []
+        shell.driver.submit_peer_request(
+            "n2", WRITE, lambda reply: responses.append(("save", reply))
+        )
+        shell.driver.submit_peer_request(
+            "n3", READ, lambda reply: responses.append(("load", reply))
+        )
         loaded = ReplicaReadResponse(None, [None])
-        await shell.wants(SendResponse(2, loaded), SendResponse(1, SAVED))
-        assert got == [("load", loaded), ("save", SAVED)]
+        await shell.emit(SendResponse(2, loaded), SendResponse(1, WRITE_RESPONSE))
+        assert responses == [("load", loaded), ("save", WRITE_RESPONSE)]
         assert shell.driver._peers._pending == {}
 
     run(test)
 
 
-def test_asks_go_to_the_links_and_notes_to_the_log() -> None:
+def test_requests_go_to_the_transport_and_events_to_the_log() -> None:
     async def test() -> None:
-        shell = Shell()
-        ask = SendRequest(7, "n2", LOAD, 1234)
+        shell = DriverHarness()
+        request = SendRequest(7, "n2", READ, 1234)
         with capture_logs() as logs:
-            await shell.wants(ask, LogEvent("peer_up", {"peer": "n2"}), LogEvent("disk_full", {}))
-        assert shell.links.sent == [ask]
+            await shell.emit(
+                request, LogEvent("peer_up", {"peer": "n2"}), LogEvent("disk_full", {})
+            )
+        assert shell.transport.sent == [request]
         assert logs == [
             {"event": "peer_up", "log_level": "info", "peer": "n2"},
             {"event": "disk_full", "log_level": "warning"},
@@ -244,28 +251,29 @@ def test_asks_go_to_the_links_and_notes_to_the_log() -> None:
 # --- STORE -----------------------------------------------------------------------------------
 
 
-def test_one_transaction_is_in_flight_and_what_comes_meanwhile_is_the_next() -> None:
+def test_writes_during_a_transaction_form_the_next_transaction() -> None:
     async def test() -> None:
-        shell = Shell()
-        await shell.wants(merge(1))
+        shell = DriverHarness()
+        await shell.emit(merge(1))
         for call in (2, 3, 4):
-            await shell.wants(merge(call))
+            await shell.emit(merge(call))
         assert len(shell.disk.commits) == 1
         assert len(shell.disk.commit()) == 1
-        assert len(shell.disk.commits) == 1  # begun at once, without waiting for a turn
+        # The next transaction starts without waiting for an iteration.
+        assert len(shell.disk.commits) == 1
         assert len(shell.disk.commit()) == 3
-        await turns(2)
-        replies = [what for what, _ in shell.fake.told if what.startswith("reply")]
+        await run_iterations(2)
+        replies = [what for what, _ in shell.fake.events if what.startswith("reply")]
         assert replies == ["reply to 1", "reply to 2", "reply to 3", "reply to 4"]
         assert not shell.disk.commits
 
     run(test)
 
 
-def test_all_writes_of_a_turn_are_one_transaction() -> None:
+def test_all_writes_of_an_iteration_share_one_transaction() -> None:
     async def test() -> None:
-        shell = Shell()
-        await shell.wants(*(merge(call) for call in range(50)))
+        shell = DriverHarness()
+        await shell.emit(*(merge(call) for call in range(50)))
         assert [len(operations) for operations, _ in shell.disk.commits] == [50]
 
     run(test)
@@ -273,73 +281,75 @@ def test_all_writes_of_a_turn_are_one_transaction() -> None:
 
 def test_a_transaction_is_bounded_in_rows_and_bytes() -> None:
     async def test() -> None:
-        shell = Shell()
-        await shell.wants(merge(1, 600), merge(2, 400), merge(3, 1))
+        shell = DriverHarness()
+        await shell.emit(merge(1, 600), merge(2, 400), merge(3, 1))
         assert [len(shell.disk.commit()) for _ in range(2)] == [2, 1]
         mib = b"x" * (1 << 20)
-        await shell.wants(merge(4, 3, mib), merge(5, 1, mib[:-99]), merge(6, 1, mib))
+        await shell.emit(merge(4, 3, mib), merge(5, 1, mib[:-99]), merge(6, 1, mib))
         assert [len(shell.disk.commit()) for _ in range(2)] == [2, 1]
 
     run(test)
 
 
-def test_the_node_learns_when_too_much_waits_for_the_disk() -> None:
+def test_the_node_is_notified_of_a_disk_backlog() -> None:
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         value = b"x" * (1 << 20)
         count = limits.server.DISK_WAITING_BYTES_MAX // len(value)
-        await shell.wants(*(merge(call, 1, value) for call in range(1, count + 1)))
-        await shell.wants()
+        await shell.emit(*(merge(call, 1, value) for call in range(1, count + 1)))
+        await shell.emit()
         assert shell.fake.behind
         while shell.disk.commits:
             shell.disk.commit()
-        await shell.wants()
+        await shell.emit()
         assert not shell.fake.behind
 
     run(test)
 
 
-def test_an_operation_larger_than_a_transaction_goes_alone() -> None:
+def test_an_oversized_operation_gets_its_own_transaction() -> None:
     async def test() -> None:
-        shell = Shell()
-        await shell.wants(merge(1, 1001), merge(2))
+        shell = DriverHarness()
+        await shell.emit(merge(1, 1001), merge(2))
         assert [len(shell.disk.commit()) for _ in range(2)] == [1, 1]
 
     run(test)
 
 
-def test_reads_go_beside_a_write_grouped_and_two_at_a_time() -> None:
+def test_reads_run_in_two_groups_concurrently_with_a_write() -> None:
     async def test() -> None:
-        shell = Shell()
-        await shell.wants(merge(1), *(read(call, 100) for call in range(2, 12)))
+        shell = DriverHarness()
+        await shell.emit(merge(1), *(read(call, 100) for call in range(2, 12)))
         assert [len(requests) for requests, _ in shell.disk.reads] == [3, 3]
         shell.disk.read()
         assert [len(requests) for requests, _ in shell.disk.reads] == [3, 3]
         while shell.disk.reads:
             shell.disk.read()
-        await turns(2)
-        replies = [what for what, _ in shell.fake.told if what.startswith("reply")]
+        await run_iterations(2)
+        replies = [what for what, _ in shell.fake.events if what.startswith("reply")]
         assert replies == [f"reply to {call}" for call in range(2, 12)]
         assert len(shell.disk.commits) == 1
 
     run(test)
 
 
-def test_reads_that_nobody_waits_for_any_more_are_not_done() -> None:
+def test_expired_reads_are_skipped() -> None:
     async def test() -> None:
-        shell, loop = Shell(), asyncio.get_running_loop()
-        assert isinstance(loop, FastLoop)
+        shell, loop = DriverHarness(), asyncio.get_running_loop()
+        assert isinstance(loop, VirtualTimeLoop)
         soon_ms = loop.now().mono_ms + 1_000
-        held = [read(call, limits.storage.READ_KEYS_MAX) for call in range(limits.storage.READERS)]
-        await shell.wants(*held)
-        await shell.wants(*(read(call, 1, soon_ms) for call in range(1_000, 2_000)))
+        blocking = [
+            read(call, limits.storage.READ_KEYS_MAX) for call in range(limits.storage.READERS)
+        ]
+        await shell.emit(*blocking)
+        await shell.emit(*(read(call, 1, soon_ms) for call in range(1_000, 2_000)))
         loop.seconds += 1.1
-        await shell.wants(read(2_000, 1), read(2_001, 2, soon_ms + 1_000))
-        await turns()
-        assert [r for r in shell.fake.told if r[1] == ReadRecordsResult([])] == [
+        await shell.emit(read(2_000, 1), read(2_001, 2, soon_ms + 1_000))
+        await run_iterations()
+        assert [r for r in shell.fake.events if r[1] == ReadRecordsResult([])] == [
             (f"reply to {call}", ReadRecordsResult([])) for call in range(1_000, 2_000)
         ]
-        for _ in held:
+        for _ in blocking:
             shell.disk.read()
         ((requests, _),) = shell.disk.reads
         assert [len(request.keys) for request in requests] == [1, 2]
@@ -350,39 +360,39 @@ def test_reads_that_nobody_waits_for_any_more_are_not_done() -> None:
 # --- halting ---------------------------------------------------------------------------------
 
 
-def test_a_disk_that_fails_a_write_halts_and_nothing_is_answered_any_more() -> None:
+def test_a_failed_write_halts_the_node_and_stops_all_responses() -> None:
     async def test() -> None:
-        shell = Shell()
-        got: list[object] = []
-        shell.driver.submit(get(), got.append)
-        await shell.wants(merge(1))
-        shell.fake.told.clear()
+        shell = DriverHarness()
+        responses: list[object] = []
+        shell.driver.submit(get(), responses.append)
+        await shell.emit(merge(1))
+        shell.fake.events.clear()
         _, done = shell.disk.commits.popleft()
         done(StorageError("the disk is gone"))
         assert shell.driver.halted.result() == "the disk is gone"
-        shell.driver.handle_response(9, SAVED)
-        await shell.wants(SendResponse(1, GetResponse([0], [])))
-        assert (shell.fake.told, got) == ([], [])
+        shell.driver.handle_response(9, WRITE_RESPONSE)
+        await shell.emit(SendResponse(1, GetResponse([0], [])))
+        assert (shell.fake.events, responses) == ([], [])
         assert not shell.driver.submit(get(), ignore)
-        assert not shell.driver.submit_peer_request("n2", SAVE, ignore)
+        assert not shell.driver.submit_peer_request("n2", WRITE, ignore)
 
     run(test)
 
 
-def test_a_disk_that_fails_a_read_halts() -> None:
+def test_a_failed_read_halts_the_node() -> None:
     async def test() -> None:
-        shell = Shell()
-        await shell.wants(read(1, 1))
+        shell = DriverHarness()
+        await shell.emit(read(1, 1))
         shell.disk.reads.popleft()[1](StorageError("no"))
         assert shell.driver.halted.done()
 
     run(test)
 
 
-def test_a_node_that_wants_to_halt_halts_and_the_first_reason_stays() -> None:
+def test_a_halt_effect_halts_the_node_with_the_first_reason() -> None:
     async def test() -> None:
-        shell = Shell()
-        await shell.wants(Halt("first"), Halt("second"))
+        shell = DriverHarness()
+        await shell.emit(Halt("first"), Halt("second"))
         assert shell.driver.halted.result() == "first"
 
     run(test)
@@ -390,12 +400,12 @@ def test_a_node_that_wants_to_halt_halts_and_the_first_reason_stays() -> None:
 
 def test_a_node_halts_although_its_log_fails() -> None:
     def fails(*_: object) -> str:
-        raise OSError("nobody reads it")
+        raise OSError("broken pipe")
 
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         asyncio.get_running_loop().set_exception_handler(ignore_error)
-        await shell.wants(Halt("the disk is gone"))
+        await shell.emit(Halt("the disk is gone"))
         assert shell.driver.halted.result() == "the disk is gone"
 
     structlog.configure(processors=[fails])
@@ -416,27 +426,27 @@ def real_node(members: int) -> Node:
     names = [NodeId(f"n{i + 1}") for i in range(members)]
     keyspace = KeyspaceSettings("default", groups=8)
     layout = first_layout([Member(name, "127.0.0.1:1") for name in names], [keyspace])
-    remembered = operations.PersistedState("n1", 1000, 1, 0, 0, encode(layout), True)
-    return Node(remembered, NodeConfig(NodeId("n1")), Random(1), clocks())
+    persisted = operations.PersistedState("n1", 1000, 1, 0, 0, encode(layout), True)
+    return Node(persisted, NodeConfig(NodeId("n1")), Random(1), clocks())
 
 
 def test_a_put_is_answered_after_its_transaction_and_read_back() -> None:
     async def test() -> None:
-        shell = Shell(real_node(1))
-        got: list[Any] = []
-        shell.driver.submit(PutRequest("default", [b"k"], [b"v"]), got.append)
-        await turns(3)
-        shell.disk.commit()  # the clock's ceiling
-        await turns(3)
-        assert got == []
+        shell = DriverHarness(real_node(1))
+        responses: list[Any] = []
+        shell.driver.submit(PutRequest("default", [b"k"], [b"v"]), responses.append)
+        await run_iterations(3)
+        shell.disk.commit()  # The persisted upper bound of the clock.
+        await run_iterations(3)
+        assert responses == []
         shell.disk.commit()
-        await turns(3)
-        assert isinstance(got[0], PutResponse)
+        await run_iterations(3)
+        assert isinstance(responses[0], PutResponse)
         assert shell.driver.header().commit_sequence == 2
-        shell.driver.submit(GetRequest("default", [b"k"]), got.append)
-        await turns(3)
-        assert isinstance(got[1], GetResponse)
-        record = got[1].records[0]
+        shell.driver.submit(GetRequest("default", [b"k"]), responses.append)
+        await run_iterations(3)
+        assert isinstance(responses[1], GetResponse)
+        record = responses[1].records[0]
         assert isinstance(record, Record)
         assert record.value == b"v"
         assert shell.driver.unanswered() == 0
@@ -444,29 +454,31 @@ def test_a_put_is_answered_after_its_transaction_and_read_back() -> None:
     run(test)
 
 
-def test_disk_reads_wait_as_long_as_the_client_or_peer_that_asked() -> None:
+def test_disk_reads_inherit_the_deadline_of_their_request() -> None:
     async def test() -> None:
         node = real_node(1)
-        shell, loop = Shell(node), asyncio.get_running_loop()
-        assert isinstance(loop, FastLoop)
+        shell, loop = DriverHarness(node), asyncio.get_running_loop()
+        assert isinstance(loop, VirtualTimeLoop)
         placement = node.context.topology.by_name["default"]
-        got: list[Any] = []
+        responses: list[Any] = []
 
-        async def ask(key: bytes, timeout_ms: int) -> None:
+        async def request(key: bytes, timeout_ms: int) -> None:
             load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, [b"peer " + key])
-            assert shell.driver.submit_peer_request("n2", load, got.append, timeout_ms)
-            shell.driver.submit(GetRequest("default", [key], timeout_ms=timeout_ms), got.append)
+            assert shell.driver.submit_peer_request("n2", load, responses.append, timeout_ms)
+            shell.driver.submit(
+                GetRequest("default", [key], timeout_ms=timeout_ms), responses.append
+            )
             await asyncio.sleep(0.1)
 
-        for _ in range(limits.storage.READERS):  # and none is free for what follows
-            await ask(b"first", 9_000)
-        await ask(b"late", 300)
+        for _ in range(limits.storage.READERS):  # Occupy all reader threads.
+            await request(b"first", 9_000)
+        await request(b"late", 300)
         await asyncio.sleep(0.5)
-        refused, later = got
+        refused, later = responses
         assert isinstance(refused, ErrorResponse)
         assert refused.failure.kind is ErrorKind.TIMEOUT
         assert later == ReplicaReadResponse([KeyStatus.RETRY], [None])
-        await ask(b"last", 9_000)
+        await request(b"last", 9_000)
         read = []
         while shell.disk.reads:
             read += [key for request in shell.disk.read() for key in request.keys]
@@ -479,17 +491,19 @@ def test_disk_reads_wait_as_long_as_the_client_or_peer_that_asked() -> None:
 
 def test_the_nodes_timers_fire_without_any_message() -> None:
     async def test() -> None:
-        shell = Shell(real_node(3))
+        shell = DriverHarness(real_node(3))
 
-        def beaten() -> list[str]:
+        def heartbeat_targets() -> list[str]:
             return [
-                ask.to for ask in shell.links.sent if isinstance(ask.message, PeerHeartbeatRequest)
+                request.to
+                for request in shell.transport.sent
+                if isinstance(request.message, PeerHeartbeatRequest)
             ]
 
         await asyncio.sleep(0.05)
-        assert beaten() == ["n2", "n3"]
+        assert heartbeat_targets() == ["n2", "n3"]
         await asyncio.sleep(2.1)
-        assert beaten() == ["n2", "n3"] * 3
+        assert heartbeat_targets() == ["n2", "n3"] * 3
         views = shell.driver.member_views()
         assert {n: view.up for n, view in views.items()} == {"n1": True, "n2": False, "n3": False}
 
@@ -498,19 +512,19 @@ def test_the_nodes_timers_fire_without_any_message() -> None:
 
 def test_an_operation_ends_at_its_deadline_without_any_message() -> None:
     async def test() -> None:
-        shell = Shell(real_node(1))
-        got: list[object] = []
-        shell.driver.submit(GetRequest("default", [b"k"], timeout_ms=300), got.append)
+        shell = DriverHarness(real_node(1))
+        responses: list[object] = []
+        shell.driver.submit(GetRequest("default", [b"k"], timeout_ms=300), responses.append)
         await asyncio.sleep(0.25)
-        assert got == []
+        assert responses == []
         await asyncio.sleep(0.12)
-        assert len(got) == 1
+        assert len(responses) == 1
         assert shell.driver.unanswered() == 0
 
     run(test)
 
 
-def test_both_clocks_are_read_as_one_moment() -> None:
+def test_the_wall_clock_and_the_monotonic_clock_are_read_consistently() -> None:
     first, second = read_clocks(), read_clocks()
     assert second.mono_ms >= first.mono_ms
     moved = (second.wall_ms - second.mono_ms) - (first.wall_ms - first.mono_ms)
@@ -520,32 +534,35 @@ def test_both_clocks_are_read_as_one_moment() -> None:
 # --- deadlines and the disk's reserve --------------------------------------------------------
 
 
-def test_what_waited_past_its_deadline_is_refused_unserved() -> None:
+def test_a_request_that_expires_in_the_queue_is_rejected_without_being_executed() -> None:
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, FastLoop)
-        got: list[object] = []
-        shell.driver.submit(GetRequest("default", [b"k"], timeout_ms=100), got.append)
-        shell.driver.submit_peer_request("n2", LOAD, got.append, timeout_ms=100)
-        shell.driver.submit_peer_request("n2", SAVE, ignore)  # without a bound it is served
+        assert isinstance(loop, VirtualTimeLoop)
+        responses: list[object] = []
+        shell.driver.submit(GetRequest("default", [b"k"], timeout_ms=100), responses.append)
+        shell.driver.submit_peer_request("n2", READ, responses.append, timeout_ms=100)
+        # This request has no timeout, so it is served.
+        shell.driver.submit_peer_request("n2", WRITE, ignore)
         loop.seconds += 1
-        await turns()
-        refused, failed = got[::-1]
+        await run_iterations()
+        refused, failed = responses[::-1]
         assert isinstance(refused, ErrorResponse)
         assert refused.failure.kind is ErrorKind.EXHAUSTED
         assert failed == PeerFailure(FailureReason.OVERLOADED)
-        assert [told for told in shell.fake.told if told[0] in {"client", "n2"}] == [("n2", SAVE)]
+        assert [event for event in shell.fake.events if event[0] in {"client", "n2"}] == [
+            ("n2", WRITE)
+        ]
         assert shell.driver.unanswered() == 0
 
     run(test)
 
 
-def test_what_a_client_waited_at_the_door_is_taken_off_its_time() -> None:
+def test_time_in_the_queue_is_subtracted_from_the_timeout() -> None:
     async def test() -> None:
-        shell, loop = Shell(), asyncio.get_running_loop()
-        assert isinstance(loop, FastLoop)
-        await turns(1)
+        shell, loop = DriverHarness(), asyncio.get_running_loop()
+        assert isinstance(loop, VirtualTimeLoop)
+        await run_iterations(1)
         for timeout_ms, waited_ms in (
             (0, 300),
             (400, 300),
@@ -553,92 +570,93 @@ def test_what_a_client_waited_at_the_door_is_taken_off_its_time() -> None:
         ):
             shell.driver.submit(GetRequest("default", [b"k"] * 64, timeout_ms=timeout_ms), ignore)
             loop.seconds += waited_ms / 1000
-            await turns(2)
-        left_ms = [message.timeout_ms for _, message in shell.fake.told]  # type: ignore[attr-defined]
-        assert left_ms[0] in (
+            await run_iterations(2)
+        remaining_ms = [message.timeout_ms for _, message in shell.fake.events]  # type: ignore[attr-defined]
+        assert remaining_ms[0] in (
             limits.defaults.REQUEST_TIMEOUT_MS - 301,
             limits.defaults.REQUEST_TIMEOUT_MS - 300,
         )
-        assert left_ms[1] in (99, 100)
-        assert left_ms[2] == 0  # those of a wave share a deadline
+        assert remaining_ms[1] in (99, 100)
+        # After a short wait the timeout is unchanged, so a batch shares one deadline.
+        assert remaining_ms[2] == 0
 
     run(test)
 
 
-def test_node_hears_at_once_that_writes_take_its_reserve() -> None:
+def test_disk_usage_includes_writes_since_the_last_measurement() -> None:
     async def test() -> None:
-        def told() -> DiskUsage:
-            return [what for kind, what in shell.fake.told if kind == "disk is"][-1]
+        def last_usage() -> DiskUsage:
+            return [what for kind, what in shell.fake.events if kind == "disk is"][-1]
 
-        shell = Shell()
-        whole, reserve = 1 << 40, reserve_bytes(1 << 40)
-        shell.disk.room = (reserve, whole)
-        await shell.wants()
-        assert not shell.fake.told
-        await shell.wants(merge(1))
-        await shell.wants()  # what waits for the disk will be on it
-        assert told() is DiskUsage.ALMOST_FULL
-        shell.disk.room = (reserve * 2, whole)
-        await shell.wants()
-        assert told() is DiskUsage.NORMAL
-        shell.disk.room = (reserve, whole)
+        shell = DriverHarness()
+        total, reserve = 1 << 40, reserve_bytes(1 << 40)
+        shell.disk.space = (reserve, total)
+        await shell.emit()
+        assert not shell.fake.events
+        await shell.emit(merge(1))
+        await shell.emit()  # Queued writes already count as used space.
+        assert last_usage() is DiskUsage.ALMOST_FULL
+        shell.disk.space = (reserve * 2, total)
+        await shell.emit()
+        assert last_usage() is DiskUsage.NORMAL
+        shell.disk.space = (reserve, total)
         shell.disk.commit()
-        await turns()
-        await shell.wants()
-        assert told() is DiskUsage.NORMAL  # a new look has seen it
-        await shell.wants(merge(2))
+        await run_iterations()
+        await shell.emit()
+        assert last_usage() is DiskUsage.NORMAL  # The new measurement already includes that commit.
+        await shell.emit(merge(2))
         shell.disk.commit()
-        await turns()
-        assert told() is DiskUsage.ALMOST_FULL  # this one it has not seen
+        await run_iterations()
+        assert last_usage() is DiskUsage.ALMOST_FULL  # This commit came after the measurement.
 
     run(test)
 
 
-# --- what nobody foresaw ---------------------------------------------------------------------
+# --- errors and draining ---------------------------------------------------------------------
 
 
-def test_turn_that_fails_halts_the_node() -> None:
+def test_an_exception_in_an_iteration_halts_the_node() -> None:
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         errors: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, what: errors.append(what))
 
         def broken(_: object) -> None:
-            raise KeyError("a callback of a door")
+            raise KeyError("error in a response callback")
 
         shell.driver.submit(get(), broken)
-        await shell.wants(SendResponse(1, GetResponse([0], [])))
+        await shell.emit(SendResponse(1, GetResponse([0], [])))
         assert shell.driver.halted.done()
         assert errors
 
     run(test)
 
 
-def test_large_values_weigh_as_much_as_many_keys() -> None:
+def test_large_values_fill_the_queue_like_many_keys() -> None:
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         megabyte = PutRequest("default", [b"k"], [b"v" * (1 << 20)])
         taken = 0
         while shell.driver.submit(megabyte, ignore):
             taken += 1
         assert 50 < taken < 100
-        await shell.wants(SendResponse(1, PutResponse([0], [1], [1], None)))
+        await shell.emit(SendResponse(1, PutResponse([0], [1], [1], None)))
         assert shell.driver.submit(megabyte, ignore)
         assert not shell.driver.submit(megabyte, ignore)
 
     run(test)
 
 
-def test_draining_driver_refuses_new_clients_and_serves_the_others() -> None:
+def test_a_draining_driver_rejects_new_requests_and_finishes_accepted_ones() -> None:
     async def test() -> None:
-        shell = Shell()
+        shell = DriverHarness()
         first: list[object] = []
         second: list[object] = []
         shell.driver.submit(get(), first.append)
-        await turns()
+        await run_iterations()
         shell.driver.drain()
         assert shell.driver.submit(get(2), second.append)
-        await shell.wants(SendResponse(1, GetResponse([0], [])))
+        await shell.emit(SendResponse(1, GetResponse([0], [])))
         assert first == [GetResponse([0], [])]
         (refused,) = second
         assert isinstance(refused, ErrorResponse)
@@ -648,64 +666,64 @@ def test_draining_driver_refuses_new_clients_and_serves_the_others() -> None:
     run(test)
 
 
-# --- waves -----------------------------------------------------------------------------------
+# --- batches ---------------------------------------------------------------------------------
 
 
-def test_clients_leave_together_once_those_before_them_are_answered() -> None:
+def test_client_requests_are_dispatched_together_when_the_previous_batch_is_answered() -> None:
     async def test() -> None:
-        shell = Shell()
-        await turns(1)
+        shell = DriverHarness()
+        await run_iterations(1)
         shell.driver.submit(get(), ignore)
         await asyncio.sleep(0)
-        shell.fake.told.clear()
+        shell.fake.events.clear()
         shell.driver.submit(get(), ignore)
         await asyncio.sleep(0)
         shell.driver.submit(get(), ignore)
         await asyncio.sleep(0)
-        assert shell.fake.told == []
-        await shell.wants(SendResponse(1, GetResponse([0], [])))
-        assert [what for what, _ in shell.fake.told] == ["client", "client"]
+        assert shell.fake.events == []
+        await shell.emit(SendResponse(1, GetResponse([0], [])))
+        assert [what for what, _ in shell.fake.events] == ["client", "client"]
 
     run(test)
 
 
-def test_clients_leave_when_nothing_is_answered_and_reads_not_behind_writes() -> None:
+def test_a_batch_is_dispatched_after_its_wait_and_reads_do_not_wait_for_writes() -> None:
     async def test() -> None:
-        shell = Shell()
-        await turns(1)
+        shell = DriverHarness()
+        await run_iterations(1)
         shell.driver.submit(PutRequest("default", [b"k"], [b"v"]), ignore)
         shell.driver.submit(get(), ignore)
         await asyncio.sleep(0)
-        assert [what for what, _ in shell.fake.told] == ["client", "client"]
-        shell.fake.told.clear()
+        assert [what for what, _ in shell.fake.events] == ["client", "client"]
+        shell.fake.events.clear()
         shell.driver.submit(get(), ignore)
         await asyncio.sleep(limits.server.BATCH_HOLD_MS_MIN / 1000 - 0.0005)
-        assert shell.fake.told == []
+        assert shell.fake.events == []
         await asyncio.sleep(0.001)
-        assert [what for what, _ in shell.fake.told] == ["client"]
+        assert [what for what, _ in shell.fake.events] == ["client"]
 
     run(test)
 
 
-def test_reads_do_not_wait_as_long_as_writes_that_wait_already() -> None:
+def test_a_pending_write_timer_does_not_delay_a_read_batch() -> None:
     async def test() -> None:
-        shell, loop = Shell(), asyncio.get_running_loop()
-        assert isinstance(loop, FastLoop)
+        shell, loop = DriverHarness(), asyncio.get_running_loop()
+        assert isinstance(loop, VirtualTimeLoop)
         keys = limits.server.BATCH_LATENCY_WINDOW_KEYS
         shell.driver.submit(PutRequest("default", [b"k"] * keys, [b"v"] * keys), ignore)
-        await turns(2)
+        await run_iterations(2)
         loop.seconds += 1
-        # So long do writes take.
-        await shell.wants(SendResponse(1, PutResponse(list(range(keys)), [], [], None)))
+        # The write latency is now one second.
+        await shell.emit(SendResponse(1, PutResponse(list(range(keys)), [], [], None)))
         for message in (PutRequest("default", [b"k"], [b"v"]), get()):
             shell.driver.submit(message, ignore)
-            await turns(2)
+            await run_iterations(2)
             shell.driver.submit(message, ignore)
-            await turns(2)
-        shell.fake.told.clear()
+            await run_iterations(2)
+        shell.fake.events.clear()
         await asyncio.sleep((limits.server.BATCH_HOLD_MS_MIN + 1) / 1000)
-        assert shell.fake.told == [("client", get())]
+        assert shell.fake.events == [("client", get())]
         await asyncio.sleep(limits.server.BATCH_HOLD_MS_MAX / 1000)
-        assert len(shell.fake.told) == 2
+        assert len(shell.fake.events) == 2
 
     run(test)

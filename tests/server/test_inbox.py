@@ -1,4 +1,4 @@
-"""Claims about `dynakv.server.inbox`: how much of the peers' work may wait."""
+"""Tests for the limits of the peer request queue."""
 
 from math import inf
 
@@ -12,39 +12,39 @@ from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaScanRequest,
 from dynakv.server.inbox import PeerQueue
 from tests.support.driver import ignore
 
-BEAT, LOAD = PeerHeartbeatRequest(1, 2, 3), ReplicaReadRequest(1, 1, [b"k"] * 1000)
-SAVE = ReplicaWriteRequest(1, 1, [make_record(b"k", b"v", 0, 1, 1)] * 1000)
+HEARTBEAT, READ = PeerHeartbeatRequest(1, 2, 3), ReplicaReadRequest(1, 1, [b"k"] * 1000)
+WRITE = ReplicaWriteRequest(1, 1, [make_record(b"k", b"v", 0, 1, 1)] * 1000)
 SCAN = ReplicaScanRequest(1, 1, [0], b"", None, None, 1000, keys_only=False)
 
 
 @pytest.mark.parametrize(
-    ("stuck", "others"), [([SAVE], [LOAD, SCAN]), ([LOAD, SCAN], [SAVE])], ids=["writes", "reads"]
+    ("stuck", "others"), [([WRITE], [READ, SCAN]), ([READ, SCAN], [WRITE])], ids=["writes", "reads"]
 )
-def test_a_disk_that_is_stuck_at_one_thing_is_asked_for_the_other(
+def test_reads_and_writes_have_separate_limits(
     stuck: list[PeerRequest], others: list[PeerRequest]
 ) -> None:
-    asks, calls = PeerQueue(), iter(range(1_000))
+    queue, calls = PeerQueue(), iter(range(1_000))
 
-    def let_in(message: PeerRequest) -> bool:
-        return asks.admit(next(calls), message, "n2", inf, ignore)
+    def admit(message: PeerRequest) -> bool:
+        return queue.admit(next(calls), message, "n2", inf, ignore)
 
     for nth in range(limits.server.PEER_KEYS_MAX // 1000):
-        assert let_in(stuck[nth % len(stuck)])
-    assert not any(map(let_in, stuck))
-    assert all(map(let_in, others))
-    assert let_in(BEAT)  # a busy node is not a dead one
-    asks.respond(0, PeerFailure(FailureReason.OVERLOADED))
-    assert let_in(stuck[0])
-    assert not let_in(stuck[0])
+        assert admit(stuck[nth % len(stuck)])
+    assert not any(map(admit, stuck))
+    assert all(map(admit, others))
+    assert admit(HEARTBEAT)  # Heartbeats are accepted even when the queue is full.
+    queue.respond(0, PeerFailure(FailureReason.OVERLOADED))
+    assert admit(stuck[0])
+    assert not admit(stuck[0])
 
 
-def test_a_reply_goes_to_whoever_asked_and_both_are_forgotten() -> None:
-    asks = PeerQueue()
-    got: list[PeerResponse] = []
-    assert asks.admit(1, LOAD, "n2", inf, ignore)
-    assert asks.admit(2, SAVE, "n2", inf, got.append)
-    assert asks.unanswered() == 2_000
+def test_a_response_reaches_its_callback_and_releases_its_keys() -> None:
+    queue = PeerQueue()
+    responses: list[PeerResponse] = []
+    assert queue.admit(1, READ, "n2", inf, ignore)
+    assert queue.admit(2, WRITE, "n2", inf, responses.append)
+    assert queue.unanswered() == 2_000
     reply = PeerFailure(FailureReason.OVERLOADED)
-    asks.respond(2, reply)
-    assert got == [reply]
-    assert asks.unanswered() == 1_000
+    queue.respond(2, reply)
+    assert responses == [reply]
+    assert queue.unanswered() == 1_000

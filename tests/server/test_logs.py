@@ -15,7 +15,7 @@ logging.getLogger("grpc").info("never")
 """
 
 
-def test_logs_are_json_lines_on_stderr_with_when_and_what_first() -> None:
+def test_logs_are_json_lines_that_start_with_timestamp_level_and_event() -> None:
     done = subprocess.run(
         [sys.executable, "-c", SCRIPT], capture_output=True, timeout=30, check=True
     )
@@ -26,7 +26,7 @@ def test_logs_are_json_lines_on_stderr_with_when_and_what_first() -> None:
     assert (theirs["level"], theirs["event"]) == ("warning", "a warning")
 
 
-UNHEARD = """
+UNWRITABLE_SCRIPT = """
 import logging, sys, structlog
 from dynakv.server.logs import configure_logs
 configure_logs()
@@ -38,12 +38,12 @@ print("went on")
 """
 
 
-def test_a_log_that_nobody_takes_holds_up_nothing() -> None:
-    """Neither a pipe without a reader nor a file that is closed."""
+def test_an_unwritable_log_does_not_stop_the_process() -> None:
+    """Covers both a pipe without a reader and a closed file."""
     reader, writer = os.pipe()
     os.close(reader)
     try:
-        command = [sys.executable, "-c", UNHEARD]
+        command = [sys.executable, "-c", UNWRITABLE_SCRIPT]
         done = subprocess.run(
             command, stdout=subprocess.PIPE, stderr=writer, timeout=30, check=True
         )

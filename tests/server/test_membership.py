@@ -1,4 +1,4 @@
-"""Claims about `dynakv.server.membership`: where a node proposes its address, and where it ends."""
+"""Tests for when a node proposes a new address, and when it stops because it has a duplicate."""
 
 import asyncio
 from collections.abc import Sequence
@@ -16,39 +16,42 @@ from dynakv.server.membership import LayoutWatcher
 from tests.support.driver import run
 
 HERE, THERE = "10.0.0.1:1", "10.0.0.9:9"
-OWN_LIFE = 5
+OWN_RUN_ID = 5
 
 
-class Moved:
-    """A node at HERE whose layout says THERE; `lives` says who answers at an address."""
+class MovedNode:
+    """A node that runs at HERE although its layout says THERE.
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, **lives: int) -> None:
+    `run_ids["there"]` is the run ID of the process that answers at THERE, if there is one.
+    """
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, **run_ids: int) -> None:
         members = f"a={HERE},b=10.0.0.2:2"
         flags = {"node.id": "a", "cluster.members": members, "insecure": True}
         config = load(flags=flags).config
-        self.lives = lives
+        self.run_ids = run_ids
         self.proposed: list[SetAddress] = []
         self.ended = False
         self.node: Any = SimpleNamespace(
             layout=self.layout(config.layout(), THERE),
-            rollback_detector=SimpleNamespace(run_id=OWN_LIFE),
+            rollback_detector=SimpleNamespace(run_id=OWN_RUN_ID),
             context=SimpleNamespace(topology=SimpleNamespace(subscribe=lambda callback: None)),
         )
-        monkeypatch.setattr(membership, "fetch_run_id", self.life_at)
+        monkeypatch.setattr(membership, "fetch_run_id", self.fetch_run_id)
         monkeypatch.setattr(membership, "request_ring_change", self.request_ring_change)
-        inbox: Any = SimpleNamespace(member_views=lambda: {"a": MemberView(True, "a:1", 0)})
-        self.membership = LayoutWatcher(config, self.node, inbox, self.end)
+        view: Any = SimpleNamespace(member_views=lambda: {"a": MemberView(True, "a:1", 0)})
+        self.membership = LayoutWatcher(config, self.node, view, self.end)
 
     @staticmethod
     def layout(layout: Layout, address: str) -> Layout:
         first, *others = layout.members
         return replace(layout, members=(replace(first, address=address), *others))
 
-    async def life_at(
+    async def fetch_run_id(
         self, address: str, node_id: str, cluster_id: int, within_s: float
     ) -> int | None:
         assert (node_id, cluster_id) == ("a", self.node.layout.cluster_id)
-        return self.lives.get("there") if address == THERE else OWN_LIFE
+        return self.run_ids.get("there") if address == THERE else OWN_RUN_ID
 
     async def request_ring_change(
         self, known: Sequence[str], change: SetAddress, within_s: float
@@ -67,11 +70,11 @@ class Moved:
         await self.membership.stop()
 
 
-def test_a_node_whose_place_a_copy_took_while_it_was_paused_ends(
+def test_a_node_stops_if_a_copy_replaced_it_while_it_was_paused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def test() -> None:
-        moved = Moved(monkeypatch, there=77)
+        moved = MovedNode(monkeypatch, there=77)
         await moved.follow()
         assert moved.ended
         assert moved.proposed == []
@@ -79,12 +82,12 @@ def test_a_node_whose_place_a_copy_took_while_it_was_paused_ends(
     run(test)
 
 
-def test_a_node_outlives_a_copy_that_saw_it_and_is_about_to_end(
+def test_a_node_keeps_running_if_its_duplicate_exits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def test() -> None:
-        moved = Moved(monkeypatch, there=77)
-        asyncio.get_running_loop().call_later(0.5, moved.lives.clear)
+        moved = MovedNode(monkeypatch, there=77)
+        asyncio.get_running_loop().call_later(0.5, moved.run_ids.clear)
         await moved.follow()
         assert not moved.ended
         assert len(moved.proposed) == 1
@@ -92,14 +95,14 @@ def test_a_node_outlives_a_copy_that_saw_it_and_is_about_to_end(
     run(test)
 
 
-@pytest.mark.parametrize("lives", [{}, {"there": OWN_LIFE}])
-def test_a_node_proposes_its_address_where_nobody_else_runs_under_its_name(
-    monkeypatch: pytest.MonkeyPatch, lives: dict[str, int]
+@pytest.mark.parametrize("run_ids", [{}, {"there": OWN_RUN_ID}])
+def test_a_node_proposes_its_address_if_it_has_no_duplicate(
+    monkeypatch: pytest.MonkeyPatch, run_ids: dict[str, int]
 ) -> None:
-    """As after a change of the ring was reverted, and where a machine has two addresses."""
+    """This happens after a ring change was reverted, or when one machine has two addresses."""
 
     async def test() -> None:
-        moved = Moved(monkeypatch, **lives)
+        moved = MovedNode(monkeypatch, **run_ids)
         await moved.follow()
         assert moved.proposed == [SetAddress(moved.node.layout.members[0].node_id, HERE)]
         assert not moved.ended

@@ -1,4 +1,4 @@
-"""One real node in its own process: how it starts, refuses to start, and ends."""
+"""Tests for the startup, startup errors and shutdown of a real node process."""
 
 import asyncio
 import re
@@ -27,19 +27,20 @@ YEAR_MS = 31_536_000_000
 
 
 class RunningNode:
-    """A `dynakv start` with its log."""
+    """A `dynakv start` process and its log."""
 
     def __init__(
-        self, directory: Path, words: Sequence[str], ports: DemoNode, file_bytes_max: int | None
+        self, directory: Path, arguments: Sequence[str], ports: DemoNode, file_bytes_max: int | None
     ) -> None:
         self.endpoint = ports.client
         self.log = directory.parent / f"{directory.name}.{ports.client_port}.log"
         command = [sys.executable, "-m", "dynakv", "start", "--data-dir", str(directory)]
-        command += ["--listen-client", ports.client, "--listen-peer", ports.peer, *words]
+        command += ["--listen-client", ports.client, "--listen-peer", ports.peer, *arguments]
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stderr=log)
         if file_bytes_max is not None:
-            # From outside: a function run between fork and exec would meet gRPC's fork handlers.
+            # Set the limit from outside, because a preexec function would trigger gRPC's fork
+            # handlers.
             bounds = (file_bytes_max, file_bytes_max)
             resource.prlimit(self.process.pid, resource.RLIMIT_FSIZE, bounds)
 
@@ -62,13 +63,13 @@ class RunningNode:
 @contextmanager
 def node(
     directory: Path,
-    *words: str,
+    *arguments: str,
     ports: DemoNode | None = None,
     file_bytes_max: int | None = None,
 ) -> Iterator[RunningNode]:
-    """Yield a node on its own or on free ports; it is gone when the block ends."""
+    """Run a node on the given ports or on free ones, and kill it when the block ends."""
     ports = ports or cluster.make_plan(1, 0, None).nodes[0]
-    running = RunningNode(directory, words, ports, file_bytes_max)
+    running = RunningNode(directory, arguments, ports, file_bytes_max)
     try:
         yield running
     finally:
@@ -78,14 +79,14 @@ def node(
         running.process.stdin.close()
 
 
-def cli(endpoint: str, *words: str, value: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+def cli(endpoint: str, *arguments: str, value: bytes = b"") -> subprocess.CompletedProcess[bytes]:
     script = "from dynakv.cli.kv.main import main; main()"
-    command = [sys.executable, "-c", script, *words, "-e", endpoint]
+    command = [sys.executable, "-c", script, *arguments, "-e", endpoint]
     return subprocess.run(command, input=value, capture_output=True, timeout=WITHIN_S, check=False)
 
 
-def test_a_node_on_its_own_is_another_cluster_each_time_it_begins(tmp_path: Path) -> None:
-    """Its directory may have been lost, and those who had joined it must not take it for itself."""
+def test_a_single_node_gets_a_new_cluster_id_with_each_new_directory(tmp_path: Path) -> None:
+    """If a node lost its directory, the nodes that joined it must not mistake it for their cluster."""
     ports = cluster.make_plan(1, 0, None).nodes[0]
     found = []
     for directory in ("a", "b", "a"):
@@ -98,33 +99,34 @@ def test_a_node_on_its_own_is_another_cluster_each_time_it_begins(tmp_path: Path
 
 @contextmanager
 def two_nodes(tmp_path: Path) -> Iterator[list[RunningNode]]:
-    """Yield the nodes of a cluster in which a write needs both."""
+    """Yield the nodes of a two-node cluster, in which every write needs both."""
     plan = cluster.make_plan(2, 0, None)
     with ExitStack() as stack:
         nodes = []
         for n in plan.nodes:
-            words = ("--node-id", n.node_id, "--cluster", plan.members())
-            nodes.append(stack.enter_context(node(tmp_path / n.node_id, *words, ports=n)))
+            arguments = ("--node-id", n.node_id, "--cluster", plan.members())
+            nodes.append(stack.enter_context(node(tmp_path / n.node_id, *arguments, ports=n)))
         yield [running.until_ready() for running in nodes]
 
 
-async def outcome_of_put_under_way(
-    nodes: list[RunningNode], then: Callable[[], Awaitable[None]]
+async def outcome_of_pending_put(
+    nodes: list[RunningNode], action: Callable[[], Awaitable[None]]
 ) -> BaseException | Version:
-    """Return what becomes of a put that waits for a stopped peer while `then` happens."""
+    """Return the outcome of a put that is waiting for a paused peer while `action` runs."""
     async with AdminConnection([nodes[0].endpoint]) as connection:
         async with asyncio.timeout(WITHIN_S):
-            while isinstance(await settled(connection), DynaKVError):  # noqa: ASYNC110
+            while isinstance(await try_put(connection), DynaKVError):  # noqa: ASYNC110
                 await asyncio.sleep(0.02)
         nodes[1].process.send_signal(signal.SIGSTOP)
-        put = asyncio.create_task(settled(connection))
-        await asyncio.sleep(0)  # it is sent
-        await connection.ring_state()  # was sent later, so the node has the put
-        await then()
+        put = asyncio.create_task(try_put(connection))
+        await asyncio.sleep(0)  # Let the put be sent.
+        # This call was sent later, so the node has now received the put.
+        await connection.ring_state()
+        await action()
         return await put
 
 
-async def settled(connection: AdminConnection) -> BaseException | Version:
+async def try_put(connection: AdminConnection) -> BaseException | Version:
     try:
         return await connection.put(b"k", b"v", Reach())
     except DynaKVError as error:
@@ -144,15 +146,16 @@ def test_a_signal_drains_the_node_and_a_restart_finds_its_data(
     assert not (tmp_path / "n1" / "dynakv.db-wal").exists()
 
 
-def test_a_call_under_way_is_answered_before_a_drained_node_ends(tmp_path: Path) -> None:
+def test_a_pending_call_is_answered_before_a_draining_node_exits(tmp_path: Path) -> None:
     with two_nodes(tmp_path) as nodes:
 
         async def terminate() -> None:
             nodes[0].process.terminate()
 
-        outcome = asyncio.run(outcome_of_put_under_way(nodes, terminate))
+        outcome = asyncio.run(outcome_of_pending_put(nodes, terminate))
         assert isinstance(outcome, UnknownOutcomeError)
-        assert "fewer than w=2 of 2 replicas" in str(outcome)  # said by the node
+        # This message comes from the node, not from the client.
+        assert "fewer than w=2 of 2 replicas" in str(outcome)
         assert nodes[0].ended() == 0
 
 
@@ -165,13 +168,13 @@ def test_the_second_signal_ends_a_node_at_once(tmp_path: Path) -> None:
                 await asyncio.sleep(0.02)
             nodes[0].process.terminate()
 
-        outcome = asyncio.run(outcome_of_put_under_way(nodes, terminate_twice))
+        outcome = asyncio.run(outcome_of_pending_put(nodes, terminate_twice))
         assert isinstance(outcome, UnknownOutcomeError)
         assert "Socket closed" in str(outcome)
         assert nodes[0].ended() == 128 + signal.SIGTERM
 
 
-def test_a_killed_node_has_what_it_acknowledged(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_a_kill(tmp_path: Path) -> None:
     ports = cluster.make_plan(1, 0, None).nodes[0]
     with node(tmp_path / "n1", ports=ports) as first:
         first.until_ready()
@@ -183,7 +186,7 @@ def test_a_killed_node_has_what_it_acknowledged(tmp_path: Path) -> None:
         assert cli(ports.client, "get", "k").stdout == b"v\n"
 
 
-def test_a_node_stops_when_its_stdin_closes_where_it_was_told_to(tmp_path: Path) -> None:
+def test_until_stdin_closes_stops_the_node_at_the_end_of_stdin(tmp_path: Path) -> None:
     with node(tmp_path / "n1", "--until-stdin-closes") as running:
         running.until_ready()
         assert running.process.stdin is not None
@@ -203,18 +206,18 @@ def test_a_disk_that_fails_halts_the_node_with_exit_code_70(tmp_path: Path) -> N
 @pytest.mark.parametrize("flag", ["--listen-client", "--listen-peer", "--listen-redis"])
 @pytest.mark.parametrize("joins", [False, True])
 def test_a_port_in_use_is_exit_code_1_and_one_line(tmp_path: Path, flag: str, joins: bool) -> None:
-    """And said before there is a directory, or a cluster counts on the node."""
+    """The error comes before a data directory is created and before a cluster admits the node."""
     ports = cluster.make_plan(1, 0, None).nodes[0]
     with node(tmp_path / "n1", ports=ports) as first:
         first.until_ready()
-        words = ("--node-id", "n2", "--join", ports.peer, "--auto") if joins else ()
-        with node(tmp_path / "n2", flag, first.endpoint, *words) as second:
+        arguments = ("--node-id", "n2", "--join", ports.peer, "--auto") if joins else ()
+        with node(tmp_path / "n2", flag, first.endpoint, *arguments) as second:
             assert second.ended() == 1
             (line,) = second.log.read_text().splitlines()
             assert line.startswith(f"dynakv: cannot listen on {first.endpoint} for ")
             assert line.endswith(f"choose another with {flag}")
         assert not (tmp_path / "n2").exists()
-        assert "layout_adopted" not in first.events()
+        assert "layout_applied" not in first.events()
 
 
 def test_a_directory_in_use_or_of_another_node_is_exit_code_1_and_one_line(tmp_path: Path) -> None:
@@ -232,18 +235,18 @@ def test_a_directory_in_use_or_of_another_node_is_exit_code_1_and_one_line(tmp_p
         assert "belongs to node 'n1', not 'n9'" in line
 
 
-def test_who_joins_looks_at_its_directory_before_it_asks_anybody(tmp_path: Path) -> None:
+def test_a_joining_node_checks_its_directory_before_contacting_a_seed(tmp_path: Path) -> None:
     directory = tmp_path / "n4"
     directory.mkdir()
     (directory / "notes.txt").write_text("mine")
-    nobody = cluster.make_plan(1, 0, None).nodes[0].peer
-    with node(directory, "--node-id", "n4", "--join", nobody, "--auto") as running:
+    unused_address = cluster.make_plan(1, 0, None).nodes[0].peer
+    with node(directory, "--node-id", "n4", "--join", unused_address, "--auto") as running:
         assert running.ended() == 1
         assert "node n4 cannot start: " in running.log.read_text()
         assert "contains 'notes.txt' and no dynakv.db" in running.log.read_text()
 
 
-def test_a_node_whose_clock_was_ahead_says_so_and_its_data_go_into_a_new_directory(
+def test_a_node_whose_clock_was_ahead_rejects_writes_but_its_data_can_be_exported(
     tmp_path: Path,
 ) -> None:
     with node(tmp_path / "old") as first:
@@ -272,7 +275,7 @@ def test_a_node_whose_clock_was_ahead_says_so_and_its_data_go_into_a_new_directo
 
 def test_a_node_may_come_back_at_another_address(tmp_path: Path) -> None:
     for _ in range(2):
-        with node(tmp_path / "n1") as running:  # on ports of its own each time
+        with node(tmp_path / "n1") as running:  # Each start uses new ports.
             running.until_ready()
             running.process.terminate()
             assert running.ended() == 0

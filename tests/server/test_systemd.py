@@ -1,4 +1,4 @@
-"""The service manager hears when the node serves and when it ends."""
+"""Tests for the readiness and shutdown notifications to systemd."""
 
 import os
 import signal
@@ -17,14 +17,14 @@ from dynakv.server import systemd
 
 @pytest.fixture
 def manager(tmp_path: Path) -> Iterator[socket.socket]:
-    """Yield a socket bound where a manager would be."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as made:
-        made.settimeout(30)
-        made.bind(str(tmp_path / "notify"))
-        yield made
+    """Yield a socket that stands in for the service manager."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+        sock.settimeout(30)
+        sock.bind(str(tmp_path / "notify"))
+        yield sock
 
 
-def test_the_manager_hears_ready_and_stopping(
+def test_ready_and_stopping_are_sent_to_the_socket(
     manager: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", manager.getsockname())
@@ -33,15 +33,15 @@ def test_the_manager_hears_ready_and_stopping(
     assert [manager.recv(100), manager.recv(100)] == [b"READY=1", b"STOPPING=1"]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="abstract names are Linux's")
+@pytest.mark.skipif(sys.platform != "linux", reason="abstract sockets exist only on Linux")
 def test_an_abstract_socket_is_reached_too(monkeypatch: pytest.MonkeyPatch) -> None:
     name = f"dynakv-test-{os.getpid()}"
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as made:
-        made.settimeout(30)
-        made.bind("\0" + name)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+        sock.settimeout(30)
+        sock.bind("\0" + name)
         monkeypatch.setenv("NOTIFY_SOCKET", "@" + name)
         systemd.notify_ready()
-        assert made.recv(100) == b"READY=1"
+        assert sock.recv(100) == b"READY=1"
 
 
 @pytest.mark.parametrize("value", [None, ""])
@@ -56,7 +56,7 @@ def test_without_a_manager_nothing_is_sent(
     assert not logs
 
 
-def test_a_manager_that_is_gone_is_logged_and_no_failure(
+def test_a_failed_notification_is_logged_and_not_raised(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "gone"))
@@ -66,7 +66,7 @@ def test_a_manager_that_is_gone_is_logged_and_no_failure(
 
 
 @pytest.mark.slow
-def test_a_node_says_ready_when_it_serves_and_stopping_when_it_drains(
+def test_a_node_sends_ready_when_it_serves_and_stopping_when_it_drains(
     manager: socket.socket, tmp_path: Path
 ) -> None:
     node = cluster.make_plan(1, 0, None).nodes[0]

@@ -1,4 +1,4 @@
-"""A driver over fakes: a loop whose time jumps, a disk and links that wait for the test."""
+"""A harness that runs the real driver with a fake node, disk and transport, in virtual time."""
 
 import asyncio
 from collections import deque
@@ -19,8 +19,8 @@ WALL_MS = 1_700_000_000_000
 HEADER = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
 
 
-class FastLoop(asyncio.SelectorEventLoop):
-    """An event loop whose time jumps to the next timer whenever nothing is left to run."""
+class VirtualTimeLoop(asyncio.SelectorEventLoop):
+    """An event loop with virtual time, which jumps to the next timer whenever nothing is runnable."""
 
     seconds = 1_000.0
 
@@ -38,7 +38,7 @@ class FastLoop(asyncio.SelectorEventLoop):
 
 
 def run(test: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    loop = FastLoop()
+    loop = VirtualTimeLoop()
     try:
         loop.run_until_complete(test())
     finally:
@@ -47,24 +47,24 @@ def run(test: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
 def clocks() -> Now:
     loop = asyncio.get_running_loop()
-    assert isinstance(loop, FastLoop)
+    assert isinstance(loop, VirtualTimeLoop)
     return loop.now()
 
 
-async def turns(count: int = 20) -> None:
+async def run_iterations(count: int = 20) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
 
 
 class FakeDisk:
-    """A dict behind the storage rule; what it was handed waits until the test finishes it."""
+    """An in-memory store whose operations stay pending until the test completes them."""
 
     def __init__(self) -> None:
         self.rows: dict[RowKey, Row] = {}
         self.commits: deque[tuple[list[Any], Callable[[Any], None]]] = deque()
         self.reads: deque[tuple[list[Any], Callable[[Any], None]]] = deque()
         self.commit_sequence = 0
-        self.room = (1 << 40, 1 << 40)  # free, and all of it
+        self.space = (1 << 40, 1 << 40)  # Free and total bytes.
 
     def commit_soon(self, operations: list[Any], done: Callable[[Any], None]) -> None:
         self.commits.append((operations, done))
@@ -73,10 +73,10 @@ class FakeDisk:
         self.reads.append((requests, done))
 
     def free_bytes(self) -> tuple[int, int]:
-        return self.room
+        return self.space
 
     def commit(self) -> list[Any]:
-        """Finish the oldest transaction; return its operations."""
+        """Complete the oldest transaction and return its operations."""
         operations, done = self.commits.popleft()
         writes, replies = store_operations.apply(operations, self.rows)
         self.rows.update(writes)
@@ -85,7 +85,7 @@ class FakeDisk:
         return operations
 
     def read(self) -> list[Any]:
-        """Finish the oldest read; return its requests."""
+        """Complete the oldest read task and return its requests."""
         requests, done = self.reads.popleft()
         found = [
             [self.rows.get((r.keyspace, g, k)) for g, k in zip(r.groups, r.keys, strict=True)]
@@ -95,13 +95,13 @@ class FakeDisk:
         return requests
 
 
-class FakeLinks:
+class FakeTransport:
     def __init__(self) -> None:
         self.sent: list[SendRequest] = []
         self._waiting: list[SendRequest] = []
 
-    def send(self, ask: SendRequest) -> None:
-        self._waiting.append(ask)
+    def send(self, request: SendRequest) -> None:
+        self._waiting.append(request)
 
     def flush(self) -> None:
         self.sent += self._waiting
@@ -109,71 +109,71 @@ class FakeLinks:
 
 
 class FakeNode:
-    """Writes down what it is told, and wants done what the test put into `effects`."""
+    """A node that records its inputs in `events` and returns the effects that the test supplies."""
 
     def __init__(self) -> None:
-        self.told: list[tuple[str, object]] = []
+        self.events: list[tuple[str, object]] = []
         self.effects: list[Effect] = []
-        self.turns = 0
+        self.iterations = 0
         self.wake_ms: int | None = None
-        self.behind = False
-        self.fullness = DiskUsage.NORMAL
+        self.backlogged = False
+        self.usage = DiskUsage.NORMAL
 
     def resign(self, now: Now) -> None:
-        self.told.append(("resign", now))
+        self.events.append(("resign", now))
 
     def handle_header(self, header: Header, now: Now) -> bool:
-        self.told.append(("heard", header))
+        self.events.append(("header", header))
         return header is HEADER
 
     def handle_request(
         self, call: int, message: object, now: Now, sender: str | None = None, deadline_ms: int = 0
     ) -> None:
-        self.told.append((sender or "client", message))
+        self.events.append((sender or "client", message))
 
     def handle_response(self, call: int, reply: object, now: Now) -> None:
-        self.told.append((f"reply to {call}", reply))
+        self.events.append((f"reply to {call}", reply))
 
     def set_disk_backlogged(self, *, backlogged: bool) -> None:
-        if backlogged != self.behind:
-            self.behind = backlogged
-            self.told.append(("disk behind", backlogged))
+        if backlogged != self.backlogged:
+            self.backlogged = backlogged
+            self.events.append(("disk behind", backlogged))
 
-    def set_disk_usage(self, fullness: DiskUsage) -> None:
-        if fullness != self.fullness:
-            self.fullness = fullness
-            self.told.append(("disk is", fullness))
+    def set_disk_usage(self, usage: DiskUsage) -> None:
+        if usage != self.usage:
+            self.usage = usage
+            self.events.append(("disk is", usage))
 
     def set_commit_sequence(self, sequence: int) -> None:
-        self.told.append(("committed", sequence))
+        self.events.append(("committed", sequence))
 
     def tick(self, now: Now) -> None:
-        self.told.append(("tick", now.mono_ms))
+        self.events.append(("tick", now.mono_ms))
 
     def wake_at(self) -> int | None:
         return self.wake_ms
 
     def take_effects(self) -> list[Effect]:
-        self.turns += 1
+        self.iterations += 1
         effects, self.effects = self.effects, []
         return effects
 
 
-class Shell:
-    """A driver over fakes."""
+class DriverHarness:
+    """A started driver together with its fakes."""
 
     def __init__(self, node: object | None = None) -> None:
         self.fake = FakeNode()
-        self.disk, self.links = FakeDisk(), FakeLinks()
+        self.disk, self.transport = FakeDisk(), FakeTransport()
         self.driver = Driver(node or self.fake, self.disk, clocks)  # type: ignore[arg-type]
         self.admin = AdminService(node or self.fake, self.disk, self.driver)  # type: ignore[arg-type]
-        self.driver.start(self.links)
+        self.driver.start(self.transport)
 
-    async def wants(self, *effects: Effect) -> None:
-        """Let the node want these things done in a turn."""
+    async def emit(self, *effects: Effect) -> None:
+        """Make the node return these effects, and let the driver execute them."""
         self.fake.effects += effects
         self.driver.schedule()
-        await turns(2)
+        await run_iterations(2)
 
 
 def get(keys: int = 1) -> GetRequest:

@@ -1,4 +1,4 @@
-"""Attached prompts, with a demo's commands but without its nodes."""
+"""Tests for attached prompts, using demos that have no node processes."""
 
 import asyncio
 import os
@@ -27,8 +27,8 @@ WITHIN_S = 10
 def _own_directory(
     monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[None]:
-    tmp_path_factory.getbasetemp()  # made before the place of all of them moves
-    # A short path: those of unix sockets have a limit of about 100 bytes.
+    tmp_path_factory.getbasetemp()  # Create pytest's base directory before tempdir is redirected.
+    # Use a short path, because Unix socket paths are limited to about 100 bytes.
     with tempfile.TemporaryDirectory(prefix="d", dir="/tmp") as directory:
         monkeypatch.setattr(tempfile, "tempdir", directory)
         yield
@@ -40,7 +40,7 @@ def planned(base: int, nodes: int = 2) -> DemoPlan:
 
 @contextmanager
 def listening(*plans: DemoPlan) -> Iterator[None]:
-    """Run demos without processes in a loop of their own."""
+    """Run demos without node processes in a separate thread."""
     started, stop = threading.Event(), asyncio.Event()
     loops: list[asyncio.AbstractEventLoop] = []
 
@@ -128,7 +128,7 @@ def test_a_session_learns_that_its_demo_has_ended() -> None:
     session.close()
 
 
-def test_nonsense_costs_the_connection_and_nothing_else() -> None:
+def test_a_malformed_request_only_closes_its_connection() -> None:
     plan = planned(41_000)
     with listening(plan):
         with socket.socket(socket.AF_UNIX) as raw:
@@ -140,7 +140,7 @@ def test_nonsense_costs_the_connection_and_nothing_else() -> None:
         with_session(plan, lambda session: None)
 
 
-def test_a_demo_is_found_by_itself_by_port_and_by_directory(tmp_path: Path) -> None:
+def test_a_demo_is_selected_by_default_by_port_or_by_directory(tmp_path: Path) -> None:
     plan = planned(41_000)
     cluster.save_plan(plan, tmp_path)
     with listening(plan):
@@ -174,7 +174,7 @@ def test_the_exit_code_of_piped_commands_says_whether_one_failed(typed: str, cod
     assert done.returncode == code
 
 
-def test_of_several_demos_one_must_be_chosen() -> None:
+def test_one_of_several_demos_must_be_selected() -> None:
     with listening(planned(41_000), planned(42_000, 1)), pytest.raises(UsageError) as refusal:
         attach.attach(None, None)
     assert str(refusal.value) == (
@@ -191,7 +191,7 @@ def test_without_a_demo_there_is_nothing_to_attach_to(tmp_path: Path) -> None:
         attach.attach(None, tmp_path)
 
 
-def test_what_a_killed_demo_left_is_removed() -> None:
+def test_the_socket_of_a_killed_demo_is_removed() -> None:
     plan = planned(41_000)
     with listening(plan):
         pass
@@ -203,7 +203,7 @@ def test_what_a_killed_demo_left_is_removed() -> None:
     assert not path_of(plan).exists()
 
 
-def test_a_new_demo_takes_the_place_of_a_killed_one() -> None:
+def test_a_new_demo_replaces_the_socket_of_a_killed_one() -> None:
     plan = planned(41_000)
     with listening(plan):
         pass

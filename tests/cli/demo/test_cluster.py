@@ -14,7 +14,7 @@ def test_the_default_ports_are_those_of_three_local_nodes() -> None:
     assert plan.members() == "n1=127.0.0.1:50151,n2=127.0.0.1:50152,n3=127.0.0.1:50153"
 
 
-def test_a_base_port_moves_all_of_them() -> None:
+def test_the_base_port_shifts_all_ports() -> None:
     plan = cluster.make_plan(2, 41_000, None)
     assert plan.endpoints() == "127.0.0.1:41001,127.0.0.1:41002"
     assert plan.members() == "n1=127.0.0.1:41101,n2=127.0.0.1:41102"
@@ -27,12 +27,12 @@ def test_base_port_0_takes_distinct_free_ports() -> None:
     assert len(set(ports)) == 32
 
 
-def test_free_ports_are_none_that_the_kernel_gives_away_to_connections() -> None:
+def test_free_ports_are_outside_the_ephemeral_range() -> None:
     assert set(free_ports(50)) <= set(PORTS)
     assert PORTS.stop <= 32_768
 
 
-def test_more_ports_than_there_are_is_an_error() -> None:
+def test_requesting_too_many_free_ports_is_an_error() -> None:
     with pytest.raises(OSError, match="could not find 20000 free ports between 18000 and 31999"):
         free_ports(20_000)
 
@@ -55,14 +55,14 @@ def test_numbers_outside_their_limits_are_usage_errors(
     assert str(refusal.value) == sentence
 
 
-def test_a_kept_directory_remembers_its_plan(tmp_path: Path) -> None:
+def test_a_persistent_demo_reuses_its_plan(tmp_path: Path) -> None:
     plan = cluster.make_plan(2, 0, tmp_path)
     cluster.save_plan(plan, tmp_path)
     assert cluster.make_plan(None, None, tmp_path) == plan
     assert cluster.make_plan(2, 0, tmp_path) == plan
 
 
-def test_a_demo_keeps_its_name_whoever_leaves() -> None:
+def test_a_demo_keeps_its_name_when_a_node_leaves() -> None:
     for base in (41_000, 0):
         plan = cluster.make_plan(3, base, None)
         name = plan.name
@@ -70,7 +70,7 @@ def test_a_demo_keeps_its_name_whoever_leaves() -> None:
         assert plan.name == name
 
 
-def test_a_kept_directory_refuses_other_ports_or_nodes(tmp_path: Path) -> None:
+def test_a_persistent_demo_rejects_other_ports_or_node_counts(tmp_path: Path) -> None:
     cluster.save_plan(cluster.make_plan(None, 41_000, tmp_path), tmp_path)
     with pytest.raises(UsageError, match="was created with --base-port 41000"):
         cluster.make_plan(None, 42_000, tmp_path)
@@ -78,25 +78,25 @@ def test_a_kept_directory_refuses_other_ports_or_nodes(tmp_path: Path) -> None:
         cluster.make_plan(5, None, tmp_path)
 
 
-def test_a_directory_of_somebody_else_is_refused(tmp_path: Path) -> None:
+def test_a_directory_with_unrelated_files_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "thesis.tex").touch()
     with pytest.raises(UsageError, match=r"is not empty and has no demo\.json"):
         cluster.make_plan(None, None, tmp_path)
 
 
-def test_a_plan_that_is_none_is_a_usage_error(tmp_path: Path) -> None:
+def test_an_invalid_plan_file_is_a_usage_error(tmp_path: Path) -> None:
     (tmp_path / "demo.json").write_text("{}")
     with pytest.raises(UsageError, match="is not a valid demo file"):
         cluster.make_plan(None, None, tmp_path)
 
 
-def test_a_persist_that_is_no_directory_is_a_usage_error(tmp_path: Path) -> None:
+def test_a_file_given_as_the_directory_is_a_usage_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(UsageError, match="Not a directory"):
         cluster.make_plan(None, None, tmp_path / "file")
 
 
-def test_a_taken_port_is_named_with_the_way_out() -> None:
+def test_a_port_in_use_is_reported_with_advice() -> None:
     plan = cluster.make_plan(1, 0, None)
     with socket.socket() as taken:
         taken.bind((HOST, plan.nodes[0].peer_port))

@@ -40,7 +40,7 @@ NODES = ["n1", "n2", "n3"]
         ("# a remark", None),
     ],
 )
-def test_a_line_means_a_command(line: str, command: commands.Command | None) -> None:
+def test_a_valid_line_is_parsed(line: str, command: commands.Command | None) -> None:
     assert commands.parse_command(line, NODES) == command
 
 
@@ -75,7 +75,7 @@ def test_a_line_means_a_command(line: str, command: commands.Command | None) -> 
         ("put k " + 70_000 * "v", "the line is too long: a command has at most 65536 bytes"),
     ],
 )
-def test_what_is_no_command_gets_one_clear_line(line: str, complaint: str) -> None:
+def test_an_invalid_line_gives_a_one_line_error(line: str, complaint: str) -> None:
     with pytest.raises(UsageError) as refusal:
         commands.parse_command(line, NODES)
     assert str(refusal.value).startswith(complaint)

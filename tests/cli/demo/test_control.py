@@ -1,4 +1,4 @@
-"""x"""
+"""Tests for the demo commands that need no node processes. `test_end_to_end.py` covers the rest."""
 
 import asyncio
 from pathlib import Path
@@ -13,7 +13,7 @@ from dynakv.cli.demo.process import NodeProcess, ProcessState
 
 
 def run(line: str, *, with_links: bool = False, state: ProcessState = ProcessState.KILLED) -> Reply:
-    """Return the answer of a demo of two nodes, none of which has a process."""
+    """Execute a line in a two-node demo that has no processes, and return the reply."""
     plan = cluster.make_plan(2, 41_000, None)
     children: list[NodeProcess] = []
     DemoMembership(plan, Path("/nowhere"), None, children, lambda _: None)
@@ -36,37 +36,38 @@ def run(line: str, *, with_links: bool = False, state: ProcessState = ProcessSta
         ("leaders", "no running node can be reached (see 'status')"),
     ],
 )
-def test_a_node_that_does_not_run_is_named(line: str, text: str) -> None:
+def test_a_command_that_needs_a_running_node_is_rejected(line: str, text: str) -> None:
     assert run(line).text == text
 
 
 @pytest.mark.parametrize("line", ["partition 1|2", "slow 1 5", "heal"])
-def test_without_links_nothing_can_be_cut(line: str) -> None:
+def test_network_commands_are_rejected_without_links(line: str) -> None:
     reply = run(line)
     assert not reply.ok
     assert reply.text.startswith("partition, slow and heal are unavailable")
     assert reply.text.endswith("start it with --links")
 
 
-def test_links_say_what_was_done_to_them() -> None:
+def test_network_commands_describe_their_effect() -> None:
     assert run("partition 1", with_links=True).text.startswith("partitioned n1 | n2.")
     assert run("partition 1>2", with_links=True).text.startswith("blocked traffic from n1 to n2.")
     assert "50 ms (100 ms per round trip)" in run("slow 1 50", with_links=True).text
     assert run("slow 1 0", with_links=True).text == "n1 is no longer slow"
 
 
-def test_a_blank_line_says_nothing_and_quit_leaves() -> None:
+def test_a_blank_line_prints_nothing_and_quit_ends_the_prompt() -> None:
     assert run("  ") == Reply("")
     assert run("quit") == Reply("", quits=True)
 
 
-def test_what_nobody_expected_is_one_line_and_no_exception() -> None:
-    reply = run("kill 1", state=ProcessState.RUNNING)  # it runs without a process: that cannot be
+def test_an_unexpected_exception_becomes_a_one_line_error() -> None:
+    # A running node without a process violates an invariant.
+    reply = run("kill 1", state=ProcessState.RUNNING)
     assert not reply.ok
     assert reply.text.startswith("internal error: AssertionError")
     assert "\n" not in reply.text
 
 
-def test_status_needs_no_node_that_runs() -> None:
+def test_status_works_without_running_nodes() -> None:
     text = run("status").text
     assert text.startswith("UNAVAILABLE: n1 killed; n2 killed; no key has a quorum")

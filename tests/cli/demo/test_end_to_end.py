@@ -1,4 +1,4 @@
-"""A demo in real processes, played with through its prompt and from a second one."""
+"""End-to-end tests that control a demo of real processes through its own and attached prompts."""
 
 import contextlib
 import fcntl
@@ -26,47 +26,47 @@ WITHIN_S = 60
 
 
 class Prompt:
-    """A process that reads commands from a pipe."""
+    """A `dynakv demo` process that reads commands from a pipe."""
 
-    def __init__(self, *words: str, tmp: str) -> None:
+    def __init__(self, *arguments: str, tmp: str) -> None:
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "dynakv", "demo", *words],
+            [sys.executable, "-m", "dynakv", "demo", *arguments],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
             env={**os.environ, "TMPDIR": tmp},
         )
-        self.said: list[str] = []
+        self.output: list[str] = []
         self._lines: queue.Queue[str | None] = queue.Queue()
-        self._remarks = 0
+        self._markers = 0
         self._reader = threading.Thread(target=self._read)
         self._reader.start()
 
     def until(self, pattern: str) -> list[str]:
-        """Return the lines before the one that matches."""
+        """Read up to the first line that matches, and return the lines before it."""
         found: list[str] = []
         end = time.monotonic() + WITHIN_S
         while True:
             line = self._lines.get(timeout=max(end - time.monotonic(), 0.001))
-            assert line is not None, f"ended before {pattern!r}: {self.said}"
+            assert line is not None, f"ended before {pattern!r}: {self.output}"
             if re.match(pattern, line):
                 return found
             found.append(line)
 
-    def ask(self, line: str) -> str:
-        """Return the answer to a command: what comes before the remark behind it is read."""
-        self._remarks += 1
+    def run(self, line: str) -> str:
+        """Run a command and return its output. A comment line sent after it marks the end."""
+        self._markers += 1
         assert self.process.stdin is not None
-        self.process.stdin.write(f"{line}\n# {self._remarks}\n")
+        self.process.stdin.write(f"{line}\n# {self._markers}\n")
         self.process.stdin.flush()
-        lines = self.until(f"dynakv> # {self._remarks}$")
+        lines = self.until(f"dynakv> # {self._markers}$")
         return "\n".join(x for x in lines if not x.startswith(("dynakv> ", "load ")))
 
-    def ask_until(self, line: str, fits: Callable[[str], bool]) -> str:
-        """Repeat a command until its answer fits."""
+    def run_until(self, line: str, condition: Callable[[str], bool]) -> str:
+        """Repeat a command until its output satisfies `condition`."""
         end = time.monotonic() + WITHIN_S
-        while not fits(answer := self.ask(line)):
+        while not condition(answer := self.run(line)):
             assert time.monotonic() < end, answer
         return answer
 
@@ -77,7 +77,7 @@ class Prompt:
         return self.process.wait(WITHIN_S)
 
     def close(self) -> None:
-        """Stop it and let nothing of it stay."""
+        """Stop the process and release its resources."""
         self.process.terminate()
         try:
             self.process.wait(WITHIN_S)
@@ -93,22 +93,22 @@ class Prompt:
         assert self.process.stdout is not None
         with self.process.stdout as lines:
             for line in lines:
-                self.said.append(line.rstrip("\n"))
-                self._lines.put(self.said[-1])
+                self.output.append(line.rstrip("\n"))
+                self._lines.put(self.output[-1])
         self._lines.put(None)
 
 
 @pytest.fixture
 def tmp() -> Iterator[str]:
-    """Yield a place for sockets and data whose path is short, as unix sockets need it."""
+    """Yield a temporary directory whose path is short enough for Unix sockets."""
     with tempfile.TemporaryDirectory(prefix="d", dir="/tmp", ignore_cleanup_errors=True) as where:
         yield where
 
 
 @contextmanager
-def playing(tmp: str, *words: str) -> Iterator[Prompt]:
-    """Yield the prompt of a demo that serves; it and its nodes are gone when the block ends."""
-    with closing(Prompt("--prompt", "--base-port", "0", *words, tmp=tmp)) as prompt:
+def running_demo(tmp: str, *arguments: str) -> Iterator[Prompt]:
+    """Yield the prompt of a running demo, and stop the demo when the block ends."""
+    with closing(Prompt("--prompt", "--base-port", "0", *arguments, tmp=tmp)) as prompt:
         prompt.until("Type 'help'")
         yield prompt
 
@@ -124,132 +124,133 @@ def alive(pid: int) -> bool:
         return False
 
 
-def test_all_nodes_see_each_other_at_once_and_the_end_of_stdin_stops_them(tmp: str) -> None:
-    with playing(tmp) as prompt:
-        status = prompt.ask("status")
+def test_all_nodes_are_up_at_the_start_and_stop_at_the_end_of_stdin(tmp: str) -> None:
+    with running_demo(tmp) as prompt:
+        status = prompt.run("status")
         assert status.startswith("OK: 3 of 3 nodes are serving")
         assert status.count("n1 n2 n3") == 3
-        assert "DN" not in prompt.ask("ring")
+        assert "DN" not in prompt.run("ring")
         nodes = pids(status)
         assert len(nodes) == 3
         assert prompt.end() == 0
         assert not any(alive(pid) for pid in nodes.values())
 
 
-def test_a_killed_node_is_done_without_and_returns_with_its_data(tmp: str) -> None:
-    with playing(tmp) as prompt:
-        first = pids(prompt.ask("status"))
-        assert prompt.ask("put before 1").startswith("OK via n1, replicas n")
-        assert prompt.ask("kill 2").startswith(f"killed n2 (pid {first['n2']})")
+def test_the_cluster_survives_a_killed_node_which_returns_with_its_data(tmp: str) -> None:
+    with running_demo(tmp) as prompt:
+        first = pids(prompt.run("status"))
+        assert prompt.run("put before 1").startswith("OK via n1, replicas n")
+        assert prompt.run("kill 2").startswith(f"killed n2 (pid {first['n2']})")
         assert not alive(first["n2"])
-        status = prompt.ask("status")
+        status = prompt.run("status")
         assert status.startswith("DEGRADED: n2 killed; every key has a quorum via n1, n3")
-        assert prompt.ask("put during 2 via 3").startswith("OK via n3")
-        assert prompt.ask("get during via 1").startswith("2\n")
-        assert prompt.ask("kill 2") == "n2 is killed, not running or paused"
-        assert prompt.ask("get during via 2") == "n2 is killed, not running"
-        assert re.match(r"restarted n2 \(pid \d+\) in \d+ ms", prompt.ask("restart 2"))
-        assert prompt.ask("status").startswith("OK: 3 of 3 nodes are serving")
-        assert prompt.ask("get before via 2").startswith("1\n")
-        assert prompt.ask("kill 1,3").count("killed n") == 2
-        assert prompt.ask("status").startswith("UNAVAILABLE: n1 killed; n3 killed; no key has")
-        assert prompt.ask("put after 3").startswith(("refused: ", "unknown outcome: "))
+        assert prompt.run("put during 2 via 3").startswith("OK via n3")
+        assert prompt.run("get during via 1").startswith("2\n")
+        assert prompt.run("kill 2") == "n2 is killed, not running or paused"
+        assert prompt.run("get during via 2") == "n2 is killed, not running"
+        assert re.match(r"restarted n2 \(pid \d+\) in \d+ ms", prompt.run("restart 2"))
+        assert prompt.run("status").startswith("OK: 3 of 3 nodes are serving")
+        assert prompt.run("get before via 2").startswith("1\n")
+        assert prompt.run("kill 1,3").count("killed n") == 2
+        assert prompt.run("status").startswith("UNAVAILABLE: n1 killed; n3 killed; no key has")
+        assert prompt.run("put after 3").startswith(("refused: ", "unknown outcome: "))
         assert prompt.end() == 0
 
 
-def test_a_node_joins_and_others_leave_alive_or_dead(tmp: str) -> None:
-    with playing(tmp) as prompt:
-        assert prompt.ask("put k v").startswith("OK via n1")
-        assert re.match(r"n4 \(pid \d+\) joined in", prompt.ask("add"))
-        prompt.ask_until("ring", lambda answer: "the ring is changing" not in answer)
-        assert prompt.ask("partition n4").startswith(
+def test_nodes_can_be_added_and_removed_whether_running_or_dead(tmp: str) -> None:
+    with running_demo(tmp) as prompt:
+        assert prompt.run("put k v").startswith("OK via n1")
+        assert re.match(r"n4 \(pid \d+\) joined in", prompt.run("add"))
+        prompt.run_until("ring", lambda answer: "the ring is changing" not in answer)
+        assert prompt.run("partition n4").startswith(
             "partitioned n4 | n1, n2, n3"
-        )  # its links, too
-        assert prompt.ask("heal").startswith("removed all partitions")
-        assert re.match(r"removed n1 in", prompt.ask("remove 1"))
-        assert prompt.ask("status").startswith("OK: 3 of 3 nodes are serving")
-        assert prompt.ask("get k via 4").startswith("v\n")
-        prompt.ask("kill 2")
-        assert re.fullmatch(r"removed n2 in .* taken over its data", prompt.ask("remove 2"))
-        assert prompt.ask("remove 3").endswith(
+        )  # An added node can be partitioned too.
+        assert prompt.run("heal").startswith("removed all partitions")
+        assert re.match(r"removed n1 in", prompt.run("remove 1"))
+        assert prompt.run("status").startswith("OK: 3 of 3 nodes are serving")
+        assert prompt.run("get k via 4").startswith("v\n")
+        prompt.run("kill 2")
+        assert re.fullmatch(r"removed n2 in .* taken over its data", prompt.run("remove 2"))
+        assert prompt.run("remove 3").endswith(
             "\nonly n4 is left, so each key has only one copy; 'add' starts another node"
         )
-        assert prompt.ask("get k via 4").startswith("v\n")
+        assert prompt.run("get k via 4").startswith("v\n")
         assert prompt.end() == 0
 
 
-def admin(endpoints: str, *words: str) -> None:
+def admin(endpoints: str, *arguments: str) -> None:
     script = "from dynakv.cli.admin.commands.main import main; main()"
-    command = [sys.executable, "-c", script, *words, "-e", endpoints]
+    command = [sys.executable, "-c", script, *arguments, "-e", endpoints]
     subprocess.run(command, check=True, capture_output=True, timeout=WITHIN_S)
 
 
-def test_nodes_that_leave_by_the_commands_of_an_operator_are_let_go(tmp: str) -> None:
-    with playing(tmp, "--nodes", "4") as prompt:
-        (export,) = (line for line in prompt.said if line.startswith("export "))
+def test_the_demo_follows_removals_made_with_dynakv_admin(tmp: str) -> None:
+    with running_demo(tmp, "--nodes", "4") as prompt:
+        (export,) = (line for line in prompt.output if line.startswith("export "))
         endpoints = export.partition("=")[2]
         admin(endpoints, "leave", "n4")
         admin(endpoints, "ring", "apply", "--wait")
         prompt.until("n4 has left the cluster")
-        assert prompt.ask("status").startswith("OK: 3 of 3 nodes are serving")
-        prompt.ask("kill 1,3")
-        prompt.ask("restart 1")
+        assert prompt.run("status").startswith("OK: 3 of 3 nodes are serving")
+        prompt.run("kill 1,3")
+        prompt.run("restart 1")
         admin(endpoints, "remove", "n3")
         admin(endpoints, "ring", "apply", "--wait")
-        assert "n3 killed" in prompt.ask("status")
-        assert re.match(r"removed n3 in", prompt.ask("remove 3"))
-        assert prompt.ask("status").startswith("OK: 2 of 2 nodes are serving")
+        assert "n3 killed" in prompt.run("status")
+        assert re.match(r"removed n3 in", prompt.run("remove 3"))
+        assert prompt.run("status").startswith("OK: 2 of 2 nodes are serving")
         assert prompt.end() == 0
 
 
-def test_a_partition_leaves_the_majority_alone_and_healing_ends_it(tmp: str) -> None:
-    with playing(tmp) as prompt:
-        assert prompt.ask("partition n1 | n2,n3").startswith("partitioned n1 | n2, n3.")
-        status = prompt.ask("status")
+def test_the_majority_keeps_serving_during_a_partition_and_heal_ends_it(tmp: str) -> None:
+    with running_demo(tmp) as prompt:
+        assert prompt.run("partition n1 | n2,n3").startswith("partitioned n1 | n2, n3.")
+        status = prompt.run("status")
         assert status.startswith(
             "DEGRADED: partitioned n1 | n2, n1 | n3; every key has a quorum via n2, n3"
         )
-        assert prompt.ask("put k minority via 1").startswith(("refused: ", "unknown outcome: "))
-        assert prompt.ask("get k via 1").startswith("refused: ")
-        assert prompt.ask("put k majority via 2").startswith("OK via n2")
-        assert prompt.ask("get k via 3").startswith("majority\n")
-        # Once it has noticed it refuses before anything is sent. Another key: what it tried until
-        # then has an unknown outcome, and may win over what the majority wrote before.
-        prompt.ask_until("put other 1 via 1", lambda answer: answer.startswith("refused: "))
-        assert prompt.ask("put other 1").startswith(("OK via n2", "OK via n3"))
-        assert prompt.ask("heal").startswith("removed all partitions and delays")
-        prompt.ask_until("get k via 1", lambda answer: answer.startswith("majority\n"))
-        prompt.ask_until("put k healed via 1", lambda answer: answer.startswith("OK via n1"))
-        assert prompt.ask("status").startswith("OK: 3 of 3 nodes are serving")
+        assert prompt.run("put k minority via 1").startswith(("refused: ", "unknown outcome: "))
+        assert prompt.run("get k via 1").startswith("refused: ")
+        assert prompt.run("put k majority via 2").startswith("OK via n2")
+        assert prompt.run("get k via 3").startswith("majority\n")
+        # Once n1 has noticed the partition, it rejects writes without sending them. Use another
+        # key, because earlier attempts have an unknown outcome and could overwrite the majority's
+        # write.
+        prompt.run_until("put other 1 via 1", lambda answer: answer.startswith("refused: "))
+        assert prompt.run("put other 1").startswith(("OK via n2", "OK via n3"))
+        assert prompt.run("heal").startswith("removed all partitions and delays")
+        prompt.run_until("get k via 1", lambda answer: answer.startswith("majority\n"))
+        prompt.run_until("put k healed via 1", lambda answer: answer.startswith("OK via n1"))
+        assert prompt.run("status").startswith("OK: 3 of 3 nodes are serving")
 
 
-def test_a_cut_of_one_way_costs_both_nodes_each_other(tmp: str) -> None:
-    with playing(tmp, "--nodes", "2") as prompt:
-        prompt.ask("partition 1 > 2")
-        assert "partitioned n1 > n2" in prompt.ask("status")
-        assert prompt.ask("put k v via 1").startswith(("refused: ", "unknown outcome: "))
-        assert prompt.ask("put k v via 2").startswith(("refused: ", "unknown outcome: "))
-        prompt.ask("heal")
-        prompt.ask_until("put k v via 2", lambda answer: answer.startswith("OK via n2"))
+def test_a_one_way_cut_makes_both_nodes_unreachable_to_each_other(tmp: str) -> None:
+    with running_demo(tmp, "--nodes", "2") as prompt:
+        prompt.run("partition 1 > 2")
+        assert "partitioned n1 > n2" in prompt.run("status")
+        assert prompt.run("put k v via 1").startswith(("refused: ", "unknown outcome: "))
+        assert prompt.run("put k v via 2").startswith(("refused: ", "unknown outcome: "))
+        prompt.run("heal")
+        prompt.run_until("put k v via 2", lambda answer: answer.startswith("OK via n2"))
 
 
-def test_a_slow_node_makes_a_quorum_that_needs_it_slow(tmp: str) -> None:
-    with playing(tmp, "--nodes", "2") as prompt:
-        assert "300 ms per round trip" in prompt.ask("slow 2 150")
-        assert "slow: n2 +150 ms" in prompt.ask("status")
+def test_a_slow_node_delays_writes_that_need_it(tmp: str) -> None:
+    with running_demo(tmp, "--nodes", "2") as prompt:
+        assert "300 ms per round trip" in prompt.run("slow 2 150")
+        assert "slow: n2 +150 ms" in prompt.run("status")
         began = time.monotonic()
-        assert prompt.ask("put k v via 1").startswith("OK via n1")
+        assert prompt.run("put k v via 1").startswith("OK via n1")
         assert time.monotonic() - began >= 0.3
 
 
-def test_a_paused_node_goes_on_and_never_outlives_a_killed_demo(tmp: str) -> None:
-    with playing(tmp) as prompt:
-        nodes = pids(prompt.ask("status"))
-        assert prompt.ask("pause 2").startswith("paused n2")
+def test_a_paused_node_can_resume_and_exits_when_the_demo_is_killed(tmp: str) -> None:
+    with running_demo(tmp) as prompt:
+        nodes = pids(prompt.run("status"))
+        assert prompt.run("pause 2").startswith("paused n2")
         assert ") T " in Path(f"/proc/{nodes['n2']}/stat").read_text()
-        assert prompt.ask("put k v").startswith("OK via n1")
-        assert prompt.ask("resume 2") == "resumed n2"
-        prompt.ask("pause 2")
+        assert prompt.run("put k v").startswith("OK via n1")
+        assert prompt.run("resume 2") == "resumed n2"
+        prompt.run("pause 2")
         prompt.process.kill()
         end = time.monotonic() + WITHIN_S
         while any(alive(pid) for pid in nodes.values()):
@@ -257,28 +258,28 @@ def test_a_paused_node_goes_on_and_never_outlives_a_killed_demo(tmp: str) -> Non
             time.sleep(0.02)
 
 
-def test_a_node_that_dies_is_said_at_the_prompt_and_can_be_restarted(tmp: str) -> None:
-    with playing(tmp) as prompt:
-        nodes = pids(prompt.ask("status"))
+def test_a_node_that_dies_is_reported_at_the_prompt_and_can_be_restarted(tmp: str) -> None:
+    with running_demo(tmp) as prompt:
+        nodes = pids(prompt.run("status"))
         os.kill(nodes["n3"], signal.SIGKILL)
         prompt.until(rf"node n3 \(pid {nodes['n3']}\) exited unexpectedly \(SIGKILL\)\. Last lines")
         prompt.until("'restart n3' brings it back")
-        assert "n3 died" in prompt.ask("status")
-        assert "restarted n3" in prompt.ask("restart 3")
+        assert "n3 died" in prompt.run("status")
+        assert "restarted n3" in prompt.run("restart 3")
         assert prompt.end() == 0
 
 
 def test_a_second_prompt_attaches_and_leaves_without_stopping_anything(tmp: str) -> None:
-    with ExitStack() as stack, playing(tmp) as prompt:
+    with ExitStack() as stack, running_demo(tmp) as prompt:
         second, third = (stack.enter_context(closing(Prompt("attach", tmp=tmp))) for _ in range(2))
         for attached in (second, third):
             attached.until("Type 'help'")
-        assert "killed n3" in second.ask("kill 3")
-        assert third.ask("status").startswith("DEGRADED: n3 killed")
-        assert prompt.ask("put k 'from the first'").startswith("OK")
-        assert third.ask("get k").startswith("from the first\n")
+        assert "killed n3" in second.run("kill 3")
+        assert third.run("status").startswith("DEGRADED: n3 killed")
+        assert prompt.run("put k 'from the first'").startswith("OK")
+        assert third.run("get k").startswith("from the first\n")
         assert second.end() == 0
-        assert "restarted n3" in prompt.ask("restart 3")
+        assert "restarted n3" in prompt.run("restart 3")
         assert prompt.end() == 0
         assert third.end() == 0
     with closing(Prompt("attach", tmp=tmp)) as late:
@@ -291,9 +292,9 @@ def test_without_a_terminal_there_are_no_links_and_attaching_works(tmp: str) -> 
         demo.until("Ctrl-C stops the cluster")
         with closing(Prompt("attach", tmp=tmp)) as attached:
             attached.until("Type 'help'")
-            assert attached.ask("heal").startswith("partition, slow and heal are unavailable")
-            assert attached.ask("put k v").startswith("OK via n1")
-            assert attached.end() == 1  # heal was refused
+            assert attached.run("heal").startswith("partition, slow and heal are unavailable")
+            assert attached.run("put k v").startswith("OK via n1")
+            assert attached.end() == 1  # The heal command failed.
         demo.process.terminate()
         assert demo.process.wait(WITHIN_S) == 0
 
@@ -337,28 +338,28 @@ def test_ctrl_c_at_a_terminal_stops_the_nodes_and_restores_it(tmp: str) -> None:
         os.close(theirs)
 
 
-def test_a_signal_ends_a_command_at_work_and_leaves_nothing_behind(tmp: str) -> None:
-    with playing(tmp) as prompt:
-        prompt.ask("kill 1 2")
+def test_a_signal_cancels_the_running_command_and_leaves_nothing_behind(tmp: str) -> None:
+    with running_demo(tmp) as prompt:
+        prompt.run("kill 1 2")
         assert prompt.process.stdin is not None
         prompt.process.stdin.write("restart 1 2\n")
         prompt.process.stdin.flush()
         prompt.until("dynakv> restart")
-        time.sleep(0.3)  # n1 starts
+        time.sleep(0.3)  # Wait until n1 is starting.
         prompt.process.send_signal(signal.SIGINT)
         assert prompt.process.wait(WITHIN_S) == 0
         prompt.close()
-        assert prompt.said[prompt.said.index("dynakv> restart 1 2") + 1 :] == [
+        assert prompt.output[prompt.output.index("dynakv> restart 1 2") + 1 :] == [
             "Stopping the cluster."
         ]
         assert not list(Path(tmp).glob("dynakv-demo-*/n*"))
 
 
-def test_a_load_shows_its_figures_every_second_while_a_node_dies(tmp: str) -> None:
-    with playing(tmp, "--with-load", "zipf", "--load-rate", "50") as prompt:
+def test_the_load_keeps_printing_statistics_when_a_node_dies(tmp: str) -> None:
+    with running_demo(tmp, "--with-load", "zipf", "--load-rate", "50") as prompt:
         line = r"load zipf  [1-9]\d* ops/s  p50 [0-9.]+ ms  p99 [0-9.]+ ms  errors "
         prompt.until(line)
-        prompt.ask("kill 2")
+        prompt.run("kill 2")
         prompt.until(r".*errors [1-9]\d* \(total: \d+ UNAVAILABLE")
         prompt.until(line)
         assert prompt.end() == 0

@@ -8,7 +8,7 @@ from dynakv.cli.demo.load import Distribution, make_key_chooser, percentile
 from dynakv.errors import UsageError
 
 
-def test_zipf_draws_each_key_by_its_rank_to_the_power_of_theta() -> None:
+def test_zipf_frequencies_follow_the_rank_to_the_power_of_minus_theta() -> None:
     draws = 200_000
     choose = make_key_chooser(Distribution.ZIPF, Random(1), keys=1_000)
     drawn = Counter(choose() for _ in range(draws))
@@ -19,15 +19,15 @@ def test_zipf_draws_each_key_by_its_rank_to_the_power_of_theta() -> None:
     assert set(drawn) <= set(range(1_000))
 
 
-def test_the_last_sum_of_zipf_is_a_key_too() -> None:
+def test_zipf_maps_the_highest_random_value_to_the_last_key() -> None:
     class Highest(Random):
         def random(self) -> float:
-            return 1.0  # what rounding may come to
+            return 1.0  # Rounding can produce this value.
 
     assert make_key_chooser(Distribution.ZIPF, Highest(), keys=10)() == 9
 
 
-def test_uniform_draws_all_keys_alike() -> None:
+def test_uniform_draws_all_keys_equally_often() -> None:
     choose = make_key_chooser(Distribution.UNIFORM, Random(1), keys=10)
     drawn = Counter(choose() for _ in range(20_000))
     assert sorted(drawn) == list(range(10))
@@ -52,7 +52,7 @@ def test_a_percentile_is_a_value_that_was_measured(
     assert percentile(values, share) == expected
 
 
-def test_the_line_counts_one_look_and_sums_up_errors() -> None:
+def test_the_summary_covers_one_interval_and_the_error_totals() -> None:
     load = demo_load.LoadGenerator({}, Distribution.ZIPF, 500)
     load._stats.latencies_ms += [3.0, 1.0, 2.0, 10.0]
     load._stats.failed["UNAVAILABLE"] += 2

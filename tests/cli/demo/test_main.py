@@ -1,4 +1,4 @@
-"""A whole demo in real processes."""
+"""Tests for the startup and shutdown of a demo with real processes."""
 
 import os
 import signal
@@ -19,9 +19,9 @@ WITHIN_S = 30
 
 
 @contextmanager
-def demo(*words: str, stdin: int = subprocess.DEVNULL) -> Iterator["subprocess.Popen[str]"]:
+def demo(*arguments: str, stdin: int = subprocess.DEVNULL) -> Iterator["subprocess.Popen[str]"]:
     process = subprocess.Popen(
-        [sys.executable, "-m", "dynakv", "demo", *words],
+        [sys.executable, "-m", "dynakv", "demo", *arguments],
         stdin=stdin,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -30,7 +30,7 @@ def demo(*words: str, stdin: int = subprocess.DEVNULL) -> Iterator["subprocess.P
     try:
         yield process
     finally:
-        process.terminate()  # killed, it would leave its directory behind
+        process.terminate()  # SIGKILL would leave the demo's directory behind.
         try:
             process.communicate(timeout=WITHIN_S)
         except subprocess.TimeoutExpired:
@@ -38,8 +38,8 @@ def demo(*words: str, stdin: int = subprocess.DEVNULL) -> Iterator["subprocess.P
             process.communicate()
 
 
-def serving(process: "subprocess.Popen[str]") -> list[str]:
-    """Return the lines up to the sample's read."""
+def read_startup_output(process: "subprocess.Popen[str]") -> list[str]:
+    """Return the output up to and including the read of the sample key."""
     assert process.stdout is not None
     lines: list[str] = []
     for line in process.stdout:
@@ -62,18 +62,18 @@ def wait_until_gone(pids: list[int]) -> None:
 
 def alive(pid: int) -> bool:
     try:
-        # An orphan that nobody reaps yet is gone as well.
+        # A zombie process counts as exited.
         return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
     except (FileNotFoundError, ProcessLookupError):
         return False
 
 
 def test_once_shows_the_cluster_and_leaves_nothing_behind() -> None:
-    began = time.monotonic()
+    started = time.monotonic()
     with demo("--once", "--base-port", "0") as process:
         out, err = process.communicate(timeout=WITHIN_S)
         assert process.returncode == 0, err
-        assert time.monotonic() - began < WITHIN_S
+        assert time.monotonic() - started < WITHIN_S
     lines = out.splitlines()
     assert lines[0].startswith("Started a 3-node cluster. Data and logs are in ")
     assert lines[6].startswith("export DYNAKV_ENDPOINTS=127.0.0.1:")
@@ -87,7 +87,7 @@ def test_once_shows_the_cluster_and_leaves_nothing_behind() -> None:
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_signal_stops_every_node_and_exits_0(number: signal.Signals) -> None:
     with demo("--base-port", "0", "--nodes", "1") as process:
-        serving(process)
+        read_startup_output(process)
         nodes = children_of(process.pid)
         assert len(nodes) == 1
         process.send_signal(number)
@@ -95,10 +95,12 @@ def test_a_signal_stops_every_node_and_exits_0(number: signal.Signals) -> None:
         assert not any(alive(pid) for pid in nodes)
 
 
-def test_who_goes_on_pressing_ctrl_c_leaves_nothing_behind_either() -> None:
+def test_repeated_ctrl_c_does_not_interrupt_the_cleanup() -> None:
     with demo("--nodes", "1", "--base-port", "0") as process:
-        directory = Path(next(line for line in serving(process) if "Data and" in line).split()[-1])
-        for i in range(5_000):  # so that removing them takes a while
+        directory = Path(
+            next(line for line in read_startup_output(process) if "Data and" in line).split()[-1]
+        )
+        for i in range(5_000):  # Make the cleanup slow.
             (directory / str(i)).touch()
         end = time.monotonic() + WITHIN_S
         while process.poll() is None:
@@ -110,20 +112,20 @@ def test_who_goes_on_pressing_ctrl_c_leaves_nothing_behind_either() -> None:
     assert not directory.exists()
 
 
-def test_a_prompt_whose_output_nobody_reads_any_more_ends_the_demo_in_silence() -> None:
-    words = ("--nodes", "1", "--base-port", "0", "--prompt")
-    with demo(*words, stdin=subprocess.PIPE) as process:
-        serving(process)
+def test_a_closed_output_pipe_ends_the_demo_without_a_traceback() -> None:
+    arguments = ("--nodes", "1", "--base-port", "0", "--prompt")
+    with demo(*arguments, stdin=subprocess.PIPE) as process:
+        read_startup_output(process)
         assert process.stdout is not None
         process.stdout.close()
-        _, said = process.communicate("ring\nring\n", timeout=WITHIN_S)
-        assert said.endswith("\ndynakv> ring\n")  # and no traceback
+        _, errors = process.communicate("ring\nring\n", timeout=WITHIN_S)
+        assert errors.endswith("\ndynakv> ring\n")  # No traceback follows.
         assert process.returncode == 141
 
 
 def test_nodes_stop_also_when_the_demo_is_killed() -> None:
     with demo("--base-port", "0") as process:
-        directory = serving(process)[0].rpartition(" ")[2]
+        directory = read_startup_output(process)[0].rpartition(" ")[2]
         nodes = children_of(process.pid)
         assert len(nodes) == 3
         process.kill()
@@ -131,9 +133,9 @@ def test_nodes_stop_also_when_the_demo_is_killed() -> None:
         subprocess.run(["rm", "-r", directory], check=True)
 
 
-def test_a_node_that_dies_is_named_with_the_end_of_its_log() -> None:
+def test_a_node_that_dies_is_reported_with_the_end_of_its_log() -> None:
     with demo("--base-port", "0", "--nodes", "2") as process:
-        serving(process)
+        read_startup_output(process)
         nodes = children_of(process.pid)
         os.kill(nodes[1], signal.SIGKILL)
         _, err = process.communicate(timeout=WITHIN_S)
@@ -143,24 +145,24 @@ def test_a_node_that_dies_is_named_with_the_end_of_its_log() -> None:
         assert not any(alive(pid) for pid in nodes)
 
 
-def test_a_kept_cluster_comes_back_on_the_same_ports_with_its_data(tmp_path: Path) -> None:
+def test_a_persistent_demo_restarts_with_the_same_ports_and_data(tmp_path: Path) -> None:
     directory = tmp_path / "cluster"
-    words = ("--persist", str(directory), "--nodes", "2")
-    with demo(*words, "--once", "--base-port", "0") as process:
+    arguments = ("--persist", str(directory), "--nodes", "2")
+    with demo(*arguments, "--once", "--base-port", "0") as process:
         assert process.wait(WITHIN_S) == 0
     plan = cluster.make_plan(None, None, directory)
-    with demo(*words) as process:
-        assert f"export DYNAKV_ENDPOINTS={plan.endpoints()}" in serving(process)
+    with demo(*arguments) as process:
+        assert f"export DYNAKV_ENDPOINTS={plan.endpoints()}" in read_startup_output(process)
         process.terminate()
         assert process.wait(WITHIN_S) == 0
     log = (directory / "n1.log").read_text()
     assert '"starts":2' in log
 
 
-def test_a_node_that_leaves_ends_neither_the_demo_nor_a_later_one(tmp_path: Path) -> None:
-    words = ("--persist", str(tmp_path / "cluster"))
-    with demo(*words, "--base-port", "0") as process:
-        export = next(line for line in serving(process) if line.startswith("export"))
+def test_a_node_that_leaves_breaks_neither_this_run_nor_the_next(tmp_path: Path) -> None:
+    arguments = ("--persist", str(tmp_path / "cluster"))
+    with demo(*arguments, "--base-port", "0") as process:
+        export = next(line for line in read_startup_output(process) if line.startswith("export"))
         plan = tmp_path / "cluster" / "demo.json"
         before = plan.read_text()
         for command in ("leave n1", "ring apply --wait"):
@@ -171,17 +173,17 @@ def test_a_node_that_leaves_ends_neither_the_demo_nor_a_later_one(tmp_path: Path
         assert any("n1 has left the cluster" in line for line in process.stderr)
         process.terminate()
         assert process.wait(WITHIN_S) == 0
-    plan.write_text(before)  # as where a node left while its demo was not there to see it
-    with demo(*words, "--once") as process:
+    plan.write_text(before)  # Simulate a node that left while the demo was not running.
+    with demo(*arguments, "--once") as process:
         out, err = process.communicate(timeout=WITHIN_S)
         assert process.returncode == 0, err
     assert "n1 has left the cluster" in err
     assert out.startswith("Started a 2-node cluster")
 
 
-def test_a_taken_port_is_said_before_anything_starts() -> None:
+def test_a_port_in_use_is_reported_before_any_node_starts() -> None:
     with demo("--base-port", "0", "--nodes", "1") as first:
-        export = next(line for line in serving(first) if line.startswith("export"))
+        export = next(line for line in read_startup_output(first) if line.startswith("export"))
         base = int(export.rpartition(":")[2]) - 1
         with demo("--base-port", str(base), "--nodes", "1") as second:
             _, err = second.communicate(timeout=WITHIN_S)

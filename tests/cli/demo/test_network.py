@@ -1,4 +1,4 @@
-"""The proxies between the nodes of a demo, with sockets of this process."""
+"""Tests for the demo's proxies, using sockets within the test process."""
 
 import asyncio
 import functools
@@ -15,8 +15,8 @@ DELAY_MS = 40
 P = ParamSpec("P")
 
 
-def bounded(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
-    """Run an async test, ended after WITHIN_S."""
+def with_timeout(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
+    """Run an async test with a timeout of WITHIN_S."""
 
     @functools.wraps(test)
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
@@ -30,7 +30,7 @@ def bounded(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
 
 
 class Listener:
-    """What a node's peer port is here: it keeps what it accepts."""
+    """A stand-in for a node's peer port, which records the accepted connections."""
 
     def __init__(self) -> None:
         self.accepted: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = (
@@ -55,29 +55,29 @@ class Listener:
 
 
 @asynccontextmanager
-async def linked() -> AsyncIterator[tuple[ProxyNetwork, Listener, "Dialed"]]:
-    """Yield the links of a and b, what stands for b, and what a has dialed."""
+async def linked() -> AsyncIterator[tuple[ProxyNetwork, Listener, "Dialer"]]:
+    """Yield the network of nodes a and b, the listener for b, and a dialer from a to b."""
     listener = Listener()
     async with ProxyNetwork({"a": "127.0.0.1:1", "b": await listener.listen()}) as links:
         host, _, port = links.via("a")["b"].rpartition(":")
-        dialed = Dialed(host, int(port))
+        dialer = Dialer(host, int(port))
         try:
-            yield links, listener, dialed
+            yield links, listener, dialer
         finally:
-            dialed.close()
+            dialer.close()
             listener.close()
-    await turns()
+    await let_loop_run()
 
 
-class Dialed:
-    """Connections from a to its proxy of b."""
+class Dialer:
+    """Opens connections from node a to its proxy for node b."""
 
     def __init__(self, host: str, port: int) -> None:
-        self._where = (host, port)
+        self._address = (host, port)
         self._writers: list[asyncio.StreamWriter] = []
 
     async def __call__(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        reader, writer = await asyncio.open_connection(*self._where)
+        reader, writer = await asyncio.open_connection(*self._address)
         self._writers.append(writer)
         return reader, writer
 
@@ -87,23 +87,23 @@ class Dialed:
 
 
 async def nothing_from(reader: asyncio.StreamReader) -> bool:
-    """Say whether nothing has arrived once everything due has been moved."""
-    await turns()
+    """Return True if nothing has arrived after the event loop has had time to forward data."""
+    await let_loop_run()
     return not reader._buffer and not reader.at_eof()
 
 
-async def turns() -> None:
-    """Let the loop run: what passes between sockets of one machine needs a few turns."""
+async def let_loop_run() -> None:
+    """Run the event loop long enough for data to pass between local sockets."""
     for _ in range(50):
         await asyncio.sleep(0.001)
 
 
-def ends(links: ProxyNetwork) -> int:
-    return sum(len(way.sockets) for way in links._links.values())
+def count_sockets(links: ProxyNetwork) -> int:
+    return sum(len(link.sockets) for link in links._links.values())
 
 
-@bounded
-async def test_bytes_pass_both_ways_and_an_end_is_passed_on() -> None:
+@with_timeout
+async def test_data_passes_in_both_directions_and_a_close_is_forwarded() -> None:
     async with linked() as (links, listener, dial):
         reader, writer = await dial()
         writer.write(b"ask")
@@ -114,11 +114,11 @@ async def test_bytes_pass_both_ways_and_an_end_is_passed_on() -> None:
         far_writer.close()
         assert await reader.read() == b""
         writer.close()
-        while ends(links):  # noqa: ASYNC110 - bounded by the test
+        while count_sockets(links):  # noqa: ASYNC110 - bounded by the test
             await asyncio.sleep(0)
 
 
-@bounded
+@with_timeout
 async def test_a_cut_holds_bytes_back_and_healing_delivers_them_in_order() -> None:
     async with linked() as (links, listener, dial):
         reader, writer = await dial()
@@ -138,8 +138,8 @@ async def test_a_cut_holds_bytes_back_and_healing_delivers_them_in_order() -> No
         assert await reader.readexactly(1) == b"x"
 
 
-@bounded
-async def test_a_cut_of_one_way_leaves_the_other_open() -> None:
+@with_timeout
+async def test_a_one_way_cut_leaves_the_other_direction_open() -> None:
     async with linked() as (links, listener, dial):
         reader, writer = await dial()
         writer.write(b"1")
@@ -153,8 +153,8 @@ async def test_a_cut_of_one_way_leaves_the_other_open() -> None:
         assert list(links.cuts()) == ["a > b"]
 
 
-@bounded
-async def test_an_end_does_not_pass_a_cut_either() -> None:
+@with_timeout
+async def test_a_close_does_not_pass_a_cut() -> None:
     async with linked() as (links, listener, dial):
         _, writer = await dial()
         writer.write(b"1")
@@ -167,8 +167,8 @@ async def test_an_end_does_not_pass_a_cut_either() -> None:
         assert await far_reader.read() == b""
 
 
-@bounded
-async def test_nothing_is_dialed_while_either_way_is_cut() -> None:
+@with_timeout
+async def test_no_connection_is_made_while_either_direction_is_cut() -> None:
     for sender, receiver in (("a", "b"), ("b", "a")):
         async with linked() as (links, listener, dial):
             links.cut([sender], [receiver])
@@ -181,7 +181,7 @@ async def test_nothing_is_dialed_while_either_way_is_cut() -> None:
             assert await far_reader.readexactly(5) == b"early"
 
 
-@bounded
+@with_timeout
 async def test_connections_given_up_during_a_cut_leave_nothing_behind() -> None:
     async with linked() as (links, listener, dial):
         links.cut(["a"], ["b"])
@@ -190,45 +190,45 @@ async def test_connections_given_up_during_a_cut_leave_nothing_behind() -> None:
             writer.write(b"hello")
             writer.close()
             await writer.wait_closed()
-        while ends(links):  # noqa: ASYNC110 - bounded by the test
+        while count_sockets(links):  # noqa: ASYNC110 - bounded by the test
             await asyncio.sleep(0)
         links.heal()
         assert listener.accepted.empty()
 
 
-@bounded
+@with_timeout
 async def test_a_peer_that_does_not_listen_is_a_broken_connection() -> None:
     async with linked() as (links, listener, dial):
         listener.close()
         reader, _ = await dial()
         with suppress(ConnectionResetError):
             assert await reader.read() == b""
-        while ends(links):  # noqa: ASYNC110 - bounded by the test
+        while count_sockets(links):  # noqa: ASYNC110 - bounded by the test
             await asyncio.sleep(0)
 
 
-@bounded
-async def test_slowness_delays_each_way_and_does_not_narrow_it() -> None:
+@with_timeout
+async def test_a_delay_applies_in_each_direction_and_does_not_limit_bandwidth() -> None:
     async with linked() as (links, listener, dial):
         reader, writer = await dial()
         writer.write(b"1")
         far_reader, far_writer = await listener.accepted.get()
         assert await far_reader.readexactly(1) == b"1"
         links.slow("a", DELAY_MS)
-        began = time.monotonic()
-        for i in range(10):  # each takes the delay, all together do as well
+        started = time.monotonic()
+        for i in range(10):  # The writes are delayed concurrently, not one after another.
             writer.write(b"%d" % i)
             await asyncio.sleep(0)
         assert await far_reader.readexactly(10) == b"0123456789"
         far_writer.write(b"r")
         assert await reader.readexactly(1) == b"r"
-        took_ms = (time.monotonic() - began) * 1000
-        assert took_ms >= 2 * DELAY_MS
-        assert took_ms < 10 * DELAY_MS
+        elapsed_ms = (time.monotonic() - started) * 1000
+        assert elapsed_ms >= 2 * DELAY_MS
+        assert elapsed_ms < 10 * DELAY_MS
 
 
-@bounded
-async def test_healing_takes_off_delays_of_what_waits_already() -> None:
+@with_timeout
+async def test_healing_removes_the_delay_of_buffered_data() -> None:
     async with linked() as (links, listener, dial):
         _, writer = await dial()
         writer.write(b"1")
@@ -243,20 +243,20 @@ async def test_healing_takes_off_delays_of_what_waits_already() -> None:
         assert links.delay_ms("b") == 0
 
 
-@bounded
-async def test_much_data_passes_whole_though_the_reader_is_slow() -> None:
+@with_timeout
+async def test_a_slow_reader_gets_all_data_and_the_buffer_stays_bounded() -> None:
     async with linked() as (links, listener, dial):
         _, writer = await dial()
-        data = bytes(range(256)) * (1 << 16)  # 16 MiB: more than is held
+        data = bytes(range(256)) * (1 << 16)  # 16 MiB, which exceeds the proxy's buffer.
         writer.write(data)
         far_reader, _ = await listener.accepted.get()
         assert await nothing_from(asyncio.StreamReader())
-        held = [end._bytes for way in links._links.values() for end in way.sockets]
-        assert max(held) <= network.BUFFER_BYTES_MAX + (1 << 20)
+        buffered = [end._bytes for link in links._links.values() for end in link.sockets]
+        assert max(buffered) <= network.BUFFER_BYTES_MAX + (1 << 20)
         assert await far_reader.readexactly(len(data)) == data
 
 
-def test_cuts_are_named_once_for_both_ways() -> None:
+def test_a_two_way_cut_is_listed_once() -> None:
     links = ProxyNetwork(dict.fromkeys("abc", "127.0.0.1:1"))
     links.cut(["a"], ["b", "c"])
     links.cut(["b"], ["a"])
@@ -267,11 +267,11 @@ def test_cuts_are_named_once_for_both_ways() -> None:
     assert list(links.cuts()) == []
 
 
-def test_two_slow_nodes_add_up() -> None:
+def test_the_delays_of_two_slow_nodes_add_up() -> None:
     links = ProxyNetwork(dict.fromkeys("abc", "127.0.0.1:1"))
     links.slow("a", 10)
     links.slow("b", 5)
-    delays = {pair: way.delay_ms for pair, way in links._links.items()}
+    delays = {pair: link.delay_ms for pair, link in links._links.items()}
     assert delays["a", "b"] == delays["b", "a"] == 15
     assert delays["a", "c"] == delays["c", "a"] == 10
     assert delays["b", "c"] == 5

@@ -19,7 +19,7 @@ from dynakv.cli.server.main import app
         (["--load-rate", "5"], "--load-rate = 5: requires --with-load"),
     ],
 )
-def test_bad_words_are_usage_errors_of_one_line(
+def test_invalid_arguments_give_a_one_line_usage_error(
     words: list[str], text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert terminal.exit_code("dynakv", app, {}, ["demo", *words]) == 64
@@ -29,7 +29,7 @@ def test_bad_words_are_usage_errors_of_one_line(
     assert output.err.count("\n") == 1
 
 
-def test_help_shows_the_demo_and_its_second_prompt(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_the_options_and_the_attach_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert terminal.exit_code("dynakv", app, {}, ["demo", "--help"]) == 0
     shown = capsys.readouterr().out
     assert "--with-load" in shown

@@ -10,7 +10,7 @@ from dynakv.cli.demo.control import Reply
 
 @contextmanager
 def piped(data: bytes) -> Iterator[int]:
-    """Yield the end of a pipe that has these bytes and then ends."""
+    """Yield the read end of a closed pipe that contains `data`."""
     reader, writer = os.pipe()
     os.write(writer, data)
     os.close(writer)
@@ -29,12 +29,12 @@ def piped(data: bytes) -> Iterator[int]:
         (b"\xff\xc3\xa4\n", ["\udcffä"]),
     ],
 )
-def test_lines_of_a_pipe_come_as_they_are(data: bytes, lines: list[str]) -> None:
+def test_piped_input_is_split_into_lines(data: bytes, lines: list[str]) -> None:
     with piped(data) as fd:
         assert list(repl.read_lines(fd)) == lines
 
 
-def test_lines_of_a_pipe_are_shown_before_their_answers(
+def test_piped_lines_are_echoed(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with piped(b"status\n") as fd:
@@ -42,7 +42,7 @@ def test_lines_of_a_pipe_are_shown_before_their_answers(
     assert capsys.readouterr().err == "dynakv> status\n"
 
 
-def test_commands_are_completed_first_and_nodes_further_on() -> None:
+def test_completion_offers_commands_first_and_then_nodes() -> None:
     nodes = ["n1", "n2", "n12"]
     first = repl.make_completer(nodes, lambda: 0)
     assert [first("res", i) for i in range(3)] == ["restart ", "resume ", None]
@@ -50,22 +50,22 @@ def test_commands_are_completed_first_and_nodes_further_on() -> None:
     assert [later("n1", i) for i in range(3)] == ["n1 ", "n12 ", None]
 
 
-def test_answers_go_to_stdout_and_complaints_to_stderr_until_one_leaves(
+def test_results_go_to_stdout_and_errors_to_stderr_until_quit(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    asked: list[str] = []
+    executed: list[str] = []
     replies = {"good": Reply("done"), "bad": Reply("no", ok=False), "quit": Reply("", quits=True)}
 
     def run(line: str) -> Reply:
-        asked.append(line)
+        executed.append(line)
         return replies[line]
 
     assert not repl.run_prompt(run, ["good", "bad", "quit", "good"])
-    assert asked == ["good", "bad", "quit"]
+    assert executed == ["good", "bad", "quit"]
     assert capsys.readouterr() == ("done\n", "no\n")
 
 
-def test_a_prompt_is_well_where_all_commands_were() -> None:
+def test_the_prompt_succeeds_only_if_all_commands_do() -> None:
     replies = {"good": Reply("done"), "bad": Reply("no", ok=False), "quit": Reply("", quits=True)}
     assert repl.run_prompt(replies.__getitem__, ["good", "quit"])
     assert repl.run_prompt(replies.__getitem__, [])

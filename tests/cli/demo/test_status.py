@@ -1,4 +1,4 @@
-"""x"""
+"""Tests for the quorum calculation and the output of the demo's `status` command."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from dynakv.cli.demo.status import replicas_of
 
 
 def view(*up: str, replicas: list[list[str]] | None = None) -> Ring:
-    """Return the ring of n1, n2, n3 as a node sees it that takes `up` for alive."""
+    """Return a view of the ring of n1, n2 and n3 in which the nodes `up` are up."""
     nodes = [
         Node("UN" if n in up else "DN", n, "alive", "", "", "", 1, 128, 2, 2.0, 0.33)
         for n in ("n1", "n2", "n3")
@@ -24,17 +24,19 @@ def view(*up: str, replicas: list[list[str]] | None = None) -> Ring:
 
 def children(*states: ProcessState) -> list[NodeProcess]:
     plan = cluster.make_plan(3, 41_000, None)
-    made = [NodeProcess(node, plan, Path("/nowhere"), None, lambda _: None) for node in plan.nodes]
-    for child, state in zip(made, states, strict=True):
+    result = [
+        NodeProcess(node, plan, Path("/nowhere"), None, lambda _: None) for node in plan.nodes
+    ]
+    for child, state in zip(result, states, strict=True):
         child.state = state
-    return made
+    return result
 
 
 def links(*cuts: tuple[str, str]) -> ProxyNetwork:
-    made = ProxyNetwork(dict.fromkeys(("n1", "n2", "n3"), "127.0.0.1:1"))
+    result = ProxyNetwork(dict.fromkeys(("n1", "n2", "n3"), "127.0.0.1:1"))
     for sender, receiver in cuts:
-        made.cut([sender], [receiver])
-    return made
+        result.cut([sender], [receiver])
+    return result
 
 
 def test_a_share_counts_the_groups_with_enough_replicas() -> None:
@@ -45,12 +47,12 @@ def test_a_share_counts_the_groups_with_enough_replicas() -> None:
     assert status.quorum_share(seen, frozenset({"n1"})) == 0.0
 
 
-def test_a_group_on_the_move_needs_a_majority_of_all_its_replicas() -> None:
+def test_a_group_in_transition_needs_a_majority_of_all_its_replicas() -> None:
     seen = view(replicas=[["n1", "n2", "n3", "n4"], ["n1", "n2", "n3"]])
     assert status.quorum_share(seen, frozenset({"n1", "n2"})) == 0.5
 
 
-def test_a_cut_of_either_way_makes_a_node_unreachable() -> None:
+def test_a_cut_in_either_direction_makes_a_node_unreachable() -> None:
     cut = links(("n1", "n2"))
     nodes = ["n1", "n2", "n3"]
     assert status.reachable_nodes("n1", nodes, cut) == {"n1", "n3"}
@@ -68,12 +70,12 @@ def test_a_minority_serves_no_key_and_the_majority_all() -> None:
     assert text == "DEGRADED: partitioned n1 | n2, n1 | n3; every key has a quorum via n2, n3"
 
 
-def test_a_node_that_does_not_answer_counts_for_nobody() -> None:
+def test_an_unresponsive_node_counts_towards_no_quorum() -> None:
     views = {"n1": view("n1", "n2"), "n2": None, "n3": None}
     assert status.quorum_shares(views, None) == {"n1": 0.0}
 
 
-def test_the_verdict_stands_first() -> None:
+def test_the_summary_starts_with_the_health_level() -> None:
     assert status.summarize_health({}, {"n1": 1.0, "n2": 1.0}, []) == "OK: 2 of 2 nodes are serving"
     assert status.summarize_health({"n2": "killed"}, {"n1": 1.0}, []) == (
         "DEGRADED: n2 killed; every key has a quorum via n1"

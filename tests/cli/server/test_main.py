@@ -10,8 +10,8 @@ from dynakv.cli.common import terminal
 from dynakv.cli.server.main import app
 
 
-def run(*words: str) -> int:
-    return terminal.exit_code("dynakv", app, {}, list(words))
+def run(*arguments: str) -> int:
+    return terminal.exit_code("dynakv", app, {}, list(arguments))
 
 
 @pytest.fixture(autouse=True)
@@ -21,12 +21,12 @@ def _no_environment(monkeypatch: pytest.MonkeyPatch) -> None:
             monkeypatch.delenv(name)
 
 
-def test_config_check_accepts_a_right_configuration(capsys: pytest.CaptureFixture[str]) -> None:
+def test_config_check_accepts_a_valid_configuration(capsys: pytest.CaptureFixture[str]) -> None:
     assert run("config", "check", "--node-id", "a", "--cluster", "a=localhost:1,b=localhost:2") == 0
     assert capsys.readouterr() == ("", "configuration is valid: 2 members\n")
 
 
-def test_config_check_makes_every_complaint(
+def test_config_check_reports_every_error(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "dynakv.toml"
@@ -46,18 +46,18 @@ def test_config_show_prints_values_and_origins(capsys: pytest.CaptureFixture[str
     assert shown["origins"] == {"node.id": "--node-id"}
 
 
-def test_a_flag_left_out_does_not_hide_insecure_of_the_file(
+def test_an_omitted_flag_does_not_override_insecure_in_the_file(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "dynakv.toml"
     file.write_text("insecure = true\n")
-    words = ["config", "show", "-c", str(file), "--listen-client", "0.0.0.0:50051"]
-    assert run(*words) == 0
+    arguments = ["config", "show", "-c", str(file), "--listen-client", "0.0.0.0:50051"]
+    assert run(*arguments) == 0
     assert 'client = "0.0.0.0:50051"  # --listen-client' in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
-    ("words", "text"),
+    ("arguments", "text"),
     [
         (["start", "--weight", "x"], "Invalid value for '--weight'"),
         (["start", "--weight", "65"], "node.weight = 65 (--weight): must be at most 64"),
@@ -70,10 +70,10 @@ def test_a_flag_left_out_does_not_hide_insecure_of_the_file(
         (["config", "show", "-o", "yaml"], "'yaml' is not one of 'toml', 'json'"),
     ],
 )
-def test_bad_words_are_usage_errors_of_one_line(
-    words: list[str], text: str, capsys: pytest.CaptureFixture[str]
+def test_invalid_arguments_give_a_one_line_usage_error(
+    arguments: list[str], text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(*words) == 64
+    assert run(*arguments) == 64
     output = capsys.readouterr()
     assert output.out == ""
     assert text in output.err

@@ -1,4 +1,4 @@
-"""What `dynakv restore` says to an operator."""
+"""Tests for the output of `dynakv restore`."""
 
 import asyncio
 from pathlib import Path
@@ -14,7 +14,7 @@ ACCEPT = "dynakv-admin accept-data-loss --node n1"
 
 
 def snapshot_of(path: Path, count: int) -> Path:
-    """Return a snapshot of n1, made while the cluster had so many members."""
+    """Return a snapshot of n1 from a cluster with `count` members."""
     members = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, count + 1)]
     layout = first_layout(members, [KeyspaceSettings("default", groups=16)])
 
@@ -29,13 +29,13 @@ def snapshot_of(path: Path, count: int) -> Path:
     return path / "snapshots" / "s.db"
 
 
-def test_only_who_has_others_to_merge_is_said_to_come_back_by_itself(
+def test_only_a_single_node_is_advised_to_accept_the_data_loss(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for count in (1, 3):
         path = tmp_path / str(count)
         run_restore(path, snapshot_of(path, count), discard=True)
-        said = capsys.readouterr().err
-        assert "node n1 restored as of commit" in said
-        assert ("repaired from enough other replicas" in said) == (count > 1)
-        assert (ACCEPT in said) == (count == 1)
+        output = capsys.readouterr().err
+        assert "node n1 restored as of commit" in output
+        assert ("repaired from enough other replicas" in output) == (count > 1)
+        assert (ACCEPT in output) == (count == 1)

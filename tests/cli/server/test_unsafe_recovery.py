@@ -1,4 +1,4 @@
-"""What `dynakv unsafe-recover` says to an operator, step by step."""
+"""Tests for the steps and the output of `dynakv unsafe-recover`."""
 
 import asyncio
 import re
@@ -39,35 +39,35 @@ def node(path: Path, node_id: str, layout: Layout = LAYOUT) -> Path:
     return path / node_id
 
 
-def test_it_says_what_may_be_lost_and_changes_nothing_before_that_is_accepted(
+def test_a_dry_run_reports_the_possible_loss_and_changes_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     first = node(tmp_path, "n1")
     before = unsafe_recovery.read_state(first)
     run_unsafe_recovery(first, "n3, n4,n5", None, accept_loss=False)
-    said = capsys.readouterr().err
-    assert "Lost nodes: n3, n4, n5. Survivors: n1, n2." in said
-    assert "keyspace default (leaderless), 16 shard groups\n" in said
-    assert "keyspace log (in Raft mode), 16 shard groups\n" in said
-    assert ": no write that was acknowledged by a quorum is lost" in said
-    assert ": acknowledged writes that only the lost nodes had are lost" in said
-    assert ": committed entries that only the lost nodes had are lost" in said
-    assert ": all data is lost, because no replica is left" in said
-    # Its directory is new: another one's copy counts wherever there is one.
-    assert "n1 has lost its Raft state in" in said
-    assert "nothing was changed" in said
+    output = capsys.readouterr().err
+    assert "Lost nodes: n3, n4, n5. Survivors: n1, n2." in output
+    assert "keyspace default (leaderless), 16 shard groups\n" in output
+    assert "keyspace log (in Raft mode), 16 shard groups\n" in output
+    assert ": no write that was acknowledged by a quorum is lost" in output
+    assert ": acknowledged writes that only the lost nodes had are lost" in output
+    assert ": committed entries that only the lost nodes had are lost" in output
+    assert ": all data is lost, because no replica is left" in output
+    # A new directory has no Raft state, so another survivor's copy is used where one exists.
+    assert "n1 has lost its Raft state in" in output
+    assert "nothing was changed" in output
     assert unsafe_recovery.read_state(first) == before
 
 
-def test_all_survivors_end_with_the_layout_that_the_first_has_made(
+def test_all_survivors_get_the_layout_of_the_first(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     first, second = node(tmp_path, "n1"), node(tmp_path, "n2")
     run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
-    said = capsys.readouterr().err
+    output = capsys.readouterr().err
     (file,) = first.glob("recovery-*")
-    assert f"Now copy {file} to n2" in said
-    assert f"dynakv unsafe-recover --data-dir DIR --layout {file.name} --accept-loss" in said
+    assert f"Now copy {file} to n2" in output
+    assert f"dynakv unsafe-recover --data-dir DIR --layout {file.name} --accept-loss" in output
     before = unsafe_recovery.read_state(second)
     with pytest.raises(UsageError, match="add --accept-loss"):
         run_unsafe_recovery(second, None, file, accept_loss=False)
@@ -79,23 +79,23 @@ def test_all_survivors_end_with_the_layout_that_the_first_has_made(
     assert re.search(ALREADY_DONE, capsys.readouterr().err)
 
 
-def test_to_say_it_again_tells_what_comes_next_and_makes_no_second_cluster(
+def test_repeating_the_command_prints_the_next_steps_and_changes_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     first = node(tmp_path, "n1")
-    (first / "recovery-0000000000000001").write_text("of an attempt that was interrupted")
+    (first / "recovery-0000000000000001").write_text("left over from an interrupted attempt")
     run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
     (file,) = first.glob("recovery-*")
     done = unsafe_recovery.read_state(first)
     capsys.readouterr()
     run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
-    said = capsys.readouterr().err
-    assert re.search(ALREADY_DONE, said)
-    assert f"Now copy {file} to n2" in said
+    output = capsys.readouterr().err
+    assert re.search(ALREADY_DONE, output)
+    assert f"Now copy {file} to n2" in output
     assert unsafe_recovery.read_state(first) == done
 
 
-def test_it_says_that_a_change_of_the_ring_is_dropped(
+def test_a_staged_ring_change_is_discarded_and_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     staged = replace(LAYOUT, staged=(Leave(NodeId("n2")),))
@@ -104,14 +104,16 @@ def test_it_says_that_a_change_of_the_ring_is_dropped(
     assert unsafe_recovery.read_state(tmp_path / "n1").layout.staged == ()
 
 
-def test_a_second_disaster_is_none_that_was_dealt_with(tmp_path: Path) -> None:
+def test_a_different_list_of_lost_nodes_is_not_treated_as_a_repetition(tmp_path: Path) -> None:
     first = node(tmp_path, "n1")
     run_unsafe_recovery(first, "n2,n3,n4,n5", None, accept_loss=True)
-    with pytest.raises(UsageError, match="n3"):  # the first list was wrong: n2 is alive
+    with pytest.raises(UsageError, match="n3"):  # The first list was wrong, because n2 is alive.
         run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
 
 
-def test_who_answers_is_not_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recovery_is_rejected_while_a_member_is_running(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def answers(address: str, within_s: float) -> tuple[str, int]:
         return ("n4", LAYOUT.cluster_id) if address == MEMBERS[3].address else ("", 0)
 
@@ -121,9 +123,9 @@ def test_who_answers_is_not_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
 
 
-def test_what_makes_no_sense_is_refused_in_words(tmp_path: Path) -> None:
+def test_invalid_arguments_are_rejected_with_an_explanation(tmp_path: Path) -> None:
     first = node(tmp_path, "n1")
-    for lost, file, why in (
+    for lost, file, message in (
         (None, None, "give exactly one of --lost and --layout"),
         ("n3", tmp_path, "give exactly one of --lost and --layout"),
         (" ,", None, "--lost must list at least one node"),
@@ -131,5 +133,5 @@ def test_what_makes_no_sense_is_refused_in_words(tmp_path: Path) -> None:
         ("n3", None, "dynakv-admin remove n3"),
         ("n9", None, "'n9' is not a member"),
     ):
-        with pytest.raises(UsageError, match=why):
+        with pytest.raises(UsageError, match=message):
             run_unsafe_recovery(first, lost, file, accept_loss=True)

@@ -19,18 +19,18 @@ def config_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "dynakv.toml"
 
 
-def loaded(file: Path, text: str, flags: Mapping[str, object] | None = None) -> LoadedConfig:
+def load_text(file: Path, text: str, flags: Mapping[str, object] | None = None) -> LoadedConfig:
     file.write_text(text)
     return load(file, flags)
 
 
-def complaints(file: Path, text: str, flags: Mapping[str, object] | None = None) -> list[str]:
+def load_errors(file: Path, text: str, flags: Mapping[str, object] | None = None) -> list[str]:
     with pytest.raises(UsageError) as refusal:
-        loaded(file, text, flags)
+        load_text(file, text, flags)
     return str(refusal.value).replace(str(file), "FILE").splitlines()
 
 
-def test_without_a_word_a_node_is_a_cluster_of_its_own(config_file: Path) -> None:
+def test_the_default_configuration_is_a_single_node_cluster(config_file: Path) -> None:
     config = load().config
     assert config.node_id == "n1"
     assert config.members() == [Member(NodeId("n1"), "127.0.0.1:50151")]
@@ -39,13 +39,13 @@ def test_without_a_word_a_node_is_a_cluster_of_its_own(config_file: Path) -> Non
     assert config.layout().keyspaces[0].settings.name == "default"
 
 
-def test_a_flag_beats_the_environment_which_beats_the_file_which_beats_the_default(
+def test_precedence_is_flag_then_environment_then_file_then_default(
     config_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DYNAKV__NODE__ID", "env")
     monkeypatch.setenv("DYNAKV__NODE__ZONE", "env")
     text = '[node]\nid = "file"\nzone = "file"\nregion = "file"\n'
-    found = loaded(config_file, text, {"node.id": "flag", "node.zone": None})
+    found = load_text(config_file, text, {"node.id": "flag", "node.zone": None})
     node = found.config.node
     assert (node.id, node.zone, node.region, node.weight) == ("flag", "env", "file", 1)
     assert found.origins == {
@@ -55,48 +55,49 @@ def test_a_flag_beats_the_environment_which_beats_the_file_which_beats_the_defau
     }
 
 
-def test_clusters_with_the_same_members_and_another_name_have_nothing_in_common(
+def test_the_cluster_name_changes_the_cluster_id_and_keyspace_ids(
     config_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     flags = {"node.id": "n1", "cluster.members": "n1=localhost:1,n2=localhost:2"}
-    old = loaded(config_file, "", flags).config.layout()
-    assert loaded(config_file, "", flags).config.layout() == old
+    old = load_text(config_file, "", flags).config.layout()
+    assert load_text(config_file, "", flags).config.layout() == old
     monkeypatch.setenv("DYNAKV__CLUSTER__NAME", "second")
-    new = loaded(config_file, "", flags).config.layout()
+    new = load_text(config_file, "", flags).config.layout()
     assert (old.name, new.name) == ("", "second")
     assert old.cluster_id != new.cluster_id
     for one, other in zip(old.all_keyspaces, new.all_keyspaces, strict=True):
         assert one.keyspace_id != other.keyspace_id
 
 
-def test_nodes_that_share_a_folder_for_snapshots_have_each_their_own_in_it(
+def test_each_node_has_its_own_folder_in_a_shared_snapshots_directory(
     config_file: Path,
 ) -> None:
     text = '[storage]\nsnapshots_dir = "/backup"\n'
-    found = [loaded(config_file, text, {"node.id": n}).config.snapshots for n in ("n1", "n2")]
+    found = [load_text(config_file, text, {"node.id": n}).config.snapshots for n in ("n1", "n2")]
     assert found == [Path("/backup/n1/snapshots"), Path("/backup/n2/snapshots")]
-    assert loaded(config_file, "").config.snapshots is None
+    assert load_text(config_file, "").config.snapshots is None
 
 
 def test_a_data_directory_is_never_the_folder_of_snapshots(config_file: Path) -> None:
     text = '[node]\nid = "n1"\ndata_dir = "/data/n1"\n[storage]\nsnapshots_dir = "{}"\n'
     for shared in ("/data", "/data/n1"):
-        config = loaded(config_file, text.format(shared)).config
+        config = load_text(config_file, text.format(shared)).config
         assert config.snapshots != config.node.data_dir
 
 
-def test_who_joins_a_cluster_does_not_name_it(config_file: Path) -> None:
+def test_cluster_name_cannot_be_combined_with_join(config_file: Path) -> None:
     flags = {"node.id": "n4", "cluster.join": "localhost:1", "cluster.name": "second"}
-    (complaint,) = complaints(config_file, "", flags)
-    assert complaint.startswith(
+    (error,) = load_errors(config_file, "", flags)
+    assert error.startswith(
         'cluster.name = "second" (--cluster-name): cannot be used with cluster.join'
     )
 
 
-def test_who_joins_through_its_own_address_is_told_how_to_get_another(config_file: Path) -> None:
-    flags = {"node.id": "n4", "cluster.join": "127.0.0.1:50151"}  # the default of both nodes
-    (complaint,) = complaints(config_file, "", flags)
-    assert complaint == (
+def test_joining_through_the_own_address_is_rejected_with_advice(config_file: Path) -> None:
+    # This is the default address of both nodes.
+    flags = {"node.id": "n4", "cluster.join": "127.0.0.1:50151"}
+    (error,) = load_errors(config_file, "", flags)
+    assert error == (
         'cluster.join[0] = "127.0.0.1:50151" (--join): is this node\'s own peer address; use the'
         " address of an existing member or, if a member does listen there, give this node another"
         " address with listen.peer (--listen-peer)"
@@ -110,7 +111,7 @@ def test_an_environment_variable_may_be_written_in_lower_case(
     assert load().config.limits.value_bytes_max == 7
 
 
-def test_members_may_be_tables_texts_or_one_text(
+def test_members_may_be_tables_strings_or_one_string(
     config_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tables = (
@@ -118,43 +119,43 @@ def test_members_may_be_tables_texts_or_one_text(
         '[[cluster.members]]\nid = "n2"\naddress = "localhost:2"\nzone = "west"\n'
         '[[cluster.members]]\nid = "n3"\naddress = "localhost:3"\n'
     )
-    expected = loaded(config_file, tables).config.members()
+    expected = load_text(config_file, tables).config.members()
     assert expected[1] == Member(NodeId("n2"), "localhost:2", "west")
     flags: dict[str, object] = {"node.id": "n1"}
-    assert loaded(config_file, THREE, flags).config.members() == expected
+    assert load_text(config_file, THREE, flags).config.members() == expected
     monkeypatch.setenv(
         "DYNAKV__CLUSTER__MEMBERS", "n1=localhost:1,n2=localhost:2,west, n3=localhost:3"
     )
     assert load(None, flags).config.members() == expected
 
 
-def test_a_node_listens_for_peers_where_the_member_list_says(config_file: Path) -> None:
-    config = loaded(config_file, THREE, {"node.id": "n2"}).config
+def test_the_peer_address_defaults_to_the_member_list_entry(config_file: Path) -> None:
+    config = load_text(config_file, THREE, {"node.id": "n2"}).config
     assert config.peer_address == "localhost:2"
     assert config.node.zone == "west"
 
 
-def test_without_an_address_a_node_listens_where_its_directory_has_it(config_file: Path) -> None:
+def test_the_stored_address_is_used_if_none_is_configured(config_file: Path) -> None:
     flags: dict[str, object] = {"node.id": "n2"}
-    known = loaded(config_file, THREE, flags).config.layout()
+    known = load_text(config_file, THREE, flags).config.layout()
     resumed = resume_at_stored_address(load(None, flags).config, known)
     assert (resumed.peer_address, resumed.advertised) == ("localhost:2", "localhost:2")
-    for said in ("listen.peer", "listen.advertise"):
-        moved = load(None, {**flags, said: "localhost:9"}).config
+    for setting in ("listen.peer", "listen.advertise"):
+        moved = load(None, {**flags, setting: "localhost:9"}).config
         assert resume_at_stored_address(moved, known) is moved
-    listed = loaded(config_file, THREE.replace("localhost:2", "localhost:9"), flags).config
+    listed = load_text(config_file, THREE.replace("localhost:2", "localhost:9"), flags).config
     assert resume_at_stored_address(listed, known) is listed
 
 
-def test_peers_reach_a_node_where_it_listens_whatever_the_member_list_says(
+def test_the_listen_address_is_advertised_instead_of_the_listed_address(
     config_file: Path,
 ) -> None:
-    """The list is that of the first start: a node that has moved since names its new address."""
+    """The member list dates from the first start, so a node that has moved must override it."""
 
     def advertised(**listen: str) -> str | None:
         flags = {f"listen.{name}": address for name, address in listen.items()}
         flags |= {"node.id": "n2", "insecure": True}
-        return loaded(config_file, THREE, flags).config.advertised
+        return load_text(config_file, THREE, flags).config.advertised
 
     assert advertised() == "localhost:2"
     assert advertised(peer="localhost:9") == "localhost:9"
@@ -162,7 +163,7 @@ def test_peers_reach_a_node_where_it_listens_whatever_the_member_list_says(
     assert advertised(peer="0.0.0.0:9") == "localhost:2"
 
 
-def test_behind_a_tunnel_or_a_name_peers_reach_a_node_where_the_member_list_says() -> None:
+def test_the_listed_address_is_advertised_behind_a_tunnel_or_a_host_name() -> None:
     def advertised(listed: str, peer: str) -> str | None:
         flags = {"node.id": "n1", "cluster.members": f"n1={listed},n2=10.0.0.2:1"}
         return load(flags={**flags, "listen.peer": peer, "insecure": True}).config.advertised
@@ -176,7 +177,7 @@ def test_behind_a_tunnel_or_a_name_peers_reach_a_node_where_the_member_list_says
     assert advertised("0.0.0.0:1", "127.0.0.1:1") == "127.0.0.1:1"
 
 
-def test_an_address_of_the_directory_is_held_to_loopback_too() -> None:
+def test_a_stored_non_loopback_address_requires_insecure() -> None:
     flags: dict[str, object] = {"node.id": "n2", "node.data_dir": "data"}
     remote = load(None, {**flags, "listen.peer": "db2:1", "insecure": True}).config.layout()
     with pytest.raises(UsageError, match=r'^listen.peer = "db2:1" \(data\): listens beyond'):
@@ -191,7 +192,7 @@ def test_an_address_of_the_directory_is_held_to_loopback_too() -> None:
 
 def test_all_nodes_of_a_list_derive_the_same_layout(config_file: Path) -> None:
     text = THREE + '[[keyspaces]]\nname = "a"\nreplicas = 2\ngroups = 8\n'
-    layouts = [loaded(config_file, text, {"node.id": n}).config.layout() for n in ("n1", "n3")]
+    layouts = [load_text(config_file, text, {"node.id": n}).config.layout() for n in ("n1", "n3")]
     assert layouts[0] == layouts[1]
 
 
@@ -200,7 +201,7 @@ def test_a_keyspace_of_the_file_becomes_settings(config_file: Path) -> None:
         '[[keyspaces]]\nname = "a"\nreplicas = 5\ngroups = 8\nhash_tags = true\n'
         'default_level = "all"\ndefault_ttl_ms = 60000\n'
     )
-    (settings,) = loaded(config_file, text).config.keyspace_settings()
+    (settings,) = load_text(config_file, text).config.keyspace_settings()
     assert (settings.name, settings.replicas, settings.groups) == ("a", 5, 8)
     assert settings.hash_tags
     assert settings.default_level is ConsistencyLevel.ALL
@@ -303,7 +304,8 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         (
             "[[keyspaces]]\nname = 'a'\nmode = 'ordered'\n",
             (
-                'keyspaces[0].mode = "ordered" (FILE): this version does not support ordered keyspaces '
+                'keyspaces[0].mode = "ordered" (FILE): this version does not support ordered '
+                "keyspaces "
                 "(linearizable reads and writes in two quorum rounds) yet; "
                 "use 'leaderless' or 'raft'"
             ),
@@ -367,28 +369,28 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         ("_env_file = 'x'\n", "_env_file (FILE): unknown key"),
     ],
 )
-def test_a_wrong_value_is_refused_by_field_value_origin_and_limit(
+def test_an_error_names_the_field_value_origin_and_limit(
     config_file: Path, text: str, expected: str
 ) -> None:
-    assert complaints(config_file, text) == [expected]
+    assert load_errors(config_file, text) == [expected]
 
 
-def test_all_complaints_are_made_at_once(config_file: Path) -> None:
+def test_all_errors_are_reported_together(config_file: Path) -> None:
     text = "[limits]\nvalue_bytes_max = 0\n[timing]\nhedge_delay_ms = 0\nx = 1\n"
-    assert len(complaints(config_file, text)) == 3
+    assert len(load_errors(config_file, text)) == 3
 
 
 def test_insecure_allows_a_bind_beyond_loopback(config_file: Path) -> None:
     text = "insecure = true\n[listen]\nclient = '0.0.0.0:50051'\n"
-    assert loaded(config_file, text).config.listen.client == "0.0.0.0:50051"
+    assert load_text(config_file, text).config.listen.client == "0.0.0.0:50051"
 
 
-def test_a_peer_address_taken_from_the_member_list_is_held_to_loopback_too(
+def test_a_listed_non_loopback_address_requires_insecure(
     config_file: Path,
 ) -> None:
     text = "[node]\nid = 'n1'\n[cluster]\nmembers = ['n1=db1:1']\n"
-    (complaint,) = complaints(config_file, text)
-    assert complaint.startswith('listen.peer = "db1:1": listens beyond this machine')
+    (error,) = load_errors(config_file, text)
+    assert error.startswith('listen.peer = "db1:1": listens beyond this machine')
 
 
 @pytest.mark.parametrize(
@@ -427,13 +429,13 @@ def test_a_wrong_environment_variable_is_named(
     config_file: Path, monkeypatch: pytest.MonkeyPatch, name: str, value: str, expected: str
 ) -> None:
     monkeypatch.setenv(name, value)
-    (complaint,) = complaints(config_file, "")
-    assert complaint.startswith(expected)
+    (error,) = load_errors(config_file, "")
+    assert error.startswith(expected)
 
 
-def test_a_flag_is_named_in_its_complaint(config_file: Path) -> None:
-    (complaint,) = complaints(config_file, "", {"listen.client": "x"})
-    assert complaint.startswith('listen.client = "x" (--listen-client): must be host:port')
+def test_an_error_names_the_flag_that_set_the_value(config_file: Path) -> None:
+    (error,) = load_errors(config_file, "", {"listen.client": "x"})
+    assert error.startswith('listen.client = "x" (--listen-client): must be host:port')
 
 
 def test_a_file_that_is_missing_is_a_usage_error(tmp_path: Path) -> None:
@@ -441,7 +443,7 @@ def test_a_file_that_is_missing_is_a_usage_error(tmp_path: Path) -> None:
         load(tmp_path / "nowhere.toml")
 
 
-def test_a_file_that_is_no_text_is_a_usage_error(config_file: Path) -> None:
+def test_a_binary_file_is_a_usage_error(config_file: Path) -> None:
     config_file.write_bytes(b"\xff\xfe")
     with pytest.raises(UsageError, match="invalid TOML"):
         load(config_file)
@@ -449,5 +451,5 @@ def test_a_file_that_is_no_text_is_a_usage_error(config_file: Path) -> None:
 
 def test_too_many_members_are_refused(config_file: Path) -> None:
     members = ",".join(f"n{i}=localhost:{i}" for i in range(1, 258))
-    (complaint,) = complaints(config_file, "", {"node.id": "n1", "cluster.members": members})
-    assert complaint == "cluster.members (--cluster): has 257 members; must have at most 256"
+    (error,) = load_errors(config_file, "", {"node.id": "n1", "cluster.members": members})
+    assert error == "cluster.members (--cluster): has 257 members; must have at most 256"

@@ -1,4 +1,4 @@
-"""`peers.via`: where this node dials its peers, whatever the member list says."""
+"""Tests for `peers.via`, which overrides the addresses at which a node dials its peers."""
 
 from pathlib import Path
 
@@ -25,7 +25,7 @@ def flags(via: object) -> dict[str, object]:
         (None, {}),
         ("", {}),
         ("b=localhost:7", {"b": "localhost:7"}),
-        ("d=localhost:7", {"d": "localhost:7"}),  # who may join later
+        ("d=localhost:7", {"d": "localhost:7"}),  # This node may join later.
         (" b=localhost:7, c=[::1]:08,", {"b": "localhost:7", "c": "[::1]:8"}),
         ('{"b": "localhost:7"}', {"b": "localhost:7"}),
     ],
@@ -35,12 +35,12 @@ def test_peers_can_be_dialed_elsewhere(via: object, table: dict[str, str]) -> No
     assert config.peers.via == table
 
 
-def test_the_layout_stays_alike_on_every_node() -> None:
+def test_the_setting_does_not_change_the_layout() -> None:
     elsewhere = load(flags=flags("b=localhost:7")).config
     assert elsewhere.layout() == load(flags=flags(None)).config.layout()
 
 
-def test_the_environment_and_a_file_can_say_it_too(
+def test_the_setting_can_come_from_a_file_or_the_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "dynakv.toml"
@@ -61,7 +61,7 @@ def test_the_environment_and_a_file_can_say_it_too(
         ("{", "must be a JSON object"),
     ],
 )
-def test_what_leads_to_no_peer_is_refused(via: str, complaint: str) -> None:
+def test_an_invalid_value_is_rejected(via: str, complaint: str) -> None:
     with pytest.raises(UsageError) as refusal:
         load(flags={**flags(via), "listen.peer": "127.0.0.1:9"})
     assert complaint in str(refusal.value)

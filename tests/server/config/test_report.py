@@ -5,7 +5,7 @@ from dynakv.server.config import report
 from dynakv.server.config.load import load
 
 
-def test_what_is_shown_as_toml_is_the_same_configuration_when_read_back(tmp_path: Path) -> None:
+def test_the_toml_output_loads_as_the_same_configuration(tmp_path: Path) -> None:
     file = tmp_path / "dynakv.toml"
     file.write_text(
         '[node]\nid = "n2"\ndata_dir = "a \\"b\\" \\u007f \\u00e9"\n'
@@ -29,12 +29,12 @@ def test_each_value_is_shown_with_its_origin(tmp_path: Path) -> None:
     assert "request_timeout_ms = 2000  # default" in lines
 
 
-def test_a_long_value_is_cut_in_a_complaint() -> None:
+def test_a_long_value_is_truncated_in_an_error() -> None:
     text = report.format_error("a.b", "x" * 1000, "FILE", "is wrong")
     assert text == f'a.b = "{"x" * 79}... (1002 characters) (FILE): is wrong'
 
 
-def test_an_origin_is_that_of_the_value_or_of_what_is_around_it() -> None:
+def test_the_origin_falls_back_to_an_enclosing_or_nested_setting() -> None:
     origins = {"cluster.members": "FILE", "node.id": "--node-id"}
     assert report.origin_of("cluster.members[1].zone", origins) == "FILE"
     assert report.origin_of("node.id", origins) == "--node-id"
