@@ -94,7 +94,7 @@ async def test_a_change_whose_maker_was_killed_in_the_middle_is_finished_by_the_
             cluster[2].send(signal.SIGSTOP)  # it hears nothing of the change
             request = keyspaces_pb2.CreateKeyspaceRequest(name="k", groups=8)
             call = asyncio.ensure_future(refused(clients[MAKER].CreateKeyspace(request)))
-            await until(lambda: "layout_adopted" in cluster[MAKER].events(), "n1 has the layout")
+            await until(lambda: "layout_applied" in cluster[MAKER].events(), "n1 has the layout")
             cluster.kill()
             error = await call
             assert retry_of(error) is None, told(error)  # nobody says that nothing was done
@@ -136,7 +136,7 @@ async def test_keyspaces_outlive_their_nodes_and_nothing_is_left_of_dropped_ones
             await becomes(lambda: sees_down(clients, MAKER, "n3"), "n1 sees that n3 is down")
             down = await refused(clients[1].DropKeyspace(alone, timeout=CALL_S))
             assert down.code() is grpc.StatusCode.UNAVAILABLE
-            assert "that could go on answering for keyspace 'single': n3" in told(down)
+            assert "could still be serving keyspace 'single': n3" in told(down)
             assert retry_of(down) == "safe"
             cluster[2].start()
             await cluster[2].ready()

@@ -96,7 +96,7 @@ def test_a_keyspace_is_not_dropped_while_unreachable_nodes_could_still_serve_it(
     else:
         failure = failure_of([reply])
         assert failure.kind is ErrorKind.UNAVAILABLE
-        assert "could go on answering for keyspace 'x': n4, n5" in failure.reason
+        assert "could still be serving keyspace 'x': n4, n5" in failure.reason
 
 
 def test_a_recovering_peer_cannot_confirm_that_a_keyspace_does_not_exist() -> None:
