@@ -313,13 +313,13 @@ class RaftGroup:
     @property
     def is_idle(self) -> bool:
         """True if no proposal, read or disk write of this group is outstanding."""
-        asked = (
+        has_waiters = (
             self._proposal_waiters
             or self._queued_reads
             or self._read_rounds
             or self._confirmed_reads
         )
-        return not (asked or self._time_waiters or self._ready_in_flight)
+        return not (has_waiters or self._time_waiters or self._ready_in_flight)
 
     @property
     def has_queued_commands(self) -> bool:
@@ -583,9 +583,9 @@ class RaftGroup:
             for member in list(self.outgoing_snapshots):
                 self.end_outgoing_snapshot(member, failed=True)
         else:
-            for offer in self.outgoing_snapshots.values():
-                offer.save_old_rows(outcome.rows_before, outcome.sessions_before)
-                offer.log_bytes += payload_bytes(write.entries)
+            for outgoing in self.outgoing_snapshots.values():
+                outgoing.save_old_rows(outcome.rows_before, outcome.sessions_before)
+                outgoing.log_bytes += payload_bytes(write.entries)
         if self._snapshot_deferred:
             self._snapshot_deferred = False
             self.raft.send_pending_snapshots()

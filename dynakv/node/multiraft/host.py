@@ -52,6 +52,7 @@ class RaftHost:
         # The members that have stopped, each with the reason.
         self.stopped: dict[GroupId, str] = {}
         self.on_leader_change: Callable[[GroupId], None] = _do_nothing
+        # Called with the sender, the group and the message when a leader announces a snapshot.
         self.on_snapshot: Callable[[str, RaftGroup, Message], None] = _do_nothing
         self.on_snapshot_installed: Callable[[RaftGroup], None] = _do_nothing
         # Called with the group, with True if the member lost its Raft state (False if it only found

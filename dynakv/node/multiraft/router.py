@@ -198,9 +198,8 @@ class Router:
             return hint
         if group is not None:
             return None  # An election is in progress, and the local member will learn its result.
-        placement = self._ctx.topology.by_id.get(
-            request.group_id[0], request.placement
-        )  # The group may have moved since the request was created.
+        # The group may have moved since the request was created.
+        placement = self._ctx.topology.by_id.get(request.group_id[0], request.placement)
         replicas = placement.replicas[request.group_id[1]]
         up = [
             node for node in replicas if node != self._ctx.node_id and self._ctx.peers.is_up(node)

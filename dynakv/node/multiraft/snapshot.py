@@ -31,7 +31,7 @@ from dynakv.core.store.operations import ScanRecordsResult
 from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import SnapshotChunkResponse
 
-_ROW_BYTES: Final = 64
+_ROW_BYTES: Final = 64  # The estimated memory overhead of tracking one changed key.
 _Follower = tuple[tuple[int, int], MemberId]  # ((keyspace ID, group), follower's member ID)
 
 
@@ -55,9 +55,8 @@ class _SnapshotScan:
         self.changed_keys = SortedSet()
         # The old versions of those rows that have not been sent yet.
         self.old_rows: list[Record] = []
-        self.rows_max = (
-            limits.raft.SNAPSHOT_CHUNK_ROWS_MAX
-        )  # The number of rows to scan for the next chunk. It shrinks if the rows are large.
+        # The number of rows to scan for the next chunk. It shrinks if the rows are large.
+        self.rows_max = limits.raft.SNAPSHOT_CHUNK_ROWS_MAX
         self._key_bytes = self._value_bytes = 0  # The sizes of `changed_keys` and `old_rows`.
 
     @property
