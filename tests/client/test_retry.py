@@ -140,13 +140,18 @@ def servers_failure(message: PutRequest | ExecuteRequest) -> Failure:
     """Return what the node's own check says of a write in a leaderless keyspace."""
     keyspace = SimpleNamespace(n=3, settings=SimpleNamespace(mode=Mode.LEADERLESS))
     ctx: Any = SimpleNamespace(
-        by_name={"default": SimpleNamespace(keyspace=keyspace, name="default")},
-        restored=False,
-        wall_now_ms=lambda: NOW_MS,
-        clock=SimpleNamespace(
-            latest_accepted=lambda now: (now + limits.defaults.CLOCK_OFFSET_MS_MAX) << 16
+        topology=SimpleNamespace(
+            by_name={"default": SimpleNamespace(keyspace=keyspace, name="default")}, restored=False
         ),
-        counters=SimpleNamespace(rejected_timestamps=0),
+        peers=None,
+        node_id="n1",
+        clock=SimpleNamespace(
+            wall_now_ms=lambda: NOW_MS,
+            hlc=SimpleNamespace(
+                latest_accepted=lambda now: (now + limits.defaults.CLOCK_OFFSET_MS_MAX) << 16
+            ),
+        ),
+        metrics=SimpleNamespace(rejected_timestamps=0),
         config=SimpleNamespace(
             value_bytes_max=limits.defaults.VALUE_BYTES_MAX,
             clock_offset_ms_max=limits.defaults.CLOCK_OFFSET_MS_MAX,

@@ -219,11 +219,11 @@ else:
     print("closed", flush=True)
     os._exit(0)
 """
-    before = ["RefusedError"] if is_used else []
+    before = ["UnreachableError"] if is_used else []
     assert printed(script) == [
         *before,
         *["UsageError", "UsageError", "closed"],
-        "RefusedError",
+        "UnreachableError",
     ]
 
 

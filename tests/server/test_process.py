@@ -15,10 +15,11 @@ from pathlib import Path
 import orjson
 import pytest
 
-from dynakv.cli.common.connection import AdminConnection, Reach, Version
+from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.demo import cluster
 from dynakv.cli.demo.cluster import DemoNode
 from dynakv.errors import DynaKVError, UnknownOutcomeError
+from dynakv.v1 import kvstore_pb2
 
 pytestmark = pytest.mark.slow
 
@@ -111,7 +112,7 @@ def two_nodes(tmp_path: Path) -> Iterator[list[RunningNode]]:
 
 async def outcome_of_pending_put(
     nodes: list[RunningNode], action: Callable[[], Awaitable[None]]
-) -> BaseException | Version:
+) -> object:
     """Return the outcome of a put that is waiting for a paused peer while `action` runs."""
     async with AdminConnection([nodes[0].endpoint]) as connection:
         async with asyncio.timeout(WITHIN_S):
@@ -126,9 +127,10 @@ async def outcome_of_pending_put(
         return await put
 
 
-async def try_put(connection: AdminConnection) -> BaseException | Version:
+async def try_put(connection: AdminConnection) -> object:
     try:
-        return await connection.put(b"k", b"v", Reach())
+        request = kvstore_pb2.PutRequest(key=b"k", value=b"v")
+        return await connection.call("Put", request, writes=True)
     except DynaKVError as error:
         return error
 

@@ -1,33 +1,67 @@
-"""A KVStore of one process that also lists and takes pipelines, for the commands' tests."""
+"""A fake node for the tests of the commands. It serves keys from a dict and fails on demand."""
 
 import contextlib
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import grpc
+from google.protobuf.any_pb2 import Any as AnyMessage
+from google.rpc import error_details_pb2, status_pb2
 
+from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
-from dynakv.v1 import ring_pb2
-from tests.support.client_fixtures import STAMP, FakeStore
-from tests.support.stubs import serve_client_port
+from tests.support.stubs import ClientPortServicer, serve_client_port
 
-PAGE = 3
-Verdict = Callable[[bytes, bytes], tuple[int, str] | None]
+STAMP = pb.Stamp(time=(1_700_000_000_123 << 16) | 4, writer=0xFF)
+PAGE_KEYS = 3
+CallFailure = tuple[grpc.StatusCode, str | None]  # A status code and the retry advice, if any.
 
 
-class CliStore(FakeStore):
-    """Pages of three keys. `judge` says of a key and value what fails: a pb.Retry and a text."""
+class FakeStore(ClientPortServicer):
+    """A node that reports STAMP for every value and lists PAGE_KEYS keys per page.
+
+    Attributes:
+        requests: The requests received, except for handshakes and layout requests.
+        failures: The failures of the next requests, one each.
+        failure: The failure of all requests once `failures` is empty.
+        write_error: Returns a `pb.Retry` and a message for each key and value that should fail.
+    """
 
     def __init__(self) -> None:
-        super().__init__()
-        self.judge: Verdict = lambda key, value: None
+        self.endpoint = ""
+        self.values: dict[bytes, bytes] = {}
         self.expiries: dict[bytes, int] = {}
-        self.failures: list[tuple[grpc.StatusCode, str | None]] = []  # of the next calls
+        self.requests: list[Any] = []
+        self.failures: list[CallFailure] = []
+        self.failure: CallFailure | None = None
+        self.write_error: Callable[[bytes, bytes], tuple[int, str] | None] = lambda key, value: None
+
+    def Handshake(self, request: pb.HandshakeRequest, context: Any) -> pb.HandshakeResponse:
+        wall_ms = time.time_ns() // 1_000_000
+        return pb.HandshakeResponse(cluster_id=7, node_id="n1", epoch=1, wall_ms=wall_ms)
+
+    def GetRingState(
+        self, request: ring_pb2.GetRingStateRequest, context: Any
+    ) -> ring_pb2.GetRingStateResponse:
+        return ring_pb2.GetRingStateResponse(
+            answered_by="n1",
+            epoch=1,
+            keyspaces=[ring_pb2.Keyspace(name="default", n=3), ring_pb2.Keyspace(name="ks", n=3)],
+        )
+
+    def ListKeyspaces(self, request: Any, context: Any) -> keyspaces_pb2.ListKeyspacesResponse:
+        self.record_request(request, context)
+        return keyspaces_pb2.ListKeyspacesResponse(answered_by="n1")
+
+    def CreateKeyspace(self, request: Any, context: Any) -> keyspaces_pb2.CreateKeyspaceResponse:
+        self.record_request(request, context)
+        return keyspaces_pb2.CreateKeyspaceResponse(epoch=2)
 
     def List(self, request: pb.ListRequest, context: Any) -> pb.ListResponse:
-        self._take(request, context)
-        found = [
+        self.record_request(request, context)
+        keys = [
             key
             for key in sorted(self.values)
             if key.startswith(request.prefix)
@@ -35,7 +69,7 @@ class CliStore(FakeStore):
             and (not request.end or key < request.end)
             and key > request.cursor
         ]
-        size = min(request.limit or PAGE, PAGE)
+        size = min(request.limit or PAGE_KEYS, PAGE_KEYS)
         entries = [
             pb.ListedEntry(
                 key=key,
@@ -43,57 +77,67 @@ class CliStore(FakeStore):
                 stamp=STAMP,
                 expires_at_ms=self.expiries.get(key, 0),
             )
-            for key in found[:size]
+            for key in keys[:size]
         ]
-        cursor = found[size - 1] if len(found) > size else b""
+        cursor = keys[size - 1] if len(keys) > size else b""
         return pb.ListResponse(entries=entries, next_cursor=cursor)
 
     def Pipeline(self, request: pb.PipelineRequest, context: Any) -> pb.PipelineResponse:
-        self._take(request, context)
-        return pb.PipelineResponse(results=[self._step(step) for step in request.steps])
-
-    def GetRingState(
-        self, request: ring_pb2.GetRingStateRequest, context: Any
-    ) -> ring_pb2.GetRingStateResponse:
-        self._take(request, context)
-        return ring_pb2.GetRingStateResponse(
-            answered_by="n1",
-            keyspaces=[ring_pb2.Keyspace(name="default", n=3), ring_pb2.Keyspace(name="ks", n=3)],
-        )
+        self.record_request(request, context)
+        return pb.PipelineResponse(results=[self.run_step(step) for step in request.steps])
 
     def pipelines(self) -> list[pb.PipelineRequest]:
         return [r for r in self.requests if isinstance(r, pb.PipelineRequest)]
 
-    def _take(self, request: Any, context: Any) -> None:
-        self.failure = self.failures.pop(0) if self.failures else None
-        super()._take(request, context)
+    def record_request(self, request: Any, context: Any) -> None:
+        self.requests.append(request)
+        failure = self.failures.pop(0) if self.failures else self.failure
+        if failure is None:
+            return
+        code, retry = failure
+        if retry is not None:
+            info = error_details_pb2.ErrorInfo(domain="dynakv", metadata={"retry": retry})
+            detail = AnyMessage()
+            detail.Pack(info)
+            status = status_pb2.Status(code=code.value[0], message="as told", details=[detail])
+            context.set_trailing_metadata([("grpc-status-details-bin", status.SerializeToString())])
+        context.abort(code, "as told")
 
-    def _step(self, step: pb.Step) -> pb.StepResult:
+    def run_step(self, step: pb.Step) -> pb.StepResult:
         kind = step.WhichOneof("kind")
-        keys = list(getattr(step, str(kind)).keys)
-        values = list(step.put.values) if kind == "put" else [b""] * len(keys)
         result = pb.StepResult()
-        applied = []
-        for i, (key, value) in enumerate(zip(keys, values, strict=True)):
-            trouble = self.judge(key, value)
-            if trouble is not None:
-                retry, text = trouble
+        for i, key in enumerate(getattr(step, str(kind)).keys):
+            if kind == "get":
+                self._read(key, result)
+                continue
+            value = step.put.values[i] if kind == "put" else b""
+            error = self.write_error(key, value)
+            if error is not None:
+                retry, text = error
                 result.errors.add(entries=[i], message=text, retry=retry)  # type: ignore[arg-type]
             elif kind == "put":
                 self.values[key] = value
             elif kind == "delete":
                 self.values.pop(key, None)
-            applied.append(trouble is None and key in self.values)
-        if kind in ("expire", "persist"):
-            result.expire.applied.extend(applied)
-        else:
-            result.put.SetInParent()
+            if kind in ("expire", "persist"):
+                result.expire.applied.append(error is None and key in self.values)
+            else:
+                result.put.times.append(STAMP.time)
+                result.put.writers.append(STAMP.writer)
         return result
+
+    def _read(self, key: bytes, result: pb.StepResult) -> None:
+        exists = key in self.values
+        result.get.found.append(exists)
+        result.get.values.append(self.values.get(key, b""))
+        result.get.times.append(STAMP.time if exists else 0)
+        result.get.writers.append(STAMP.writer if exists else 0)
+        result.get.expires_at_ms.append(1_700_000_060_000 if exists else 0)
 
 
 @contextlib.contextmanager
 def serving(fake: FakeStore) -> Iterator[str]:
-    """Serve the fake, yield its endpoint."""
+    """Run a gRPC server for the fake and yield its endpoint."""
     server = grpc.server(ThreadPoolExecutor(max_workers=2))
     serve_client_port(fake, server)
     port = server.add_insecure_port("127.0.0.1:0")

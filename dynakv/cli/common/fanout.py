@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynakv.cli.common.connection import AdminConnection, Reach
+from dynakv.cli.common.connection import AdminConnection
 from dynakv.errors import DynaKVError, UnreachableError, UsageError
 from dynakv.v1.node_status_pb2 import GetNodeStatusResponse, InspectKeyResponse
 from dynakv.v1.raft_pb2 import ListRaftGroupsRequest, ListRaftGroupsResponse
@@ -151,7 +151,7 @@ async def inspect_key(
     """Return, by node ID, the record that each node stores for a key, or an error message."""
 
     async def one(connection: AdminConnection) -> InspectKeyResponse:
-        return await connection.inspect_key(key, Reach(keyspace, timeout_ms=timeout_ms))
+        return await connection.inspect_key(key, keyspace, timeout_ms)
 
     return await call_each(addresses, one, timeout_ms)
 

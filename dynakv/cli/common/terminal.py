@@ -5,17 +5,25 @@ trace. Setting DYNAKV_TRACEBACK shows the stack trace of an unexpected error. Ex
 sysexits.h where it has a suitable one: 64 is EX_USAGE and 70 is EX_SOFTWARE.
 """
 
+import contextlib
 import errno
 import os
 import re
 import sys
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, NoReturn, cast
 
 import typer
 
-from dynakv.errors import EXIT_SOFTWARE, DynaKVError, RefusedError, UnknownOutcomeError, UsageError
+from dynakv.errors import (
+    EXIT_SOFTWARE,
+    DynaKVError,
+    RefusedError,
+    UnknownOutcomeError,
+    UnreachableError,
+    UsageError,
+)
 from dynakv.version import __version__
 
 # Exit codes of `dynakv-cli`.
@@ -166,6 +174,29 @@ def report_error(
     print_stderr(_LINE.sub(f"{name}: ", str(error)))
     known = {**(codes or {}), UsageError: EXIT_USAGE}
     return next((c for kind, c in known.items() if isinstance(error, kind)), EXIT_FAILED)
+
+
+def unreachable_error(endpoints: Iterable[str]) -> UnreachableError:
+    """Return the error for a command that could not connect to any of its endpoints."""
+    return UnreachableError(
+        f"no endpoint could be reached; tried {', '.join(endpoints)} "
+        "(name others with --endpoints or DYNAKV_ENDPOINTS)"
+    )
+
+
+@contextlib.contextmanager
+def concise_errors(endpoints: Iterable[str]) -> Iterator[None]:
+    """Raise the client's errors from the block again, without the details of their attempts."""
+    try:
+        yield
+    except UnreachableError:
+        raise unreachable_error(endpoints) from None
+    except DynaKVError as error:
+        if not error.node_message:
+            raise
+        # A refusal may be specific to one node, so its message names the node.
+        prefix = f"{error.endpoint}: " if isinstance(error, RefusedError) else ""
+        raise type(error)(prefix + error.node_message) from None
 
 
 def print_stderr(text: str) -> None:

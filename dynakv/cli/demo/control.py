@@ -5,17 +5,18 @@ Status commands, reads and writes do not wait for them.
 """
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct, structs
 
+from dynakv import AsyncClient
 from dynakv.cli.admin import raft
 from dynakv.cli.admin.ring import show
-from dynakv.cli.common import formats
-from dynakv.cli.common.connection import AdminConnection, Reach
+from dynakv.cli.common import formats, terminal
 from dynakv.cli.demo.commands import (
     HELP,
     Add,
@@ -41,7 +42,6 @@ from dynakv.cli.demo.membership import DemoMembership
 from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.cli.demo.process import NodeProcess, ProcessState
 from dynakv.cli.demo.status import (
-    CONNECT_TIMEOUT_MS,
     Views,
     fetch_view,
     fetch_views,
@@ -330,46 +330,49 @@ class DemoController:
     # --- keys --------------------------------------------------------------------------------
 
     async def _put(self, command: Put) -> str:
-        async with self._connection(command.via) as connection:
-            version = await connection.put(
-                command.key, command.value, Reach(timeout_ms=REQUEST_TIMEOUT_MS)
-            )
-            coordinator = self._name_of(connection)
-        view = await fetch_view(connection.endpoint)
+        async with self._client(command.via) as client:
+            written = await client.put(command.key, command.value)
+            coordinator = self._name_of(client)
+        view = await fetch_view(client.endpoints[0])
         replicas = (
             "" if view is None else f", replicas {_join_names(replicas_of(view, command.key))}"
         )
-        stamp = formats.format_stamp(version.time, version.writer)
+        stamp = formats.format_stamp(written.stamp.time, written.stamp.writer)
         return f"OK via {coordinator}{replicas}\n  stamp {stamp}"
 
     async def _get(self, command: Get) -> str:
-        async with self._connection(command.via) as connection:
-            found = await connection.get(command.key, Reach(timeout_ms=REQUEST_TIMEOUT_MS))
-            coordinator = self._name_of(connection)
+        async with self._client(command.via) as client:
+            found = await client.get_entry(command.key)
+            coordinator = self._name_of(client)
         shown = "(no value)"
         if found.value is not None:
             shown = found.value.decode(errors="backslashreplace")
             if len(shown) > VALUE_CHARACTERS_MAX:
                 rest = len(shown) - VALUE_CHARACTERS_MAX
                 shown = f"{shown[:VALUE_CHARACTERS_MAX]}... ({rest} more characters)"
-        if found.version is None:
+        if found.stamp is None:
             return f"{shown}\n  never written, via {coordinator}"
-        stamp = formats.format_stamp(found.version.time, found.version.writer)
+        stamp = formats.format_stamp(found.stamp.time, found.stamp.writer)
         return f"{shown}\n  stamp {stamp}, via {coordinator}"
 
-    def _connection(self, via: str | None) -> AdminConnection:
-        """Return a connection to the node `via` or, if that is None, to any running node."""
+    @contextlib.asynccontextmanager
+    async def _client(self, via: str | None) -> AsyncIterator[AsyncClient]:
+        """Yield a client of the node `via` or, if that is None, of all running nodes."""
         if via is not None:
-            child = self.children[via]
-            _require_state(child, ProcessState.RUNNING)
-            return AdminConnection([child.node.client], CONNECT_TIMEOUT_MS)
-        running = [c.node.client for c in self.children.values() if c.state is ProcessState.RUNNING]
-        if not running:
+            _require_state(self.children[via], ProcessState.RUNNING)
+        children = self.children.values() if via is None else [self.children[via]]
+        endpoints = [c.node.client for c in children if c.state is ProcessState.RUNNING]
+        if not endpoints:
             raise UnreachableError("no node is running")
-        return AdminConnection(running, CONNECT_TIMEOUT_MS)
+        async with AsyncClient(
+            endpoints, timeout=60, attempt_timeout=REQUEST_TIMEOUT_MS / 1000, fail_fast=True
+        ) as client:
+            with terminal.concise_errors(endpoints):
+                yield client
 
-    def _name_of(self, connection: AdminConnection) -> str:
-        at = connection.endpoint
+    def _name_of(self, client: AsyncClient) -> str:
+        """Return the ID of the node that responded. Endpoints that failed were moved behind it."""
+        at = client.endpoints[0]
         return next(c.node.node_id for c in self.children.values() if c.node.client == at)
 
     async def _leaders(self) -> str:

@@ -20,8 +20,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from dynakv import AsyncClient, Entry, Stamp
 from dynakv.cli.common import formats, terminal
-from dynakv.cli.common.connection import AdminConnection, Reach, Value, Version
 from dynakv.cli.demo import attach, cluster, repl
 from dynakv.cli.demo import load as demo_load
 from dynakv.cli.demo.cluster import DemoPlan
@@ -253,8 +253,8 @@ class _Demo:
         nodes = self._plan.nodes
         first, second = nodes[0], nodes[1 % len(nodes)]
         async with (
-            AdminConnection([first.client]) as writer,
-            AdminConnection([second.client]) as reader,
+            AsyncClient(first.client, fail_fast=True) as writer,
+            AsyncClient(second.client, fail_fast=True) as reader,
         ):
             # Wait for the cluster first, so that its startup does not count as latency of the put.
             await _read_sample(writer, started)
@@ -302,7 +302,7 @@ def _directory(plan: DemoPlan, persist: Path | None) -> Iterator[Path]:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-async def _write_sample(connection: AdminConnection, started: float) -> Version:
+async def _write_sample(client: AsyncClient, started: float) -> Stamp:
     """Write the sample key as soon as a quorum is available, and return its stamp.
 
     A retry is safe even after an unknown outcome, because every attempt writes the same value and
@@ -310,25 +310,25 @@ async def _write_sample(connection: AdminConnection, started: float) -> Version:
     """
     while True:
         try:
-            return await connection.put(_SAMPLE_KEY, _SAMPLE_VALUE, Reach())
+            return (await client.put(_SAMPLE_KEY, _SAMPLE_VALUE)).stamp
         except (RefusedError, UnknownOutcomeError) as error:
             await _pause_before_retry(error, started)
 
 
-async def _read_sample(connection: AdminConnection, started: float) -> Value:
+async def _read_sample(client: AsyncClient, started: float) -> Entry:
     """Read the sample key as soon as a quorum is available."""
     while True:
         try:
-            return await connection.get(_SAMPLE_KEY, Reach())
+            return await client.get_entry(_SAMPLE_KEY)
         except RefusedError as error:
             await _pause_before_retry(error, started)
 
 
-async def _verify_sample(connection: AdminConnection, started: float) -> Version | None:
-    found = await _read_sample(connection, started)
+async def _verify_sample(client: AsyncClient, started: float) -> Stamp | None:
+    found = await _read_sample(client, started)
     if found.value != _SAMPLE_VALUE:
         raise RefusedError(f"wrote {_SAMPLE_VALUE!r} but read back {found.value!r}")
-    return found.version
+    return found.stamp
 
 
 async def _pause_before_retry(error: DynaKVError, started: float) -> None:

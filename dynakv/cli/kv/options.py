@@ -1,29 +1,37 @@
-"""Options, arguments and printed words that the commands of `dynakv-cli` share."""
+"""The options that the `dynakv-cli` commands share, and the client that they configure."""
 
+import contextlib
 import os
 import re
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Iterator
+from datetime import timedelta
+from enum import Enum
 from itertools import islice
-from typing import TYPE_CHECKING, Annotated, Any, NoReturn, TypeVar
+from typing import Annotated, Any
 
 import typer
 from typer.core import TyperCommand
 
+import dynakv
 from dynakv import limits
-from dynakv.cli.common import terminal
-from dynakv.cli.common.terminal import EXIT_NOT_FOUND
-from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.cli.common import formats, terminal
+from dynakv.client import settings
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.errors import UsageError
 
-if TYPE_CHECKING:
-    from dynakv.cli.common.connection import AtomicConnection, Reach, Version
-
-Result = TypeVar("Result")
 _NEGATIVE = re.compile(r"-\.?[0-9]")
-# Of the endpoints of earlier commands: the prompt runs many, and a host that is off costs each 2 s.
-_orders: dict[frozenset[str], list[str]] = {}
-Key = Annotated[str, typer.Argument(metavar="KEY", help="1 to 4,096 bytes.")]
+# The endpoint order that earlier commands ended with. The prompt runs many commands, and each would
+# otherwise wait for the same unreachable host.
+_endpoint_orders: dict[frozenset[str], list[str]] = {}
+
+Key = Annotated[str, typer.Argument(metavar="KEY", help="The key, 1 to 4,096 bytes.")]
+Value = Annotated[
+    str | None,
+    typer.Argument(
+        metavar="VALUE", help="If omitted, it is read from stdin, which must not be empty."
+    ),
+]
 Endpoints = Annotated[
     str | None,
     typer.Option(
@@ -33,26 +41,51 @@ Endpoints = Annotated[
         help="Nodes to try, in this order. [default: $DYNAKV_ENDPOINTS, else 127.0.0.1:50051]",
     ),
 ]
-Keyspace = Annotated[str, typer.Option("--keyspace", "-k", metavar="NAME")]
-LevelOption = Annotated[
+Keyspace = Annotated[str, typer.Option("--keyspace", "-k", metavar="NAME", help="Keyspace to use.")]
+Level = Annotated[
     ConsistencyLevel | None,
-    typer.Option("--level", help="Replicas to wait for. [default: the keyspace's]"),
+    typer.Option("--level", help="Consistency level. [default: the keyspace's]"),
 ]
-Replicas = typer.Option(metavar="N", help="Replicas to wait for, instead of a level.")
+Replicas = typer.Option(metavar="N", help="Number of replicas to wait for, instead of --level.")
 Timeout = Annotated[
     str | None,
-    typer.Option("--timeout", metavar="TIME", help="Of each node asked: 500ms, 5s. [default: 2s]"),
+    typer.Option(
+        "--timeout", metavar="TIME", help="Timeout per node, such as 500ms. [default: 2s]"
+    ),
 ]
+Ttl = Annotated[
+    str | None,
+    typer.Option("--ttl", metavar="TIME", help="Expire the key after this time: 30s, 12h, 7d."),
+]
+KeepTtl = Annotated[bool, typer.Option("--keep-ttl", help="Keep the key's current expiry.")]
+Raw = Annotated[bool, typer.Option("--raw", help="Print the value without a trailing newline.")]
 
 
-class Command(TyperCommand):
-    """A command that takes `-5` for a number: no option is a digit."""
+class OutputFormat(Enum):
+    """The format in which keys and values are printed."""
+
+    TABLE = "table"
+    JSON = "json"
+    RAW = "raw"
+
+
+class BatchFormat(Enum):
+    """The format of a batch file."""
+
+    JSON = "json"
+    CSV = "csv"
+
+
+class NegativeNumberCommand(TyperCommand):
+    """A command that treats `-5` as an argument, because no option starts with a digit."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Put the words that are no options behind a `--` where one is such a number."""
+        """If there is a negative number, move the positional arguments after a `--`."""
         if not any(map(_NEGATIVE.match, args)):
             return super().parse_args(ctx, args)
-        valued = {name for p in self.params if not getattr(p, "is_flag", True) for name in p.opts}
+        options_with_values = {
+            name for p in self.params if not getattr(p, "is_flag", True) for name in p.opts
+        }
         options: list[str] = []
         words: list[str] = []
         rest = iter(args)
@@ -62,91 +95,88 @@ class Command(TyperCommand):
             elif word[:1] != "-" or word == "-" or _NEGATIVE.match(word):
                 words.append(word)
             else:
-                options += [word, *islice(rest, word in valued)]
+                options += [word, *islice(rest, word in options_with_values)]
         return super().parse_args(ctx, [*options, "--", *words])
 
 
-def run(endpoints: str | None, use: "Callable[[AtomicConnection], Awaitable[Result]]") -> Result:
-    """Return what `use` makes of a connection to the first endpoint that can be reached."""
-    import asyncio
-
-    from dynakv.cli.common.connection import AtomicConnection
-
-    names = in_order(endpoints)
-
-    async def connected() -> Result:
-        async with AtomicConnection(names) as connection:
-            try:
-                return await use(connection)
-            finally:
-                _orders[frozenset(names)] = list(connection.endpoints)
-
-    return asyncio.run(connected())
-
-
-def in_order(endpoints: str | None) -> list[str]:
-    """Return the endpoints as they are to be tried: the one that answered last comes first."""
-    from dynakv.client.settings import endpoints as chosen
-
-    names = chosen(endpoints)
-    return _orders.get(frozenset(names), names)
-
-
-def reach_of(
+@contextlib.contextmanager
+def open_client(
+    endpoints: str | None,
     keyspace: str,
-    level: ConsistencyLevel | None,
-    replicas: int | None,
-    flag: str,
-    timeout: str | None,
-) -> "Reach":
-    """Return how far a request goes. Raises UsageError."""
-    from dynakv.cli.common import formats
-    from dynakv.cli.common.connection import Reach
+    timeout: str | None = None,
+    level: ConsistencyLevel | None = None,
+) -> Iterator["dynakv.Client"]:
+    """Yield a client for one command, configured from the command's options.
 
-    if replicas is not None and not 1 <= replicas <= limits.topology.REPLICAS_MAX:
+    The client tries each endpoint once, in order, so that a command fails quickly if the cluster is
+    down. Errors from the block are raised again with a message that suits the command line.
+    """
+    attempt_ms = limits.defaults.REQUEST_TIMEOUT_MS
+    if timeout is not None:
+        attempt_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
+    addresses = ordered_endpoints(endpoints)
+    with dynakv.Client(
+        addresses,
+        keyspace=keyspace or DEFAULT_KEYSPACE,
+        level=level,
+        timeout=timedelta(milliseconds=limits.api.DEADLINE_MS_MAX),
+        attempt_timeout=timedelta(milliseconds=attempt_ms),
+        fail_fast=True,
+    ) as client:
+        try:
+            with terminal.concise_errors(addresses):
+                yield client
+        finally:
+            _endpoint_orders[frozenset(addresses)] = list(client.endpoints)
+
+
+def ordered_endpoints(endpoints: str | None) -> list[str]:
+    """Parse `--endpoints`, and move the endpoints that failed in earlier commands to the end."""
+    addresses = settings.endpoints(endpoints)
+    return _endpoint_orders.get(frozenset(addresses), addresses)
+
+
+def check_replicas(flag: str, replicas: int | None, level: ConsistencyLevel | None) -> None:
+    """Raise UsageError if `--r` or `--w` is out of range or is combined with `--level`."""
+    if replicas is None:
+        return
+    if not 1 <= replicas <= limits.topology.REPLICAS_MAX:
         raise UsageError(
             f"{flag} = {replicas}: must be between 1 and {limits.topology.REPLICAS_MAX}"
         )
-    if replicas is not None and level is not None:
+    if level is not None:
         raise UsageError(f"{flag} and --level exclude each other")
-    timeout_ms = 0
-    if timeout is not None:
-        timeout_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
-    return Reach(keyspace, level, replicas or 0, timeout_ms)
 
 
-def key_of(text: str) -> bytes:
-    """Return the bytes of KEY. Raises UsageError."""
-    from dynakv.cli.common import formats
+def parse_ttl(ttl: str | None, *, keep_ttl: bool) -> timedelta | None:
+    """Parse `--ttl`. Raise UsageError if it is invalid or is combined with `--keep-ttl`."""
+    if ttl is None:
+        return None
+    ttl_ms = formats.parse_ttl_ms(ttl)
+    if keep_ttl:
+        raise UsageError("--ttl and --keep-ttl exclude each other")
+    return timedelta(milliseconds=ttl_ms)
 
-    return formats.parse_key(text)
+
+def find_keyspace(client: "dynakv.Client", name: str) -> "dynakv.RingKeyspace":
+    """Return a keyspace from the cluster's layout, or raise UsageError if it does not exist."""
+    keyspaces = {keyspace.name: keyspace for keyspace in client.ring().keyspaces}
+    if name not in keyspaces:
+        raise UsageError(f"keyspace {name!r} does not exist; there are {', '.join(keyspaces)}")
+    return keyspaces[name]
 
 
-def value_of(text: str | None) -> bytes:
-    """Return the bytes of VALUE, read from stdin where it was left out. Raises UsageError."""
-    most = limits.api.VALUE_BYTES_HARD_MAX
+def read_value(text: str | None) -> bytes:
+    """Return VALUE as bytes, reading stdin if it was omitted. Raise UsageError if invalid."""
+    limit = limits.api.VALUE_BYTES_HARD_MAX
     if text is not None:
         value = os.fsencode(text)
     elif sys.stdin is None or sys.stdin.isatty():
-        raise UsageError("VALUE is missing; give it as a word or pipe it in")
+        raise UsageError("VALUE is missing; give it as an argument or pipe it in")
     else:
-        value = sys.stdin.buffer.read(most + 1)
-        if not value:  # a forgotten VALUE in a cron job must not erase one
+        value = sys.stdin.buffer.read(limit + 1)
+        if not value:  # A cron job that omits VALUE by mistake must not erase the value.
             raise UsageError('VALUE is missing and stdin is empty; an empty value is given as ""')
-    if len(value) > most:
-        raise UsageError(f"VALUE has more than {most} bytes, the most that any node accepts")
+    if len(value) > limit:
+        raise UsageError(f"VALUE has more than {limit} bytes, the most that any node accepts")
     return value
-
-
-def print_version(version: "Version") -> None:
-    """Say that a write was done."""
-    from dynakv.cli.common import formats
-
-    print("OK", formats.format_stamp(version.time, version.writer), flush=True)
-
-
-def no_value(key: str, what: str = "value") -> NoReturn:
-    """Say that there is none, and end."""
-    shown = os.fsencode(key).decode(errors="backslashreplace")
-    terminal.print_stderr(f"dynakv-cli: {shown!r} has no {what}")
-    raise typer.Exit(EXIT_NOT_FOUND)

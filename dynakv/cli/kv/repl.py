@@ -23,30 +23,30 @@ import typer
 from dynakv.cli.common import terminal
 from dynakv.cli.common.terminal import EXIT_CODES
 from dynakv.cli.kv import options
-from dynakv.cli.kv.main import app
 from dynakv.errors import DynaKVError, UsageError
 
 NAME: Final = "dynakv-cli"
 HISTORY_LINES_MAX: Final = 1_000
 
 HELP: Final = """\
-put KEY VALUE           write a key; --ttl 30s lets it expire
-get KEY                 print its value
+put KEY VALUE           write a key; add --ttl 30s to make it expire
+get KEY                 print the value of a key
 delete KEY...           delete keys
-expire KEY TIME         let a key expire: 30s, 12h, 7d from now
-persist KEY             take its deadline off
-append KEY VALUE        add to the end of a value (Raft keyspaces, as are the next three)
-incr KEY [BY]           add to a number
-cas KEY EXPECTED VALUE  write where it has this value
-getdel KEY              delete a key and print the value it had
-list [PREFIX]           print keys and values in order; --limit 100, --keys-only, --count
-batch FILE              write many keys
-use KEYSPACE            work in another keyspace
+expire KEY TIME         make a key expire after a time, such as 30s, 12h or 7d
+persist KEY             remove the expiry of a key
+append KEY VALUE        append to a value (Raft keyspaces only)
+incr KEY [BY]           add to an integer value (Raft keyspaces only)
+cas KEY EXPECTED VALUE  write a key if it has the expected value (Raft keyspaces only)
+getdel KEY              delete a key and print its value (Raft keyspaces only)
+list [PREFIX]           list keys and values in order; see --limit, --keys-only and --count
+batch FILE              apply the writes in a file
+use KEYSPACE            switch to another keyspace
 ring, status, key KEY, what-if --down NODE,..., keyspace list|create|...
-                        as dynakv-admin
-help, exit              words with spaces stand in quotes; Ctrl-D also ends
-# COMMENT               on a line of its own
-All take the options of the command line: 'put --help' shows those of put."""
+                        run these dynakv-admin commands
+help                    show this list
+exit                    leave the prompt; Ctrl-D does the same
+# COMMENT               a line that starts with # is ignored
+Quote arguments that contain spaces. Commands take their usual options; try 'put --help'."""
 
 _ADMIN_COMMANDS: Final = ("keyspace", "ring", "status", "key", "what-if")
 # Subcommands of `ring` that do not accept a keyspace.
@@ -58,8 +58,8 @@ _READ_COMMANDS: Final = ("get ", "list", "use", "ring", "status", "key ", "what-
 class Prompt:
     """An interpreter of command lines that share the same endpoints and current keyspace."""
 
-    def __init__(self, endpoints: Sequence[str], keyspace: str) -> None:
-        """Connect to nothing yet."""
+    def __init__(self, app: typer.Typer, endpoints: Sequence[str], keyspace: str) -> None:
+        """Use the commands of `app`. No connection is made until a command runs."""
         self._endpoints = ",".join(endpoints)
         self._keyspace = keyspace
         # Built once, because that takes as long as a command.
@@ -78,7 +78,7 @@ class Prompt:
             return self._dispatch(words[0], words[1:]) if words else 0
         except ValueError as error:
             return terminal.report_error(
-                NAME, UsageError(f"{error}; words with spaces stand in quotes")
+                NAME, UsageError(f"{error}; quote arguments that contain spaces")
             )
         except DynaKVError as error:
             return terminal.report_error(NAME, error, EXIT_CODES)
@@ -104,10 +104,8 @@ class Prompt:
         if len(words) != 1:
             raise UsageError("usage: use KEYSPACE")
         (name,) = words
-        state = options.run(self._endpoints, lambda connection: connection.ring_state())
-        known = [keyspace.name for keyspace in state.keyspaces]
-        if name not in known:
-            raise UsageError(f"keyspace {name!r} does not exist; there are {', '.join(known)}")
+        with options.open_client(self._endpoints, self._keyspace) as client:
+            options.find_keyspace(client, name)
         self._keyspace = name
         print("OK", flush=True)
         return 0
@@ -119,13 +117,13 @@ class Prompt:
         )
         keyspace = ["--keyspace", self._keyspace] if has_keyspace else []
         argv = [sys.executable, "-m", "dynakv.cli.admin", command, *keyspace, *words]
-        in_order = options.in_order(self._endpoints)
+        in_order = options.ordered_endpoints(self._endpoints)
         environment = {**os.environ, "DYNAKV_ENDPOINTS": ",".join(in_order)}
         sys.stdout.flush()
         return subprocess.run(argv, env=environment, check=False).returncode  # noqa: S603
 
 
-def run(endpoints: Sequence[str], keyspace: str) -> int:
+def run(app: typer.Typer, endpoints: Sequence[str], keyspace: str) -> int:
     """Run commands from stdin until the input ends, and return the exit code.
 
     The exit code is 0 on a terminal. Otherwise it is that of the first command that failed.
@@ -133,7 +131,7 @@ def run(endpoints: Sequence[str], keyspace: str) -> int:
     interactive = sys.stdin.isatty()
     if hasattr(sys.stdin, "reconfigure"):
         sys.stdin.reconfigure(errors="surrogateescape")  # A key may contain any bytes.
-    prompt = Prompt(endpoints, keyspace)
+    prompt = Prompt(app, endpoints, keyspace)
     if interactive:
         terminal.print_stderr(f"{', '.join(endpoints)}; help lists the commands")
         lines = iter(_read_line, None)
@@ -203,4 +201,4 @@ def _history(commands: Sequence[str]) -> Any:
             path.touch(mode=0o600)  # The history contains values, so keep it private.
             readline.write_history_file(path)
         except OSError as error:
-            terminal.print_stderr(f"{NAME}: the history cannot be kept: {error}")
+            terminal.print_stderr(f"{NAME}: cannot save the history: {error}")

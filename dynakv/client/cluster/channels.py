@@ -221,12 +221,12 @@ class Channels:
         return AttemptFailure(cause, f"{endpoint}: no longer an address of the cluster")
 
 
-async def connect(channel: grpc.aio.Channel) -> bool:
+async def connect(channel: grpc.aio.Channel, timeout_ms: int = settings.CONNECT_MS) -> bool:
     """Connect the channel and return True on success. Unlike gRPC, give up at the first failure."""
     if channel.get_state() is _STATE.READY:
         return True
     try:
-        async with asyncio.timeout(settings.CONNECT_MS / 1000):
+        async with asyncio.timeout(timeout_ms / 1000):
             while True:
                 state = channel.get_state(try_to_connect=True)
                 if state is _STATE.READY:

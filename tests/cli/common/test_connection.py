@@ -8,8 +8,7 @@ from typing import TypeVar
 import grpc
 import pytest
 
-from dynakv.cli.common.connection import AdminConnection, Reach, Value, Version
-from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.cli.common.connection import AdminConnection
 from dynakv.errors import (
     DynaKVError,
     RefusedError,
@@ -17,13 +16,11 @@ from dynakv.errors import (
     UnreachableError,
     UsageError,
 )
-from dynakv.v1 import ring_pb2
-from tests.support.cli_store import serving
-from tests.support.client_fixtures import STAMP, FakeStore
+from dynakv.v1 import keyspaces_pb2
+from tests.support.cli_store import FakeStore, serving
 
 T = TypeVar("T")
 NOBODY = "127.0.0.1:1"
-VERSION = Version(STAMP.time, STAMP.writer)
 
 
 def run(endpoints: list[str], use: Callable[[AdminConnection], Awaitable[T]]) -> T:
@@ -34,37 +31,29 @@ def run(endpoints: list[str], use: Callable[[AdminConnection], Awaitable[T]]) ->
     return asyncio.run(connected())
 
 
-def test_a_value_is_written_read_and_deleted(store: FakeStore) -> None:
+async def write(connection: AdminConnection) -> int:
+    request = keyspaces_pb2.CreateKeyspaceRequest(name="k")
+    epoch: int = (await connection.administer("CreateKeyspace", request)).epoch
+    return epoch
+
+
+async def read(connection: AdminConnection) -> str:
+    request = keyspaces_pb2.ListKeyspacesRequest()
+    node_id: str = (await connection.administer("ListKeyspaces", request)).answered_by
+    return node_id
+
+
+def test_calls_return_the_responses_of_the_node(store: FakeStore) -> None:
     async def use(connection: AdminConnection) -> list[object]:
-        return [
-            await connection.put(b"k", b"v", Reach()),
-            await connection.get(b"k", Reach()),
-            await connection.expire(b"k", 5, Reach()),
-            await connection.persist(b"k", Reach()),
-            await connection.delete(b"k", Reach()),
-            await connection.get(b"k", Reach()),
-            await connection.persist(b"k", Reach()),
-            (await connection.ring_state()).answered_by,
-        ]
+        state = await connection.ring_state()
+        return [await write(connection), await read(connection), state.answered_by]
 
-    found = Value(b"v", VERSION, 1_700_000_060_000)
-    nothing = Value(None, None, 0)
-    expected = [VERSION, found, True, True, VERSION, nothing, False, "n1"]
-    assert run([store.endpoint], use) == expected
-
-
-def test_level_replicas_keyspace_and_ttl_reach_the_node(store: FakeStore) -> None:
-    reach = Reach("ks", None, 2)
-    run([store.endpoint], lambda c: c.put(b"k", b"v", reach, ttl_ms=7))
-    run([store.endpoint], lambda c: c.get(b"k", Reach("ks", ConsistencyLevel.ALL)))
-    put, get = store.requests
-    assert (put.keyspace, put.w, put.ttl_ms, put.level) == ("ks", 2, 7, ring_pb2.LEVEL_UNSPECIFIED)
-    assert (get.keyspace, get.r, get.level) == ("ks", 0, ring_pb2.LEVEL_ALL)
+    assert run([store.endpoint], use) == [2, "n1", "n1"]
 
 
 def test_endpoints_are_tried_in_order_until_one_connects(store: FakeStore) -> None:
     async def use(connection: AdminConnection) -> str:
-        await connection.get(b"k", Reach())
+        await read(connection)
         return connection.endpoint
 
     assert run([NOBODY, store.endpoint], use) == store.endpoint
@@ -72,13 +61,13 @@ def test_endpoints_are_tried_in_order_until_one_connects(store: FakeStore) -> No
 
 def test_an_error_names_all_endpoints_that_were_tried() -> None:
     with pytest.raises(UnreachableError, match=r"tried 127\.0\.0\.1:1, 127\.0\.0\.1:2 "):
-        run([NOBODY, "127.0.0.1:2"], lambda c: c.get(b"k", Reach()))
+        run([NOBODY, "127.0.0.1:2"], read)
 
 
 def test_a_call_that_failed_is_never_repeated_at_another_endpoint(store: FakeStore) -> None:
     store.failure = (grpc.StatusCode.UNAVAILABLE, None)
     with pytest.raises(UnknownOutcomeError):
-        run([store.endpoint, store.endpoint], lambda c: c.put(b"k", b"v", Reach()))
+        run([store.endpoint, store.endpoint], write)
     assert len(store.requests) == 1
 
 
@@ -86,7 +75,7 @@ CODES = grpc.StatusCode
 
 
 @pytest.mark.parametrize(
-    ("code", "retry", "of_put", "of_get"),
+    ("code", "retry", "write_error", "read_error"),
     [
         (CODES.INVALID_ARGUMENT, "never", UsageError, UsageError),
         (CODES.UNAVAILABLE, "safe", RefusedError, RefusedError),
@@ -104,14 +93,14 @@ def test_a_status_becomes_what_the_caller_may_do_next(
     store: FakeStore,
     code: grpc.StatusCode,
     retry: str | None,
-    of_put: type[DynaKVError],
-    of_get: type[DynaKVError],
+    write_error: type[DynaKVError],
+    read_error: type[DynaKVError],
 ) -> None:
     store.failure = (code, retry)
-    with pytest.raises(of_put, match="as told"):
-        run([store.endpoint], lambda c: c.put(b"k", b"v", Reach()))
-    with pytest.raises(of_get, match="as told"):
-        run([store.endpoint], lambda c: c.get(b"k", Reach()))
+    with pytest.raises(write_error, match="as told"):
+        run([store.endpoint], write)
+    with pytest.raises(read_error, match="as told"):
+        run([store.endpoint], read)
 
 
 def test_a_refused_connection_is_given_up_at_once() -> None:
@@ -120,7 +109,7 @@ def test_a_refused_connection_is_given_up_at_once() -> None:
             asyncio.timeout(10),
             AdminConnection([NOBODY], connect_ms=3_600_000) as connection,
         ):
-            await connection.get(b"k", Reach())
+            await read(connection)
 
     with pytest.raises(UnreachableError):
         asyncio.run(use())
@@ -129,7 +118,7 @@ def test_a_refused_connection_is_given_up_at_once() -> None:
 def test_an_endpoint_that_never_answers_does_not_hide_the_next(store: FakeStore) -> None:
     async def use(silent: str) -> str:
         async with AdminConnection([silent, store.endpoint], connect_ms=50) as connection:
-            await connection.get(b"k", Reach())
+            await read(connection)
             return connection.endpoint
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -139,13 +128,13 @@ def test_an_endpoint_that_never_answers_does_not_hide_the_next(store: FakeStore)
 
 def test_after_a_lost_call_the_next_one_goes_to_another_endpoint(store: FakeStore) -> None:
     async def use(connection: AdminConnection) -> list[str]:
-        await connection.get(b"k", Reach())
+        await read(connection)
         visited = [connection.endpoint]
         store.failure = (CODES.UNAVAILABLE, None)
         with pytest.raises(UnknownOutcomeError):
-            await connection.put(b"k", b"v", Reach())
+            await write(connection)
         store.failure = None
-        await connection.get(b"k", Reach())
+        await read(connection)
         return [*visited, connection.endpoint]
 
     alias = store.endpoint.replace("127.0.0.1", "localhost")
@@ -154,14 +143,14 @@ def test_after_a_lost_call_the_next_one_goes_to_another_endpoint(store: FakeStor
 
 def test_what_one_node_refuses_is_asked_of_the_others(store: FakeStore) -> None:
     async def use(connection: AdminConnection) -> list[object]:
-        written = await connection.put(b"k", b"v", Reach())
-        found = await connection.get(b"k", Reach())
-        return [written, found.value, connection.endpoint]
+        written = await write(connection)
+        found = await read(connection)
+        return [written, found, connection.endpoint]
 
     cut_off = FakeStore()
     cut_off.failure = (CODES.UNAVAILABLE, "safe")
     with serving(cut_off) as first:
-        assert run([first, NOBODY, store.endpoint], use) == [VERSION, b"v", store.endpoint]
+        assert run([first, NOBODY, store.endpoint], use) == [2, "n1", store.endpoint]
     assert len(cut_off.requests) == 1  # the next call went where the last one was answered
 
 
@@ -169,7 +158,7 @@ def test_what_all_refuse_is_asked_of_each_once_and_names_the_last(store: FakeSto
     store.failure = (CODES.UNAVAILABLE, "safe")
     alias = store.endpoint.replace("127.0.0.1", "localhost")
     with pytest.raises(RefusedError, match=f"^{alias}: as told$"):
-        run([store.endpoint, alias], lambda c: c.put(b"k", b"v", Reach()))
+        run([store.endpoint, alias], write)
     assert len(store.requests) == 2
 
 
@@ -197,5 +186,5 @@ def test_a_refusal_is_raised_once_each_endpoint_was_tried_once(store: FakeStore)
     store.failure = (CODES.UNAVAILABLE, "safe")
     with dialled() as (off, dials), dialled() as (off_too, dials_too):
         with pytest.raises(RefusedError, match=f"^{store.endpoint}: as told$"):
-            run([store.endpoint, off, off_too], lambda c: c.put(b"k", b"v", Reach()))
+            run([store.endpoint, off, off_too], write)
         assert (len(store.requests), dials(), dials_too()) == (1, 1, 1)

@@ -21,13 +21,13 @@ from dynakv.cli.kv.batch import (
 )
 from dynakv.cli.kv.main import EXIT_CODES, app
 from dynakv.v1 import kvstore_pb2 as pb
-from tests.support.cli_store import CliStore, serving
+from tests.support.cli_store import FakeStore, serving
 
 
 @pytest.fixture
-def store(monkeypatch: pytest.MonkeyPatch) -> Iterator[CliStore]:
+def store(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeStore]:
     monkeypatch.setattr(batch, "PAUSE_MS", 0)
-    fake = CliStore()
+    fake = FakeStore()
     with serving(fake) as endpoint:
         monkeypatch.setenv("DYNAKV_ENDPOINTS", endpoint)
         yield fake
@@ -43,7 +43,7 @@ def jsonl(path: Path, *lines: object) -> str:
 
 
 def test_a_file_is_written_and_summed_up_on_stderr(
-    store: CliStore, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    store: FakeStore, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = jsonl(tmp_path / "b.jsonl", {"key": "a", "value": "1"}, {"key": "b", "value": "2"})
     assert run(file, "--w", "2", "-k", "ks") == 0
@@ -55,7 +55,7 @@ def test_a_file_is_written_and_summed_up_on_stderr(
 
 
 def test_csv_comes_from_stdin_where_it_says_so(
-    store: CliStore, monkeypatch: pytest.MonkeyPatch
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     raw = io.BytesIO(b"\xef\xbb\xbfkey,value\n\xff,x\n")  # a byte order mark, and no UTF-8
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(raw))
@@ -68,9 +68,9 @@ def test_csv_comes_from_stdin_where_it_says_so(
     [(pb.RETRY_NEVER, 1), (pb.RETRY_SAFE, 2), (pb.RETRY_SAME_STAMP, 3)],
 )
 def test_the_exit_code_is_that_of_the_worst_line(
-    store: CliStore, tmp_path: Path, retry: int, code: int, capsys: pytest.CaptureFixture[str]
+    store: FakeStore, tmp_path: Path, retry: int, code: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    store.judge = lambda key, value: (retry, "as told") if key == b"b" else None
+    store.write_error = lambda key, value: (retry, "as told") if key == b"b" else None
     file = jsonl(tmp_path / "b", {"key": "a", "value": ""}, {"key": "b", "value": ""}, ["x"])
     assert run(file) == code
     error = capsys.readouterr().err
@@ -80,15 +80,15 @@ def test_the_exit_code_is_that_of_the_worst_line(
 
 
 def test_lines_that_fail_alike_are_told_together(
-    store: CliStore, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    store: FakeStore, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    store.judge = lambda key, value: (pb.RETRY_SAFE, "too few replicas")
+    store.write_error = lambda key, value: (pb.RETRY_SAFE, "too few replicas")
     file = jsonl(tmp_path / "b", *({"key": f"k{i}", "value": ""} for i in range(300)))
     assert run(file) == 2
     lines = capsys.readouterr().err.splitlines()
     assert lines[0] == "lines 1 to 200: refused, nothing was done: too few replicas"
     assert lines[1].startswith("0 done, 200 refused in ")
-    assert lines[2].startswith("dynakv-cli: stopped behind line 200, ")
+    assert lines[2].startswith("dynakv-cli: stopped after line 200, ")
     assert len(lines) == 3
 
 
@@ -102,7 +102,7 @@ def test_lines_that_fail_alike_are_told_together(
     ],
 )
 def test_bad_words_are_usage_errors(
-    words: list[str], text: str, store: CliStore, capsys: pytest.CaptureFixture[str]
+    words: list[str], text: str, store: FakeStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(*words) == 64
     error = capsys.readouterr().err
@@ -120,7 +120,7 @@ def test_bad_words_are_usage_errors(
 def test_what_would_fail_every_line_is_refused_before_the_first(
     words: list[str],
     line: str,
-    store: CliStore,
+    store: FakeStore,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -130,7 +130,7 @@ def test_what_would_fail_every_line_is_refused_before_the_first(
 
 
 def test_an_interrupted_batch_says_how_far_it_came(
-    store: CliStore, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     typed = [b'{"key": "k%d", "value": ""}\n' % i for i in range(batch.CHUNK_ENTRIES_MAX + 1)]
 

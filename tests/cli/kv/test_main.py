@@ -2,13 +2,15 @@ import io
 import os
 import subprocess
 import sys
+from typing import Any
 
 import grpc
 import pytest
 
 from dynakv.cli.common import terminal
 from dynakv.cli.kv.main import EXIT_CODES, app
-from tests.support.client_fixtures import FakeStore
+from dynakv.v1 import ring_pb2
+from tests.support.cli_store import FakeStore, serving
 
 STAMP = "2023-11-14T22:13:20.123Z+4@00000000000000ff"
 
@@ -30,9 +32,59 @@ def test_put_prints_the_stamp_and_get_the_bare_value(
     store: FakeStore, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     assert run("put", "k", "v", "--ttl", "30s") == 0
-    assert store.requests[-1].ttl_ms == 30_000
+    assert store.requests[-1].steps[0].put.ttls_ms == [30_000]
     assert run("get", "k") == 0
     assert capsysbinary.readouterr() == (f"OK {STAMP}\nv\n".encode(), b"")
+
+
+def test_level_replicas_keyspace_and_ttl_reach_the_node(store: FakeStore) -> None:
+    assert run("put", "k", "v", "-k", "ks", "--w", "2", "--ttl", "7ms") == 0
+    assert run("get", "k", "-k", "ks", "--level", "all") == 0
+    put, get = store.requests
+    assert (put.keyspace, put.w, put.level) == ("ks", 2, ring_pb2.LEVEL_UNSPECIFIED)
+    assert put.steps[0].put.ttls_ms == [7]
+    assert (get.keyspace, get.r, get.level) == ("ks", 0, ring_pb2.LEVEL_ALL)
+
+
+def test_a_lost_write_is_retried_on_the_next_endpoint_with_the_same_stamp(store: FakeStore) -> None:
+    first = FakeStore()
+    first.failure = (grpc.StatusCode.UNAVAILABLE, None)
+    with serving(first) as endpoint:
+        assert run("put", "k", "v", "-e", f"{endpoint},{store.endpoint}") == 0
+    ((lost,), (retried,)) = first.requests, store.requests
+    assert lost.steps[0].put.times
+    assert lost.steps == retried.steps
+
+
+def test_a_lost_expire_is_not_retried(store: FakeStore) -> None:
+    first = FakeStore()
+    first.failure = (grpc.StatusCode.UNAVAILABLE, None)
+    with serving(first) as endpoint:
+        assert run("expire", "k", "5s", "-e", f"{endpoint},{store.endpoint}") == 3
+    assert (len(first.requests), store.requests) == (1, [])
+
+
+def test_a_refused_write_is_sent_to_each_endpoint_once(
+    store: FakeStore, capsys: pytest.CaptureFixture[str]
+) -> None:
+    first = FakeStore()
+    first.failure = store.failure = (grpc.StatusCode.UNAVAILABLE, "safe")
+    with serving(first) as endpoint:
+        assert run("put", "k", "v", "-e", f"{endpoint},{store.endpoint}") == 2
+    assert (len(first.requests), len(store.requests)) == (1, 1)
+    assert capsys.readouterr().err == f"dynakv-cli: {store.endpoint}: as told\n"
+
+
+def test_a_port_that_does_not_serve_clients_is_a_usage_error(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    class PeerPort(FakeStore):
+        def Handshake(self, request: Any, context: Any) -> Any:
+            context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
+
+    with serving(PeerPort()) as endpoint:
+        assert run("get", "k", "-e", endpoint) == 64
+    assert "this may be a node's peer port" in capsys.readouterr().err
 
 
 def test_raw_prints_the_bytes_alone(
@@ -83,7 +135,7 @@ def test_a_negative_number_is_a_word_and_no_option(store: FakeStore) -> None:
     assert run("put", "--w=2", "a", "-5", "--", "-k") == 64
     assert run("put", "--w=2", "-7k", "--", "--ttl") == 0
     assert store.values == {b"-5": b"-.5e3", b"-7k": b"--ttl"}
-    assert (store.requests[0].keyspace, store.requests[0].ttl_ms) == ("ks", 30_000)
+    assert (store.requests[0].keyspace, store.requests[0].steps[0].put.ttls_ms) == ("ks", [30_000])
     assert store.requests[1].w == 2
     assert run("put", "a", "-5", "--ttl", "-1s") == 64
     assert run("delete", "-5", "--keep-ttl") == 64
@@ -108,7 +160,7 @@ def test_expire_and_persist_say_whether_there_was_a_value(
     assert run("expire", "x", "5m") == 1
     assert run("persist", "x") == 1
     none = "dynakv-cli: 'x' has no value"
-    assert capsys.readouterr() == ("", f"{none}\n{none}, or no deadline\n")
+    assert capsys.readouterr() == ("", f"{none}\n{none}, or no expiry\n")
 
 
 def test_a_missing_key_is_exit_code_1_and_says_so(

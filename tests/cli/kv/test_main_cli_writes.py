@@ -151,7 +151,7 @@ def test_the_prompt_has_them_too(
         "getdel k",
     ]
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("\n".join(lines).encode())))
-    assert repl.run(world.endpoints, "r") == terminal.EXIT_USAGE
+    assert repl.run(app, world.endpoints, "r") == terminal.EXIT_USAGE
     out, err = capsys.readouterr()
     shown = out.splitlines()
     assert [*shown[:3], *shown[4:]] == ["2", "1", "5", "z"]

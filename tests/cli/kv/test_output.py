@@ -7,19 +7,19 @@ import grpc
 import pytest
 
 from dynakv.cli.common import terminal
-from dynakv.cli.kv import output
+from dynakv.cli.kv import listing
 from dynakv.cli.kv.main import EXIT_CODES, app
 from dynakv.v1 import kvstore_pb2 as pb
-from tests.support.cli_store import CliStore, serving
+from tests.support.cli_store import FakeStore, serving
 
 KEYS = [b"user:%d" % i for i in range(8)]
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
 
 
 @pytest.fixture
-def store(monkeypatch: pytest.MonkeyPatch) -> Iterator[CliStore]:
-    monkeypatch.setattr(output, "PAUSE_MS", 0)
-    fake = CliStore()
+def store(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeStore]:
+    monkeypatch.setattr(listing, "PAUSE_MS", 0)
+    fake = FakeStore()
     fake.values = {key: b"v" + key[-1:] for key in KEYS}
     with serving(fake) as endpoint:
         monkeypatch.setenv("DYNAKV_ENDPOINTS", endpoint)
@@ -35,7 +35,9 @@ def raw_keys(capfdbinary: pytest.CaptureFixture[bytes], *words: str) -> list[byt
     return capfdbinary.readouterr().out.splitlines()
 
 
-def test_all_pages_are_followed(store: CliStore, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_all_pages_are_followed(
+    store: FakeStore, capfdbinary: pytest.CaptureFixture[bytes]
+) -> None:
     assert raw_keys(capfdbinary) == KEYS
     cursors = [request.cursor for request in store.requests]
     assert cursors == [b"", b"user:2", b"user:5"]
@@ -43,14 +45,14 @@ def test_all_pages_are_followed(store: CliStore, capfdbinary: pytest.CaptureFixt
 
 @pytest.mark.parametrize("limit", [1, 3, 4, 8, 9, 2**31])
 def test_a_limit_counts_keys_over_pages(
-    store: CliStore, capfdbinary: pytest.CaptureFixture[bytes], limit: int
+    store: FakeStore, capfdbinary: pytest.CaptureFixture[bytes], limit: int
 ) -> None:
     assert raw_keys(capfdbinary, "--limit", str(limit)) == KEYS[:limit]
     assert all(request.limit <= 1_000 for request in store.requests)
 
 
 def test_prefix_start_and_end_reach_the_node(
-    store: CliStore, capfdbinary: pytest.CaptureFixture[bytes]
+    store: FakeStore, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     store.values[b"\xffx"] = b""
     assert raw_keys(capfdbinary, "\udcff") == [b"\xffx"]
@@ -60,7 +62,7 @@ def test_prefix_start_and_end_reach_the_node(
 
 
 def test_count_prints_a_number_and_fetches_no_values(
-    store: CliStore, capsys: pytest.CaptureFixture[str]
+    store: FakeStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("--count") == 0
     assert capsys.readouterr().out == "8\n"
@@ -68,29 +70,29 @@ def test_count_prints_a_number_and_fetches_no_values(
 
 
 def test_nothing_found_prints_nothing_and_is_no_failure(
-    store: CliStore, capsys: pytest.CaptureFixture[str]
+    store: FakeStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("nobody") == 0
     assert capsys.readouterr().out == ""
 
 
 def test_a_page_that_was_refused_is_asked_for_again(
-    store: CliStore, capfdbinary: pytest.CaptureFixture[bytes]
+    store: FakeStore, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     store.failures = [(UNAVAILABLE, "safe"), (UNAVAILABLE, "safe")]
     assert raw_keys(capfdbinary) == KEYS
 
 
 def test_when_a_node_goes_away_the_next_page_comes_from_another(
-    store: CliStore, capfdbinary: pytest.CaptureFixture[bytes]
+    store: FakeStore, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
-    dying = CliStore()
+    dying = FakeStore()
     dying.values = store.values
 
     def die_after_a_page(request: pb.ListRequest, context: object) -> pb.ListResponse:
         if dying.requests:
             dying.failures = [(UNAVAILABLE, None)]
-        return CliStore.List(dying, request, context)
+        return FakeStore.List(dying, request, context)
 
     dying.List = die_after_a_page  # type: ignore[method-assign]
     with serving(dying) as endpoint:
@@ -99,16 +101,16 @@ def test_when_a_node_goes_away_the_next_page_comes_from_another(
 
 
 def test_a_quorum_that_stays_away_is_exit_code_2(
-    store: CliStore, capsys: pytest.CaptureFixture[str]
+    store: FakeStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     store.failures = [(UNAVAILABLE, "safe")] * 10
     assert run() == 2
     assert capsys.readouterr().err == f"dynakv-cli: {store.endpoint}: as told\n"
-    assert len(store.requests) == output.TRIES
+    assert len(store.requests) == listing.TRIES
 
 
 def test_a_table_has_one_head_and_cuts_long_values(
-    store: CliStore, capfd: pytest.CaptureFixture[str]
+    store: FakeStore, capfd: pytest.CaptureFixture[str]
 ) -> None:
     store.values[b"user:1"] = b"x" * 100
     store.values[b"user:2"] = b"a\nb\x1b[2J\xff"
@@ -123,7 +125,7 @@ def test_a_table_has_one_head_and_cuts_long_values(
 
 
 def test_json_is_an_object_a_line_and_loses_no_byte(
-    store: CliStore, capfd: pytest.CaptureFixture[str]
+    store: FakeStore, capfd: pytest.CaptureFixture[str]
 ) -> None:
     store.values = {b"k": "é\n".encode(), b"\xff": b"\x00\xff"}
     store.expiries[b"k"] = 5
@@ -152,7 +154,7 @@ def test_json_is_an_object_a_line_and_loses_no_byte(
     ],
 )
 def test_bad_words_are_usage_errors(
-    words: list[str], text: str, store: CliStore, capsys: pytest.CaptureFixture[str]
+    words: list[str], text: str, store: FakeStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(*words) == 64
     output = capsys.readouterr()

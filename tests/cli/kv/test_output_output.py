@@ -6,7 +6,7 @@ import pytest
 
 from dynakv.cli.common import terminal
 from dynakv.cli.kv.main import EXIT_CODES, app
-from tests.support.client_fixtures import FakeStore
+from tests.support.cli_store import FakeStore
 
 STAMP = "2023-11-14T22:13:20.123Z+4@00000000000000ff"
 

@@ -16,14 +16,14 @@ from dynakv.cli.admin.commands.ring import ring_app
 from dynakv.cli.common import terminal
 from dynakv.cli.kv import repl
 from dynakv.cli.kv.main import EXIT_CODES, app
-from tests.support.cli_store import CliStore, serving
+from tests.support.cli_store import FakeStore, serving
 
 STAMP = "2023-11-14T22:13:20.123Z+4@00000000000000ff"
 
 
 @pytest.fixture
-def store(monkeypatch: pytest.MonkeyPatch) -> Iterator[CliStore]:
-    fake = CliStore()
+def store(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeStore]:
+    fake = FakeStore()
     with serving(fake) as endpoint:
         monkeypatch.setenv("DYNAKV_ENDPOINTS", endpoint)
         yield fake
@@ -36,7 +36,7 @@ def run(monkeypatch: pytest.MonkeyPatch, text: str | bytes, *words: str) -> int:
 
 
 def test_commands_run_one_by_one_without_any_argument(
-    store: CliStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     text = """
         # a comment, that isn't a command
@@ -63,12 +63,12 @@ def test_commands_run_one_by_one_without_any_argument(
         f"OK {STAMP}",
         f"OK {STAMP}",
     ]
-    assert store.requests[0].ttl_ms == 30_000
+    assert store.requests[0].steps[0].put.ttls_ms == [30_000]
     assert store.values == {}
 
 
 def test_a_number_sign_in_a_key_or_value_is_data(
-    store: CliStore, monkeypatch: pytest.MonkeyPatch
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.values = {b"user": b"kept", b"user#7": b""}
     assert run(monkeypatch, "delete user#7\nput color #ff0000\nput c a#b\n") == 0
@@ -76,7 +76,7 @@ def test_a_number_sign_in_a_key_or_value_is_data(
 
 
 def test_the_commands_take_the_options_of_the_command_line(
-    store: CliStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     store.values = {b"a": b"1", b"b": b"2", b"--level": b"", b"all": b""}
     assert run(monkeypatch, "delete a --level all\nlist --keys-only\nlist --count\n") == 0
@@ -84,14 +84,14 @@ def test_the_commands_take_the_options_of_the_command_line(
 
 
 def test_no_command_takes_the_lines_behind_it_for_its_value(
-    store: CliStore, monkeypatch: pytest.MonkeyPatch
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert run(monkeypatch, "put a\nput b 1\n") == 64
     assert store.values == {b"b": b"1"}
 
 
 def test_a_command_that_failed_stops_nothing_and_its_code_is_the_end_s(
-    store: CliStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert run(monkeypatch, "bogus\nget nobody\nput a 1\n", "shell") == 64
     output = capfd.readouterr()
@@ -103,7 +103,7 @@ def test_a_command_that_failed_stops_nothing_and_its_code_is_the_end_s(
 
 
 @pytest.mark.parametrize("word", ["exit", "quit"])
-def test_exit_ends_it(store: CliStore, monkeypatch: pytest.MonkeyPatch, word: str) -> None:
+def test_exit_ends_it(store: FakeStore, monkeypatch: pytest.MonkeyPatch, word: str) -> None:
     assert run(monkeypatch, f"{word}\nput a 1\n") == 0
     assert store.requests == []
 
@@ -118,14 +118,14 @@ def test_exit_ends_it(store: CliStore, monkeypatch: pytest.MonkeyPatch, word: st
         ("put a b --ttl 30", "--ttl = '30': must be a number and a unit"),
         ("put '' b", "KEY has 0 bytes: must have 1 to 4096"),
         ("list a --limit 0", "--limit = '0': must be a whole number of at least 1"),
-        ("put 'a b", "No closing quotation; words with spaces stand in quotes"),
+        ("put 'a b", "No closing quotation; quote arguments that contain spaces"),
         ("batch -", "FILE is -, but nothing is piped in"),
         ("shell", "no such command 'shell'"),
         ("use nowhere", "keyspace 'nowhere' does not exist; there are default, ks"),
     ],
 )
 def test_a_wrong_line_is_one_line_of_complaint(
-    store: CliStore,
+    store: FakeStore,
     monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
     line: str,
@@ -137,14 +137,23 @@ def test_a_wrong_line_is_one_line_of_complaint(
     assert error.count("\n") == 1
 
 
-class InterruptingStore(CliStore):
-    """Presses Ctrl-C instead of an answer."""
+class InterruptingStore(FakeStore):
+    """Sends SIGINT instead of responding to two pipelines, and then to layout requests."""
 
-    def _take(self, request: Any, context: Any) -> None:
-        is_over = threading.Event()
-        context.add_callback(is_over.set)
+    def Pipeline(self, request: Any, context: Any) -> Any:
+        self.requests.append(request)
+        self._interrupt(context)
+
+    def GetRingState(self, request: Any, context: Any) -> Any:
+        if len(self.requests) == 2:
+            self._interrupt(context)
+        return super().GetRingState(request, context)
+
+    def _interrupt(self, context: Any) -> None:
+        cancelled = threading.Event()
+        context.add_callback(cancelled.set)
         os.kill(os.getpid(), signal.SIGINT)
-        is_over.wait(10)
+        cancelled.wait(10)
 
 
 def test_an_interrupt_ends_one_command_and_only_a_write_may_have_happened(
@@ -159,33 +168,33 @@ def test_an_interrupt_ends_one_command_and_only_a_write_may_have_happened(
     ]
 
 
-def test_use_changes_the_keyspace(store: CliStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_use_changes_the_keyspace(store: FakeStore, monkeypatch: pytest.MonkeyPatch) -> None:
     assert run(monkeypatch, "use ks\nput a 1\n") == 0
     assert store.requests[-1].keyspace == "ks"
     assert run(monkeypatch, "get a\n", "shell", "-k", "ks") == 0
     assert store.requests[-1].keyspace == "ks"
 
 
-def test_bytes_that_are_no_text_pass(store: CliStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bytes_that_are_no_text_pass(store: FakeStore, monkeypatch: pytest.MonkeyPatch) -> None:
     assert run(monkeypatch, b"put \xff \xfe\n") == 0
     assert store.values == {b"\xff": b"\xfe"}
 
 
 def test_help_names_every_command(
-    store: CliStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert run(monkeypatch, "help\n") == 0
     text = capfd.readouterr().out
-    known = repl.Prompt(["127.0.0.1:1"], "default").commands
+    known = repl.Prompt(app, ["127.0.0.1:1"], "default").commands
     assert {"put", "list", "ring", "status", "exit"} <= set(known)
     assert all(word in text for word in known if word != "quit")
 
 
 def test_a_read_goes_to_another_endpoint_when_a_node_went_away(
-    store: CliStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     store.values[b"a"] = b"here"
-    dying = CliStore()
+    dying = FakeStore()
     dying.failures = [(grpc.StatusCode.UNAVAILABLE, None)]
     with serving(dying) as endpoint:
         assert run(monkeypatch, "get a\n", "shell", "-e", f"{endpoint},{store.endpoint}") == 0
@@ -193,9 +202,9 @@ def test_a_read_goes_to_another_endpoint_when_a_node_went_away(
 
 
 def test_the_endpoint_that_answered_last_is_the_first_of_the_next_command(
-    store: CliStore, monkeypatch: pytest.MonkeyPatch
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    refusing = CliStore()
+    refusing = FakeStore()
     refusing.failures = [(grpc.StatusCode.UNAVAILABLE, "safe")]
     with serving(refusing) as endpoint:
         both = f"{endpoint},{store.endpoint}"
@@ -204,7 +213,7 @@ def test_the_endpoint_that_answered_last_is_the_first_of_the_next_command(
 
 
 def test_ring_is_the_admin_command_at_the_same_endpoints(
-    store: CliStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("DYNAKV_ENDPOINTS", "127.0.0.1:1")
     assert run(monkeypatch, "ring\n", "shell", "-e", store.endpoint, "-k", "nowhere") == 64
