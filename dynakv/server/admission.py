@@ -93,9 +93,7 @@ class AdmissionController:
             self._emptied = True
 
     def _end_window(self, now_ms: int) -> None:
-        """Update the throughput estimate, then apply the limit if the wait is long, or else raise
-        it.
-        """
+        """Update the throughput estimate. Apply the limit if the wait is long, or raise it."""
         if not self._emptied:
             rate = self._answered * _MS_PER_S // (now_ms - self._window_start_ms)
             # Responses arrive in bursts, one per transaction, so samples are noisy. The estimate

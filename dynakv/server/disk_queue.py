@@ -125,7 +125,7 @@ class DiskQueue:
         return self._usage
 
     def pump(self) -> None:
-        """Start the next transaction if none is in flight, and give reads to idle reader threads."""
+        """Start the next transaction if none is in flight, and give reads to idle readers."""
         if self._writes and not self._writing:
             self._write()
         if self._reads:

@@ -137,7 +137,7 @@ class Driver:
         answer: Callable[[PeerResponse], None],
         timeout_ms: int = 0,
     ) -> bool:
-        """Queue a request from a peer. Return False if the queue is full or the node is stopping."""
+        """Queue a peer's request. Return False if the queue is full or the node is stopping."""
         end_s = self._loop.time() + timeout_ms / 1000 if timeout_ms else float("inf")
         call_id = self._last_call_id + 1
         if self._flushing or self.halted.done():
@@ -237,7 +237,7 @@ class Driver:
                 )
 
     def _iterate(self) -> None:
-        """Pass a limited number of messages from each queue to the node, then execute its effects."""
+        """Pass some messages from each queue to the node, then execute its effects."""
         node = self._node
         now = self._clocks()
         node.set_disk_usage(self._disk_queue.usage)

@@ -106,14 +106,12 @@ class ClientQueue:
         return True
 
     def wait_s(self, now_s: float) -> float | None:
-        """Return the seconds until the next batch is due (0 for now), or None if nothing is queued."""
+        """Return the seconds until the next batch is due (0 for now), or None if idle."""
         waits = [batcher.wait_s(now_s) for batcher in (self._reads, self._writes) if batcher.queue]
         return min(waits) if waits else None
 
     def due_batches(self, now_s: float) -> Iterator[Iterator[QueuedRequest]]:
-        """Yield an iterator over each batch that is due. Requests that are not consumed stay
-        queued.
-        """
+        """Yield an iterator over each batch that is due. Unconsumed requests stay queued."""
         for batcher in (self._reads, self._writes):
             if batcher.queue and not batcher.wait_s(now_s):
                 yield self._take_batch(batcher, now_s)

@@ -1,6 +1,4 @@
-"""Helpers that check whether a local TCP port is available, and find free ports for demos and
-tests.
-"""
+"""Helpers that probe local TCP ports and find free ones for demos and tests."""
 
 import random
 import socket
@@ -31,7 +29,7 @@ def free_ports(count: int) -> list[int]:
             probe = sockets.enter_context(socket.socket())
             # Like a server, treat a port in TIME_WAIT as free.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            port = random.choice(PORTS)  # noqa: S311 - no secret
+            port = random.choice(PORTS)  # noqa: S311 - not used for secrets
             try:
                 probe.bind((HOST, port))
             except OSError:

@@ -318,7 +318,7 @@ def _advertised_client_address(config: ServerConfig) -> str:
     A wildcard host such as 0.0.0.0 is replaced by the host of the advertised peer address.
     """
     host, port = parse_address(config.listen.client)
-    if host in ("0.0.0.0", "::"):  # noqa: S104 - compared, not bound
+    if host in ("0.0.0.0", "::"):  # noqa: S104 - only a comparison
         if config.advertised is None:
             return ""
         host = parse_address(config.advertised)[0]

@@ -117,11 +117,11 @@ def test_a_batch_lingers_until_the_clients_return_or_time_runs_out() -> None:
 
 
 @pytest.mark.parametrize(
-    ("keys", "costly", "held_s"), [(192, True, 0.022), (192, False, 0.01), (20, True, 0.01)]
+    ("keys", "costly", "wait_s"), [(192, True, 0.022), (192, False, 0.01), (20, True, 0.01)]
 )
-def test_a_large_write_batch_lingers_longer(keys: int, costly: bool, held_s: float) -> None:
+def test_a_large_write_batch_lingers_longer(keys: int, costly: bool, wait_s: float) -> None:
     batcher = batcher_with_latency(keys - 1, 1, costly=costly)
-    assert batcher.wait_s(2.0) == pytest.approx(held_s, abs=0.0011)
+    assert batcher.wait_s(2.0) == pytest.approx(wait_s, abs=0.0011)
 
 
 def test_a_single_client_never_waits() -> None:
@@ -130,7 +130,7 @@ def test_a_single_client_never_waits() -> None:
     assert batcher.wait_s(2.0) == 0.0
 
 
-@pytest.mark.parametrize("took_s", [0.002, limits.server.BATCH_HOLD_MS_MAX / 1000 + 0.001])
+@pytest.mark.parametrize("latency_s", [0.002, limits.server.BATCH_HOLD_MS_MAX / 1000 + 0.001])
 def test_a_batch_does_not_linger_on_a_fast_node_or_beyond_the_maximum_wait(
     latency_s: float,
 ) -> None:

@@ -298,11 +298,11 @@ def test_the_node_is_notified_of_a_disk_backlog() -> None:
         count = limits.server.DISK_WAITING_BYTES_MAX // len(value)
         await shell.emit(*(merge(call, 1, value) for call in range(1, count + 1)))
         await shell.emit()
-        assert shell.fake.behind
+        assert shell.fake.backlogged
         while shell.disk.commits:
             shell.disk.commit()
         await shell.emit()
-        assert not shell.fake.behind
+        assert not shell.fake.backlogged
 
     run(test)
 

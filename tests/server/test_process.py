@@ -87,7 +87,7 @@ def cli(endpoint: str, *arguments: str, value: bytes = b"") -> subprocess.Comple
 
 
 def test_a_single_node_gets_a_new_cluster_id_with_each_new_directory(tmp_path: Path) -> None:
-    """If a node lost its directory, the nodes that joined it must not mistake it for their cluster."""
+    """Nodes that joined it must not mistake it for their cluster if it loses its directory."""
     ports = cluster.make_plan(1, 0, None).nodes[0]
     found = []
     for directory in ("a", "b", "a"):

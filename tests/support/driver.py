@@ -20,7 +20,7 @@ HEADER = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
 
 
 class VirtualTimeLoop(asyncio.SelectorEventLoop):
-    """An event loop with virtual time, which jumps to the next timer whenever nothing is runnable."""
+    """An event loop with virtual time, which jumps to the next timer whenever it is idle."""
 
     seconds = 1_000.0
 

@@ -62,7 +62,7 @@ def socket_directory() -> Path:
 
 @asynccontextmanager
 async def listening(control: DemoController, plan: DemoPlan) -> AsyncIterator[None]:
-    """Accept attached prompts during the block. If listening fails, print a warning and continue."""
+    """Accept attached prompts during the block. If listening fails, only warn."""
 
     prompts: set[asyncio.Task[None]] = set()
 

@@ -85,7 +85,7 @@ class DemoController:
         network: ProxyNetwork | None,
         membership: DemoMembership | None = None,
     ) -> None:
-        """Control the processes in `children`, a shared list that changes as nodes join and leave."""
+        """Control the processes in `children`, a shared list that changes with the members."""
         self._children = children
         self._network = network
         self._membership = membership
@@ -118,7 +118,7 @@ class DemoController:
         return await self._poll_views(self._see_each_other, within_ms)
 
     async def _poll_views(self, condition: Callable[[Views], bool], within_ms: int) -> Views:
-        """Poll the nodes' views until `condition` holds or time runs out, and return the last ones."""
+        """Poll the nodes' views until `condition` holds or time runs out, and return them."""
         end = time.monotonic() + within_ms / 1000
         while True:
             views = await fetch_views(self.children.values())
@@ -182,7 +182,7 @@ class DemoController:
     async def _for_each_node(
         self, nodes: Sequence[str], change: Callable[[NodeProcess], Coroutine[Any, Any, str]]
     ) -> str:
-        """Apply `change` to each node and return one line per node. A usage error affects one node."""
+        """Apply `change` to each node, continuing after usage errors. Return one line per node."""
         lines = []
         for node in nodes:
             try:
@@ -266,7 +266,7 @@ class DemoController:
         await self.wait_for_convergence()
         return f"resumed {child.node.node_id}"
 
-    # --- links -------------------------------------------------------------------------------
+    # --- network -----------------------------------------------------------------------------
 
     def _partition(self, command: Partition) -> str:
         network = self._require_network()

@@ -176,7 +176,7 @@ class _Demo:
 
     @asynccontextmanager
     async def _run_load(self) -> AsyncIterator[None]:
-        """Run the background load during the block, if one was requested, and show its statistics."""
+        """Run the background load during the block, if one was requested."""
         options = self._options
         if options.load is None:
             yield
@@ -244,8 +244,7 @@ class _Demo:
     # --- Startup output ----------------------------------------------------------------------
 
     async def _print_introduction(self, control: DemoController) -> None:
-        """Write a key through one node, read it through another, and print the result and
-        addresses.
+        """Print the addresses, and write a sample key via one node and read it via another.
 
         The load tests parse the lines that start with `export DYNAKV_ENDPOINTS=` and `get `.
         """

@@ -95,7 +95,7 @@ class ProxyNetwork:
             link.delay_ms = self._slow_ms[sender] + self._slow_ms[receiver]
 
     def heal(self) -> None:
-        """Remove all cuts and delays."""
+        """Remove all partitions and delays."""
         self._slow_ms = dict.fromkeys(self._slow_ms, 0)
         for link in self._links.values():
             link.is_cut = False
@@ -111,7 +111,7 @@ class ProxyNetwork:
         """Return True if the traffic from `sender` to `receiver` is blocked."""
         return self._links[sender, receiver].is_cut
 
-    def cuts(self) -> Iterator[str]:
+    def partitions(self) -> Iterator[str]:
         """Yield `n1 | n2` for each two-way cut and `n1 > n2` for each one-way cut."""
         for (a, b), link in self._links.items():
             back = self._links[b, a]
@@ -244,7 +244,7 @@ class _ProxySocket(asyncio.Protocol):
         self._timer = asyncio.get_running_loop().call_at(due_s, self.pump)
 
     def discard(self) -> None:
-        """Drop the buffered data, which can no longer be delivered, and unregister from the link."""
+        """Drop the undeliverable buffered data and unregister from the link."""
         self._buffer.clear()
         self._bytes = 0
         self._link.sockets.pop(self, None)

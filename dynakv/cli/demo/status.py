@@ -104,7 +104,9 @@ def format_status(
     }
     problems |= {node: "unresponsive" for node, view in views.items() if view is None}
     lines = [
-        summarize_health(problems, shares, list(network.cuts()) if network is not None else [])
+        summarize_health(
+            problems, shares, list(network.partitions()) if network is not None else []
+        )
     ]
     for row in rows:
         cells = (text.ljust(width) for text, width in zip(row, widths, strict=True))
@@ -113,17 +115,17 @@ def format_status(
 
 
 def summarize_health(
-    problems: Mapping[str, str], shares: Mapping[str, float], cuts: Sequence[str]
+    problems: Mapping[str, str], shares: Mapping[str, float], partitions: Sequence[str]
 ) -> str:
     """Summarize the health of the cluster in one line.
 
     Args:
         problems: The state of each node that is not serving, such as "killed".
         shares: The result of `quorum_shares`.
-        cuts: The partitions, in the form `n1 | n2` or `n1 > n2`.
+        partitions: The partitions, in the form `n1 | n2` or `n1 > n2`.
     """
     parts = [f"{node} {state}" for node, state in problems.items()]
-    summary = "; ".join([*parts, f"partitioned {', '.join(cuts)}"] if cuts else parts)
+    summary = "; ".join([*parts, f"partitioned {', '.join(partitions)}"] if partitions else parts)
     best = max(shares.values(), default=0.0)
     if not summary:
         return f"OK: {len(shares)} of {len(shares)} nodes are serving"

@@ -14,7 +14,7 @@ ROWS_MIN: Final = 5  # A smaller terminal cannot spare a row.
 
 
 class StatusLine:
-    """The status line on stderr. Use it as a context manager, which restores the terminal on exit."""
+    """The status line on stderr. As a context manager, it restores the terminal on exit."""
 
     def __init__(self, *, beside_prompt: bool) -> None:
         """Prepare the line without writing anything. Set `beside_prompt` if a prompt is in use."""

@@ -8,6 +8,7 @@ configuration error, and 70 if the node halted after a disk failure or an intern
 """
 
 # The parameters only declare the flags. `_flags` reads their values from the typer context.
+# ruff: noqa: ARG001
 
 from enum import Enum
 from pathlib import Path
@@ -18,7 +19,9 @@ import typer
 from dynakv.cli.common import terminal
 from dynakv.errors import UsageError
 
-app = terminal.create_app("dynakv", "DynaKV: a leaderless, replicated key-value store.")
+app = terminal.create_app(
+    "dynakv", "DynaKV: a replicated key-value store with leaderless and Raft keyspaces."
+)
 config_app = typer.Typer(help="Check or show a configuration.", no_args_is_help=True)
 app.add_typer(config_app, name="config")
 demo_app = typer.Typer()
@@ -166,7 +169,7 @@ WithLoad = Annotated[
     KeyDistribution | None,
     typer.Option(
         "--with-load",
-        help="Run background reads and writes with this key distribution, and show live statistics.",
+        help="Run a background load with this key distribution, and show live statistics.",
     ),
 ]
 LoadRate = Annotated[

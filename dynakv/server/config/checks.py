@@ -28,15 +28,15 @@ def find_conflicts(config: ServerConfig) -> Iterator[Problem]:
     """Yield an error for each setting that conflicts with another setting."""
     timing = config.timing
     if timing.suspect_timeout_ms < 2 * timing.heartbeat_interval_ms:
-        minimum_message = (
+        message = (
             f"must be at least twice timing.heartbeat_interval_ms = {timing.heartbeat_interval_ms}"
         )
-        yield "timing.suspect_timeout_ms", timing.suspect_timeout_ms, minimum_message
+        yield "timing.suspect_timeout_ms", timing.suspect_timeout_ms, message
     if timing.recover_after_ms < timing.request_timeout_ms + 1_000:
-        minimum_message = (
+        message = (
             f"must exceed timing.request_timeout_ms = {timing.request_timeout_ms} by at least 1000"
         )
-        yield "timing.recover_after_ms", timing.recover_after_ms, minimum_message
+        yield "timing.recover_after_ms", timing.recover_after_ms, message
     names = [k.name for k in config.keyspaces]
     count = len({DEFAULT_KEYSPACE, *names})
     if count > limits.topology.KEYSPACES_MAX:
@@ -111,7 +111,7 @@ def check_listen_addresses(completed: ServerConfig) -> Iterator[Problem]:
 
 
 def _check_redis_dbs(config: ServerConfig) -> Iterator[Problem]:
-    """Yield errors for duplicate Redis database numbers. Number 0 belongs to the default keyspace."""
+    """Yield errors for duplicate Redis database numbers. The default keyspace owns number 0."""
     entries = config.keyspaces
     for i, entry in enumerate(entries):
         number = entry.redis_db

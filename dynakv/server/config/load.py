@@ -135,7 +135,7 @@ def _nest_flags(flags: Mapping[str, object]) -> dict[str, Any]:
 
 
 def _read_environment() -> dict[str, Any]:
-    """Return the settings from the environment, including unknown keys so that they are reported."""
+    """Return the settings from the environment, keeping unknown keys for error reports."""
     try:
         values = dict(EnvSettingsSource(ServerConfig)())
     except SettingsError as error:

@@ -39,7 +39,7 @@ def dotted_name(location: tuple[int | str, ...]) -> str:
 
 
 def origin_of(name: str, origins: Mapping[str, str]) -> str | None:
-    """Return the origin of a setting, or of a nested or enclosing one. Return None for a default."""
+    """Return the origin of a setting, or of a nested or enclosing one; None for a default."""
     inside = next((origins[n] for n in origins if n.startswith(f"{name}.")), None)
     if inside is not None:
         return inside
@@ -107,7 +107,7 @@ _MESSAGES = {
 
 
 def _suggest_key(location: tuple[int | str, ...], model: type[BaseModel]) -> str:
-    """Suggest the closest known key, preferably from the same table, or else list the valid keys."""
+    """Suggest the closest known key, preferably from the same table, or list the valid keys."""
     unknown = str(location[-1])
     table: type[BaseModel] | None = model
     for part in location[:-1]:

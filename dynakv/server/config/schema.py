@@ -265,7 +265,7 @@ class ServerConfig(BaseSettings):
         candidates = [self.listen.advertise, self.listen.peer, own_entry.address]
         if self.listen.peer and prefer_listed_address(own_entry.address, self.listen.peer):
             candidates[1:] = [own_entry.address, self.listen.peer]
-        wildcards = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
+        wildcards = ("0.0.0.0", "::")  # noqa: S104 - only a comparison
         return next((a for a in candidates if a and parse_address(a)[0] not in wildcards), None)
 
     @property

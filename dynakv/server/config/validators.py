@@ -75,7 +75,7 @@ def check_groups(value: object) -> object:
 
 
 def check_mode(value: object) -> object:
-    """Reject a planned keyspace mode that this version does not support, with a specific message."""
+    """Reject a planned keyspace mode that this version does not support yet."""
     for mode, description in UNSUPPORTED_MODES.items():
         if value in (mode, mode.value):
             raise ValueError(

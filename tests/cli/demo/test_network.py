@@ -150,7 +150,7 @@ async def test_a_one_way_cut_leaves_the_other_direction_open() -> None:
         far_writer.write(b"reply")
         assert await reader.readexactly(5) == b"reply"
         assert await nothing_from(far_reader)
-        assert list(links.cuts()) == ["a > b"]
+        assert list(links.partitions()) == ["a > b"]
 
 
 @with_timeout
@@ -260,11 +260,11 @@ def test_a_two_way_cut_is_listed_once() -> None:
     links = ProxyNetwork(dict.fromkeys("abc", "127.0.0.1:1"))
     links.cut(["a"], ["b", "c"])
     links.cut(["b"], ["a"])
-    assert list(links.cuts()) == ["a | b", "a > c"]
+    assert list(links.partitions()) == ["a | b", "a > c"]
     assert links.is_cut("a", "c")
     assert not links.is_cut("c", "a")
     links.heal()
-    assert list(links.cuts()) == []
+    assert list(links.partitions()) == []
 
 
 def test_the_delays_of_two_slow_nodes_add_up() -> None:

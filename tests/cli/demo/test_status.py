@@ -32,9 +32,9 @@ def children(*states: ProcessState) -> list[NodeProcess]:
     return result
 
 
-def links(*cuts: tuple[str, str]) -> ProxyNetwork:
+def links(*partitions: tuple[str, str]) -> ProxyNetwork:
     result = ProxyNetwork(dict.fromkeys(("n1", "n2", "n3"), "127.0.0.1:1"))
-    for sender, receiver in cuts:
+    for sender, receiver in partitions:
         result.cut([sender], [receiver])
     return result
 
@@ -66,7 +66,7 @@ def test_a_minority_serves_no_key_and_the_majority_all() -> None:
     views = {n: view("n1", "n2", "n3") for n in ("n1", "n2", "n3")}
     shares = status.quorum_shares(views, cut)
     assert shares == {"n1": 0.0, "n2": 1.0, "n3": 1.0}
-    text = status.summarize_health({}, shares, list(cut.cuts()))
+    text = status.summarize_health({}, shares, list(cut.partitions()))
     assert text == "DEGRADED: partitioned n1 | n2, n1 | n3; every key has a quorum via n2, n3"
 
 

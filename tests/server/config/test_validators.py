@@ -35,7 +35,7 @@ def test_a_zone_that_cannot_be_written_in_a_member_list_is_rejected(text: str) -
 
 @pytest.mark.parametrize("text", ["", ".a", "-a", "a b", "ä", "a" * 65])
 def test_an_id_that_is_unsuitable_for_file_names_is_rejected(text: str) -> None:
-    with pytest.raises(ValueError, match="must (be at most|contain only)"):
+    with pytest.raises(ValueError, match=r"must (be at most|contain only)"):
         validators.check_node_id(text)
 
 
