@@ -1,9 +1,10 @@
-"""Generate `dynakv/v1` from `proto/dynakv/v1`: run `python proto/generate.py` after each change.
+"""Generate the package `dynakv/v1` from the protos. Run this script after every change to them.
 
-The output is committed and never edited. Imports in it are absolute because the path below `proto`
-is the package itself. Generate with the oldest supported grpcio-tools (the `dev` extra pins it):
-newer runtimes accept its output, older ones refuse that of a newer generator.
-`tests/test_generated.py` fails when the two trees differ.
+The output is committed and is never edited by hand. `tests/test_generated.py` fails if it is out of
+date. The directories below `proto` mirror the package path, so the generated imports are correct.
+
+Use the oldest supported grpcio-tools, which the `dev` extra pins. Newer protobuf runtimes accept
+its output, but older runtimes reject the output of a newer generator.
 """  # noqa: INP001 - a script, not part of a package
 
 import sys
@@ -13,11 +14,11 @@ from grpc_tools import protoc
 
 PROTO = Path(__file__).resolve().parent
 PACKAGE = Path("dynakv", "v1")
-INIT = '"""Generated from `proto/dynakv/v1` by `proto/generate.py`; never edited."""\n'
+INIT = '"""Generated from `proto/dynakv/v1` by `proto/generate.py`. Do not edit."""\n'
 
 
 def generate(out: Path) -> list[Path]:
-    """Write the modules below `out`, return their paths. Raises SystemExit where protoc fails."""
+    """Generate the modules below `out` and return their paths. Exit if protoc fails."""
     sources = sorted(str(p.relative_to(PROTO)) for p in (PROTO / PACKAGE).glob("*.proto"))
     arguments = [
         f"-I{PROTO}",
@@ -26,7 +27,7 @@ def generate(out: Path) -> list[Path]:
         f"--grpc_python_out={out}",
     ]
     if protoc.main(["protoc", *arguments, *sources]) != 0:
-        raise SystemExit("protoc failed; its message stands above")
+        raise SystemExit("protoc failed; see its message above")
     (out / PACKAGE / "__init__.py").write_text(INIT)
     return sorted(p for p in (out / PACKAGE).iterdir() if p.is_file())
 

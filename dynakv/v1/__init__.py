@@ -1,1 +1,1 @@
-"""Generated from `proto/dynakv/v1` by `proto/generate.py`; never edited."""
+"""Generated from `proto/dynakv/v1` by `proto/generate.py`. Do not edit."""

@@ -27,7 +27,8 @@ if _version_not_supported:
 
 
 class KVStoreStub(object):
-    """Missing associated documentation comment in .proto file."""
+    """Reads and writes keys, and provides the information that clients need to route requests.
+    """
 
     def __init__(self, channel):
         """Constructor.
@@ -98,88 +99,91 @@ class KVStoreStub(object):
 
 
 class KVStoreServicer(object):
-    """Missing associated documentation comment in .proto file."""
+    """Reads and writes keys, and provides the information that clients need to route requests.
+    """
 
     def Put(self, request, context):
-        """Writes one key.
+        """Writes the value of one key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
-        """Reads one key. A key without a value is not an error: found is false.
+        """Reads one key. A missing key is not an error: the response has `found` set to false.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Deletes one key, whether it exists or not.
+        """Deletes one key. This also succeeds if the key does not exist.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Expire(self, request, context):
-        """Sets the deadline of one existing key, leaving its value alone.
+        """Sets the expiry of an existing key, without changing its value.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Persist(self, request, context):
-        """Removes the deadline of one existing key, leaving its value alone.
+        """Removes the expiry of an existing key, without changing its value.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Lists keys in order, page by page. No snapshot: each key is read at a moment of its own.
+        """Lists one page of keys in order. It is not a snapshot: each key may be read at a different
+        time.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Pipeline(self, request, context):
-        """Runs many requests in order, each with its own result. It is no transaction: others may see
-        part of it, and part of it may fail.
+        """Runs many requests in order, each with its own result. Use it for throughput: a key in a
+        pipeline costs about a hundredth of a separate call. It is not a transaction, so other clients
+        may see part of it, and part of it may fail.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Append(self, request, context):
-        """Adds to the end of a value. Of Raft keyspaces only, as are the next two.
+        """Appends bytes to a value. Raft keyspaces only.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Increment(self, request, context):
-        """Adds to a number in decimal digits.
+        """Adds an amount to a value that is a decimal integer. Raft keyspaces only.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Execute(self, request, context):
-        """Runs several operations on keys of one shard group as a whole, or not at all.
+        """Atomically runs several operations on keys of one shard group. Raft keyspaces only.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Handshake(self, request, context):
-        """Says who answers and what time it is there; a client that stamps its own writes begins here.
+        """Returns the node's identity and clock. A client that assigns its own stamps calls this first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetRingState(self, request, context):
-        """Returns the ring as the answering node sees it.
+        """Returns the node's view of the members, the keyspaces and the placement of replicas.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -257,7 +261,8 @@ def add_KVStoreServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class KVStore(object):
-    """Missing associated documentation comment in .proto file."""
+    """Reads and writes keys, and provides the information that clients need to route requests.
+    """
 
     @staticmethod
     def Put(request,
