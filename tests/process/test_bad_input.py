@@ -60,13 +60,13 @@ ONE_EXPIRY = r"at most one of ttl_ms, expires_at_ms and keep_ttl may be given"
 TTL = rf"ttl_ms is {{}}: 1 to {CENTURY_MS} is allowed, 0 means none"
 EXPIRES = rf"expires_at_ms is {{}}: 1 to {EXPIRY_MS_MAX} is allowed, 0 means none"
 NO_KEYSPACE = r"keyspace 'nowhere' does not exist; there are: default"
-LEVEL = r"level is 99, which this node does not know; it knows 1 \(one\), 2 \(quorum\), 3 \(all\)"
+LEVEL = r"level is 99, but the supported levels are 1 \(one\), 2 \(quorum\) and 3 \(all\)"
 COUNT = r"{} is {}: 1 to 3 is allowed \(keyspace default has n=3\)"
 AHEAD = r"stamp is {} ms ahead of this node's clock: at most 500 ms are allowed"
 OLD = r"stamp is {} ms old: at most 60000 ms are allowed"
-CURSOR = r"cursor: its {} bytes are none that a listing returned as next_cursor"
+CURSOR = r"cursor is invalid \({} bytes\). Pass the next_cursor of the previous page."
 LIMIT = r"limit is {}: 1 to 1000 is allowed, 0 means as many as fit in a page"
-NEEDS = r"expire needs ttl_ms or expires_at_ms above 0; Persist removes both"
+NEEDS = r"Expire needs a positive ttl_ms or expires_at_ms. Use Persist to remove an expiry."
 
 CASES = [
     Bad("put-empty-key", pb.PutRequest(value=V), EMPTY),
@@ -151,12 +151,12 @@ CASES = [
     Bad(
         "list-prefix-and-start",
         pb.ListRequest(prefix=b"a", start=b"b"),
-        "prefix excludes start and end: give one or the other",
+        "prefix cannot be combined with start or end",
     ),
     Bad(
         "list-prefix",
         pb.ListRequest(prefix=bytes(4097)),
-        "prefix has 4097 bytes: .* 4096 .*",
+        "prefix has 4097 bytes, .* 4096 .*",
     ),
     Bad("list-start", pb.ListRequest(start=bytes(4097)), "start has 4097 bytes: .* 4096 .*"),
     Bad("list-end", pb.ListRequest(end=bytes(4097)), "end has 4097 bytes: .* 4096 .*"),
@@ -200,7 +200,7 @@ def test_bytes_that_are_no_request_are_refused(
             before = await contents(clients)
             error = await refused(clients.raw(0, method, raw))
             assert error.code().name == "INVALID_ARGUMENT", told(error)
-            expected = f"the {len(raw)} bytes of the request are no dynakv.v1.{name}"
+            expected = f"the {len(raw)} bytes of the request are not a valid dynakv.v1.{name}"
             assert error.details() == expected
             assert retry_of(error) == "never"
             await assert_untouched(clients, before)

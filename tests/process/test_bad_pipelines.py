@@ -56,11 +56,11 @@ WHOLE: dict[str, tuple[list[pb.Step], str]] = {
     "no-values": ([put(K, values=[])], r"steps\[1\].put.values has 0 entries for 1 keys"),
     "ttls": (
         [put(K, K2, K, ttls_ms=[1, 2])],
-        r"steps\[1\].put.ttls_ms has 2 entries for 3 keys; give 0, 1 or 3",
+        r"steps\[1\].put.ttls_ms has 2 entries for 3 keys. It must have 0, 1 or 3.",
     ),
     "expiries": (
         [put(K, K2, K, expires_at_ms=[1, 2])],
-        r"steps\[1\].put.expires_at_ms has 2 entries for 3 keys; give 0, 1 or 3",
+        r"steps\[1\].put.expires_at_ms has 2 entries for 3 keys. It must have 0, 1 or 3.",
     ),
     "times": (
         [put(K, K2, times=[1], writers=[1, 1])],
@@ -68,7 +68,7 @@ WHOLE: dict[str, tuple[list[pb.Step], str]] = {
     ),
     "writers": (
         [delete(K, K2, K, times=[1, 1, 1], writers=[1, 1])],
-        r"steps\[1\].delete.writers has 2 entries for 3 keys; give 0, 1 or 3",
+        r"steps\[1\].delete.writers has 2 entries for 3 keys. It must have 0, 1 or 3.",
     ),
     "no-writers": (
         [delete(K, times=[1])],
@@ -80,21 +80,21 @@ WHOLE: dict[str, tuple[list[pb.Step], str]] = {
     ),
     "keep-and-ttl": (
         [put(K, keep_ttl=True, ttls_ms=[1])],
-        r"steps\[1\].put.keep_ttl excludes ttls_ms and expires_at_ms",
+        r"steps\[1\].put.keep_ttl cannot be combined with ttls_ms or expires_at_ms",
     ),
     "both-expiries": (
         [expire(K, ttls_ms=[1], expires_at_ms=[1])],
-        r"steps\[1\].expire entry 0 has both a ttl and an expiry; give one",
+        r"steps\[1\].expire entry 0 has both a TTL and an expiry. Set only one.",
     ),
     "expire-nothing": (
         [expire(K, K2, ttls_ms=[1, 0])],
-        r"steps\[1\].expire entry 1 needs a ttl or an expiry above 0; persist removes both",
+        r"steps\[1\].expire entry 1 needs a positive TTL or expiry. Use a persist step to remove .*",
     ),
-    "no-kind": ([pb.Step()], r"steps\[1\] is of no kind that this node knows; nothing was done"),
-    "1001-keys": ([get(*keys(1000))], r"the pipeline has 1001 keys; at most 1000 fit into one"),
+    "no-kind": ([pb.Step()], r"steps\[1\] is empty or of an unknown kind. Nothing was done."),
+    "1001-keys": ([get(*keys(1000))], r"the pipeline has 1001 keys, but at most 1000 are allowed"),
     "1001-steps": (
         [get(K) for _ in range(1000)],
-        r"the pipeline has 1001 keys; at most 1000 fit into one",
+        r"the pipeline has 1001 keys, but at most 1000 are allowed",
     ),
 }
 

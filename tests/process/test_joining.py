@@ -199,10 +199,10 @@ async def test_nodes_that_have_all_moved_find_each_other_by_todays_list(tmp_path
 async def test_who_cannot_join_is_told_why(tmp_path: Path) -> None:
     async with serving(tmp_path, 2) as (cluster, _):
         taken = cluster.joining("n7", "--node-id", "n2")
-        assert "'n2' is a member at" in await refusal(taken)
+        assert "'n2' is already a member at" in await refusal(taken)
         clients_port = cluster.joining("n5")
         clients_port.words = [*clients_port.words[:-1], cluster[0].client]
-        assert "not for clients" in await refusal(clients_port)
+        assert "not its client address" in await refusal(clients_port)
         (tmp_path / "other").mkdir()
         with planned(tmp_path / "other", 1) as other:
             await other.start()

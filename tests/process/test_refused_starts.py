@@ -60,7 +60,7 @@ async def test_a_port_in_use_is_named_with_its_purpose(tmp_path: Path) -> None:
         for flag, purpose in (("--listen-client", "clients"), ("--listen-peer", "peers")):
             sentence = (
                 rf"dynakv: cannot listen on {re.escape(first.client)} for {purpose}: another "
-                rf"process uses the port, or the address is none of this machine; .* with {flag}"
+                rf"process uses the port, or the address does not belong to this machine. .* with {flag}"
             )
             await assert_refused(second, FAILED, sentence, flag, first.client)
         await second.start().ready()  # the refusals left nothing behind
