@@ -1,4 +1,4 @@
-"""Claims about `dynakv.codec.raft`: what is sent arrives, what does not fit is refused."""
+"""Forwarded Raft requests and snapshot chunks round-trip, and malformed ones are rejected."""
 
 import pytest
 
@@ -47,8 +47,8 @@ COMMANDS = [
 ]
 
 
-def test_requests_and_replies_arrive_as_they_were_sent() -> None:
-    asks: list[PeerRequest] = [
+def test_requests_and_responses_round_trip() -> None:
+    requests: list[PeerRequest] = [
         ForwardProposeRequest(1, 2, 3, COMMANDS),
         ForwardReadRequest(1, 2, 3, [b"k"]),
         ForwardReadRequest(1, 2, 3, [b"k"], TermAck(MemberId(4), 5, 6)),
@@ -56,7 +56,7 @@ def test_requests_and_replies_arrive_as_they_were_sent() -> None:
         ForwardScanRequest(1, 2, 3, b"a", None, b"c", 10, False),
         SnapshotChunkRequest(1, 2, 3, 4),
     ]
-    replies: list[PeerResponse] = [
+    responses: list[PeerResponse] = [
         ForwardProposeResponse(
             [RaftResult.OK, RaftResult.UNKNOWN], [(Applied(True, 1, 2, RECORD, 3),), ()], "n1", 9
         ),
@@ -69,22 +69,22 @@ def test_requests_and_replies_arrive_as_they_were_sent() -> None:
         RaftBatchResponse(),
         ForwardProposeResponse([RaftResult.OK], [(ConditionFailed(None), SessionExpired())], ""),
     ]
-    for ask in asks:
-        assert round_trip_request(ask) == ask
-    for reply in replies:
-        assert round_trip_response(reply) == reply
+    for request in requests:
+        assert round_trip_request(request) == request
+    for response in responses:
+        assert round_trip_response(response) == response
 
 
-def test_every_verdict_arrives_as_what_it_was() -> None:
-    verdicts = list(RaftResult)
-    reply = ForwardProposeResponse(verdicts, [()] * len(verdicts))
-    out = round_trip_response(reply)
+def test_every_raft_result_round_trips() -> None:
+    statuses = list(RaftResult)
+    response = ForwardProposeResponse(statuses, [()] * len(statuses))
+    out = round_trip_response(response)
     assert isinstance(out, ForwardProposeResponse)
-    assert out.statuses == verdicts
-    assert all(mine is sent for mine, sent in zip(out.statuses, verdicts, strict=True))
+    assert out.statuses == statuses
+    assert all(received is sent for received, sent in zip(out.statuses, statuses, strict=True))
 
 
-def test_a_reply_fits_only_its_own_ask() -> None:
+def test_a_response_must_match_the_type_and_size_of_its_request() -> None:
     forward = ForwardProposeRequest(1, 2, 3, COMMANDS)
     done = Applied(True, 1, 2)
     assert response_matches(
@@ -105,16 +105,16 @@ def test_a_reply_fits_only_its_own_ask() -> None:
     )
 
 
-def test_bytes_that_are_no_command_end_the_stream() -> None:
+def test_an_undecodable_command_is_rejected() -> None:
     with pytest.raises(PeerError, match="not a valid command"):
         decode_request(forward_propose=pb.ForwardProposeRequest(commands=[b"\xc1"]))
 
 
-def test_a_command_without_a_client_is_not_passed_on() -> None:
+def test_a_command_without_a_client_id_is_rejected() -> None:
     with pytest.raises(PeerError, match="without a client"):
         round_trip_request(ForwardProposeRequest(1, 2, 3, [RaftCommand(1, 0, ())]))
 
 
-def test_a_page_with_bytes_that_are_no_session_ends_the_stream() -> None:
+def test_a_snapshot_chunk_with_an_undecodable_session_is_rejected() -> None:
     with pytest.raises(PeerError, match="not a valid client session"):
         round_trip_response(SnapshotChunkResponse(False, [], [(5, b"\xc1")], True))

@@ -1,7 +1,4 @@
-"""Frames between nodes.
-
-Only a reply of the ask's kind and size is taken.
-"""
+"""Frames round-trip, malformed frames are rejected, and responses must match their requests."""
 
 import contextlib
 from collections import Counter
@@ -66,12 +63,12 @@ records = st.builds(
 ) | st.builds(make_record, st.binary(max_size=20), values, st.just(0), uint64s, uint64s)
 record_lists = st.lists(records, max_size=8)
 rows = st.lists(st.none() | records, max_size=8)
-outcomes = st.none() | st.lists(st.sampled_from(KeyStatus), min_size=1, max_size=8)
-floors = st.lists(uint64s, max_size=8).map(lambda column: column or None)
+statuses = st.none() | st.lists(st.sampled_from(KeyStatus), min_size=1, max_size=8)
+watermarks = st.lists(uint64s, max_size=8).map(lambda column: column or None)
 
 
 def or_none(column: list[int]) -> list[int] | None:
-    """Return a column as it travels: an empty one is none."""
+    """Return None for an empty column, as decoding does."""
     return column or None
 
 
@@ -83,10 +80,11 @@ compares = st.lists(st.tuples(uint32s, uint64s)).flatmap(
 )
 messages = st.one_of(
     record_lists.flatmap(
-        lambda saved: st.builds(
+        lambda written: st.builds(
             ReplicaWriteRequest,
-            *(uint64s, uint64s, st.just(saved), st.booleans(), st.booleans()),
-            st.none() | st.lists(uint64s, min_size=len(saved), max_size=len(saved)).map(or_none),
+            *(uint64s, uint64s, st.just(written), st.booleans(), st.booleans()),
+            st.none()
+            | st.lists(uint64s, min_size=len(written), max_size=len(written)).map(or_none),
             st.booleans(),
         )
     ),
@@ -112,16 +110,16 @@ messages = st.one_of(
     st.builds(ReplicaCountRequest, uint64s, uint64s, st.lists(uint32s), uint64s),
     st.builds(PeerHeartbeatRequest, uint64s, uint64s, clocks, st.text(max_size=9)),
 )
-replies = st.one_of(
-    st.builds(ReplicaWriteResponse, outcomes, st.none() | rows),
+responses = st.one_of(
+    st.builds(ReplicaWriteResponse, statuses, st.none() | rows),
     rows.flatmap(
         lambda loaded: st.builds(
             ReplicaReadResponse,
-            *(outcomes, st.just(loaded)),
+            *(statuses, st.just(loaded)),
             st.none() | st.lists(uint64s, min_size=len(loaded), max_size=len(loaded)).map(or_none),
         )
     ),
-    st.builds(ReplicaScanResponse, record_lists, keys_or_none, floors),
+    st.builds(ReplicaScanResponse, record_lists, keys_or_none, watermarks),
     st.builds(CountLiveResult, st.lists(uint64s), st.lists(uint64s)),
     st.builds(
         MerkleCompareResponse,
@@ -137,31 +135,31 @@ replies = st.one_of(
 )
 
 
-def save(*records: Record) -> bytes:
+def write_frame(*records: Record) -> bytes:
     return frame.encode_frame(
         HEADER, [frame.encode_request(1, 2, ReplicaWriteRequest(3, 4, list(records)))]
     )
 
 
-def damaged_save(**columns: list[object]) -> bytes:
-    """Return a frame with a Save of two records whose named columns are replaced."""
-    raw = save(make_record(b"a", b"1", 5, 6, 7), make_value_record(b"b", b"2", 8, 9))
-    whole = pb.Frame.FromString(raw)
+def malformed_write_frame(**columns: list[object]) -> bytes:
+    """Return a frame with a write of two records, in which the given columns are replaced."""
+    raw = write_frame(make_record(b"a", b"1", 5, 6, 7), make_value_record(b"b", b"2", 8, 9))
+    wire = pb.Frame.FromString(raw)
     for name, column in columns.items():
-        whole.requests[0].replica_write.records.ClearField(name)
-        getattr(whole.requests[0].replica_write.records, name).extend(column)
-    return whole.SerializeToString()
+        wire.requests[0].replica_write.records.ClearField(name)
+        getattr(wire.requests[0].replica_write.records, name).extend(column)
+    return wire.SerializeToString()
 
 
-@given(st.lists(st.tuples(uint64s, messages), max_size=4), st.lists(st.tuples(uint64s, replies)))
+@given(st.lists(st.tuples(uint64s, messages), max_size=4), st.lists(st.tuples(uint64s, responses)))
 @settings(max_examples=200, deadline=None)
-def test_what_a_frame_says_survives_the_wire(
-    asks: list[tuple[int, PeerRequest]], answers: list[tuple[int, PeerResponse]]
+def test_requests_and_responses_round_trip(
+    requests: list[tuple[int, PeerRequest]], sent_responses: list[tuple[int, PeerResponse]]
 ) -> None:
-    parts = [frame.encode_request(call, 5, message) for call, message in asks]
-    parts += [frame.encode_response(call, reply) for call, reply in answers]
+    parts = [frame.encode_request(call_id, 5, message) for call_id, message in requests]
+    parts += [frame.encode_response(call_id, reply) for call_id, reply in sent_responses]
     assert frame.decode_frame(frame.encode_frame(HEADER, parts)) == frame.Frame(
-        HEADER, asks, answers, [5] * len(asks)
+        HEADER, requests, sent_responses, [5] * len(requests)
     )
 
 
@@ -176,7 +174,7 @@ def test_arbitrary_bytes_are_a_frame_or_a_peer_error(raw: bytes) -> None:
 @settings(max_examples=300, deadline=None)
 def test_a_frame_with_flipped_bytes_is_a_frame_or_a_peer_error(data: st.DataObject) -> None:
     raw = bytearray(frame.encode_frame(HEADER, [frame.encode_request(1, 2, data.draw(messages))]))
-    raw += frame.encode_frame(HEADER, [frame.encode_response(1, data.draw(replies))])
+    raw += frame.encode_frame(HEADER, [frame.encode_response(1, data.draw(responses))])
     for _ in range(3):
         raw[data.draw(st.integers(0, len(raw) - 1))] = data.draw(st.integers(0, 255))
     with contextlib.suppress(PeerError):
@@ -185,14 +183,14 @@ def test_a_frame_with_flipped_bytes_is_a_frame_or_a_peer_error(data: st.DataObje
 
 def test_an_empty_value_is_not_a_tombstone() -> None:
     sent = [make_record(b"a", b"", 0, 1, 2), make_record(b"b", None, 0, 3, 4)]
-    ((_, message),) = frame.decode_frame(save(*sent)).requests
+    ((_, message),) = frame.decode_frame(write_frame(*sent)).requests
     assert isinstance(message, ReplicaWriteRequest)
     assert [record.value for record in message.records] == [b"", None]
 
 
-def test_expiry_columns_are_left_out_where_they_say_nothing() -> None:
+def test_expiry_columns_are_omitted_without_expiries() -> None:
     columns = (
-        pb.Frame.FromString(save(make_record(b"a", b"1", 0, 6, 7)))
+        pb.Frame.FromString(write_frame(make_record(b"a", b"1", 0, 6, 7)))
         .requests[0]
         .replica_write.records
     )
@@ -201,9 +199,9 @@ def test_expiry_columns_are_left_out_where_they_say_nothing() -> None:
     assert not columns.expiry_writers
 
 
-def test_expiry_stamps_are_left_out_where_they_equal_the_values() -> None:
+def test_expiry_stamps_are_omitted_if_they_equal_the_value_stamps() -> None:
     columns = (
-        pb.Frame.FromString(save(make_record(b"a", b"1", 99, 6, 7)))
+        pb.Frame.FromString(write_frame(make_record(b"a", b"1", 99, 6, 7)))
         .requests[0]
         .replica_write.records
     )
@@ -212,9 +210,9 @@ def test_expiry_stamps_are_left_out_where_they_equal_the_values() -> None:
     assert not columns.expiry_writers
 
 
-def test_one_differing_expiry_stamp_brings_its_whole_columns() -> None:
+def test_one_differing_expiry_stamp_includes_the_stamps_of_all_records() -> None:
     sent = [make_record(b"a", b"1", 99, 6, 7), make_expiry_record(b"b", 5, 8, 9)]
-    columns = pb.Frame.FromString(save(*sent)).requests[0].replica_write.records
+    columns = pb.Frame.FromString(write_frame(*sent)).requests[0].replica_write.records
     assert columns.expiry_times == [6, 8]
     assert columns.expiry_writers == [7, 9]
 
@@ -227,61 +225,61 @@ COLUMNS = (
 
 @pytest.mark.parametrize("name", COLUMNS)
 @pytest.mark.parametrize("count", [1, 3])
-def test_a_column_of_another_length_is_refused(name: str, count: int) -> None:
+def test_a_column_of_the_wrong_length_is_rejected(name: str, count: int) -> None:
     entry = b"" if name == "values" else 1
     with pytest.raises(PeerError, match="record columns of the lengths"):
-        frame.decode_frame(damaged_save(**{name: [entry] * count}))
+        frame.decode_frame(malformed_write_frame(**{name: [entry] * count}))
 
 
 @pytest.mark.parametrize("name", ["expiry_times", "expiry_writers"])
-def test_half_of_the_expiry_stamps_is_refused(name: str) -> None:
+def test_expiry_times_and_writers_are_rejected_without_each_other(name: str) -> None:
     with pytest.raises(PeerError, match="record columns of the lengths"):
-        frame.decode_frame(damaged_save(**{name: []}))
+        frame.decode_frame(malformed_write_frame(**{name: []}))
 
 
-def test_a_tombstone_beyond_the_records_is_refused() -> None:
+def test_a_tombstone_index_out_of_range_is_rejected() -> None:
     with pytest.raises(PeerError, match="tombstone index 2 for 2 records"):
-        frame.decode_frame(damaged_save(tombstones=[2]))
+        frame.decode_frame(malformed_write_frame(tombstones=[2]))
 
 
 @pytest.mark.parametrize("absent", [[5], [1, 1], [2, 0], [(1 << 32) - 1]])
-def test_absent_entries_that_do_not_rise_or_fit_are_refused(absent: list[int]) -> None:
+def test_absent_indices_out_of_order_or_range_are_rejected(absent: list[int]) -> None:
     raw = frame.encode_frame(
         HEADER,
         [frame.encode_response(1, ReplicaReadResponse(None, [make_record(b"a", b"", 0, 1, 2)]))],
     )
-    whole = pb.Frame.FromString(raw)
-    whole.responses[0].replica_read.records.absent.extend(absent)
+    wire = pb.Frame.FromString(raw)
+    wire.responses[0].replica_read.records.absent.extend(absent)
     with pytest.raises(PeerError, match="invalid absent index"):
-        frame.decode_frame(whole.SerializeToString())
+        frame.decode_frame(wire.SerializeToString())
 
 
-def test_a_save_of_absent_records_is_refused() -> None:
+def test_a_write_with_absent_records_is_rejected() -> None:
     with pytest.raises(PeerError, match="absent"):
-        frame.decode_frame(damaged_save(absent=[0]))
+        frame.decode_frame(malformed_write_frame(absent=[0]))
 
 
-def test_a_frame_without_a_header_is_refused() -> None:
+def test_a_frame_without_a_header_is_rejected() -> None:
     with pytest.raises(PeerError, match="header"):
         frame.decode_frame(frame.encode_request(1, 2, PeerHeartbeatRequest(1, 2, 3)))
 
 
-def test_an_outcome_of_a_newer_node_is_refused() -> None:
-    whole = pb.Frame.FromString(
+def test_an_unknown_key_status_is_rejected() -> None:
+    wire = pb.Frame.FromString(
         frame.encode_frame(HEADER, [frame.encode_response(1, ReplicaWriteResponse(None, None))])
     )
-    whole.responses[0].replica_write.statuses.append(99)
+    wire.responses[0].replica_write.statuses.append(99)
     with pytest.raises(PeerError, match="99"):
-        frame.decode_frame(whole.SerializeToString())
+        frame.decode_frame(wire.SerializeToString())
 
 
-def test_an_ask_of_an_unknown_kind_has_no_message() -> None:
+def test_a_request_of_an_unknown_kind_decodes_to_none() -> None:
     unknown = pb.Frame(requests=[pb.PeerRequest(call_id=5, timeout_ms=1)]).SerializeToString()
     assert frame.decode_frame(frame.encode_frame(HEADER, [unknown])).requests == [(5, None)]
 
 
 @pytest.mark.parametrize("version", [PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1])
-def test_asks_of_another_version_have_no_message(version: int) -> None:
+def test_requests_of_another_version_decode_to_none(version: int) -> None:
     header = Header(version, "n1", 1, 2, 3, 4, 5)
     raw = frame.encode_frame(header, [frame.encode_request(5, 1, PeerHeartbeatRequest(1, 2, 3))])
     assert frame.decode_frame(raw).requests == [(5, None)]
@@ -290,12 +288,12 @@ def test_asks_of_another_version_have_no_message(version: int) -> None:
 @pytest.mark.parametrize(
     "reply", [pb.PeerResponse(call_id=5), pb.PeerResponse(call_id=5, failure=pb.PeerFailure())]
 )
-def test_a_reply_that_is_not_understood_promises_nothing(reply: pb.PeerResponse) -> None:
+def test_an_unknown_response_counts_as_a_lost_connection(reply: pb.PeerResponse) -> None:
     raw = frame.encode_frame(HEADER, [pb.Frame(responses=[reply]).SerializeToString()])
     assert frame.decode_frame(raw).responses == [(5, PeerFailure(FailureReason.CONNECTION_LOST))]
 
 
-def test_wire_enums_have_the_names_of_ours() -> None:
+def test_proto_enums_have_the_names_of_the_python_enums() -> None:
     assert pb.KeyStatus.keys()[1:] == [f"KEY_STATUS_{outcome.name}" for outcome in KeyStatus]
     assert pb.FailureReason.keys()[1:] == [
         f"FAILURE_REASON_{reason.name}" for reason in FailureReason
@@ -313,7 +311,7 @@ def test_wire_enums_have_the_names_of_ours() -> None:
         (FetchLayoutRequest(), PeerFailure(FailureReason.CLUSTER_MISMATCH), True),
     ],
 )
-def test_a_reply_fits_an_ask_of_its_kind(
+def test_a_response_must_match_the_type_and_size_of_its_request(
     message: object, reply: PeerResponse, fitting: bool
 ) -> None:
     assert response_matches(message, reply) is fitting

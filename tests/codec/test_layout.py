@@ -1,4 +1,4 @@
-"""Changes of members come out of their wire form as they went in."""
+"""Member changes and keyspace requests convert to and from their public protobuf form."""
 
 import pytest
 
@@ -34,21 +34,21 @@ CHANGES = (
 )
 
 
-def test_changes_survive_the_way() -> None:
+def test_member_changes_round_trip() -> None:
     assert decode_member_changes(encode_member_changes(CHANGES)) == CHANGES
 
 
-def test_a_change_that_only_a_newer_node_knows_is_refused() -> None:
+def test_a_member_change_of_an_unknown_kind_is_rejected() -> None:
     with pytest.raises(UsageError, match="empty or of an unknown kind"):
         decode_member_changes([ring_pb2.MemberChange()])
 
 
-def test_fields_left_out_are_the_defaults() -> None:
+def test_omitted_keyspace_settings_get_their_defaults() -> None:
     request = keyspaces_pb2.CreateKeyspaceRequest(name="k")
     assert decode_create_keyspace(request, 0) == CreateKeyspace(KeyspaceSettings("k"))
 
 
-def test_values_that_this_node_does_not_know_are_refused_with_a_sentence() -> None:
+def test_unknown_and_conflicting_keyspace_settings_are_rejected() -> None:
     with pytest.raises(UsageError, match="mode is 9, but the supported modes are"):
         decode_create_keyspace(keyspaces_pb2.CreateKeyspaceRequest(name="k", mode=9), 0)  # type: ignore[arg-type]
     with pytest.raises(UsageError, match="level is 9"):

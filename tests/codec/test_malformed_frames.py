@@ -1,4 +1,4 @@
-"""Nothing that a peer sends ends a node, whatever its defects make of it."""
+"""Fuzz tests: no frame from a faulty peer may crash a node."""
 
 from collections.abc import Callable
 from random import Random
@@ -8,7 +8,7 @@ import pytest
 from dynakv.codec import raft as codec_raft
 from dynakv.core.raft import leader
 from dynakv.node.state.placement import Placement
-from tests.support.malformed_frames import MeddledRaft, Meddler
+from tests.support.malformed_frames import FuzzedCluster, FuzzedRaftCluster
 
 REPAIRS = {
     "repair": True,
@@ -20,41 +20,42 @@ REPAIRS = {
     "gc_grace_ms": 100,
     "cache_bytes_max": 0,
 }
-FEW = {"raft_log_entries_max": 4, "raft_log_entries_kept": 2}  # so that snapshots are needed
+# Followers soon need snapshots.
+SHORT_LOGS = {"raft_log_entries_max": 4, "raft_log_entries_kept": 2}
 
 
-class EndedError(Exception):
-    """A node raised; its process would have ended."""
+class NodeCrashedError(Exception):
+    """A node raised an exception, which would have ended its process."""
 
 
-def raft(seed: int) -> Meddler:
-    cluster = MeddledRaft(groups=2, config=FEW)
-    _meddle(cluster, seed)
+def raft(seed: int) -> FuzzedCluster:
+    cluster = FuzzedRaftCluster(groups=2, config=SHORT_LOGS)
+    _fuzz(cluster, seed)
     return cluster
 
 
-def leaderless(seed: int) -> Meddler:
-    cluster = Meddler(groups=4, config=REPAIRS)
-    _meddle(cluster, seed)
+def leaderless(seed: int) -> FuzzedCluster:
+    cluster = FuzzedCluster(groups=4, config=REPAIRS)
+    _fuzz(cluster, seed)
     return cluster
 
 
-def _meddle(cluster: Meddler, seed: int) -> None:
+def _fuzz(cluster: FuzzedCluster, seed: int) -> None:
     try:
-        cluster.meddle(Random(seed))
+        cluster.fuzz(Random(seed))
     except Exception as error:
-        raise EndedError(f"seed {seed}, after {cluster.done}: {error!r}") from error
+        raise NodeCrashedError(f"seed {seed}, after {cluster.last_mutation}: {error!r}") from error
 
 
 @pytest.mark.parametrize(("run", "seeds"), [(raft, 30), (leaderless, 25)])
-def test_no_frame_of_a_peer_ends_a_node(run: Callable[[int], Meddler], seeds: int) -> None:
+def test_no_fuzzed_frame_crashes_a_node(run: Callable[[int], FuzzedCluster], seeds: int) -> None:
     clusters = [run(seed) for seed in range(seeds)]
-    assert sum(cluster.changed for cluster in clusters) > 15 * seeds
-    assert sum(cluster.refused for cluster in clusters) > seeds // 4
+    assert sum(cluster.mutations for cluster in clusters) > 15 * seeds
+    assert sum(cluster.rejected for cluster in clusters) > seeds // 4
 
 
 @pytest.mark.parametrize(
-    ("run", "place", "name", "careless"),
+    ("run", "owner", "name", "replacement"),
     [
         (raft, codec_raft, "validate_message", lambda message: None),
         (raft, codec_raft, "is_decodable", lambda entry: True),
@@ -67,14 +68,14 @@ def test_no_frame_of_a_peer_ends_a_node(run: Callable[[int], Meddler], seeds: in
         ),
     ],
 )
-def test_a_check_that_is_missing_is_found(
-    run: Callable[[int], Meddler],
-    place: object,
+def test_the_fuzzer_finds_a_removed_check(
+    run: Callable[[int], FuzzedCluster],
+    owner: object,
     name: str,
-    careless: Callable[..., object],
+    replacement: Callable[..., object],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(place, name, careless)
-    with pytest.raises(EndedError, match="seed") as found:
+    monkeypatch.setattr(owner, name, replacement)
+    with pytest.raises(NodeCrashedError, match="seed") as found:
         any(run(seed) is None for seed in range(40))
     print(f"without {name}: {found.value}")

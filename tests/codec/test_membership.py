@@ -1,7 +1,4 @@
-"""Claims about `dynakv.codec.membership`: heartbeats say on the wire all that they say.
-
-The messages of gossip survive their wire form, and what does not fit together is refused.
-"""
+"""Heartbeats and gossip messages round-trip, and malformed ones are rejected."""
 
 import pytest
 from hypothesis import given, settings
@@ -34,7 +31,7 @@ from tests.support.frames import (
 uint64s = st.integers(0, (1 << 64) - 1)
 clocks = st.integers(0, (1 << 48) - 1)
 texts = st.text(max_size=9)
-fullnesses = st.sampled_from(DiskUsage)
+disk_usages = st.sampled_from(DiskUsage)
 
 
 @given(
@@ -43,32 +40,32 @@ fullnesses = st.sampled_from(DiskUsage)
         shared_settings=st.dictionaries(texts, uint64s, max_size=3),
     )
 )
-def test_a_beat_survives(beat: PeerHeartbeatRequest) -> None:
+def test_a_heartbeat_round_trips(heartbeat: PeerHeartbeatRequest) -> None:
     wire = pb.PeerHeartbeatRequest()
-    membership.fill_heartbeat_request(wire, beat)
+    membership.fill_heartbeat_request(wire, heartbeat)
     assert (
         membership.decode_heartbeat_request(
             pb.PeerHeartbeatRequest.FromString(wire.SerializeToString())
         )
-        == beat
+        == heartbeat
     )
 
 
 @given(
-    st.builds(PeerHeartbeatResponse, uint64s, uint64s, clocks, texts, *[uint64s] * 6, fullnesses)
+    st.builds(PeerHeartbeatResponse, uint64s, uint64s, clocks, texts, *[uint64s] * 6, disk_usages)
 )
-def test_its_answer_survives(beaten: PeerHeartbeatResponse) -> None:
+def test_a_heartbeat_response_round_trips(response: PeerHeartbeatResponse) -> None:
     wire = pb.PeerHeartbeatResponse()
-    membership.fill_heartbeat_response(wire, beaten)
+    membership.fill_heartbeat_response(wire, response)
     assert (
         membership.decode_heartbeat_response(
             pb.PeerHeartbeatResponse.FromString(wire.SerializeToString())
         )
-        == beaten
+        == response
     )
 
 
-def test_a_clock_beyond_the_bits_of_a_stamp_is_refused() -> None:
+def test_a_wall_clock_beyond_48_bits_is_rejected() -> None:
     with pytest.raises(PeerError, match=r"281474976710656 ms, but the maximum is 281474976710655"):
         membership.decode_heartbeat_request(pb.PeerHeartbeatRequest(wall_ms=1 << 48))
     with pytest.raises(PeerError, match="clock"):
@@ -77,8 +74,8 @@ def test_a_clock_beyond_the_bits_of_a_stamp_is_refused() -> None:
 
 counters = st.integers(0, 2**64 - 1)
 names = st.text(min_size=1, max_size=8)
-claims = st.builds(MemberState, st.sampled_from(Liveness), counters)
-vitals = st.builds(
+states = st.builds(MemberState, st.sampled_from(Liveness), counters)
+metas = st.builds(
     NodeMeta,
     counters,
     st.text(max_size=8),
@@ -87,30 +84,28 @@ vitals = st.builds(
     counters,
     counters,
 )
-rumors = st.lists(st.builds(Rumor, names, claims, names), max_size=4).map(tuple)
-members = st.lists(st.tuples(names, claims, vitals), max_size=4).map(tuple)
-questions = st.one_of(
-    st.builds(Ping, counters, vitals, rumors),
+rumors = st.lists(st.builds(Rumor, names, states, names), max_size=4).map(tuple)
+members = st.lists(st.tuples(names, states, metas), max_size=4).map(tuple)
+requests = st.one_of(
+    st.builds(Ping, counters, metas, rumors),
     st.builds(PingReq, counters, names, rumors),
     st.builds(PushPull, counters, members),
 )
 replies = st.one_of(
-    st.builds(Ack, counters, vitals, rumors),
+    st.builds(Ack, counters, metas, rumors),
     st.builds(PingReqAck, counters, st.booleans(), rumors),
     st.builds(PushPull, counters, members),
 )
 
 
-@given(questions, replies)
+@given(requests, replies)
 @settings(max_examples=50)
-def test_messages_come_out_of_a_frame_as_they_went_in(
-    question: GossipRequest, reply: PeerResponse
-) -> None:
-    assert round_trip_request(question) == question
+def test_gossip_messages_round_trip(request: GossipRequest, reply: PeerResponse) -> None:
+    assert round_trip_request(request) == request
     assert round_trip_response(reply) == reply
 
 
-def test_columns_that_do_not_fit_together_and_unknown_states_are_refused() -> None:
+def test_inconsistent_columns_and_unknown_states_are_rejected() -> None:
     good = pb.GossipEntries(node_ids=["a"], states=[1], counters=[1], reporters=["b"])
     short, shorter, newer = pb.GossipEntries(), pb.GossipEntries(), pb.GossipEntries()
     for wrong in (short, shorter, newer):
@@ -118,21 +113,21 @@ def test_columns_that_do_not_fit_together_and_unknown_states_are_refused() -> No
     del short.reporters[:]
     del shorter.counters[:]
     newer.states[0] = 9  # type: ignore[call-overload]
-    for wrong, why in (
+    for wrong, message in (
         (short, "1 rumors with 0 reporters"),
         (shorter, "columns differ in length"),
         (newer, "unknown gossip state 9"),
     ):
-        with pytest.raises(PeerError, match=why):
+        with pytest.raises(PeerError, match=message):
             decode_request(ping=pb.Ping(rumors=wrong))
     with pytest.raises(PeerError, match="1 member states with 0 metadata entries"):
         decode_request(push_pull=pb.PushPull(members=good))
 
 
-def test_a_reply_fits_only_the_question_of_its_kind() -> None:
-    probe, wanted, sync = Ping(1, NodeMeta(), ()), PingReq(1, "a", ()), PushPull(1, ())
-    probed, tried = Ack(1, NodeMeta(), ()), PingReqAck(1, True, ())
-    fitting = [(probe, probed), (wanted, tried), (sync, sync)]
-    for question in (probe, wanted, sync):
-        for reply in (probed, tried, sync):
-            assert response_matches(question, reply) is ((question, reply) in fitting)
+def test_a_gossip_response_matches_only_its_own_request_type() -> None:
+    ping, ping_req, push_pull = Ping(1, NodeMeta(), ()), PingReq(1, "a", ()), PushPull(1, ())
+    ack, ping_req_ack = Ack(1, NodeMeta(), ()), PingReqAck(1, True, ())
+    matching = [(ping, ack), (ping_req, ping_req_ack), (push_pull, push_pull)]
+    for request in (ping, ping_req, push_pull):
+        for reply in (ack, ping_req_ack, push_pull):
+            assert response_matches(request, reply) is ((request, reply) in matching)

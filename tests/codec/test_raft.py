@@ -1,7 +1,4 @@
-"""Who wants to join a Raft group, and what became of it, arrive as they were sent.
-
-Claims about `dynakv.codec.raft`: what is sent arrives, what does not fit is refused.
-"""
+"""Raft batches and join messages round-trip, and malformed ones are rejected."""
 
 import pytest
 from hypothesis import given
@@ -41,12 +38,12 @@ from tests.support.frames import (
 
 JOIN = RaftJoinRequest([7, 8], [0, 3], [MemberId(1 << 63), MemberId(5)], 77)
 KNOWN = (ReplacementMember(MemberId(9), "n2", 1 << 63), ReplacementMember(MemberId(10), "n3", 4))
-ASKED = RaftJoinRequest([7], [0], [MemberId(5)], 77, [1_000])
+REMOVAL_CHECK = RaftJoinRequest([7], [0], [MemberId(5)], 77, [1_000])
 JOINED = RaftJoinResponse([RaftJoinResult(True, KNOWN), RaftJoinResult(False, (), removed=True)])
 
 
 def test_join_requests_and_responses_round_trip() -> None:
-    for request in (JOIN, ASKED):
+    for request in (JOIN, REMOVAL_CHECK):
         assert round_trip_request(request) == request
     assert round_trip_response(JOINED) == JOINED
 
@@ -95,7 +92,7 @@ memberships = st.builds(
     st.sets(st.integers(1, 9).map(MemberId), max_size=3),
     st.integers(0, 2),
 )
-spoken = st.builds(
+plain_messages = st.builds(
     Message,
     kind=st.sampled_from(sorted(PEER_MESSAGE_TYPES - {MessageType.SNAPSHOT})),
     to=ids,
@@ -111,35 +108,35 @@ spoken = st.builds(
 )
 
 
-def appends(message: Message, contents: list[tuple[EntryType, bytes]]) -> Message:
-    """Return the message with entries that follow its index, of the highest term."""
+def with_entries(message: Message, contents: list[tuple[EntryType, bytes]]) -> Message:
+    """Turn a message into an append whose entries follow its index and have its term."""
     first, term = message.index % (1 << 40) + 1, message.term
     entries = tuple(Entry(term, first + i, *content) for i, content in enumerate(contents))
     return replace(message, kind=MessageType.APPEND, log_term=1, index=first - 1, entries=entries)
 
 
-def offers(message: Message, index: int, membership: ConfState) -> Message:
-    """Return the message with a snapshot."""
+def with_snapshot(message: Message, index: int, membership: ConfState) -> Message:
+    """Turn a message into a snapshot announcement."""
     snapshot = Snapshot(index, message.term, membership, msgpack.encode((9, ())))
     return replace(message, kind=MessageType.SNAPSHOT, snapshot=snapshot)
 
 
 messages = (
-    spoken
-    | st.builds(appends, spoken, st.lists(st.sampled_from(CONTENTS), max_size=3))
-    | st.builds(offers, spoken, st.integers(1, NUMBER_MAX), memberships)
+    plain_messages
+    | st.builds(with_entries, plain_messages, st.lists(st.sampled_from(CONTENTS), max_size=3))
+    | st.builds(with_snapshot, plain_messages, st.integers(1, NUMBER_MAX), memberships)
 )
 
 
 @given(st.lists(st.tuples(uint64s, st.integers(0, 4095), messages), max_size=4), st.booleans())
-def test_messages_of_many_groups_arrive_as_they_were_sent(
-    rows: list[tuple[int, int, Message]], asleep: bool
+def test_a_batch_for_many_groups_round_trips(
+    rows: list[tuple[int, int, Message]], quiesced: bool
 ) -> None:
     step = RaftBatchRequest(
         [keyspace for keyspace, _, _ in rows],
         [group for _, group, _ in rows],
         [message for _, _, message in rows],
-        [(1, 2, 3)] if asleep else [],
+        [(1, 2, 3)] if quiesced else [],
         1 << 63,
     )
     assert round_trip_request(step) == step
@@ -179,7 +176,7 @@ def decode_batch(**columns: object) -> object:
         ({"quiesced_keyspaces": [1]}, "a peer sent 0 quiesced_groups, but 1 were expected"),
     ],
 )
-def test_columns_that_do_not_fit_end_the_stream(columns: dict[str, object], words: str) -> None:
+def test_a_malformed_batch_is_rejected(columns: dict[str, object], words: str) -> None:
     assert decode_batch()
     with pytest.raises(PeerError, match=words):
         decode_batch(**columns)
@@ -193,10 +190,10 @@ def test_columns_that_do_not_fit_end_the_stream(columns: dict[str, object], word
         (EntryType.NORMAL, encode_all([RaftCommand(1 << 63, 0, ())])),
         (EntryType.NORMAL, encode_all([RaftCommand(0, 0, (Put(b"k", b"v", ttl_ms=1 << 62),))])),
         (EntryType.CONF_CHANGE, COMMANDS),
-        (EntryType.CONF_CHANGE, encode_change(ConfChange(context=b"nobody"))),
+        (EntryType.CONF_CHANGE, encode_change(ConfChange(context=b"garbage"))),
     ],
 )
-def test_an_entry_that_nobody_could_apply_ends_the_stream(kind: EntryType, content: bytes) -> None:
+def test_an_undecodable_log_entry_is_rejected(kind: EntryType, content: bytes) -> None:
     message = Message(
         MessageType.APPEND, MemberId(1), MemberId(2), 1, 1, 1, (Entry(1, 2, kind, content),)
     )
@@ -204,7 +201,7 @@ def test_an_entry_that_nobody_could_apply_ends_the_stream(kind: EntryType, conte
         round_trip_request(RaftBatchRequest([1], [1], [message]))
 
 
-def test_a_snapshot_without_its_time_ends_the_stream() -> None:
+def test_a_snapshot_with_undecodable_metadata_is_rejected() -> None:
     snapshot = Snapshot(1, 1, ConfState((MemberId(1),)), b"\xc1")
     message = Message(MessageType.SNAPSHOT, MemberId(1), MemberId(2), 1, snapshot=snapshot)
     with pytest.raises(PeerError, match="metadata cannot be decoded"):

@@ -1,4 +1,4 @@
-"""What is refused of the messages of repair; their way through a frame is tested with the codec."""
+"""The checks of repair messages. `test_frame.py` covers their round trips."""
 
 import pytest
 
@@ -33,22 +33,22 @@ def test_a_comparison_result_from_a_newer_version_counts_as_unknown() -> None:
     assert response == MerkleCompareResponse([TreeComparison.UNKNOWN], [0], [])
 
 
-def test_a_reply_fits_an_ask_of_its_kind_with_as_many_entries() -> None:
+def test_a_response_must_match_the_type_and_size_of_its_request() -> None:
     compare = MerkleCompareRequest(1, 1, [3, 4], [5, 6])
-    likenesses = [TreeComparison.EQUAL, TreeComparison.DIFFERS]
-    assert response_matches(compare, MerkleCompareResponse(likenesses, [0, 0], [1] * LEAVES))
-    assert not response_matches(compare, MerkleCompareResponse(likenesses[:1], [0], []))
-    assert not response_matches(compare, MerkleCompareResponse(likenesses, [0], [1] * LEAVES))
+    comparisons = [TreeComparison.EQUAL, TreeComparison.DIFFERS]
+    assert response_matches(compare, MerkleCompareResponse(comparisons, [0, 0], [1] * LEAVES))
+    assert not response_matches(compare, MerkleCompareResponse(comparisons[:1], [0], []))
+    assert not response_matches(compare, MerkleCompareResponse(comparisons, [0], [1] * LEAVES))
     assert not response_matches(
-        compare, MerkleCompareResponse(likenesses, [0, 0], [1] * (LEAVES - 1))
+        compare, MerkleCompareResponse(comparisons, [0, 0], [1] * (LEAVES - 1))
     )
     assert not response_matches(compare, GCFenceResponse([True, True]))
     assert response_matches(
         KeyDigestsRequest(1, 1, 3, [1], None, 9), KeyDigestsResponse([], None, 0)
     )
-    for ask, kind in (
+    for request, kind in (
         (GCFenceRequest(1, 1, [3, 4], 9), GCFenceResponse),
         (GCWatermarkRequest(1, 1, [3, 4], 9), GCWatermarkResponse),
     ):
-        assert response_matches(ask, kind([True, False]))
-        assert not response_matches(ask, kind([True]))
+        assert response_matches(request, kind([True, False]))
+        assert not response_matches(request, kind([True]))

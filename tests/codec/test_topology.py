@@ -1,4 +1,4 @@
-"""Changes and layouts come out of a frame as they went in."""
+"""The peer messages about layouts and rebalancing round-trip through a frame."""
 
 import pytest
 
@@ -63,7 +63,7 @@ EVERYTHING = KeyspaceSettings(
         ProposeLayoutRequest(RevertRing(if_staged=())),
     ],
 )
-def test_a_message_survives_the_way(message: PeerRequest) -> None:
+def test_a_request_round_trips(message: PeerRequest) -> None:
     raw = frame.encode_frame(HEADER, [frame.encode_request(1, 500, message)])
     assert frame.decode_frame(raw).requests == [(1, message)]
 
@@ -78,22 +78,22 @@ def test_a_message_survives_the_way(message: PeerRequest) -> None:
         RebalanceStatusResponse(7, [1 << 63, 2], [0, 9], [3], [4]),
     ],
 )
-def test_a_reply_survives_the_way(reply: PeerResponse) -> None:
+def test_a_response_round_trips(reply: PeerResponse) -> None:
     raw = frame.encode_frame(HEADER, [frame.encode_response(1, reply)])
     assert frame.decode_frame(raw).responses == [(1, reply)]
 
 
-def test_a_change_that_only_a_newer_node_understands_is_no_message() -> None:
-    whole = pb.Frame(header=frame.encode_header(HEADER))
-    whole.requests.add(call_id=1).propose_layout.create.mode = 9  # type: ignore[assignment]
-    whole.requests.add(call_id=2).propose_layout.timeout_ms = 5
-    assert frame.decode_frame(whole.SerializeToString()).requests == [(1, None), (2, None)]
+def test_a_change_from_a_newer_version_decodes_to_none() -> None:
+    wire = pb.Frame(header=frame.encode_header(HEADER))
+    wire.requests.add(call_id=1).propose_layout.create.mode = 9  # type: ignore[assignment]
+    wire.requests.add(call_id=2).propose_layout.timeout_ms = 5
+    assert frame.decode_frame(wire.SerializeToString()).requests == [(1, None), (2, None)]
 
 
-def test_a_failure_of_a_kind_that_only_a_newer_node_knows_promises_nothing() -> None:
-    whole = pb.Frame(header=frame.encode_header(HEADER))
-    whole.responses.add(call_id=1).propose_layout.kind = "NEWER"
-    ((_, reply),) = frame.decode_frame(whole.SerializeToString()).responses
+def test_an_error_kind_from_a_newer_version_counts_as_an_unknown_outcome() -> None:
+    wire = pb.Frame(header=frame.encode_header(HEADER))
+    wire.responses.add(call_id=1).propose_layout.kind = "NEWER"
+    ((_, reply),) = frame.decode_frame(wire.SerializeToString()).responses
     assert reply == ProposeLayoutResponse(0, 0, Failure(ErrorKind.UNKNOWN, ""))
     assert not isinstance(reply, PeerFailure)
     assert FailureReason.CONNECTION_LOST is not None

@@ -27,7 +27,7 @@ from dynakv.node.messages.client import (
     GetRequest,
 )
 from tests.support.raft_groups import WALL_MS, RaftGroups, entry_count, raft_layout
-from tests.support.rpc import FakeInbox
+from tests.support.rpc import FakeNodeHandle
 
 Script = Callable[["RaftWorld", ClientRequest], list[ClientResponse] | None]
 
@@ -40,7 +40,7 @@ class RaftWorld:
         self.groups = RaftGroups(self.layout)
         self.script: deque[Script] = deque()
         self.asked: list[tuple[str, ClientRequest]] = []
-        self.inboxes = {f"n{i}": FakeInbox(f"n{i}") for i in (1, 2, 3)}
+        self.inboxes = {f"n{i}": FakeNodeHandle(f"n{i}") for i in (1, 2, 3)}
         self.servers: list[Server] = []
         self._epoch = 1
         for node_id, inbox in self.inboxes.items():

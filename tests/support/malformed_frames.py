@@ -1,7 +1,8 @@
-"""What no node sends: real frames that were changed on the way, and made-up messages of Raft.
+"""Clusters that fuzz the peer protocol, by mutating real frames and inventing Raft messages.
 
-Both go through the codec to real nodes. A frame that the codec refuses ends its connection; nothing
-that it lets pass may raise anything in a node, then or later.
+All fuzzed input passes through the codec to real nodes. The codec may reject a frame, which closes
+its connection. A frame that it accepts must never make a node raise an exception, immediately or
+later.
 """
 
 from collections.abc import Iterator
@@ -43,197 +44,202 @@ HIGHEST = {
     Field.TYPE_UINT64: (1 << 64) - 1,
     Field.TYPE_FIXED64: (1 << 64) - 1,
 }
-_Place = tuple[Wire, Any, int]  # message, field, place in a column or -1
+# The message, the field, and the index in a repeated field or -1.
+_FieldRef = tuple[Wire, Any, int]
 
 
-class Meddler(Cluster):
-    """Nodes between which somebody changes a share of the asks and replies."""
+class FuzzedCluster(Cluster):
+    """A cluster in which a fraction of the requests and responses between nodes is mutated."""
 
-    dice: Random | None = None
-    share = 0.1
-    changed = 0
-    refused = 0
-    done = ""  # last, for whoever looks for the cause
+    rng: Random | None = None
+    mutation_rate = 0.1
+    mutations = 0
+    rejected = 0
+    last_mutation = ""  # A description, for debugging a failure.
 
     def _deliver(self, sender: str, request: SendRequest) -> None:
-        dice = self.dice
-        if dice is None or dice.random() >= self.share:
+        rng = self.rng
+        if rng is None or rng.random() >= self.mutation_rate:
             super()._deliver(sender, request)
             return
         body = pb.PeerRequest.FromString(frame.encode_request_body(request.message))  # type: ignore[arg-type]
-        self._note(
-            f"{sender} to {request.to}: {type(request.message).__name__}", change(dice, body)
+        self._record_mutation(
+            f"{sender} to {request.to}: {type(request.message).__name__}", mutate(rng, body)
         )
         part = frame.wrap_request_body(1, 1_000, body.SerializeToString())
         try:
             ((_, message),) = frame.decode_frame(frame.encode_frame(HEAD, [part])).requests
         except PeerError:
-            self.refused += 1
+            self.rejected += 1
             self._fail(sender, request, FailureReason.CONNECTION_LOST)
             return
         assert message is not None
         super()._deliver(sender, replace(request, message=message))
 
     def _reply(self, node_id: str, peer: tuple[str, int], reply: object) -> None:
-        dice = self.dice
-        if dice is not None and dice.random() < self.share:
-            asked = next((a.message for n, a in self.sent[::-1] if (n, a.call_id) == peer), None)
-            whole = pb.Frame.FromString(frame.encode_frame(HEAD, [frame.encode_response(1, reply)]))  # type: ignore[arg-type]
-            self._note(
-                f"{node_id} replies {type(reply).__name__}", change(dice, whole.responses[0])
+        rng = self.rng
+        if rng is not None and rng.random() < self.mutation_rate:
+            request = next((a.message for n, a in self.sent[::-1] if (n, a.call_id) == peer), None)
+            combined = pb.Frame.FromString(
+                frame.encode_frame(HEAD, [frame.encode_response(1, reply)])
+            )  # type: ignore[arg-type]
+            self._record_mutation(
+                f"{node_id} replies {type(reply).__name__}", mutate(rng, combined.responses[0])
             )
             try:
-                ((_, found),) = frame.decode_frame(whole.SerializeToString()).responses
+                ((_, found),) = frame.decode_frame(combined.SerializeToString()).responses
             except PeerError:
                 found = PeerFailure(FailureReason.CONNECTION_LOST)
             reply = (
                 found
-                if response_matches(asked, found)
+                if response_matches(request, found)
                 else PeerFailure(FailureReason.CONNECTION_LOST)
             )
         super()._reply(node_id, peer, reply)
 
-    def _note(self, what: str, how: str) -> None:
-        self.changed += 1
-        self.done = f"{what}, {how}"
+    def _record_mutation(self, what: str, how: str) -> None:
+        self.mutations += 1
+        self.last_mutation = f"{what}, {how}"
 
-    def meddle(self, dice: Random) -> None:
-        """Let clients ask for all kinds of things while frames are changed, then let all settle."""
+    def fuzz(self, rng: Random) -> None:
+        """Send random client requests while frames are mutated, then run on without mutations."""
         self.pass_ms(300)
-        self.dice = dice
+        self.rng = rng
         for i in range(10):
-            key = b"%d" % dice.randrange(9)
-            asked = dice.choice(
+            key = b"%d" % rng.randrange(9)
+            request = rng.choice(
                 [
                     PutRequest("default", [key], [b"v%d" % i]),
                     GetRequest("default", [key]),
                     ListRequest("default"),
                 ]
             )
-            self.submit(replace(asked, timeout_ms=500), dice.choice([*self.nodes]))
-            self.disturb(dice, i)
+            self.submit(replace(request, timeout_ms=500), rng.choice([*self.nodes]))
+            self.disturb(rng, i)
             self.run()
-            self.pass_ms(dice.choice([0, 20, 200]))
-        self.dice = None
+            self.pass_ms(rng.choice([0, 20, 200]))
+        self.rng = None
         self.pass_ms(500)
 
-    def disturb(self, dice: Random, nth: int) -> None:
-        """Do more than that in the nth round."""
+    def disturb(self, rng: Random, nth: int) -> None:
+        """Inject further faults in the nth round. Subclasses override this."""
 
 
-class MeddledRaft(Meddler, RaftNodes):
-    """The same for Raft mode, with messages that nobody has sent at all."""
+class FuzzedRaftCluster(FuzzedCluster, RaftNodes):
+    """A fuzzed cluster in Raft mode, which also receives invented Raft messages."""
 
-    def disturb(self, dice: Random, nth: int) -> None:
-        """Cut a follower off until it needs a snapshot, and make messages up."""
+    def disturb(self, rng: Random, nth: int) -> None:
+        """Isolate a follower until it needs a snapshot, and inject invented Raft messages."""
         if nth == 2:
             self.cut_off("n3")
         elif nth == 6:
             self.reconnect("n3")
         for _ in range(4):
-            to, sender = dice.sample(["n1", "n2", "n3"], 2)
+            to, sender = rng.sample(["n1", "n2", "n3"], 2)
             groups = [*self.nodes[to].raft.host.groups.values()]
             if groups:
-                self._say(dice, sender, to, dice.choice(groups))
+                self._inject(rng, sender, to, rng.choice(groups))
 
-    def _say(self, dice: Random, sender: str, to: str, group: RaftGroup) -> None:
-        message = made_up(dice, group, sender)
+    def _inject(self, rng: Random, sender: str, to: str, group: RaftGroup) -> None:
+        message = random_message(rng, group, sender)
         incarnation = self.nodes[sender].context.store.persisted.incarnation
         step = RaftBatchRequest([group.id[0]], [group.id[1]], [message], [], incarnation)
-        self._note(f"{sender} to {to}", repr(message))
+        self._record_mutation(f"{sender} to {to}", repr(message))
         try:
             ((_, out),) = frame.decode_frame(
                 frame.encode_frame(HEAD, [frame.encode_request(1, 9, step)])
             ).requests
         except PeerError:
-            self.refused += 1
+            self.rejected += 1
             return
         Cluster._deliver(self, sender, SendRequest(0, to, out, 0))
 
 
-def change(dice: Random, wire: Wire) -> str:
-    """Change a few fields of a message; return what was changed."""
-    places = list(_places(wire))
-    said = []
-    for message, field, nth in dice.choices(places, k=dice.choice([1, 1, 2, 3])):
+def mutate(rng: Random, wire: Wire) -> str:
+    """Mutate up to three fields of a protobuf message, and return a description of the changes."""
+    places = list(_mutable_fields(wire))
+    changes = []
+    for message, field, nth in rng.choices(places, k=rng.choice([1, 1, 2, 3])):
         if nth < 0:
-            value = _other(dice, field, getattr(message, field.name))
+            value = _mutated_value(rng, field, getattr(message, field.name))
             setattr(message, field.name, value)
         else:
             column = getattr(message, field.name)
-            value = column[nth] = _other(dice, field, column[nth])
-        said.append(f"{field.name}={value!r:.40}")
-    return " ".join(said)
+            value = column[nth] = _mutated_value(rng, field, column[nth])
+        changes.append(f"{field.name}={value!r:.40}")
+    return " ".join(changes)
 
 
-def _places(wire: Wire) -> Iterator[_Place]:
-    """Yield every number, text and flag of a message, those that are not set as well."""
+def _mutable_fields(wire: Wire) -> Iterator[_FieldRef]:
+    """Yield every scalar field and repeated entry of a message, including fields that are not set."""
     for field in wire.DESCRIPTOR.fields:
         value = getattr(wire, field.name)
         if field.type == Field.TYPE_MESSAGE:
             parts = value if field.is_repeated else [value] * wire.HasField(field.name)
             for part in parts:
-                yield from _places(part)
+                yield from _mutable_fields(part)
         elif field.is_repeated:
             yield from ((wire, field, nth) for nth in range(len(value)))
         elif field.containing_oneof is None or wire.HasField(field.name):
             yield wire, field, -1
 
 
-def _other(dice: Random, field: Any, value: Any) -> Any:
+def _mutated_value(rng: Random, field: Any, value: Any) -> Any:
     match field.type:
         case Field.TYPE_BYTES:
-            return dice.choice([b"", value[:-1], value + b"\0", dice.randbytes(9), value[::-1]])
+            return rng.choice([b"", value[:-1], value + b"\0", rng.randbytes(9), value[::-1]])
         case Field.TYPE_STRING:
-            return dice.choice(["", "n1", "n2", "n9", value + "x"])
+            return rng.choice(["", "n1", "n2", "n9", value + "x"])
         case Field.TYPE_BOOL:
             return not value
         case Field.TYPE_ENUM:
-            return dice.randrange(12)
+            return rng.randrange(12)
         case _:
-            number = dice.choice([value + 1, value - 1, *NUMBERS])
+            number = rng.choice([value + 1, value - 1, *NUMBERS])
             return min(max(number, 0), HIGHEST.get(field.type, (1 << 31) - 1))
 
 
-def made_up(dice: Random, group: RaftGroup, sender: str) -> Message:
-    """Return a message that is nearly possible as the receiving member stands."""
+def random_message(rng: Random, group: RaftGroup, sender: str) -> Message:
+    """Return a random Raft message whose terms and indexes are close to the receiver's state."""
     member = group.raft.member
     log = member.log
 
     def near(number: int) -> int:
-        return max(0, number + dice.choice([-2, -1, 0, 0, 0, 1, 2, 50]))
+        return max(0, number + rng.choice([-2, -1, 0, 0, 0, 1, 2, 50]))
 
-    term, index = near(member.term), near(dice.choice([log.last, log.committed]))
+    term, index = near(member.term), near(rng.choice([log.last, log.committed]))
     log_term = log.term(index) or near(term)
-    first = index + dice.choice([1, 1, 1, 1, 1, 0, 2])
-    entries = [_entry(dice, group, term, first + i) for i in range(dice.randrange(-2, 4))]
-    kind = dice.choice(sorted(PEER_MESSAGE_TYPES))
+    first = index + rng.choice([1, 1, 1, 1, 1, 0, 2])
+    entries = [_random_entry(rng, group, term, first + i) for i in range(rng.randrange(-2, 4))]
+    kind = rng.choice(sorted(PEER_MESSAGE_TYPES))
     offered = replace(create_snapshot(group.state, max(1, log_term)), index=near(log.last))
     senders = [one for one, node in group.nodes.items() if node == sender]
     return Message(
         kind,
         member.id,
-        dice.choice(senders or [MemberId(5)]),
+        rng.choice(senders or [MemberId(5)]),
         term,
         log_term,
         index,
         tuple(entries) if kind is MessageType.APPEND else (),
         near(log.last),
-        reject=dice.random() < 0.3,
+        reject=rng.random() < 0.3,
         reject_hint=near(log.last),
-        read_round=dice.choice([0, 1, 9]),
-        snapshot=offered if (kind is MessageType.SNAPSHOT) != (dice.random() < 0.1) else None,
+        read_round=rng.choice([0, 1, 9]),
+        snapshot=offered if (kind is MessageType.SNAPSHOT) != (rng.random() < 0.1) else None,
     )
 
 
-def _entry(dice: Random, group: RaftGroup, term: int, index: int) -> Entry:
-    if dice.random() < 0.5:
-        put = PutOne(b"k", b"v", dice.choice([0, 5, 1 << 61, 1 << 63]))
+def _random_entry(rng: Random, group: RaftGroup, term: int, index: int) -> Entry:
+    if rng.random() < 0.5:
+        put = PutOne(b"k", b"v", rng.choice([0, 5, 1 << 61, 1 << 63]))
         command = RaftCommand(
-            dice.choice([0, 1 << 50, 1 << 62, 1 << 63]), 5, (put,), dice.randrange(3)
+            rng.choice([0, 1 << 50, 1 << 62, 1 << 63]), 5, (put,), rng.randrange(3)
         )
         return Entry(term, index, EntryType.NORMAL, encode_all([command]))
-    members = [dice.choice([*group.nodes, MemberId(3)]) for _ in range(dice.randrange(4))]
-    changes = tuple(ConfChangeSingle(dice.choice([*ConfChangeType]), one) for one in members)
-    whole = ConfChange(changes, dice.choice([*ConfChangeTransition]), dice.choice([b"", b"", b"x"]))
-    return Entry(term, index, EntryType.CONF_CHANGE, encode_change(whole))
+    members = [rng.choice([*group.nodes, MemberId(3)]) for _ in range(rng.randrange(4))]
+    changes = tuple(ConfChangeSingle(rng.choice([*ConfChangeType]), one) for one in members)
+    combined = ConfChange(
+        changes, rng.choice([*ConfChangeTransition]), rng.choice([b"", b"", b"x"])
+    )
+    return Entry(term, index, EntryType.CONF_CHANGE, encode_change(combined))

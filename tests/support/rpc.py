@@ -1,4 +1,4 @@
-"""A node's inbox without a node, shared by the tests of doors and links."""
+"""A fake node, a TCP proxy and fixtures for the tests of the gRPC API and the transport."""
 
 import asyncio
 import contextlib
@@ -20,13 +20,13 @@ from dynakv.node.messages.peer import (
 )
 
 
-class FakeInbox:
-    """Records what enters; answers by the functions that a test puts in."""
+class FakeNodeHandle:
+    """A fake node that records requests. Tests set `client_reply` and `peer_reply` to respond."""
 
     def __init__(self, node_id: str = "n1") -> None:
         self.node_id = node_id
         self.full = False
-        self.known = True  # what `heard` says
+        self.known = True  # The result of `handle_header`.
         self.version = PROTOCOL_VERSION
         self.epoch = 1
         self.asked: list[ClientRequest] = []
@@ -40,7 +40,7 @@ class FakeInbox:
         self.up = {"n1": True, "n2": False}
         members = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}", zone=f"z{i}") for i in (1, 2, 3)]
         self.the_layout = first_layout(members, [KeyspaceSettings("default", groups=4)])
-        self.former: list[int] = []  # ids of the cluster
+        self.former: list[int] = []  # The cluster's former IDs.
         self.timeouts_ms: list[int] = []
         self._changed = asyncio.Event()
 
@@ -79,7 +79,7 @@ class FakeInbox:
         return self.known
 
     def handle_response(self, call: int, reply: PeerResponse) -> None:
-        assert call not in self.replies, "an ask has exactly one reply"
+        assert call not in self.replies, "a request must get exactly one response"
         self.replies[call] = reply
         self._changed.set()
 
@@ -105,22 +105,22 @@ class FakeInbox:
         }
 
     async def until(self, condition: Callable[[], object]) -> None:
-        """Wait for a condition on what was recorded here."""
+        """Wait until a condition on the recorded calls holds."""
         while not condition():
             self._changed.clear()
             await self._changed.wait()
 
 
 class Proxy:
-    """A cable between two ports that a test can cut, with or without a word."""
+    """A TCP proxy. A test can reset its connections, or set `silent` to drop all data."""
 
     def __init__(self) -> None:
         self.silent = False
         self._writers: list[asyncio.StreamWriter] = []
 
     @contextlib.asynccontextmanager
-    async def before(self, port: int) -> AsyncIterator[int]:
-        """Yield the port that leads to `port`."""
+    async def forward_to(self, port: int) -> AsyncIterator[int]:
+        """Start forwarding to `port`, and yield the proxy's own port."""
 
         async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
@@ -152,19 +152,19 @@ def proxy() -> Proxy:
 
 
 @pytest.fixture
-def inbox() -> FakeInbox:
-    return FakeInbox()
+def inbox() -> FakeNodeHandle:
+    return FakeNodeHandle()
 
 
 @pytest.fixture
-def peer_inbox() -> FakeInbox:
-    """The inbox of the node at the other end of a link."""
-    return FakeInbox("n2")
+def peer_inbox() -> FakeNodeHandle:
+    """The fake node at the other end of a peer link."""
+    return FakeNodeHandle("n2")
 
 
 @pytest.fixture
 def run() -> Callable[[Coroutine[Any, Any, None]], None]:
-    """Run a scenario in a loop of its own; ten seconds mean that something never came."""
+    """Return a function that runs a coroutine in a new event loop, with a timeout of 10 s."""
 
     def run_bounded(scenario: Coroutine[Any, Any, None]) -> None:
         async def bounded() -> None:

@@ -1,7 +1,4 @@
-"""Tasks beside a stream.
-
-Wires on real sockets, and on a transport that does as a test says.
-"""
+"""`PeerConnection` on real sockets and on a fake transport, and `start_task`."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -16,19 +13,21 @@ from dynakv.transport.connection import SILENCE_MS_MAX, PeerConnection, start_ta
 from dynakv.transport.http2 import CLIENT_OPENING, SERVER_OPENING, Http2Stream
 
 
-def test_what_a_task_raises_is_reported_at_once_and_its_cancellation_is_not() -> None:
+def test_a_task_exception_is_reported_immediately_and_a_cancellation_is_not() -> None:
     async def fail() -> None:
         raise ValueError("broken")
 
     async def scenario() -> None:
         reported: list[dict[str, Any]] = []
-        asyncio.get_running_loop().set_exception_handler(lambda _, what: reported.append(what))
+        asyncio.get_running_loop().set_exception_handler(
+            lambda _, context: reported.append(context)
+        )
         failing, waiting = start_task(fail()), start_task(asyncio.Event().wait())  # type: ignore[arg-type]
         await asyncio.sleep(0)
         waiting.cancel()
         await asyncio.gather(failing, waiting, return_exceptions=True)
         await asyncio.sleep(0)
-        assert [str(what["exception"]) for what in reported] == ["broken"]
+        assert [str(context["exception"]) for context in reported] == ["broken"]
 
     asyncio.run(scenario())
 
@@ -37,25 +36,25 @@ Run = Callable[[Coroutine[Any, Any, None]], None]
 METHOD = "/dynakv.v1.NodeInternal/Exchange"
 
 
-class User:
-    """Keeps what comes."""
+class RecordingHandler:
+    """A connection handler that records messages, or rejects them if `rejects` is set."""
 
     def __init__(self) -> None:
         self.messages: list[bytes] = []
-        self.asked = 0
-        self.refuses = False
+        self.writable_calls = 0
+        self.rejects = False
 
     def take(self, message: bytes) -> None:
-        if self.refuses:
+        if self.rejects:
             raise PeerError("no")
         self.messages.append(message)
 
     def writable(self) -> None:
-        self.asked += 1
+        self.writable_calls += 1
 
 
 class FakeTransport(asyncio.Transport):
-    """Keeps what is written."""
+    """An asyncio transport that records written bytes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -72,7 +71,7 @@ class FakeTransport(asyncio.Transport):
         self.aborted = True
 
 
-def test_a_server_of_the_grpc_library_understands_a_wire(run: Run) -> None:
+def test_a_connection_works_with_a_grpc_library_server(run: Run) -> None:
     async def echo(messages: Any, context: Any) -> None:
         async for message in messages:
             await context.write(message)
@@ -85,104 +84,105 @@ def test_a_server_of_the_grpc_library_understands_a_wire(run: Run) -> None:
         server.add_generic_rpc_handlers((generic,))
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
-        user = User()
-        wire = PeerConnection(user, CLIENT_OPENING)
-        await asyncio.get_running_loop().create_connection(lambda: wire, "127.0.0.1", port)
-        sent = [b"small", bytes(5 << 20), b"", b"last"]  # the large one exceeds every window
+        receiver = RecordingHandler()
+        connection = PeerConnection(receiver, CLIENT_OPENING)
+        await asyncio.get_running_loop().create_connection(lambda: connection, "127.0.0.1", port)
+        # The large one exceeds the initial windows.
+        sent = [b"small", bytes(5 << 20), b"", b"last"]
         for message in sent:
-            wire.write(message)
-        while len(user.messages) < len(sent):  # noqa: ASYNC110 - until the last one is back
+            connection.write(message)
+        while len(receiver.messages) < len(sent):  # noqa: ASYNC110 - until the last one is back
             await asyncio.sleep(0.001)
-        assert user.messages == sent
+        assert receiver.messages == sent
         await server.stop(None)
-        assert await wire.ended is None
+        assert await connection.ended is None
 
     run(scenario())
 
 
-def test_a_user_is_asked_again_once_the_peer_has_read(run: Run) -> None:
+def test_the_handler_is_notified_when_the_connection_has_drained(run: Run) -> None:
     async def scenario() -> None:
-        user, transport = User(), FakeTransport()
-        wire = PeerConnection(user, CLIENT_OPENING)
-        assert wire.full
-        wire.connection_made(transport)
-        assert (user.asked, wire.full) == (1, False)
-        wire.pause_writing()
-        assert wire.full
-        wire.resume_writing()
-        assert user.asked == 2
-        wire.write(bytes(70_000))  # more than a peer takes that has said nothing yet
-        assert wire.full
-        wire.data_received(SERVER_OPENING)
-        assert (user.asked, wire.full) == (3, False)
-        wire.connection_lost(None)
+        receiver, transport = RecordingHandler(), FakeTransport()
+        connection = PeerConnection(receiver, CLIENT_OPENING)
+        assert connection.full
+        connection.connection_made(transport)
+        assert (receiver.writable_calls, connection.full) == (1, False)
+        connection.pause_writing()
+        assert connection.full
+        connection.resume_writing()
+        assert receiver.writable_calls == 2
+        connection.write(bytes(70_000))  # More than the default HTTP/2 window.
+        assert connection.full
+        connection.data_received(SERVER_OPENING)
+        assert (receiver.writable_calls, connection.full) == (3, False)
+        connection.connection_lost(None)
 
     run(scenario())
 
 
-def test_a_peer_that_breaks_the_protocol_ends_the_wire_and_is_named(run: Run) -> None:
+def test_a_protocol_violation_closes_the_connection_with_its_error(run: Run) -> None:
     async def scenario() -> None:
-        user, transport = User(), FakeTransport()
-        user.refuses = True
-        wire = PeerConnection(user, CLIENT_OPENING)
-        wire.connection_made(transport)
+        receiver, transport = RecordingHandler(), FakeTransport()
+        receiver.rejects = True
+        connection = PeerConnection(receiver, CLIENT_OPENING)
+        connection.connection_made(transport)
         other = Http2Stream()
         other.write(b"message")
-        wire.data_received(other.take_output())
+        connection.data_received(other.take_output())
         assert transport.aborted
-        wire.connection_lost(None)
-        assert isinstance(await wire.ended, PeerError)
+        connection.connection_lost(None)
+        assert isinstance(await connection.ended, PeerError)
 
     run(scenario())
 
 
-@pytest.mark.parametrize("hears", [True, False])
-def test_silence_is_asked_about_and_then_believed(run: Run, hears: bool) -> None:
+@pytest.mark.parametrize("receives_data", [True, False])
+def test_a_silent_peer_is_pinged_and_then_disconnected(run: Run, receives_data: bool) -> None:
     async def scenario() -> None:
         transport = FakeTransport()
-        wire = PeerConnection(User(), CLIENT_OPENING)
-        wire.connection_made(transport)
+        connection = PeerConnection(RecordingHandler(), CLIENT_OPENING)
+        connection.connection_made(transport)
         for _ in range(SILENCE_MS_MAX // limits.transport.KEEPALIVE_MS):
-            if hears:
-                wire.data_received(b"")
+            if receives_data:
+                connection.data_received(b"")
             assert not transport.aborted
-            wire.check_keepalive()
-        assert transport.aborted is not hears
-        assert len(transport.written) == (1 if hears else 3)  # the opening, and pings
-        wire.connection_lost(None)
+            connection.check_keepalive()
+        assert transport.aborted is not receives_data
+        assert len(transport.written) == (1 if receives_data else 3)  # the opening, and pings
+        connection.connection_lost(None)
 
     run(scenario())
 
 
-def test_whoever_sends_a_long_message_hears_meanwhile_that_it_is_taken(run: Run) -> None:
+def test_the_sender_of_a_long_message_is_pinged_meanwhile(run: Run) -> None:
     async def scenario() -> None:
-        wire, transport, sender = (
-            PeerConnection(User(), SERVER_OPENING),
+        connection, transport, sender = (
+            PeerConnection(RecordingHandler(), SERVER_OPENING),
             FakeTransport(),
             Http2Stream(),
         )
-        wire.connection_made(transport)
+        connection.connection_made(transport)
         sender.write(bytes(50_000))
-        wire.data_received(sender.take_output()[:20_000])
+        connection.data_received(sender.take_output()[:20_000])
         transport.written.clear()
-        wire.check_keepalive()
+        connection.check_keepalive()
         assert transport.written
-        wire.connection_lost(None)
+        connection.connection_lost(None)
 
     run(scenario())
 
 
-def test_a_wire_that_does_not_read_does_not_wonder_why_it_hears_nothing(run: Run) -> None:
+def test_a_connection_with_reading_paused_does_not_time_out(run: Run) -> None:
     async def scenario() -> None:
         transport = FakeTransport()
         transport.pause_reading = lambda: None  # type: ignore[method-assign]
         transport.is_closing = lambda: False  # type: ignore[method-assign]
-        wire = PeerConnection(User(), CLIENT_OPENING)
-        wire.connection_made(transport)
-        wire.set_reading(on=False)
+        connection = PeerConnection(RecordingHandler(), CLIENT_OPENING)
+        connection.connection_made(transport)
+        connection.set_reading(on=False)
         for _ in range(10):
-            wire.check_keepalive()
+            connection.check_keepalive()
         assert not transport.aborted
-        wire.connection_lost(None)
+        connection.connection_lost(None)
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""HTTP/2 without sockets: two sides of a call that hand their bytes to each other."""
+"""`Http2Stream` without sockets: the tests pass bytes between two streams directly."""
 
 import pytest
 
@@ -20,12 +20,12 @@ def frame(kind: int, payload: bytes, flags: int = 0, stream: int = 1) -> bytes:
     return head + payload
 
 
-def room(stream: int, more: int) -> bytes:
+def window_update(stream: int, more: int) -> bytes:
     return frame(WINDOW_UPDATE, more.to_bytes(4, "big"), stream=stream)
 
 
 def connected() -> tuple[Http2Stream, Http2Stream]:
-    """Return a caller and a server that know each other's settings."""
+    """Return a client stream and a server stream that have exchanged their settings."""
     caller, server = Http2Stream(), Http2Stream()
     server.receive(CLIENT_OPENING[len(PREFACE) :])
     caller.receive(SERVER_OPENING)
@@ -45,7 +45,7 @@ def test_messages_arrive_whole_and_in_order(size: int) -> None:
 
 
 @pytest.mark.parametrize("step", [1, 7, 9, 1000])
-def test_it_does_not_matter_how_the_bytes_are_cut(step: int) -> None:
+def test_messages_arrive_however_the_bytes_are_split(step: int) -> None:
     caller, server = connected()
     messages = [bytes([i]) * (i * 50) for i in range(20)]
     for message in messages:
@@ -55,7 +55,7 @@ def test_it_does_not_matter_how_the_bytes_are_cut(step: int) -> None:
     assert found == messages
 
 
-def test_a_message_may_come_in_frames_of_any_size_and_two_in_one() -> None:
+def test_a_message_may_span_frames_and_share_a_frame() -> None:
     server = Http2Stream()
     first, second = b"\0\0\0\0\3abc", b"\0\0\0\0\1d"
     assert server.receive(frame(DATA, first[:2])) == []
@@ -63,33 +63,34 @@ def test_a_message_may_come_in_frames_of_any_size_and_two_in_one() -> None:
     assert server.receive(frame(DATA, first[6:] + second)) == [b"abc", b"d"]
 
 
-def test_no_more_is_sent_than_the_other_side_has_room_for() -> None:
+def test_output_respects_the_flow_control_windows() -> None:
     caller = Http2Stream()
     caller.write(b"x" * DEFAULT_WINDOW_BYTES)
     caller.write(b"later")
     assert caller.blocked
     sent = caller.take_output()
-    heads = 1 + -(-DEFAULT_WINDOW_BYTES // http2.DEFAULT_FRAME_BYTES)  # its length goes ahead
+    # The gRPC prefix gets its own frame.
+    heads = 1 + -(-DEFAULT_WINDOW_BYTES // http2.DEFAULT_FRAME_BYTES)
     assert len(sent) == DEFAULT_WINDOW_BYTES + 9 * heads
-    caller.receive(room(0, 1_000))
-    assert caller.take_output() == b""  # the stream has none
-    caller.receive(room(1, 1_000))
+    caller.receive(window_update(0, 1_000))
+    assert caller.take_output() == b""  # The stream's window is still used up.
+    caller.receive(window_update(1, 1_000))
     assert not caller.blocked
     server = Http2Stream()
     assert server.receive(sent + caller.take_output()) == [b"x" * DEFAULT_WINDOW_BYTES, b"later"]
 
 
-def test_a_new_initial_window_counts_for_what_was_sent_before() -> None:
+def test_a_new_initial_window_accounts_for_data_already_sent() -> None:
     caller = Http2Stream()
     caller.write(b"x" * 1_000)
     less = frame(SETTINGS, (4).to_bytes(2, "big") + (1_010).to_bytes(4, "big"), stream=0)
     caller.receive(less)
     caller.take_output()
     caller.write(b"y" * 100)
-    assert caller.take_output() == frame(DATA, b"\0\0\0\0\x64")  # 5 bytes of room are left
+    assert caller.take_output() == frame(DATA, b"\0\0\0\0\x64")  # The window has 5 bytes left.
 
 
-def test_the_other_side_gets_new_room_before_its_own_ends() -> None:
+def test_the_window_is_extended_before_it_is_used_up() -> None:
     caller, server = connected()
     message = bytes(http2.FRAME_BYTES)
     for _ in range(2 * http2.WINDOW_BYTES // http2.FRAME_BYTES):
@@ -133,6 +134,6 @@ def test_a_stream_can_end_in_three_ways(last: bytes) -> None:
         frame(SETTINGS, b"odd", stream=0),
     ],
 )
-def test_what_no_peer_sends_is_refused(bytes_in: bytes) -> None:
+def test_invalid_frames_are_rejected(bytes_in: bytes) -> None:
     with pytest.raises(PeerError):
         Http2Stream().receive(bytes_in)

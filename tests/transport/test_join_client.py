@@ -1,4 +1,4 @@
-"""What a node that wants to join hears from a real server, and from what is none."""
+"""The calls of a joining node, against a real peer server and against wrong addresses."""
 
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -15,16 +15,16 @@ Run = Callable[[Coroutine[Any, Any, None]], None]
 NEW = Member(NodeId("n9"), "10.0.0.9:1")
 
 
-def test_a_member_tells_its_layout_and_who_it_is(inbox: Any, run: Run) -> None:
+def test_a_member_returns_its_layout_identity_and_run_id(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         server = await serve_peers(inbox, "127.0.0.1:0")
         address = f"127.0.0.1:{server.port}"
-        told = await request_join(address, NEW, admit=False, within_s=5)
-        assert told == JoinResponse(inbox.the_layout, "an operator")
+        response = await request_join(address, NEW, admit=False, within_s=5)
+        assert response == JoinResponse(inbox.the_layout, "an operator")
         cluster_id = inbox.the_layout.cluster_id
         assert await fetch_identity(address, 5) == ("n1", cluster_id)
         header = replace(inbox.header(), run_id=99)
-        inbox.known, inbox.header = False, lambda: header  # who asks is no peer of that one
+        inbox.known, inbox.header = False, lambda: header  # The caller is not a member.
         assert await fetch_run_id(address, "n1", cluster_id, 5) == 99
         assert await fetch_run_id(address, "n2", cluster_id, 5) is None
         assert await fetch_run_id(address, "n1", cluster_id + 1, 5) is None
@@ -33,7 +33,7 @@ def test_a_member_tells_its_layout_and_who_it_is(inbox: Any, run: Run) -> None:
     run(scenario())
 
 
-def test_nobody_there_is_waited_for(run: Run) -> None:
+def test_an_unreachable_address_is_a_temporary_failure(run: Run) -> None:
     async def scenario() -> None:
         answer = await request_join("127.0.0.1:1", NEW, admit=False, within_s=5)
         assert isinstance(answer, str)
@@ -44,7 +44,7 @@ def test_nobody_there_is_waited_for(run: Run) -> None:
     run(scenario())
 
 
-def test_a_taken_id_and_the_port_for_clients_are_final(inbox: Any, run: Run) -> None:
+def test_a_taken_id_and_a_client_port_are_permanent_failures(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         peers = await serve_peers(inbox, "127.0.0.1:0")
         taken = Member(NodeId("n2"), "10.0.0.9:1")

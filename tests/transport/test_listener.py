@@ -1,4 +1,4 @@
-"""Who comes to the port for peers: nodes, callers by the gRPC library, and neither."""
+"""The peer port serves DynaKV nodes directly and proxies all other callers."""
 
 import asyncio
 import contextlib
@@ -15,8 +15,8 @@ from dynakv.transport.listener import PeerListener
 Run = Callable[[Coroutine[Any, Any, None]], None]
 
 
-class User:
-    """Says nothing."""
+class IdleHandler:
+    """A connection handler that ignores messages and sends none."""
 
     def take(self, message: bytes) -> None:
         del message
@@ -27,12 +27,12 @@ class User:
 
 @contextlib.asynccontextmanager
 async def listening() -> AsyncIterator[tuple[PeerListener, list[PeerConnection]]]:
-    """Yield a port, with an echo in the place of the library's server, and the wires it made."""
-    wires: list[PeerConnection] = []
+    """Yield a listener and the connections it accepted. An echo server replaces the gRPC server."""
+    connections: list[PeerConnection] = []
 
     def accept() -> PeerConnection:
-        wires.append(PeerConnection(User(), SERVER_OPENING))
-        return wires[-1]
+        connections.append(PeerConnection(IdleHandler(), SERVER_OPENING))
+        return connections[-1]
 
     async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError):
@@ -44,7 +44,7 @@ async def listening() -> AsyncIterator[tuple[PeerListener, list[PeerConnection]]
     library = await asyncio.start_server(echo, "127.0.0.1", 0)
     port = PeerListener(accept, library.sockets[0].getsockname()[1])
     await port.listen("127.0.0.1:0")
-    yield port, wires
+    yield port, connections
     await port.stop()
     library.close()
 
@@ -52,29 +52,29 @@ async def listening() -> AsyncIterator[tuple[PeerListener, list[PeerConnection]]
 @pytest.mark.parametrize("step", [1, 30, len(CLIENT_OPENING)])
 def test_a_node_is_recognised_however_its_first_bytes_arrive(run: Run, step: int) -> None:
     async def scenario() -> None:
-        async with listening() as (port, wires):
+        async with listening() as (port, connections):
             reader, writer = await asyncio.open_connection("127.0.0.1", port.port)
             for i in range(0, len(CLIENT_OPENING), step):
                 writer.write(CLIENT_OPENING[i : i + step])
                 await asyncio.sleep(0)
             assert await reader.readexactly(len(SERVER_OPENING)) == SERVER_OPENING
-            assert len(wires) == 1
+            assert len(connections) == 1
             writer.close()
-            assert await wires[0].ended is None
+            assert await connections[0].ended is None
 
     run(scenario())
 
 
-def test_whoever_else_speaks_http2_is_connected_through(run: Run) -> None:
+def test_other_http2_callers_are_proxied(run: Run) -> None:
     async def scenario() -> None:
-        async with listening() as (port, wires):
+        async with listening() as (port, connections):
             reader, writer = await asyncio.open_connection("127.0.0.1", port.port)
-            said = PREFACE + bytes(1 << 20)
-            writer.write(said)
-            assert await reader.readexactly(len(said)) == said
+            payload = PREFACE + bytes(1 << 20)
+            writer.write(payload)
+            assert await reader.readexactly(len(payload)) == payload
             writer.write(b"more")
             assert await reader.readexactly(4) == b"more"
-            assert wires == []
+            assert connections == []
             writer.write_eof()
             assert await reader.read() == b""
             writer.close()
@@ -82,13 +82,13 @@ def test_whoever_else_speaks_http2_is_connected_through(run: Run) -> None:
     run(scenario())
 
 
-def test_all_connections_end_with_the_port(run: Run) -> None:
+def test_stopping_the_listener_closes_all_connections(run: Run) -> None:
     async def scenario() -> None:
         async with listening() as (port, _):
             readers, writers = [], []
-            for said in (CLIENT_OPENING, b"another", b""):
+            for payload in (CLIENT_OPENING, b"another", b""):
                 reader, writer = await asyncio.open_connection("127.0.0.1", port.port)
-                writer.write(said)
+                writer.write(payload)
                 readers.append(reader)
                 writers.append(writer)
             await readers[0].readexactly(len(SERVER_OPENING))
@@ -104,7 +104,7 @@ def test_all_connections_end_with_the_port(run: Run) -> None:
     run(scenario())
 
 
-def test_a_port_in_use_is_refused_in_words(run: Run) -> None:
+def test_a_port_in_use_is_a_usage_error(run: Run) -> None:
     async def scenario() -> None:
         async with listening() as (port, _):
             with pytest.raises(UsageError, match="another process uses the port"):

@@ -1,4 +1,4 @@
-"""Links to peers: a real server at the other end, its inbox a fake."""
+"""`PeerTransport`, tested against a real peer server with a fake node behind it."""
 
 import asyncio
 import contextlib
@@ -25,10 +25,10 @@ from dynakv.transport.peers import PeerTransport
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 RECORD = make_record(b"k", b"v", 0, 3, 4)
-SAVE = ReplicaWriteRequest(1, 2, [RECORD])
-LOAD = ReplicaReadRequest(1, 2, [b"k"])
+WRITE = ReplicaWriteRequest(1, 2, [RECORD])
+READ = ReplicaReadRequest(1, 2, [b"k"])
 SCAN = ReplicaScanRequest(1, 2, [3], b"", None, None, 10, keys_only=False)
-BEAT = PeerHeartbeatRequest(1, 2, 3)
+HEARTBEAT = PeerHeartbeatRequest(1, 2, 3)
 
 
 class Clock:
@@ -41,17 +41,17 @@ class Clock:
         return self.mono_ms
 
 
-def ask(call: int, message: PeerRequest = SAVE, to: str = "n2") -> SendRequest:
+def request(call: int, message: PeerRequest = WRITE, to: str = "n2") -> SendRequest:
     return SendRequest(call, to, message, 60_000)
 
 
-def save_of_bytes(size: int) -> ReplicaWriteRequest:
+def write_of_size(size: int) -> ReplicaWriteRequest:
     return ReplicaWriteRequest(1, 2, [make_record(b"k", bytes(size), 0, 3, 4)])
 
 
 @contextlib.asynccontextmanager
 async def linked(inbox: Any, peer_inbox: Any) -> AsyncIterator[tuple[PeerTransport, Clock, Any]]:
-    """Yield links whose three lanes to n2 are open."""
+    """Yield a transport whose three lanes to n2 are open, with its clock and n2's server."""
     clock = Clock()
     server = await serve_peers(peer_inbox, "127.0.0.1:0")
     peers = PeerTransport(inbox, {"n2": f"127.0.0.1:{server.port}"}, mono_ms=clock)
@@ -64,20 +64,20 @@ async def linked(inbox: Any, peer_inbox: Any) -> AsyncIterator[tuple[PeerTranspo
 @pytest.mark.parametrize(
     ("message", "reply"),
     [
-        (SAVE, ReplicaWriteResponse(None, [RECORD])),
-        (LOAD, ReplicaReadResponse(None, [RECORD])),
+        (WRITE, ReplicaWriteResponse(None, [RECORD])),
+        (READ, ReplicaReadResponse(None, [RECORD])),
         (SCAN, ReplicaScanResponse([RECORD], b"k")),
-        (BEAT, PeerHeartbeatResponse(4, 5, 6)),
-        (SAVE, PeerFailure(FailureReason.WRONG_EPOCH)),
+        (HEARTBEAT, PeerHeartbeatResponse(4, 5, 6)),
+        (WRITE, PeerFailure(FailureReason.WRONG_EPOCH)),
     ],
 )
-def test_an_ask_ends_in_its_reply(
+def test_a_request_gets_its_response(
     inbox: Any, peer_inbox: Any, run: Run, message: PeerRequest, reply: PeerResponse
 ) -> None:
     async def scenario() -> None:
         peer_inbox.peer_reply = lambda message: reply
         async with linked(inbox, peer_inbox) as (peers, _, _):
-            peers.send(ask(1 << 90, message))
+            peers.send(request(1 << 90, message))
             await inbox.until(lambda: inbox.replies)
 
     run(scenario())
@@ -86,12 +86,12 @@ def test_an_ask_ends_in_its_reply(
     assert {header.node_id for header in peer_inbox.headers} == {"n1"}
 
 
-def test_asks_of_one_turn_leave_in_one_frame(inbox: Any, peer_inbox: Any, run: Run) -> None:
+def test_requests_of_one_iteration_share_a_frame(inbox: Any, peer_inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, _):
             for call in range(100):
-                peers.send(ask(call))
+                peers.send(request(call))
             await inbox.until(lambda: len(inbox.replies) == 100)
             assert peers.metrics.frames_sent == 1
 
@@ -103,7 +103,7 @@ def test_a_flush_sends_at_once_and_only_once(inbox: Any, peer_inbox: Any, run: R
     async def scenario() -> None:
         peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, _):
-            peers.send(ask(1))
+            peers.send(request(1))
             peers.flush()
             assert peers.metrics.frames_sent == 1
             await inbox.until(lambda: len(inbox.replies) == 1)
@@ -112,19 +112,21 @@ def test_a_flush_sends_at_once_and_only_once(inbox: Any, peer_inbox: Any, run: R
     run(scenario())
 
 
-def test_a_frame_of_the_data_lane_keeps_to_its_size(inbox: Any, peer_inbox: Any, run: Run) -> None:
+def test_frames_on_the_data_lane_respect_the_size_limit(
+    inbox: Any, peer_inbox: Any, run: Run
+) -> None:
     async def scenario() -> None:
         peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, _):
             for call in range(8):
-                peers.send(ask(call, save_of_bytes(limits.transport.FRAME_BYTES_MAX // 3)))
+                peers.send(request(call, write_of_size(limits.transport.FRAME_BYTES_MAX // 3)))
             await inbox.until(lambda: len(inbox.replies) == 8)
             assert peers.metrics.frames_sent == 4
 
     run(scenario())
 
 
-def test_heartbeats_pass_a_large_value_and_a_full_window(
+def test_heartbeats_bypass_a_large_value_and_the_outstanding_limit(
     inbox: Any, peer_inbox: Any, run: Run
 ) -> None:
     async def scenario() -> None:
@@ -132,9 +134,9 @@ def test_heartbeats_pass_a_large_value_and_a_full_window(
             PeerHeartbeatResponse(1, 2, 3) if isinstance(m, PeerHeartbeatRequest) else None
         )
         async with linked(inbox, peer_inbox) as (peers, _, _):
-            peers.send(ask(1, save_of_bytes(limits.transport.OUTSTANDING_BYTES_MAX + 1)))
-            peers.send(ask(2, save_of_bytes(1)))
-            peers.send(ask(3, BEAT))
+            peers.send(request(1, write_of_size(limits.transport.OUTSTANDING_BYTES_MAX + 1)))
+            peers.send(request(2, write_of_size(1)))
+            peers.send(request(3, HEARTBEAT))
             await inbox.until(lambda: 3 in inbox.replies)
             assert inbox.replies == {
                 2: PeerFailure(FailureReason.OVERLOADED),
@@ -143,16 +145,14 @@ def test_heartbeats_pass_a_large_value_and_a_full_window(
             await peer_inbox.until(lambda: len(peer_inbox.peer_asked) == 2)
 
     run(scenario())
-    # the links were closed before its reply came
+    # The links were closed before the response arrived.
     assert inbox.reason(1) == FailureReason.CONNECTION_LOST
 
 
-def test_a_refusal_is_never_reported_from_within_send(
-    inbox: Any, peer_inbox: Any, run: Run
-) -> None:
+def test_a_failure_is_never_delivered_during_send(inbox: Any, peer_inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, _):
-            peers.send(ask(1, to="n9"))
+            peers.send(request(1, to="n9"))
             assert inbox.replies == {}
             await inbox.until(lambda: inbox.replies)
 
@@ -160,7 +160,7 @@ def test_a_refusal_is_never_reported_from_within_send(
     assert inbox.reason(1) == FailureReason.UNREACHABLE
 
 
-def test_more_unanswered_asks_than_allowed_fail_at_once_and_count_again_when_answered(
+def test_requests_beyond_the_outstanding_limit_fail_until_a_response_arrives(
     inbox: Any, peer_inbox: Any, run: Run
 ) -> None:
     count = limits.transport.OUTSTANDING_REQUESTS_MAX
@@ -168,67 +168,71 @@ def test_more_unanswered_asks_than_allowed_fail_at_once_and_count_again_when_ans
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, _):
             for call in range(count + 1):
-                peers.send(ask(call, LOAD))
+                peers.send(request(call, READ))
             await inbox.until(lambda: inbox.replies)
             assert inbox.replies == {count: PeerFailure(FailureReason.OVERLOADED)}
             assert peers.metrics.overloaded == 1
             await peer_inbox.until(lambda: peer_inbox.peer_answers)
             peer_inbox.peer_answers[0](ReplicaReadResponse(None, [None]))
             await inbox.until(lambda: 0 in inbox.replies)
-            peers.send(ask(count + 1, LOAD))
+            peers.send(request(count + 1, READ))
             await peer_inbox.until(lambda: len(peer_inbox.peer_asked) == count + 1)
 
     run(scenario())
 
 
-def test_answered_bytes_count_no_longer(inbox: Any, peer_inbox: Any, run: Run) -> None:
-    half = save_of_bytes(limits.transport.OUTSTANDING_BYTES_MAX // 2)
+def test_a_response_releases_the_bytes_of_its_request(
+    inbox: Any, peer_inbox: Any, run: Run
+) -> None:
+    half = write_of_size(limits.transport.OUTSTANDING_BYTES_MAX // 2)
 
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, _):
             for call in (1, 2, 3):
-                peers.send(ask(call, half))
+                peers.send(request(call, half))
             await inbox.until(lambda: inbox.replies)
             assert inbox.replies == {3: PeerFailure(FailureReason.OVERLOADED)}
             await peer_inbox.until(lambda: len(peer_inbox.peer_answers) == 2)
             peer_inbox.peer_answers[0](ReplicaWriteResponse(None, None))
             await inbox.until(lambda: 1 in inbox.replies)
-            peers.send(ask(4, half))
+            peers.send(request(4, half))
             await peer_inbox.until(lambda: len(peer_inbox.peer_answers) == 3)
 
     run(scenario())
 
 
-@pytest.mark.parametrize("unanswered", [BEAT, save_of_bytes(1)])
-def test_what_else_is_unanswered_leaves_room_for_the_largest_request(
+@pytest.mark.parametrize("unanswered", [HEARTBEAT, write_of_size(1)])
+def test_the_largest_request_can_be_sent_while_another_is_outstanding(
     inbox: Any, peer_inbox: Any, run: Run, unanswered: PeerRequest
 ) -> None:
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, _):
-            peers.send(ask(1, unanswered))
-            peers.send(ask(2, save_of_bytes(limits.api.REQUEST_BYTES_MAX)))
+            peers.send(request(1, unanswered))
+            peers.send(request(2, write_of_size(limits.api.REQUEST_BYTES_MAX)))
             await peer_inbox.until(lambda: len(peer_inbox.peer_asked) == 2)
 
     run(scenario())
 
 
-def test_an_ask_too_large_for_any_message_is_refused(inbox: Any, peer_inbox: Any, run: Run) -> None:
+def test_a_request_larger_than_a_grpc_message_is_rejected(
+    inbox: Any, peer_inbox: Any, run: Run
+) -> None:
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, _):
-            peers.send(ask(1, save_of_bytes(limits.transport.MESSAGE_BYTES_MAX)))
+            peers.send(request(1, write_of_size(limits.transport.MESSAGE_BYTES_MAX)))
             await inbox.until(lambda: inbox.replies)
 
     run(scenario())
     assert inbox.reason(1) == FailureReason.OVERLOADED
 
 
-def test_a_peer_that_does_not_answer_the_phone_is_unreachable_at_once(inbox: Any, run: Run) -> None:
+def test_requests_to_a_disconnected_peer_fail_immediately(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         peers = PeerTransport(inbox, {"n2": "127.0.0.1:1"}, mono_ms=Clock())
         for call, message in enumerate(
-            (SAVE, BEAT, save_of_bytes(limits.transport.FRAME_BYTES_MAX))
+            (WRITE, HEARTBEAT, write_of_size(limits.transport.FRAME_BYTES_MAX))
         ):
-            peers.send(ask(call, message))
+            peers.send(request(call, message))
         await inbox.until(lambda: len(inbox.replies) == 3)
         await peers.close()
 
@@ -236,24 +240,24 @@ def test_a_peer_that_does_not_answer_the_phone_is_unreachable_at_once(inbox: Any
     assert set(inbox.replies.values()) == {PeerFailure(FailureReason.UNREACHABLE)}
 
 
-def test_a_broken_stream_breaks_its_asks_and_is_opened_again(
+def test_a_broken_stream_fails_its_requests_and_reconnects(
     inbox: Any, peer_inbox: Any, run: Run
 ) -> None:
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, server):
-            peers.send(ask(1))
+            peers.send(request(1))
             await peer_inbox.until(lambda: peer_inbox.peer_asked)
             inbox.headers.clear()
             await server.stop()
             await inbox.until(lambda: inbox.replies)
             assert inbox.reason(1) == FailureReason.CONNECTION_LOST
-            peers.send(ask(2))
+            peers.send(request(2))
             await inbox.until(lambda: 2 in inbox.replies)
             assert inbox.reason(2) == FailureReason.UNREACHABLE
             again = await serve_peers(peer_inbox, f"127.0.0.1:{server.port}")
             await inbox.until(lambda: len(inbox.headers) >= 3)
             peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
-            peers.send(ask(3))
+            peers.send(request(3))
             await inbox.until(lambda: 3 in inbox.replies)
             await again.stop()
 
@@ -261,17 +265,17 @@ def test_a_broken_stream_breaks_its_asks_and_is_opened_again(
     assert inbox.replies[3] == ReplicaWriteResponse(None, None)
 
 
-def test_what_was_never_written_is_unreachable_when_the_links_close(
+def test_an_unwritten_request_is_unreachable_when_the_links_close(
     inbox: Any, peer_inbox: Any, run: Run
 ) -> None:
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, _):
-            peers.send(ask(1, save_of_bytes(7 << 20)))
-            peers.send(ask(2, save_of_bytes(7 << 20)))
+            peers.send(request(1, write_of_size(7 << 20)))
+            peers.send(request(2, write_of_size(7 << 20)))
             frames_before = peers.metrics.frames_sent
             await asyncio.sleep(0)  # the first is being written, the second waits for it
             await peers.close()
-            # How long the first takes is gRPC's affair; a second frame means it was long over.
+            # The first write may finish quickly. In that case a second frame was sent.
             frames.append(peers.metrics.frames_sent - frames_before)
 
     frames: list[int] = []
@@ -282,18 +286,18 @@ def test_what_was_never_written_is_unreachable_when_the_links_close(
     )
 
 
-def test_an_ask_past_its_deadline_is_forgotten_and_its_reply_is_late(
+def test_an_expired_request_fails_and_its_response_counts_as_late(
     inbox: Any, peer_inbox: Any, run: Run
 ) -> None:
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, clock, _):
-            peers.send(ask(1))
+            peers.send(request(1))
             await peer_inbox.until(lambda: peer_inbox.peer_answers)
             clock.mono_ms = 60_001
             await inbox.until(lambda: inbox.replies)
             assert inbox.reason(1) == FailureReason.CONNECTION_LOST
             peer_inbox.peer_answers[0](ReplicaWriteResponse(None, None))
-            peers.send(SendRequest(2, "n2", LOAD, 99_000))
+            peers.send(SendRequest(2, "n2", READ, 99_000))
             await peer_inbox.until(lambda: len(peer_inbox.peer_answers) == 2)
             peer_inbox.peer_answers[1](ReplicaReadResponse(None, [None]))
             await inbox.until(lambda: 2 in inbox.replies)
@@ -302,30 +306,30 @@ def test_an_ask_past_its_deadline_is_forgotten_and_its_reply_is_late(
     run(scenario())
 
 
-def test_an_ask_whose_deadline_has_passed_is_not_sent(
+def test_a_request_whose_deadline_has_passed_is_not_sent(
     inbox: Any, peer_inbox: Any, run: Run
 ) -> None:
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, clock, _):
             clock.mono_ms = 60_000
-            peers.send(ask(1))
+            peers.send(request(1))
             await inbox.until(lambda: inbox.replies)
 
     run(scenario())
     assert inbox.reason(1) == FailureReason.OVERLOADED  # the link is up
 
 
-def test_a_link_that_is_too_slow_for_an_ask_is_not_down(
+def test_a_slow_link_reports_overloaded_instead_of_unreachable(
     inbox: Any, peer_inbox: Any, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         limits.transport, "DEADLINE_POLL_MS", 0
-    )  # before the peer can have read the first one
+    )  # Expire the requests before the peer can read the first one.
 
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, clock, _):
-            peers.send(ask(1, save_of_bytes(7 << 20)))
-            peers.send(ask(2, save_of_bytes(7 << 20)))
+            peers.send(request(1, write_of_size(7 << 20)))
+            peers.send(request(2, write_of_size(7 << 20)))
             clock.mono_ms = 60_001
             await inbox.until(lambda: len(inbox.replies) == 2)
 
@@ -337,20 +341,20 @@ def test_a_link_that_is_too_slow_for_an_ask_is_not_down(
 @pytest.mark.parametrize(
     ("message", "reply"),
     [
-        (SAVE, ReplicaReadResponse(None, [None])),
-        (LOAD, ReplicaReadResponse(None, [])),
-        (LOAD, PeerHeartbeatResponse(1, 2, 3)),
-        (SAVE, ReplicaWriteResponse(None, [None, None])),
-        (BEAT, ReplicaScanResponse([], None)),
+        (WRITE, ReplicaReadResponse(None, [None])),
+        (READ, ReplicaReadResponse(None, [])),
+        (READ, PeerHeartbeatResponse(1, 2, 3)),
+        (WRITE, ReplicaWriteResponse(None, [None, None])),
+        (HEARTBEAT, ReplicaScanResponse([], None)),
     ],
 )
-def test_a_reply_that_does_not_fit_its_ask_breaks_the_stream(
+def test_a_mismatched_response_closes_the_stream(
     inbox: Any, peer_inbox: Any, run: Run, message: PeerRequest, reply: PeerResponse
 ) -> None:
     async def scenario() -> None:
         peer_inbox.peer_reply = lambda message: reply
         async with linked(inbox, peer_inbox) as (peers, _, _):
-            peers.send(ask(1, message))
+            peers.send(request(1, message))
             await inbox.until(lambda: inbox.replies)
             await inbox.until(lambda: len(inbox.headers) >= 5)  # the lane is open again
             assert peers.metrics.peer_errors == 1
@@ -359,24 +363,26 @@ def test_a_reply_that_does_not_fit_its_ask_breaks_the_stream(
     assert inbox.reason(1) == FailureReason.CONNECTION_LOST
 
 
-def test_a_stranger_s_reply_counts_for_nothing(inbox: Any, peer_inbox: Any, run: Run) -> None:
+def test_a_response_from_an_unknown_peer_is_discarded(
+    inbox: Any, peer_inbox: Any, run: Run
+) -> None:
     async def scenario() -> None:
         peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, _):
             inbox.known = False
-            peers.send(ask(1))
+            peers.send(request(1))
             await inbox.until(lambda: inbox.replies)
 
     run(scenario())
     assert inbox.reason(1) == FailureReason.CONNECTION_LOST
 
 
-def test_a_stranger_s_refusal_is_believed(inbox: Any, peer_inbox: Any, run: Run) -> None:
+def test_a_failure_from_an_unknown_peer_is_delivered(inbox: Any, peer_inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         peer_inbox.known = False
         async with linked(inbox, peer_inbox) as (peers, _, _):
             inbox.known = False
-            peers.send(ask(1))
+            peers.send(request(1))
             await inbox.until(lambda: inbox.replies)
 
     run(scenario())
@@ -391,7 +397,7 @@ def test_an_address_that_leads_to_another_node_is_never_used(
         peers = PeerTransport(inbox, {"n3": f"127.0.0.1:{server.port}"}, mono_ms=Clock())
         while peers.metrics.peer_errors == 0:  # noqa: ASYNC110 - a counter sets no event
             await asyncio.sleep(0)
-        peers.send(ask(1, to="n3"))
+        peers.send(request(1, to="n3"))
         await inbox.until(lambda: inbox.replies)
         await peers.close()
         await server.stop()
@@ -402,7 +408,7 @@ def test_an_address_that_leads_to_another_node_is_never_used(
     assert peer_inbox.peer_asked == []
 
 
-def test_links_follow_the_members_and_say_farewell(
+def test_links_follow_membership_changes_after_a_grace_period(
     inbox: Any, peer_inbox: Any, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits.transport, "REMOVED_PEER_GRACE_MS", 100)
@@ -411,18 +417,18 @@ def test_links_follow_the_members_and_say_farewell(
         peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, server):
             peers.set_peers({})
-            peers.send(ask(1))
+            peers.send(request(1))
             await inbox.until(lambda: 1 in inbox.replies)
             await asyncio.sleep(0.2)
-            peers.send(ask(2))
+            peers.send(request(2))
             await inbox.until(lambda: 2 in inbox.replies)
             known = len(inbox.headers)
             peers.set_peers({"n2": f"127.0.0.1:{server.port}"})
             await inbox.until(lambda: len(inbox.headers) >= known + 3)
-            peers.send(ask(3))
+            peers.send(request(3))
             await inbox.until(lambda: 3 in inbox.replies)
-            peers.set_peers({"n2": "127.0.0.1:1"})  # it is said to have moved
-            peers.send(ask(4))
+            peers.set_peers({"n2": "127.0.0.1:1"})  # The peer's address has changed.
+            peers.send(request(4))
             await inbox.until(lambda: 4 in inbox.replies)
 
     run(scenario())
@@ -432,7 +438,7 @@ def test_links_follow_the_members_and_say_farewell(
 
 
 @pytest.mark.slow
-def test_a_peer_that_falls_silent_is_noticed_before_it_would_be_suspected(
+def test_a_silent_peer_is_detected_before_the_suspect_timeout(
     inbox: Any, peer_inbox: Any, proxy: Any, run: Run
 ) -> None:
     async def scenario() -> None:
@@ -441,7 +447,7 @@ def test_a_peer_that_falls_silent_is_noticed_before_it_would_be_suspected(
             peers = PeerTransport(inbox, {"n2": f"127.0.0.1:{port}"}, mono_ms=Clock())
             await inbox.until(lambda: len(inbox.headers) >= 3)
             proxy.silent = True
-            peers.send(ask(1))
+            peers.send(request(1))
             async with asyncio.timeout(limits.defaults.SUSPECT_TIMEOUT_MS / 1000):
                 await inbox.until(lambda: inbox.replies)
             assert inbox.reason(1) == FailureReason.CONNECTION_LOST

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.transport.resolver`: one look-up at a time, and what was found stays good."""
+"""`Resolver` runs one lookup at a time and falls back on the previous addresses."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -9,17 +9,17 @@ from dynakv.transport import resolver
 from dynakv.transport.resolver import Resolver
 
 
-class Names:
-    """A name server that answers when it is told to."""
+class FakeNameServer:
+    """A name server that responds when the test completes `answer`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.asked = 0
+        self.lookups = 0
         self.answer: asyncio.Future[list[str]] = asyncio.get_running_loop().create_future()
-        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", self._look)
+        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", self._getaddrinfo)
 
-    async def _look(self, host: str, port: None, **_: object) -> list[tuple[object, ...]]:
+    async def _getaddrinfo(self, host: str, port: None, **_: object) -> list[tuple[object, ...]]:
         del host, port
-        self.asked += 1
+        self.lookups += 1
         return [(0, 0, 0, "", (address, 0)) for address in await self.answer]
 
 
@@ -31,43 +31,43 @@ def run(test: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(bounded())
 
 
-def test_all_wait_for_one_look_up_however_long_it_takes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_callers_share_one_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test() -> None:
-        names, host = Names(monkeypatch), Resolver("n1.example")
+        names, host = FakeNameServer(monkeypatch), Resolver("n1.example")
         waiting = [asyncio.ensure_future(host.addresses()) for _ in range(3)]
         await asyncio.sleep(0.01)
         names.answer.set_result(["10.0.0.1", "10.0.0.2", "10.0.0.1"])
         assert await asyncio.gather(*waiting) == 3 * [["10.0.0.1", "10.0.0.2"]]
-        assert names.asked == 1
+        assert names.lookups == 1
 
     run(test)
 
 
-def test_what_was_found_is_good_enough_while_the_next_one_hangs(
+def test_the_previous_addresses_are_used_while_a_lookup_hangs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def test() -> None:
         monkeypatch.setattr(resolver, "REFRESH_WAIT_S", 0.01)
-        names, host = Names(monkeypatch), Resolver("n1.example")
+        names, host = FakeNameServer(monkeypatch), Resolver("n1.example")
         names.answer.set_result(["10.0.0.1"])
         await host.addresses()
         names.answer = asyncio.get_running_loop().create_future()
         assert await host.addresses() == ["10.0.0.1"]
         assert await host.addresses() == ["10.0.0.1"]
-        assert names.asked == 2
+        assert names.lookups == 2
 
     run(test)
 
 
-def test_who_has_no_address_is_not_reached_and_an_address_needs_no_look_up(
+def test_an_unknown_host_fails_and_an_ip_address_needs_no_lookup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def test() -> None:
-        names, host = Names(monkeypatch), Resolver("n1.example")
+        names, host = FakeNameServer(monkeypatch), Resolver("n1.example")
         names.answer.set_exception(OSError("no such name"))
         with pytest.raises(OSError, match="cannot resolve the host name n1"):
             await host.addresses()
         assert await Resolver("::1").addresses() == ["::1"]
-        assert names.asked == 1
+        assert names.lookups == 1
 
     run(test)

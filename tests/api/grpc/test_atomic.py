@@ -1,4 +1,4 @@
-"""What Raft keyspaces serve over gRPC, with the real meaning of commands behind the door."""
+"""The gRPC methods of Raft keyspaces, tested against the real state machine."""
 
 import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -16,31 +16,31 @@ from dynakv.node.messages.client import ErrorResponse, ExecuteResponse
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc
 from tests.support.raft_groups import WALL_MS, RaftGroups, keys_in_groups, raft_layout
-from tests.support.rpc import FakeInbox
+from tests.support.rpc import FakeNodeHandle
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 CODES = grpc.StatusCode
-TTL_MS = 600_000  # of the keyspace
+TTL_MS = 600_000  # The keyspace's default TTL.
 ABSENT = pb.Condition(present=False)
 
 
 @pytest.fixture
-def groups(inbox: FakeInbox) -> RaftGroups:
+def groups(inbox: FakeNodeHandle) -> RaftGroups:
     inbox.the_layout = raft_layout("r", default_ttl_ms=TTL_MS)
-    made = RaftGroups(inbox.the_layout)
-    inbox.client_reply = made.answer
-    return made
+    raft_groups = RaftGroups(inbox.the_layout)
+    inbox.client_reply = raft_groups.answer
+    return raft_groups
 
 
 @contextlib.asynccontextmanager
-async def door(inbox: Any) -> AsyncIterator[Any]:
+async def serving(inbox: Any) -> AsyncIterator[Any]:
     server = await serve_clients(inbox, inbox, "127.0.0.1:0", wall_ms=lambda: 123)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield kvstore_pb2_grpc.KVStoreStub(channel)
     await server.stop()
 
 
-async def refused(call: Any) -> tuple[grpc.StatusCode, str, dict[str, str]]:
+async def error_of(call: Any) -> tuple[grpc.StatusCode, str, dict[str, str]]:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await call
     error = caught.value
@@ -55,11 +55,11 @@ def request_id(sequence: int, client: int = 5) -> pb.RequestId:
     return pb.RequestId(client=client, sequence=sequence, settled_below=1, issued_ms=WALL_MS)
 
 
-def test_a_put_is_done_where_its_condition_holds(
-    inbox: FakeInbox, groups: RaftGroups, run: Run
+def test_a_conditional_write_is_applied_only_if_its_condition_holds(
+    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             put = pb.PutRequest(keyspace="r", key=b"k", value=b"1", condition=ABSENT, previous=True)
             first = await stub.Put(put)
             assert (first.condition_failed, first.leader, first.previous.found) == (
@@ -88,11 +88,11 @@ def test_a_put_is_done_where_its_condition_holds(
     run(scenario())
 
 
-def test_append_and_increment_answer_what_they_came_to(
-    inbox: FakeInbox, groups: RaftGroups, run: Run
+def test_append_and_increment_return_the_new_length_and_value(
+    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             append = pb.AppendRequest(keyspace="r", key=b"a", suffix=b"xyz")
             assert (await stub.Append(append)).length == 3
             response = await stub.Append(append)
@@ -104,7 +104,7 @@ def test_append_and_increment_answer_what_they_came_to(
             for key in (b"a", b"n"):
                 assert groups.rows["r", key].expiry_ms == WALL_MS + TTL_MS
             increment.key = b"a"
-            code, text, metadata = await refused(stub.Increment(increment))
+            code, text, metadata = await error_of(stub.Increment(increment))
             assert (code, text) == (
                 CODES.FAILED_PRECONDITION,
                 "value is not an integer or out of range",
@@ -114,11 +114,11 @@ def test_append_and_increment_answer_what_they_came_to(
     run(scenario())
 
 
-def test_a_repeated_request_is_answered_as_the_first_time(
-    inbox: FakeInbox, groups: RaftGroups, run: Run
+def test_a_retry_with_the_same_request_id_returns_the_original_result(
+    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             call = pb.IncrementRequest(keyspace="r", key=b"n", amount=1, request_id=request_id(1))
             first, again = await stub.Increment(call), await stub.Increment(call)
             assert (first.number, again.number) == (1, 1)
@@ -131,7 +131,7 @@ def test_a_repeated_request_is_answered_as_the_first_time(
             assert (await stub.Expire(expire)).applied
             persist = pb.PersistRequest(keyspace="r", key=b"n", request_id=request_id(5))
             assert (await stub.Persist(persist)).applied
-            assert (await stub.Persist(persist)).applied  # of the first time
+            assert (await stub.Persist(persist)).applied  # The original result.
             persist.request_id.sequence = 6
             assert not (await stub.Persist(persist)).applied
             delete = pb.DeleteRequest(keyspace="r", key=b"n", request_id=request_id(7))
@@ -140,11 +140,11 @@ def test_a_repeated_request_is_answered_as_the_first_time(
     run(scenario())
 
 
-def test_a_deadline_changes_only_as_its_option_says(
-    inbox: FakeInbox, groups: RaftGroups, run: Run
+def test_an_expiry_changes_only_if_its_condition_holds(
+    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             await stub.Put(pb.PutRequest(keyspace="r", key=b"k", value=b"v"))
             expire = pb.ExpireRequest(
                 keyspace="r", key=b"k", ttl_ms=50, when=pb.EXPIRE_CONDITION_IF_NO_EXPIRY
@@ -159,9 +159,7 @@ def test_a_deadline_changes_only_as_its_option_says(
     run(scenario())
 
 
-def test_a_batch_is_done_as_a_whole_or_not_at_all(
-    inbox: FakeInbox, groups: RaftGroups, run: Run
-) -> None:
+def test_a_batch_is_atomic(inbox: FakeNodeHandle, groups: RaftGroups, run: Run) -> None:
     operations = [
         pb.Operation(key=b"{t}a", read=pb.ReadOperation(), condition=ABSENT),
         pb.Operation(key=b"{t}a", put=pb.PutOperation(value=b"1")),
@@ -169,7 +167,7 @@ def test_a_batch_is_done_as_a_whole_or_not_at_all(
     ]
 
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             call = pb.ExecuteRequest(
                 keyspace="r", batch=pb.Batch(operations=operations), previous=True
             )
@@ -179,16 +177,16 @@ def test_a_batch_is_done_as_a_whole_or_not_at_all(
             assert (response.result.results[2].number, response.leader) == (5, "n2")
             response = await stub.Execute(call)
             kinds = [result.kind for result in response.result.results]
-            unmet, skipped = (
+            failed, skipped = (
                 pb.OperationResult.KIND_CONDITION_FAILED,
                 pb.OperationResult.KIND_SKIPPED,
             )
-            assert kinds == [unmet, skipped, skipped]
+            assert kinds == [failed, skipped, skipped]
             assert response.result.results[0].previous.value == b"1"
             one, other = keys_in_groups(groups, "r", 2)
-            far = [pb.Operation(key=key, increment=1) for key in (one, other)]
-            call.batch.CopyFrom(pb.Batch(operations=far))
-            code, text, metadata = await refused(stub.Execute(call))
+            spanning = [pb.Operation(key=key, increment=1) for key in (one, other)]
+            call.batch.CopyFrom(pb.Batch(operations=spanning))
+            code, text, metadata = await error_of(stub.Execute(call))
             assert (code, metadata["leader"]) == (CODES.INVALID_ARGUMENT, "n2")
             assert "spans shard groups" in text
 
@@ -196,14 +194,14 @@ def test_a_batch_is_done_as_a_whole_or_not_at_all(
 
 
 def test_a_pipeline_runs_batches_in_order_with_reads(
-    inbox: FakeInbox, groups: RaftGroups, run: Run
+    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     def increments(*keys: bytes) -> pb.Step:
         batches = [pb.Batch(operations=[pb.Operation(key=key, increment=1)]) for key in keys]
         return pb.Step(execute=pb.ExecuteStep(batches=batches))
 
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             read = pb.Step(get=pb.GetStep(keys=[b"a"]))
             call = pb.PipelineRequest(
                 keyspace="r", steps=[increments(b"a", b"b"), read, increments(b"a"), read]
@@ -218,26 +216,26 @@ def test_a_pipeline_runs_batches_in_order_with_reads(
     run(scenario())
 
 
-def test_the_leader_stands_in_the_error_of_an_entry(inbox: FakeInbox, run: Run) -> None:
+def test_an_error_names_the_leader(inbox: FakeNodeHandle, run: Run) -> None:
     failure = Failure(ErrorKind.UNAVAILABLE, "no leader here")
     inbox.client_reply = lambda message: [ErrorResponse([0], failure, "n3")]
 
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             step = pb.Step(get=pb.GetStep(keys=[b"a"]))
             (result,) = (await stub.Pipeline(pb.PipelineRequest(steps=[step]))).results
             assert (result.errors[0].leader, result.errors[0].retry) == ("n3", pb.RETRY_SAFE)
-            code, _, metadata = await refused(stub.Get(pb.GetRequest(key=b"a")))
+            code, _, metadata = await error_of(stub.Get(pb.GetRequest(key=b"a")))
             assert (code, metadata) == (CODES.UNAVAILABLE, {"retry": "safe", "leader": "n3"})
 
     run(scenario())
 
 
-def test_a_stale_read_says_how_old_it_may_be(
-    inbox: FakeInbox, groups: RaftGroups, run: Run
+def test_a_stale_read_passes_its_maximum_age_to_the_node(
+    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             response = await stub.Get(pb.GetRequest(keyspace="r", key=b"a", max_age_ms=0))
             assert (response.found, response.leader) == (False, "n2")
             await stub.Get(pb.GetRequest(keyspace="r", key=b"a"))
@@ -249,18 +247,18 @@ def test_a_stale_read_says_how_old_it_may_be(
     run(scenario())
 
 
-def test_levels_and_stamps_are_refused_beside_conditions(
-    inbox: FakeInbox, groups: RaftGroups, run: Run
+def test_levels_and_stamps_cannot_be_combined_with_conditions(
+    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             put = pb.PutRequest(keyspace="r", key=b"k", condition=ABSENT, w=1)
             put.stamp.time = 4
-            code, text, _ = await refused(stub.Put(put))
+            code, text, _ = await error_of(stub.Put(put))
             assert code is CODES.INVALID_ARGUMENT
             assert text.startswith("put: w and stamp cannot be combined with a condition")
             step = pb.Step(execute=pb.ExecuteStep())
-            code, text, _ = await refused(stub.Pipeline(pb.PipelineRequest(w=1, steps=[step])))
+            code, text, _ = await error_of(stub.Pipeline(pb.PipelineRequest(w=1, steps=[step])))
             assert text.startswith(
                 "steps[0].execute: a keyspace in Raft mode does not accept level"
             )
@@ -269,15 +267,17 @@ def test_levels_and_stamps_are_refused_beside_conditions(
     run(scenario())
 
 
-def test_what_is_not_remembered_has_an_unknown_outcome(inbox: FakeInbox, run: Run) -> None:
+def test_an_expired_session_is_an_unknown_outcome_and_a_full_queue_is_safe_to_retry(
+    inbox: FakeNodeHandle, run: Run
+) -> None:
     inbox.client_reply = lambda message: [ExecuteResponse([0], [(SessionExpired(),)], "n1")]
 
     async def scenario() -> None:
-        async with door(inbox) as stub:
-            code, _, metadata = await refused(stub.Append(pb.AppendRequest(key=b"k")))
+        async with serving(inbox) as stub:
+            code, _, metadata = await error_of(stub.Append(pb.AppendRequest(key=b"k")))
             assert (code, metadata["retry"]) == (CODES.UNKNOWN, "same-stamp")
             inbox.full = True
-            code, _, metadata = await refused(stub.Append(pb.AppendRequest(key=b"k")))
+            code, _, metadata = await error_of(stub.Append(pb.AppendRequest(key=b"k")))
             assert (code, metadata["retry"]) == (CODES.RESOURCE_EXHAUSTED, "safe")
 
     run(scenario())

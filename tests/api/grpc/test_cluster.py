@@ -1,4 +1,4 @@
-"""The methods about keyspaces: what reaches the node, and what comes back."""
+"""The Cluster service submits keyspace and ring changes to the node and returns their results."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -19,7 +19,7 @@ from tests.codec.test_layout import CHANGES
 
 
 class Context:
-    """A call with so many seconds left."""
+    """A fake gRPC context with a fixed remaining time."""
 
     def __init__(self, left_s: float | None = None) -> None:
         self._left_s = left_s
@@ -28,7 +28,7 @@ class Context:
         return self._left_s
 
 
-def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any) -> None:
+def test_keyspace_changes_reach_the_node_and_return_their_epoch(inbox: Any, run: Any) -> None:
     inbox.client_reply = lambda message: [ChangeResponse([0], 5, 99)]
     methods = Cluster(inbox, inbox)
 
@@ -54,7 +54,7 @@ def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any)
     ]
 
 
-def test_a_refusal_is_handed_on_and_so_is_a_full_queue(inbox: Any, run: Any) -> None:
+def test_a_rejection_and_a_full_queue_are_returned_as_failures(inbox: Any, run: Any) -> None:
     failure = Failure(ErrorKind.UNAVAILABLE, "n3 is down")
     inbox.client_reply = lambda message: [ErrorResponse([0], failure)]
     methods = Cluster(inbox, inbox)
@@ -68,7 +68,7 @@ def test_a_refusal_is_handed_on_and_so_is_a_full_queue(inbox: Any, run: Any) -> 
     run(scenario())
 
 
-def test_the_list_says_who_is_behind_and_leaves_the_groups_out(inbox: Any, run: Any) -> None:
+def test_list_keyspaces_names_lagging_members_and_omits_the_groups(inbox: Any, run: Any) -> None:
     peers = [
         PeerStatus("n2", True, 0, epoch=1),
         PeerStatus("n3", False, None),

@@ -1,7 +1,4 @@
-"""Conditions and batches between protobuf and commands.
-
-Fields that several requests share.
-"""
+"""Conversion of operations, results, key ranges, cursors and expiries to and from protobuf."""
 
 from typing import Any
 
@@ -48,13 +45,13 @@ def put(**fields: Any) -> pb.Operation:
     return operation(put=pb.PutOperation(value=b"v", **fields))
 
 
-def one(wire: pb.Operation, ttl_ms: int = 0) -> Any:
+def decode_one(wire: pb.Operation, ttl_ms: int = 0) -> Any:
     (found,) = convert.decode_batch("batch", pb.Batch(operations=[wire]), ttl_ms)
     return found
 
 
 @pytest.mark.parametrize(
-    ("wire", "meant"),
+    ("wire", "expected"),
     [
         (put(), Put(b"k", b"v")),
         (put(ttl_ms=5), Put(b"k", b"v", 5)),
@@ -75,12 +72,12 @@ def one(wire: pb.Operation, ttl_ms: int = 0) -> Any:
         (operation(read=pb.ReadOperation()), Read(b"k")),
     ],
 )
-def test_each_operation_is_understood(wire: pb.Operation, meant: object) -> None:
-    assert one(wire) == meant
+def test_each_operation_is_decoded(wire: pb.Operation, expected: object) -> None:
+    assert decode_one(wire) == expected
 
 
 @pytest.mark.parametrize(
-    ("condition", "meant"),
+    ("condition", "expected"),
     [
         (pb.Condition(present=False), IfAbsent()),
         (pb.Condition(present=True), IfPresent()),
@@ -88,25 +85,25 @@ def test_each_operation_is_understood(wire: pb.Operation, meant: object) -> None
         (pb.Condition(stamp=pb.Stamp(time=3, writer=4)), IfStamp(3, 4)),
     ],
 )
-def test_each_condition_is_understood(condition: pb.Condition, meant: object) -> None:
+def test_each_condition_is_decoded(condition: pb.Condition, expected: object) -> None:
     for wire in (put(), operation(delete=pb.DeleteOperation()), operation(read=pb.ReadOperation())):
         wire.condition.CopyFrom(condition)
-        assert one(wire).condition == meant
+        assert decode_one(wire).condition == expected
 
 
-def test_values_without_an_expiry_take_that_of_the_keyspace() -> None:
-    assert one(put(), 60) == Put(b"k", b"v", 60)
-    assert one(put(ttl_ms=5), 60) == Put(b"k", b"v", 5)
-    assert one(put(keep_ttl=True), 60) == Put(b"k", b"v", 0, KEEP_EXPIRY)
-    assert one(operation(append=b"more"), 60) == Append(b"k", b"more", 60)
-    assert one(operation(increment=2), 60) == Increment(b"k", 2, 60)
+def test_writes_without_an_expiry_get_the_default_ttl() -> None:
+    assert decode_one(put(), 60) == Put(b"k", b"v", 60)
+    assert decode_one(put(ttl_ms=5), 60) == Put(b"k", b"v", 5)
+    assert decode_one(put(keep_ttl=True), 60) == Put(b"k", b"v", 0, KEEP_EXPIRY)
+    assert decode_one(operation(append=b"more"), 60) == Append(b"k", b"more", 60)
+    assert decode_one(operation(increment=2), 60) == Increment(b"k", 2, 60)
     overwrite = operation(overwrite=pb.OverwriteOperation(offset=3, part=b"p"))
-    assert one(overwrite, 60) == Overwrite(b"k", 3, b"p", 60)
-    assert one(operation(expire=pb.ExpireOperation()), 60) == Expire(b"k")
+    assert decode_one(overwrite, 60) == Overwrite(b"k", 3, b"p", 60)
+    assert decode_one(operation(expire=pb.ExpireOperation()), 60) == Expire(b"k")
 
 
 @pytest.mark.parametrize(
-    ("wire", "complaint"),
+    ("wire", "message"),
     [
         (operation(), "batch.operations[0] is empty or of an unknown kind"),
         (put(ttl_ms=-1), "batch.operations[0].ttl_ms is -1; it must not be negative"),
@@ -130,13 +127,15 @@ def test_values_without_an_expiry_take_that_of_the_keyspace() -> None:
         ),
     ],
 )
-def test_what_contradicts_itself_is_refused_by_name(wire: pb.Operation, complaint: str) -> None:
+def test_an_invalid_operation_is_rejected_with_its_field_name(
+    wire: pb.Operation, message: str
+) -> None:
     with pytest.raises(UsageError) as error:
-        one(wire)
-    assert complaint in str(error.value)
+        decode_one(wire)
+    assert message in str(error.value)
 
 
-def test_results_say_what_became_of_each_operation() -> None:
+def test_each_operation_result_is_encoded() -> None:
     record = make_record(b"k", b"old", 0, 7, 8)
     results = (
         Applied(True, 5, 6, record, 3),
@@ -164,7 +163,7 @@ def test_results_say_what_became_of_each_operation() -> None:
 short = st.binary(max_size=3)
 
 
-def test_every_level_is_known_and_no_other() -> None:
+def test_known_levels_are_decoded_and_others_are_rejected() -> None:
     assert [decode_level(wire) for wire in range(4)] == [None, *ConsistencyLevel]
     for wire in (-1, 4, 1 << 30):
         with pytest.raises(UsageError, match=f"level is {wire}"):
@@ -179,17 +178,17 @@ def test_the_range_of_a_prefix_holds_exactly_the_keys_that_begin_with_it(
     assert (start <= key and (end is None or key < end)) == key.startswith(prefix)
 
 
-def test_an_empty_end_is_no_end() -> None:
+def test_an_empty_end_is_unbounded() -> None:
     assert convert.decode_range(pb.ListRequest(start=b"a")) == (b"a", None)
 
 
 @given(st.none() | st.binary(max_size=limits.api.KEY_BYTES_MAX))
-def test_a_cursor_goes_on_behind_its_key(after: bytes | None) -> None:
+def test_a_cursor_round_trips(after: bytes | None) -> None:
     assert convert.decode_cursor(convert.encode_cursor(after)) == after
 
 
 @pytest.mark.parametrize("cursor", [b"\x00", b"k", b"\x01" + bytes(limits.api.KEY_BYTES_MAX + 1)])
-def test_a_cursor_that_no_listing_returned_is_refused(cursor: bytes) -> None:
+def test_a_forged_cursor_is_rejected(cursor: bytes) -> None:
     with pytest.raises(UsageError, match=f"cursor is invalid .{len(cursor)} bytes"):
         convert.decode_cursor(cursor)
 
@@ -200,12 +199,12 @@ def test_a_negative_time_never_reaches_the_node() -> None:
         convert.check_times("ttl_ms", [5, -1])
 
 
-def test_a_deadline_before_its_value_was_written_is_spent() -> None:
+def test_an_expiry_before_the_write_of_the_value_does_not_apply() -> None:
     assert convert.effective_expiry_ms(make_record(b"k", b"v", 10, 9 << 16, 1)) == 10
     assert convert.effective_expiry_ms(make_record(b"k", b"v", 9, 9 << 16, 1)) == 0
 
 
-def test_a_tombstone_is_observed_as_nothing() -> None:
+def test_a_tombstone_is_not_a_previous_value() -> None:
     assert convert.encode_previous(None) == pb.PreviousValue()
     assert convert.encode_previous(make_record(b"k", None, 0, 1, 2)) == pb.PreviousValue()
     assert convert.encode_previous(make_value_record(b"k", b"", 1, 2)) == pb.PreviousValue(

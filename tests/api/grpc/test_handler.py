@@ -1,9 +1,4 @@
-"""Putting the parts of an answer together.
-
-What is left of a caller's deadline. How methods are served is tested with the doors.
-
-Failures on the wire.
-"""
+"""Collecting the parts of a response, and deriving the node's timeout from a gRPC deadline."""
 
 import asyncio
 from typing import Any
@@ -19,7 +14,7 @@ FIRST = PutResponse([1, 2], [5, 6], [7, 8], None)
 SECOND = ErrorResponse([0], Failure(ErrorKind.TIMEOUT, "late"))
 
 
-def test_an_answer_is_complete_when_every_entry_is_answered() -> None:
+def test_a_response_is_complete_when_it_covers_every_entry() -> None:
     async def scenario() -> None:
         collector = ResponseCollector(3)
         waiting = asyncio.create_task(collector.parts())
@@ -32,7 +27,7 @@ def test_an_answer_is_complete_when_every_entry_is_answered() -> None:
     asyncio.run(scenario())
 
 
-def test_parts_for_a_caller_who_went_away_are_dropped() -> None:
+def test_parts_for_a_cancelled_call_are_dropped() -> None:
     async def scenario() -> None:
         collector = ResponseCollector(2)
         waiting = asyncio.create_task(collector.parts())
@@ -44,7 +39,7 @@ def test_parts_for_a_caller_who_went_away_are_dropped() -> None:
     asyncio.run(scenario())
 
 
-def test_a_full_inbox_gives_nothing_to_wait_for(inbox: Any) -> None:
+def test_submit_returns_none_if_the_queue_is_full(inbox: Any) -> None:
     async def scenario() -> None:
         inbox.full = True
         assert submit(inbox, GetRequest("default", [b"k"])) is None
@@ -53,7 +48,7 @@ def test_a_full_inbox_gives_nothing_to_wait_for(inbox: Any) -> None:
 
 
 class Caller:
-    """A call with so many seconds left."""
+    """A fake gRPC context with a fixed remaining time in seconds."""
 
     def __init__(self, left: float | None) -> None:
         self.left = left
@@ -70,14 +65,14 @@ class Caller:
         (
             10.1,
             9_999 - limits.api.RESPONSE_MARGIN_MS,
-        ),  # what gRPC makes of the 10 seconds of a caller
+        ),  # gRPC rounds a deadline of 10 s up to this.
         (0.1, 75),
         (0.0, 1),  # 0 would mean "no deadline" to the node
         (-3.0, 1),
         (1e9, limits.api.DEADLINE_MS_MAX),
     ],
 )
-def test_the_node_ends_a_little_before_the_caller_within_bounds(
+def test_the_timeout_is_slightly_shorter_than_the_deadline_and_is_bounded(
     left: float | None, expected: int
 ) -> None:
     assert timeout_ms(Caller(left)) == expected  # type: ignore[arg-type]

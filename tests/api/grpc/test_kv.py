@@ -1,4 +1,4 @@
-"""The gRPC door for clients, over real gRPC and a fake inbox."""
+"""The KVStore service, tested over real gRPC with a fake node."""
 
 import asyncio
 import contextlib
@@ -32,7 +32,7 @@ from dynakv.node.messages.client import (
 )
 from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
-from tests.api.grpc.test_maintenance_snapshots import Keeper
+from tests.api.grpc.test_maintenance_snapshots import FakeSnapshots
 from tests.support.stubs import client_port_stub
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
@@ -40,14 +40,14 @@ HLC = 1_000 << 16
 
 
 @contextlib.asynccontextmanager
-async def door(inbox: Any) -> AsyncIterator[tuple[Any, grpc.aio.Channel]]:
+async def serving(inbox: Any) -> AsyncIterator[tuple[Any, grpc.aio.Channel]]:
     server = await serve_clients(inbox, inbox, "127.0.0.1:0", wall_ms=lambda: 123)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield client_port_stub(channel), channel
     await server.stop()
 
 
-def stored(message: ClientRequest) -> list[ClientResponse]:
+def put_response(message: ClientRequest) -> list[ClientResponse]:
     return [
         PutResponse(
             [0], [5], [6], [None] if isinstance(message, PutRequest) and message.previous else None
@@ -70,15 +70,15 @@ def test_every_method_of_each_client_service_is_served(inbox: Any) -> None:
     for service, handlers in (
         (kv.SERVICE, kv.KVStore(inbox).handlers()),
         (cluster.SERVICE, cluster.Cluster(inbox, inbox).handlers()),
-        (maintenance.SERVICE, maintenance.handlers(inbox, inbox, lambda: 0, Keeper())),
+        (maintenance.SERVICE, maintenance.handlers(inbox, inbox, lambda: 0, FakeSnapshots())),
     ):
         assert set(handlers) == {m.name for m in service.methods}
 
 
-def test_put_hands_all_its_options_to_the_node(inbox: Any, run: Run) -> None:
+def test_put_passes_all_its_options_to_the_node(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = stored
-        async with door(inbox) as (stub, _):
+        inbox.client_reply = put_response
+        async with serving(inbox) as (stub, _):
             stamp = pb.Stamp(time=1, writer=2)
             request = pb.PutRequest(
                 keyspace="ks",
@@ -103,10 +103,10 @@ def test_put_hands_all_its_options_to_the_node(inbox: Any, run: Run) -> None:
     ]
 
 
-def test_a_plain_put_leaves_everything_to_the_node(inbox: Any, run: Run) -> None:
+def test_a_plain_put_uses_the_defaults_of_the_node(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = stored
-        async with door(inbox) as (stub, _):
+        inbox.client_reply = put_response
+        async with serving(inbox) as (stub, _):
             reply = await stub.Put(pb.PutRequest(key=b"k", value=b"v"))
         assert not reply.HasField("previous")
 
@@ -114,20 +114,20 @@ def test_a_plain_put_leaves_everything_to_the_node(inbox: Any, run: Run) -> None
     assert inbox.asked == [PutRequest("default", [b"k"], [b"v"])]
 
 
-def test_the_largest_numbers_reach_the_node_as_they_are(inbox: Any, run: Run) -> None:
+def test_the_largest_numbers_reach_the_node_unchanged(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = stored
-        async with door(inbox) as (stub, _):
+        inbox.client_reply = put_response
+        async with serving(inbox) as (stub, _):
             await stub.Put(pb.PutRequest(key=b"k", ttl_ms=(1 << 63) - 1, w=(1 << 32) - 1))
 
     run(scenario())
     assert inbox.asked == [PutRequest("default", [b"k"], [b""], [(1 << 63) - 1], w=(1 << 32) - 1)]
 
 
-def test_keep_ttl_is_the_node_s_keep_expiry(inbox: Any, run: Run) -> None:
+def test_keep_ttl_becomes_keep_expiry(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = stored
-        async with door(inbox) as (stub, _):
+        inbox.client_reply = put_response
+        async with serving(inbox) as (stub, _):
             await stub.Put(pb.PutRequest(key=b"k", value=b"v", keep_ttl=True))
 
     run(scenario())
@@ -136,8 +136,8 @@ def test_keep_ttl_is_the_node_s_keep_expiry(inbox: Any, run: Run) -> None:
 
 def test_delete_is_a_put_of_no_value(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = stored
-        async with door(inbox) as (stub, _):
+        inbox.client_reply = put_response
+        async with serving(inbox) as (stub, _):
             reply = await stub.Delete(pb.DeleteRequest(key=b"k", w=2))
         assert reply == pb.DeleteResponse(hlc=HLC, stamp=pb.Stamp(time=5, writer=6))
 
@@ -161,29 +161,29 @@ STAMP = pb.Stamp(time=9 << 16, writer=2)
             make_value_record(b"k", b"", 9 << 16, 2),
             pb.GetResponse(hlc=HLC, found=True, stamp=STAMP),
         ),
-        # Written after the deadline of its expiry register: that deadline is spent.
+        # The value was written after the stored expiry, so that expiry does not apply.
         (
             make_record(b"k", b"v", 8, 9 << 16, 2),
             pb.GetResponse(hlc=HLC, found=True, value=b"v", stamp=STAMP),
         ),
     ],
 )
-def test_get_answers_what_was_found(
+def test_get_returns_the_value_stamp_and_expiry(
     inbox: Any, run: Run, record: Record | None, response: pb.GetResponse
 ) -> None:
     async def scenario() -> None:
         inbox.client_reply = lambda message: [GetResponse([0], [record])]
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             assert await stub.Get(pb.GetRequest(key=b"k", r=1)) == response
 
     run(scenario())
     assert inbox.asked == [GetRequest("default", [b"k"], None, 1)]
 
 
-def test_expire_and_persist_say_whether_they_applied(inbox: Any, run: Run) -> None:
+def test_expire_and_persist_report_if_they_applied(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.client_reply = lambda message: [ExpireResponse([0], [message.ttls_ms is not None])]
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             assert (await stub.Expire(pb.ExpireRequest(key=b"k", ttl_ms=5))).applied
             assert not (await stub.Persist(pb.PersistRequest(key=b"k"))).applied
 
@@ -191,14 +191,14 @@ def test_expire_and_persist_say_whether_they_applied(inbox: Any, run: Run) -> No
     assert inbox.asked == [ExpireRequest("default", [b"k"], [5]), ExpireRequest("default", [b"k"])]
 
 
-def test_list_goes_on_where_its_cursor_says(inbox: Any, run: Run) -> None:
+def test_list_continues_at_its_cursor(inbox: Any, run: Run) -> None:
     pages = {None: b"b\xff", b"b\xff": None}
 
     async def scenario() -> None:
         inbox.client_reply = lambda message: [
             ListResponse([0], [make_record(b"b", b"v", 50, 9 << 16, 2)], pages[message.after])
         ]
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             request = pb.ListRequest(start=b"a", end=b"c", limit=1)
             first = await stub.List(request)
             request.cursor = first.next_cursor
@@ -226,12 +226,12 @@ def test_list_goes_on_where_its_cursor_says(inbox: Any, run: Run) -> None:
         (ErrorKind.UNKNOWN, grpc.StatusCode.UNKNOWN, "same-stamp"),
     ],
 )
-def test_a_failure_shows_its_status_and_what_to_do_next(
+def test_a_failure_has_a_status_code_and_a_retry_hint(
     inbox: Any, run: Run, kind: ErrorKind, code: grpc.StatusCode, retry: str
 ) -> None:
     async def scenario() -> None:
         inbox.client_reply = lambda message: [ErrorResponse([0], Failure(kind, "because ünd so"))]
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Get(pb.GetRequest(key=b"k"))
         assert caught.value.code() == code
@@ -259,11 +259,11 @@ def test_a_failure_shows_its_status_and_what_to_do_next(
         ("Expire", pb.ExpireRequest(key=b"k", ttl_ms=-5), "ttl_ms is -5"),
     ],
 )
-def test_what_only_protobuf_can_say_is_an_invalid_argument(
+def test_invalid_fields_are_rejected_before_they_reach_the_node(
     inbox: Any, run: Run, method: str, request_: Any, names: str
 ) -> None:
     async def scenario() -> None:
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await getattr(stub, method)(request_)
         assert caught.value.code() == grpc.StatusCode.INVALID_ARGUMENT
@@ -274,9 +274,9 @@ def test_what_only_protobuf_can_say_is_an_invalid_argument(
     assert inbox.asked == []
 
 
-def test_bytes_that_are_no_request_are_an_invalid_argument(inbox: Any, run: Run) -> None:
+def test_an_unparsable_request_is_an_invalid_argument(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with door(inbox) as (_, channel):
+        async with serving(inbox) as (_, channel):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await channel.unary_unary("/dynakv.v1.KVStore/Put")(b"\xff\xff")
         assert caught.value.code() == grpc.StatusCode.INVALID_ARGUMENT
@@ -287,8 +287,8 @@ def test_bytes_that_are_no_request_are_an_invalid_argument(inbox: Any, run: Run)
 
 def test_an_oversize_message_is_refused_and_the_next_one_served(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = stored
-        async with door(inbox) as (stub, _):
+        inbox.client_reply = put_response
+        async with serving(inbox) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Put(
                     pb.PutRequest(key=b"k", value=bytes(limits.transport.MESSAGE_BYTES_MAX))
@@ -300,10 +300,10 @@ def test_an_oversize_message_is_refused_and_the_next_one_served(inbox: Any, run:
     assert len(inbox.asked) == 1
 
 
-def test_a_full_inbox_is_resource_exhausted(inbox: Any, run: Run) -> None:
+def test_a_full_queue_is_resource_exhausted(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.full = True
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Get(pb.GetRequest(key=b"k"))
         assert caught.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
@@ -312,38 +312,39 @@ def test_a_full_inbox_is_resource_exhausted(inbox: Any, run: Run) -> None:
     run(scenario())
 
 
-def test_the_caller_s_deadline_is_the_operation_s(inbox: Any, run: Run) -> None:
+def test_the_grpc_deadline_becomes_the_request_timeout(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = stored
-        async with door(inbox) as (stub, _):
+        inbox.client_reply = put_response
+        async with serving(inbox) as (stub, _):
             await stub.Put(pb.PutRequest(key=b"k"), timeout=5)
             await stub.Put(pb.PutRequest(key=b"k"), timeout=3600)
 
     run(scenario())
-    assert 4_000 < inbox.asked[0].timeout_ms < 5_100  # gRPC rounds it up on its way
+    assert 4_000 < inbox.asked[0].timeout_ms < 5_100  # gRPC rounds deadlines up.
     assert inbox.asked[1].timeout_ms == limits.api.DEADLINE_MS_MAX
 
 
-def test_an_answer_to_a_caller_who_went_away_is_dropped(inbox: Any, run: Run) -> None:
+def test_the_response_to_a_cancelled_call_is_dropped(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         failures: list[dict[str, Any]] = []
 
         def failed(_: object, context: dict[str, Any]) -> None:
-            # gRPC has one poller for all loops of a process: an event for the closed loop of an
-            # earlier test may come up in this one, and is no failure of ours.
+            # gRPC has one poller for all event loops of a process. It may report an event for the
+            # closed loop of an earlier test here, which is not a failure of this test.
             if "PollerCompletionQueue" not in context["message"]:
                 failures.append(context)
 
         loop.set_exception_handler(failed)
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             call = stub.Get(pb.GetRequest(key=b"gone"))
             await inbox.until(lambda: inbox.asked)
             call.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await call
             inbox.client_reply = lambda message: [GetResponse([0], [None])]
-            await stub.Get(pb.GetRequest(key=b"k"))  # by now the server knows of the cancellation
+            # After this, the server has seen the cancellation.
+            await stub.Get(pb.GetRequest(key=b"k"))
             inbox.answers[0](GetResponse([0], [None]))
         assert failures == []
 
@@ -366,7 +367,7 @@ def test_a_request_for_another_cluster_is_refused_with_nothing_done(
     inbox: Any, run: Run, method: str, request_type: Any
 ) -> None:
     async def scenario() -> None:
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await getattr(stub, method)(request_type(cluster_id=0xAB))
             own = f"{inbox.the_layout.cluster_id:016x}"
@@ -382,7 +383,7 @@ def test_a_request_for_another_cluster_is_refused_with_nothing_done(
 
 def test_a_request_for_this_cluster_is_served(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             inbox.former = [8, 9]
             for cluster_id in (0, inbox.the_layout.cluster_id, 9):
                 await stub.Pipeline(pb.PipelineRequest(cluster_id=cluster_id))
@@ -390,10 +391,10 @@ def test_a_request_for_this_cluster_is_served(inbox: Any, run: Run) -> None:
     run(scenario())
 
 
-def test_handshake_says_who_and_when(inbox: Any, run: Run) -> None:
+def test_handshake_returns_the_identity_and_the_clocks(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.former = [8, 9]
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             assert await stub.Handshake(pb.HandshakeRequest()) == pb.HandshakeResponse(
                 cluster_id=inbox.the_layout.cluster_id,
                 node_id="n1",

@@ -1,4 +1,4 @@
-"""The snapshot methods over real gRPC, a fake inbox and a fake keeper."""
+"""The snapshot methods, tested over real gRPC with a fake node and a fake snapshot manager."""
 
 import asyncio
 from typing import Any
@@ -10,40 +10,44 @@ from dynakv.api.grpc.server import serve_clients
 from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotState, SnapshotStatus
 from dynakv.v1 import snapshots_pb2 as pb
-from tests.support.rpc import FakeInbox
+from tests.support.rpc import FakeNodeHandle
 from tests.support.stubs import client_port_stub
 
-FIGURES = SnapshotStatus("a", "/p/a.db", SnapshotState.COMPLETE, 1, 2, 3, 4, 5, "why")
+SNAPSHOT = SnapshotStatus("a", "/p/a.db", SnapshotState.COMPLETE, 1, 2, 3, 4, 5, "why")
 
 
-class Keeper:
-    """Remembers what it is asked; raises what a test puts in."""
+class FakeSnapshots:
+    """A snapshot manager that records its calls, and raises `error` if a test sets it."""
 
     def __init__(self) -> None:
-        self.asked: list[str] = []
+        self.calls: list[str] = []
         self.error: DynaKVError | None = None
 
     def begin(self, name: str) -> SnapshotStatus:
-        self._ask(f"begin {name}")
-        return FIGURES
+        self._record(f"begin {name}")
+        return SNAPSHOT
 
     async def list_snapshots(self) -> list[SnapshotStatus]:
-        self._ask("list")
-        return [FIGURES]
+        self._record("list")
+        return [SNAPSHOT]
 
     async def delete(self, name: str) -> None:
-        self._ask(f"delete {name}")
+        self._record(f"delete {name}")
 
-    def _ask(self, what: str) -> None:
-        self.asked.append(what)
+    def _record(self, call: str) -> None:
+        self.calls.append(call)
         if self.error is not None:
             raise self.error
 
 
-def served(scenario: Any, keeper: Keeper | None) -> None:
+def run_with_server(scenario: Any, snapshots: FakeSnapshots | None) -> None:
     async def run() -> None:
         server = await serve_clients(
-            FakeInbox(), FakeInbox(), "127.0.0.1:0", wall_ms=lambda: 7, snapshots=keeper
+            FakeNodeHandle(),
+            FakeNodeHandle(),
+            "127.0.0.1:0",
+            wall_ms=lambda: 7,
+            snapshots=snapshots,
         )
         try:
             async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
@@ -54,14 +58,14 @@ def served(scenario: Any, keeper: Keeper | None) -> None:
     asyncio.run(run())
 
 
-def test_all_figures_cross_the_wire() -> None:
-    keeper = Keeper()
+def test_snapshots_are_created_listed_and_deleted_with_all_their_fields() -> None:
+    snapshots = FakeSnapshots()
 
     async def scenario(stub: Any) -> None:
         begun = await stub.CreateSnapshot(pb.CreateSnapshotRequest(name="a"))
         listed = await stub.ListSnapshots(pb.ListSnapshotsRequest())
         await stub.DeleteSnapshot(pb.DeleteSnapshotRequest(name="a"))
-        shown = pb.Snapshot(
+        expected = pb.Snapshot(
             name="a",
             path="/p/a.db",
             state=pb.SNAPSHOT_STATE_COMPLETE,
@@ -72,12 +76,12 @@ def test_all_figures_cross_the_wire() -> None:
             commit_sequence=5,
             error="why",
         )
-        assert begun.snapshot == shown
-        assert list(listed.snapshots) == [shown]
+        assert begun.snapshot == expected
+        assert list(listed.snapshots) == [expected]
         assert (listed.node_id, listed.wall_ms) == ("n1", 7)
-        assert keeper.asked == ["begin a", "list", "delete a"]
+        assert snapshots.calls == ["begin a", "list", "delete a"]
 
-    served(scenario, keeper)
+    run_with_server(scenario, snapshots)
 
 
 @pytest.mark.parametrize(
@@ -88,22 +92,22 @@ def test_all_figures_cross_the_wire() -> None:
         (StorageError("read-only"), grpc.StatusCode.FAILED_PRECONDITION),
     ],
 )
-def test_an_error_says_what_it_allows(error: DynaKVError, code: grpc.StatusCode) -> None:
-    keeper = Keeper()
-    keeper.error = error
+def test_each_error_maps_to_its_status_code(error: DynaKVError, code: grpc.StatusCode) -> None:
+    snapshots = FakeSnapshots()
+    snapshots.error = error
 
     async def scenario(stub: Any) -> None:
         with pytest.raises(grpc.aio.AioRpcError) as raised:
             await stub.CreateSnapshot(pb.CreateSnapshotRequest(name="a"))
         assert (raised.value.code(), raised.value.details()) == (code, str(error))
 
-    served(scenario, keeper)
+    run_with_server(scenario, snapshots)
 
 
-def test_a_node_that_keeps_no_snapshots_has_no_such_methods() -> None:
+def test_the_methods_are_unimplemented_without_a_snapshot_manager() -> None:
     async def scenario(stub: Any) -> None:
         with pytest.raises(grpc.aio.AioRpcError) as raised:
             await stub.ListSnapshots(pb.ListSnapshotsRequest())
         assert raised.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
-    served(scenario, None)
+    run_with_server(scenario, None)

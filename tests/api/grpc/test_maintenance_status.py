@@ -1,4 +1,4 @@
-"""GetNodeStatus and InspectKey over real gRPC and a fake inbox."""
+"""GetNodeStatus and InspectKey, tested over real gRPC with a fake node."""
 
 import asyncio
 import contextlib
@@ -24,15 +24,15 @@ from dynakv.node.status import (
     ServerStatus,
     StoreStats,
 )
-from dynakv.node.status import NodeStatus as NodeFigures
+from dynakv.node.status import NodeStatus as NodeStatus
 from dynakv.v1 import node_status_pb2 as pb
-from tests.support.rpc import FakeInbox
+from tests.support.rpc import FakeNodeHandle
 from tests.support.stubs import client_port_stub
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 NOW_MS = 50_000
-FIGURES = ServerStatus(
-    NodeFigures(
+STATUS = ServerStatus(
+    NodeStatus(
         starts=4,
         commit_sequence=9,
         layout_digest=(1 << 64) - 1,
@@ -59,44 +59,44 @@ FIGURES = ServerStatus(
 )
 
 
-class Inbox(FakeInbox):
-    """Also has figures."""
+class FakeAdmin(FakeNodeHandle):
+    """A fake node that also reports a fixed status."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.store: Callable[[], Awaitable[StoreStats]] = self._measured
+        self.store: Callable[[], Awaitable[StoreStats]] = self._fixed_stats
 
     def status(self) -> ServerStatus:
-        return FIGURES
+        return STATUS
 
     async def store_stats(self) -> StoreStats:
         return await self.store()
 
-    async def _measured(self) -> StoreStats:
+    async def _fixed_stats(self) -> StoreStats:
         return StoreStats(21, 22, 23, 0.25)
 
 
 @contextlib.asynccontextmanager
-async def door(inbox: Any) -> AsyncIterator[Any]:
+async def serving(inbox: Any) -> AsyncIterator[Any]:
     server = await serve_clients(inbox, inbox, "127.0.0.1:0", wall_ms=lambda: NOW_MS)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield client_port_stub(channel)
     await server.stop()
 
 
-def status_of(inbox: Inbox, run: Run) -> pb.GetNodeStatusResponse:
+def status_of(inbox: FakeAdmin, run: Run) -> pb.GetNodeStatusResponse:
     found: list[pb.GetNodeStatusResponse] = []
 
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             found.append(await stub.GetNodeStatus(pb.GetNodeStatusRequest()))
 
     run(scenario())
     return found[0]
 
 
-def test_all_figures_reach_the_caller(run: Run) -> None:
-    inbox = Inbox()
+def test_the_status_contains_every_field(run: Run) -> None:
+    inbox = FakeAdmin()
     header = inbox.header()
     assert status_of(inbox, run) == pb.GetNodeStatusResponse(
         node_id="n1",
@@ -136,24 +136,24 @@ def test_all_figures_reach_the_caller(run: Run) -> None:
     )
 
 
-def test_a_disk_that_failed_leaves_only_its_own_part_out(run: Run) -> None:
+def test_a_failed_disk_omits_only_the_store_status(run: Run) -> None:
     async def failed() -> StoreStats:
         raise StorageError("gone")
 
-    inbox = Inbox()
+    inbox = FakeAdmin()
     inbox.store = failed
     reply = status_of(inbox, run)
     assert not reply.HasField("store")
     assert reply.starts == 4
 
 
-def test_a_disk_that_hangs_leaves_only_its_own_part_out(run: Run) -> None:
+def test_a_hanging_disk_omits_only_the_store_status(run: Run) -> None:
     async def hanging() -> StoreStats:
         await asyncio.Event().wait()
         raise AssertionError
 
     async def scenario() -> None:
-        inbox = Inbox()
+        inbox = FakeAdmin()
         inbox.store = hanging
         status = StatusMethods(inbox, inbox, lambda: NOW_MS, disk_timeout_ms=1)
         reply = await status.get(pb.GetNodeStatusRequest(), None)
@@ -163,28 +163,28 @@ def test_a_disk_that_hangs_leaves_only_its_own_part_out(run: Run) -> None:
     run(scenario())
 
 
-def inspected(
-    inbox: Inbox, run: Run, reply: PeerResponse, key: bytes = b"k"
+def inspect_key(
+    inbox: FakeAdmin, run: Run, reply: PeerResponse, key: bytes = b"k"
 ) -> pb.InspectKeyResponse:
     found: list[pb.InspectKeyResponse] = []
     inbox.peer_reply = lambda message: reply
 
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             found.append(await stub.InspectKey(pb.InspectKeyRequest(key=key), timeout=8))
 
     run(scenario())
     return found[0]
 
 
-def test_inspect_asks_the_node_s_own_replica_and_nobody_else(run: Run) -> None:
-    inbox = Inbox()
+def test_inspect_reads_only_the_local_replica(run: Run) -> None:
+    inbox = FakeAdmin()
     record = make_record(b"k", b"value", 60_000, 5 << 16, 6)
-    found = inspected(inbox, run, ReplicaReadResponse(None, [record]))
+    found = inspect_key(inbox, run, ReplicaReadResponse(None, [record]))
     keyspace = inbox.the_layout.keyspaces[0]
     assert inbox.peer_asked == [("n1", ReplicaReadRequest(keyspace.keyspace_id, 1, [b"k"]))]
     assert inbox.asked == []
-    # The caller's own deadline of 8 s; on the wire gRPC rounds it up by up to a hundredth.
+    # The call's deadline is 8 s, which gRPC rounds up by at most 1%.
     assert 0 < inbox.timeouts_ms[0] <= 8_080
     token = token_of(b"k", hash_tags=False)
     assert (found.node_id, found.token, found.group) == ("n1", token, token >> 62)
@@ -196,7 +196,7 @@ def test_inspect_asks_the_node_s_own_replica_and_nobody_else(run: Run) -> None:
 
 
 @pytest.mark.parametrize(
-    ("reply", "held"),
+    ("reply", "state"),
     [
         (ReplicaReadResponse(None, [None]), pb.RECORD_STATE_ABSENT),
         (ReplicaReadResponse(None, [make_record(b"k", None, 0, 5, 6)]), pb.RECORD_STATE_TOMBSTONE),
@@ -216,13 +216,13 @@ def test_inspect_asks_the_node_s_own_replica_and_nobody_else(run: Run) -> None:
         (ReplicaReadResponse([KeyStatus.CORRUPT_REPAIRABLE], [None]), pb.RECORD_STATE_CORRUPT),
     ],
 )
-def test_what_is_held_is_told_apart(run: Run, reply: PeerResponse, held: int) -> None:
-    assert inspected(Inbox(), run, reply).state == held
+def test_inspect_distinguishes_the_record_states(run: Run, reply: PeerResponse, state: int) -> None:
+    assert inspect_key(FakeAdmin(), run, reply).state == state
 
 
-def test_what_the_disk_could_not_read_in_time_does_not_pass_for_absent(run: Run) -> None:
+def test_a_read_that_must_be_retried_is_not_reported_as_absent(run: Run) -> None:
     with pytest.raises(grpc.aio.AioRpcError, match="cannot read the key"):
-        inspected(Inbox(), run, ReplicaReadResponse([KeyStatus.RETRY], [None]))
+        inspect_key(FakeAdmin(), run, ReplicaReadResponse([KeyStatus.RETRY], [None]))
 
 
 @pytest.mark.parametrize(
@@ -237,11 +237,11 @@ def test_what_the_disk_could_not_read_in_time_does_not_pass_for_absent(run: Run)
         ),
     ],
 )
-def test_bad_questions_name_field_value_and_limit(
+def test_an_invalid_inspect_request_names_the_field_and_the_limit(
     run: Run, request_: pb.InspectKeyRequest, code: str, text: str
 ) -> None:
     async def scenario() -> None:
-        async with door(Inbox()) as stub:
+        async with serving(FakeAdmin()) as stub:
             with pytest.raises(grpc.aio.AioRpcError, match=text) as caught:
                 await stub.InspectKey(request_)
             assert caught.value.code().name == code
@@ -249,10 +249,10 @@ def test_bad_questions_name_field_value_and_limit(
     run(scenario())
 
 
-def test_a_replica_that_is_full_or_refuses_is_no_internal_error(run: Run) -> None:
+def test_a_full_queue_or_a_rejected_read_is_a_retryable_error(run: Run) -> None:
     async def scenario() -> None:
-        inbox = Inbox()
-        async with door(inbox) as stub:
+        inbox = FakeAdmin()
+        async with serving(inbox) as stub:
             inbox.full = True
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.InspectKey(pb.InspectKeyRequest(key=b"k"))

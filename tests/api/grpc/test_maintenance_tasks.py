@@ -1,4 +1,4 @@
-"""Tasks are shown as the node counts them; repair begins where the keyspace and group exist."""
+"""The Maintenance methods that list background tasks and control repair."""
 
 import asyncio
 
@@ -8,11 +8,11 @@ from dynakv.api.grpc.maintenance import TaskMethods
 from dynakv.errors import UsageError
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.v1 import tasks_pb2 as pb
-from tests.support.rpc import FakeInbox
+from tests.support.rpc import FakeNodeHandle
 
 
-class Inbox(FakeInbox):
-    """A node with one task of each state, which takes note of what is asked."""
+class FakeAdmin(FakeNodeHandle):
+    """A fake node with one task in each state, which records repair calls."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -21,11 +21,11 @@ class Inbox(FakeInbox):
 
     def tasks(self) -> tuple[list[TaskStatus], bool]:
         states = ("done", "failed", "running")
-        figures = [
+        tasks = [
             TaskStatus(i, "repair", "with n2", state, i, 9, 77, 1_000, 500, 250, "why")
             for i, state in enumerate(states)
         ]
-        return figures, self.paused
+        return tasks, self.paused
 
     def start_repair(self, keyspace_id: int | None, group: int | None) -> list[int]:
         self.repairs.append((keyspace_id, group))
@@ -39,22 +39,22 @@ class Inbox(FakeInbox):
         self.paused = paused
 
 
-def test_every_task_is_shown_with_all_it_counts() -> None:
-    told = asyncio.run(TaskMethods(Inbox(), Inbox()).list(pb.ListTasksRequest(), None))  # type: ignore[arg-type]
-    assert told.node_id == "n1"
-    assert [task.state for task in told.tasks] == [
+def test_every_task_is_listed_with_all_its_fields() -> None:
+    response = asyncio.run(TaskMethods(FakeAdmin(), FakeAdmin()).list(pb.ListTasksRequest(), None))  # type: ignore[arg-type]
+    assert response.node_id == "n1"
+    assert [task.state for task in response.tasks] == [
         pb.TASK_STATE_DONE,
         pb.TASK_STATE_FAILED,
         pb.TASK_STATE_RUNNING,
     ]
-    task = told.tasks[1]
+    task = response.tasks[1]
     assert (task.task_id, task.kind, task.subject, task.reason) == (1, "repair", "with n2", "why")
     assert (task.done, task.total, task.bytes) == (1, 9, 77)
     assert (task.age_ms, task.duration_ms, task.remaining_ms) == (1_000, 500, 250)
 
 
-def test_repair_of_everything_a_keyspace_and_a_group() -> None:
-    inbox = Inbox()
+def test_repair_covers_everything_one_keyspace_or_one_group() -> None:
+    inbox = FakeAdmin()
     tasks = TaskMethods(inbox, inbox)  # type: ignore[arg-type]
     keyspace_id = int(inbox.the_layout.keyspaces[0].keyspace_id)
     for request in (
@@ -77,27 +77,29 @@ def test_repair_of_everything_a_keyspace_and_a_group() -> None:
         (pb.StartRepairRequest(group=1), "group 1 was given without a keyspace"),
     ],
 )
-def test_what_does_not_exist_is_named(request_: pb.StartRepairRequest, words: str) -> None:
+def test_an_unknown_keyspace_or_group_is_named_in_the_error(
+    request_: pb.StartRepairRequest, words: str
+) -> None:
     with pytest.raises(UsageError, match=words):
-        asyncio.run(TaskMethods(Inbox(), Inbox()).repair(request_, None))  # type: ignore[arg-type]
+        asyncio.run(TaskMethods(FakeAdmin(), FakeAdmin()).repair(request_, None))  # type: ignore[arg-type]
 
 
 def test_repair_is_paused_and_resumed() -> None:
-    inbox = Inbox()
+    inbox = FakeAdmin()
     tasks = TaskMethods(inbox, inbox)  # type: ignore[arg-type]
     for paused in (True, False):
         asyncio.run(tasks.pause(pb.PauseRepairRequest(paused=paused), None))
-        told = asyncio.run(tasks.list(pb.ListTasksRequest(), None))
-        assert told.repair_paused is paused
+        response = asyncio.run(tasks.list(pb.ListTasksRequest(), None))
+        assert response.repair_paused is paused
 
 
 def test_a_loss_is_accepted_in_all_keyspaces_or_in_one() -> None:
-    inbox = Inbox()
+    inbox = FakeAdmin()
     tasks = TaskMethods(inbox, inbox)  # type: ignore[arg-type]
     keyspace_id = int(inbox.the_layout.keyspaces[0].keyspace_id)
     for request in (pb.AcceptDataLossRequest(), pb.AcceptDataLossRequest(keyspace="default")):
-        told = asyncio.run(tasks.accept_data_loss(request, None))
-        assert (told.node_id, told.groups, told.corrupt_rows) == ("n1", 37, 2)
+        response = asyncio.run(tasks.accept_data_loss(request, None))
+        assert (response.node_id, response.groups, response.corrupt_rows) == ("n1", 37, 2)
     assert inbox.repairs == [(None, None), (keyspace_id, None)]
     with pytest.raises(UsageError, match="keyspace 'x' does not exist"):
         asyncio.run(tasks.accept_data_loss(pb.AcceptDataLossRequest(keyspace="x"), None))

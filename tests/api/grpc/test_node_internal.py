@@ -1,4 +1,4 @@
-"""The gRPC door for peers, over real gRPC and a fake inbox."""
+"""The NodeInternal service, tested over real gRPC with a fake node."""
 
 import asyncio
 import contextlib
@@ -35,15 +35,15 @@ from dynakv.v1 import node_internal_pb2_grpc
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 HEADER = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
-SAVE = ReplicaWriteRequest(1, 2, [make_record(b"k", b"v", 0, 3, 4)])
-LOAD = ReplicaReadRequest(1, 2, [b"k"])
+WRITE = ReplicaWriteRequest(1, 2, [make_record(b"k", b"v", 0, 3, 4)])
+READ = ReplicaReadRequest(1, 2, [b"k"])
 UNBOUNDED = (("grpc.max_receive_message_length", -1),)
 METHOD = "/dynakv.v1.NodeInternal/Exchange"
 
 
 @contextlib.asynccontextmanager
-async def door(inbox: Any) -> AsyncIterator[tuple[Any, Any]]:
-    """Yield a stub and an open Exchange."""
+async def serving(inbox: Any) -> AsyncIterator[tuple[Any, Any]]:
+    """Start a peer server, and yield a stub and an open Exchange stream."""
     server = await serve_peers(inbox, "127.0.0.1:0")
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", UNBOUNDED) as channel:
         exchange = channel.stream_stream(METHOD)()
@@ -54,14 +54,14 @@ async def door(inbox: Any) -> AsyncIterator[tuple[Any, Any]]:
     await server.stop()
 
 
-def asks(*messages: PeerRequest, header: Header = HEADER) -> bytes:
-    """Return a frame with these asks, called 0, 1, ..."""
+def request_frame(*messages: PeerRequest, header: Header = HEADER) -> bytes:
+    """Return a frame with the given requests, whose call IDs count from 0."""
     return codec_frame.encode_frame(
         header, [codec_frame.encode_request(i, 60_000, m) for i, m in enumerate(messages)]
     )
 
 
-async def replies(exchange: Any, count: int) -> dict[int, PeerResponse]:
+async def read_responses(exchange: Any, count: int) -> dict[int, PeerResponse]:
     found: dict[int, PeerResponse] = {}
     while len(found) < count:
         found.update(codec_frame.decode_frame(await exchange.read()).responses)
@@ -69,30 +69,30 @@ async def replies(exchange: Any, count: int) -> dict[int, PeerResponse]:
 
 
 def test_every_method_of_the_service_is_served(inbox: Any) -> None:
-    door = node_internal.NodeInternal(inbox)
-    assert set(door.handlers()) == {method.name for method in node_internal.SERVICE.methods}
+    service = node_internal.NodeInternal(inbox)
+    assert set(service.handlers()) == {method.name for method in node_internal.SERVICE.methods}
     assert f"/{node_internal.SERVICE.full_name}/Exchange" == METHOD
 
 
-def test_replies_find_their_asks_in_any_order(inbox: Any, run: Run) -> None:
+def test_responses_may_be_sent_in_any_order(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with door(inbox) as (_, exchange):
-            await exchange.write(asks(SAVE, LOAD))
+        async with serving(inbox) as (_, exchange):
+            await exchange.write(request_frame(WRITE, READ))
             await inbox.until(lambda: len(inbox.peer_answers) == 2)
             inbox.peer_answers[1](ReplicaReadResponse(None, [None]))
-            assert await replies(exchange, 1) == {1: ReplicaReadResponse(None, [None])}
+            assert await read_responses(exchange, 1) == {1: ReplicaReadResponse(None, [None])}
             inbox.peer_answers[0](ReplicaWriteResponse(None, None))
-            assert await replies(exchange, 1) == {0: ReplicaWriteResponse(None, None)}
+            assert await read_responses(exchange, 1) == {0: ReplicaWriteResponse(None, None)}
 
     run(scenario())
-    assert inbox.peer_asked == [("n2", SAVE), ("n2", LOAD)]
+    assert inbox.peer_asked == [("n2", WRITE), ("n2", READ)]
     assert inbox.headers == [HEADER]
 
 
-def test_replies_of_one_turn_leave_in_one_frame(inbox: Any, run: Run) -> None:
+def test_responses_of_one_iteration_share_a_frame(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with door(inbox) as (_, exchange):
-            await exchange.write(asks(*[SAVE] * 100))
+        async with serving(inbox) as (_, exchange):
+            await exchange.write(request_frame(*[WRITE] * 100))
             await inbox.until(lambda: len(inbox.peer_answers) == 100)
             for answer in inbox.peer_answers:
                 answer(ReplicaWriteResponse(None, None))
@@ -101,61 +101,61 @@ def test_replies_of_one_turn_leave_in_one_frame(inbox: Any, run: Run) -> None:
     run(scenario())
 
 
-def test_a_kind_this_node_does_not_know_is_unsupported(inbox: Any, run: Run) -> None:
+def test_an_unknown_request_kind_is_unsupported(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         unknown = pb.Frame(requests=[pb.PeerRequest(call_id=7)]).SerializeToString()
-        async with door(inbox) as (_, exchange):
+        async with serving(inbox) as (_, exchange):
             await exchange.write(codec_frame.encode_frame(HEADER, [unknown]))
-            assert await replies(exchange, 1) == {7: PeerFailure(FailureReason.UNSUPPORTED)}
+            assert await read_responses(exchange, 1) == {7: PeerFailure(FailureReason.UNSUPPORTED)}
 
     run(scenario())
 
 
 @pytest.mark.parametrize("version", [PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1])
-def test_nothing_of_another_version_is_used_but_the_node_hears_of_it(
+def test_only_the_header_of_another_version_reaches_the_node(
     inbox: Any, run: Run, version: int
 ) -> None:
     header = Header(version, "n2", 1, 2, 3, 4, 5)
 
     async def scenario() -> None:
-        async with door(inbox) as (_, exchange):
-            await exchange.write(asks(SAVE, header=header))
-            assert await replies(exchange, 1) == {0: PeerFailure(FailureReason.UNSUPPORTED)}
+        async with serving(inbox) as (_, exchange):
+            await exchange.write(request_frame(WRITE, header=header))
+            assert await read_responses(exchange, 1) == {0: PeerFailure(FailureReason.UNSUPPORTED)}
 
     run(scenario())
     assert inbox.peer_asked == []
     assert inbox.headers == [header]
 
 
-def test_nothing_of_a_stranger_is_used(inbox: Any, run: Run) -> None:
+def test_requests_of_an_unknown_peer_are_rejected(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.known = False
-        async with door(inbox) as (_, exchange):
-            await exchange.write(asks(SAVE, PeerHeartbeatRequest(1, 2, 3)))
-            foreign = PeerFailure(FailureReason.CLUSTER_MISMATCH)
-            assert await replies(exchange, 2) == {0: foreign, 1: foreign}
+        async with serving(inbox) as (_, exchange):
+            await exchange.write(request_frame(WRITE, PeerHeartbeatRequest(1, 2, 3)))
+            mismatch = PeerFailure(FailureReason.CLUSTER_MISMATCH)
+            assert await read_responses(exchange, 2) == {0: mismatch, 1: mismatch}
 
     run(scenario())
     assert inbox.peer_asked == []
 
 
-def test_a_stranger_may_learn_the_layout_that_made_it_one(inbox: Any, run: Run) -> None:
+def test_an_unknown_peer_may_fetch_the_layout(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.known = False
         inbox.peer_reply = lambda message: FetchLayoutResponse(b"layout")
-        async with door(inbox) as (_, exchange):
-            await exchange.write(asks(FetchLayoutRequest()))
-            assert await replies(exchange, 1) == {0: FetchLayoutResponse(b"layout")}
+        async with serving(inbox) as (_, exchange):
+            await exchange.write(request_frame(FetchLayoutRequest()))
+            assert await read_responses(exchange, 1) == {0: FetchLayoutResponse(b"layout")}
 
     run(scenario())
 
 
-def test_a_full_inbox_is_overloaded(inbox: Any, run: Run) -> None:
+def test_a_full_queue_is_reported_as_overloaded(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.full = True
-        async with door(inbox) as (_, exchange):
-            await exchange.write(asks(SAVE))
-            assert await replies(exchange, 1) == {0: PeerFailure(FailureReason.OVERLOADED)}
+        async with serving(inbox) as (_, exchange):
+            await exchange.write(request_frame(WRITE))
+            assert await read_responses(exchange, 1) == {0: PeerFailure(FailureReason.OVERLOADED)}
 
     run(scenario())
 
@@ -177,7 +177,7 @@ def test_a_malformed_frame_ends_its_stream_and_no_other(
     inbox: Any, run: Run, raw: bytes, names: str
 ) -> None:
     async def scenario() -> None:
-        async with door(inbox) as (stub, exchange):
+        async with serving(inbox) as (stub, exchange):
             await exchange.write(raw)
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await exchange.read()
@@ -188,12 +188,12 @@ def test_a_malformed_frame_ends_its_stream_and_no_other(
     run(scenario())
 
 
-def test_an_answer_after_its_stream_has_ended_is_dropped(inbox: Any, run: Run) -> None:
+def test_a_response_is_dropped_after_its_stream_has_ended(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         failures: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, what: failures.append(what))
-        async with door(inbox) as (stub, exchange):
-            await exchange.write(asks(SAVE))
+        async with serving(inbox) as (stub, exchange):
+            await exchange.write(request_frame(WRITE))
             await inbox.until(lambda: inbox.peer_answers)
             exchange.cancel()
             await stub.GetRingState(node_internal.ring_pb2.GetRingStateRequest())
@@ -204,7 +204,7 @@ def test_an_answer_after_its_stream_has_ended_is_dropped(inbox: Any, run: Run) -
     run(scenario())
 
 
-def test_a_connection_lost_in_the_middle_of_a_reply_leaves_no_error(
+def test_a_connection_lost_during_a_response_logs_no_error(
     inbox: Any, proxy: Any, run: Run
 ) -> None:
     async def scenario() -> None:
@@ -218,7 +218,7 @@ def test_a_connection_lost_in_the_middle_of_a_reply_leaves_no_error(
             grpc.aio.insecure_channel(f"127.0.0.1:{port}", UNBOUNDED) as channel,
         ):
             exchange = channel.stream_stream(METHOD)()
-            await exchange.write(asks(*[LOAD] * 5))
+            await exchange.write(request_frame(*[READ] * 5))
             await exchange.read()
             await exchange.read()
             proxy.cut()
@@ -230,66 +230,68 @@ def test_a_connection_lost_in_the_middle_of_a_reply_leaves_no_error(
     run(scenario())
 
 
-def test_a_reply_too_large_for_a_message_is_broken(inbox: Any, run: Run) -> None:
+def test_an_oversize_response_becomes_a_lost_connection(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         big = make_record(b"k", bytes(8 << 20), 0, 1, 2)
-        async with door(inbox) as (_, exchange):
-            await exchange.write(asks(ReplicaReadRequest(1, 2, [b"k"] * 4)))
+        async with serving(inbox) as (_, exchange):
+            await exchange.write(request_frame(ReplicaReadRequest(1, 2, [b"k"] * 4)))
             await inbox.until(lambda: inbox.peer_answers)
             inbox.peer_answers[0](ReplicaReadResponse(None, [big] * 4))
-            assert await replies(exchange, 1) == {0: PeerFailure(FailureReason.CONNECTION_LOST)}
+            assert await read_responses(exchange, 1) == {
+                0: PeerFailure(FailureReason.CONNECTION_LOST)
+            }
 
     run(scenario())
 
 
-def test_a_peer_that_reads_no_replies_is_heard_no_further(inbox: Any, run: Run) -> None:
+def test_a_peer_that_does_not_read_responses_gets_backpressure(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         big = ReplicaReadResponse(None, [make_record(b"k", bytes(8 << 20), 0, 1, 2)])
         inbox.peer_reply = lambda message: (
             big if isinstance(message, ReplicaReadRequest) else PeerHeartbeatResponse(1, 2, 3)
         )
-        async with door(inbox) as (stub, exchange):
+        async with serving(inbox) as (stub, exchange):
             for call in range(10):
-                part = codec_frame.encode_request(call, 60_000, LOAD)
+                part = codec_frame.encode_request(call, 60_000, READ)
                 await exchange.write(codec_frame.encode_frame(HEADER, [part]))
             await inbox.until(lambda: len(inbox.peer_asked) >= 3)
             for _ in range(20):
                 request = pb.HeartbeatRequest(header=codec_frame.encode_header(HEADER))
                 await stub.Heartbeat(request)
             assert len([m for _, m in inbox.peer_asked if isinstance(m, ReplicaReadRequest)]) < 10
-            assert len(await replies(exchange, 10)) == 10
+            assert len(await read_responses(exchange, 10)) == 10
 
     run(scenario())
 
 
-def test_a_reply_that_waited_for_too_long_does_not_leave(inbox: Any, run: Run) -> None:
+def test_a_response_that_was_queued_too_long_is_dropped(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        replies = ResponseQueue(None, inbox, lambda: None)  # type: ignore[arg-type]
-        for timeout_ms in (20, 60_000, 0):  # 0: nobody says how long it is waited for
-            replies.handle_frame(
+        queue = ResponseQueue(None, inbox, lambda: None)  # type: ignore[arg-type]
+        for timeout_ms in (20, 60_000, 0):  # 0 means no timeout.
+            queue.handle_frame(
                 codec_frame.encode_frame(
-                    HEADER, [codec_frame.encode_request(timeout_ms, timeout_ms, LOAD)]
+                    HEADER, [codec_frame.encode_request(timeout_ms, timeout_ms, READ)]
                 )
             )
         await asyncio.sleep(0.02)
-        frame = codec_frame.decode_frame(replies.next_frame())
+        frame = codec_frame.decode_frame(queue.next_frame())
         assert [call for call, _ in frame.responses] == [60_000, 0]
-        assert replies.size == 0
+        assert queue.size == 0
 
     inbox.peer_reply = lambda _: ReplicaReadResponse(None, [None])
     run(scenario())
 
 
-def test_replicate_saves_one_message(inbox: Any, run: Run) -> None:
+def test_replicate_submits_one_write(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.peer_reply = lambda message: ReplicaWriteResponse(
             [KeyStatus.TIMESTAMP_IN_FUTURE], [None]
         )
-        ask = pb.Frame.FromString(codec_frame.encode_request(1, 2, SAVE)).requests[0]
+        envelope = pb.Frame.FromString(codec_frame.encode_request(1, 2, WRITE)).requests[0]
         request = pb.ReplicateRequest(
-            header=codec_frame.encode_header(HEADER), write=ask.replica_write
+            header=codec_frame.encode_header(HEADER), write=envelope.replica_write
         )
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             reply = await stub.Replicate(request)
             assert list(reply.write.statuses) == [pb.KEY_STATUS_TIMESTAMP_IN_FUTURE]
             assert list(reply.write.previous.absent) == [0]
@@ -302,14 +304,14 @@ def test_replicate_saves_one_message(inbox: Any, run: Run) -> None:
             assert (await stub.Replicate(request)).failure.reason == pb.FAILURE_REASON_OVERLOADED
 
     run(scenario())
-    assert inbox.peer_asked == [("n2", SAVE)]
+    assert inbox.peer_asked == [("n2", WRITE)]
 
 
-def test_heartbeat_answers_with_the_node_s_own_view(inbox: Any, run: Run) -> None:
+def test_heartbeat_returns_the_response_of_the_node(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.peer_reply = lambda message: PeerHeartbeatResponse(4, 5, 6, epoch=8)
         beat = pb.PeerHeartbeatRequest(cluster_id=1, layout_digest=2, wall_ms=3, epoch=7)
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             request = pb.HeartbeatRequest(header=codec_frame.encode_header(HEADER), heartbeat=beat)
             reply = await stub.Heartbeat(request)
         assert reply.heartbeat == pb.PeerHeartbeatResponse(
@@ -322,7 +324,7 @@ def test_heartbeat_answers_with_the_node_s_own_view(inbox: Any, run: Run) -> Non
 
 def test_a_unary_request_without_a_header_is_an_invalid_argument(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with door(inbox) as (stub, _):
+        async with serving(inbox) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Heartbeat(pb.HeartbeatRequest())
         assert caught.value.code() == grpc.StatusCode.INVALID_ARGUMENT
@@ -330,10 +332,10 @@ def test_a_unary_request_without_a_header_is_an_invalid_argument(inbox: Any, run
     run(scenario())
 
 
-def test_an_ask_brings_along_how_long_its_sender_waits(inbox: Any, run: Run) -> None:
+def test_the_timeout_of_a_request_reaches_the_node(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with door(inbox) as (_, exchange):
-            await exchange.write(asks(SAVE))
+        async with serving(inbox) as (_, exchange):
+            await exchange.write(request_frame(WRITE))
             await inbox.until(lambda: inbox.timeouts_ms)
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.api.grpc.pipeline`: what was removed is shown, at once or when asked again."""
+"""Values that do not fit in a pipeline's response are returned when the client retries."""
 
 import asyncio
 import sys
@@ -24,7 +24,7 @@ from dynakv.node.messages.client import (
     PutResponse,
 )
 from dynakv.v1 import kvstore_pb2 as pb
-from tests.api.grpc.test_pipeline import door, request, step
+from tests.api.grpc.test_pipeline import request, serving, step
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 
@@ -32,20 +32,20 @@ LARGE = bytes(limits.api.REQUEST_BYTES_MAX // 2)
 KEYS = [b"a", b"b", b"c"]
 
 
-def removing(client: int = 7, keys: list[bytes] = KEYS) -> ExecuteRequest:
+def delete_request(client: int = 7, keys: list[bytes] = KEYS) -> ExecuteRequest:
     sequences = [KEYS.index(key) + 1 for key in keys]
     batches = [(Delete(key),) for key in keys]
     return ExecuteRequest("r", batches, [client] * len(keys), sequences, previous=True)
 
 
-def removed(entry: int, key: bytes) -> ExecuteResponse:
+def delete_response(entry: int, key: bytes) -> ExecuteResponse:
     return ExecuteResponse(
         [entry], [(Applied(True, 5, 9, make_value_record(key, LARGE, 1, 1)),)], "n1"
     )
 
 
-def removal(sequences: dict[bytes, int]) -> pb.PipelineRequest:
-    """Return what removes these keys, each under the sequence of its request id."""
+def delete_pipeline(sequences: dict[bytes, int]) -> pb.PipelineRequest:
+    """Return a pipeline that deletes the given keys, each with the sequence of its request ID."""
     batches = [
         pb.Batch(
             operations=[pb.Operation(key=key, delete=pb.DeleteOperation())],
@@ -56,104 +56,104 @@ def removal(sequences: dict[bytes, int]) -> pb.PipelineRequest:
     return request(step(execute=pb.ExecuteStep(batches=batches, previous=True)), keyspace="r")
 
 
-def answer() -> list[ClientResponse]:
-    return [removed(entry, key) for entry, key in enumerate(KEYS)]
+def delete_responses() -> list[ClientResponse]:
+    return [delete_response(entry, key) for entry, key in enumerate(KEYS)]
 
 
-def test_what_does_not_fit_is_given_once_to_whoever_asks_again() -> None:
+def test_an_overflowing_result_is_returned_once_for_the_same_request_id() -> None:
     async def scenario() -> None:
-        held, message, parts = OverflowCache(), removing(), answer()
-        held.fit([(message, parts)])
-        assert parts[:2] == answer()[:2]
+        cache, message, parts = OverflowCache(), delete_request(), delete_responses()
+        cache.fit([(message, parts)])
+        assert parts[:2] == delete_responses()[:2]
         assert parts[-1] == ErrorResponse([2], RESULT_TOO_LARGE)
-        assert held.take(removing(client=8), []) == []
-        assert held.take(message, [2]) == []
-        again = removing(keys=[b"c"])
-        assert held.take(again, []) == [removed(0, b"c")]
-        assert held.take(again, []) == []
+        assert cache.take(delete_request(client=8), []) == []
+        assert cache.take(message, [2]) == []
+        again = delete_request(keys=[b"c"])
+        assert cache.take(again, []) == [delete_response(0, b"c")]
+        assert cache.take(again, []) == []
 
     asyncio.run(scenario())
 
 
-def test_values_that_can_be_read_again_go_first() -> None:
+def test_read_values_reduce_the_space_for_batch_results() -> None:
     async def scenario() -> None:
-        held, parts = OverflowCache(), answer()
+        cache, parts = OverflowCache(), delete_responses()
         read = GetResponse([0], [make_value_record(b"r", LARGE, 1, 1)])
-        held.fit([(removing(), parts), (GetRequest("r", [b"r"]), [read])])
+        cache.fit([(delete_request(), parts), (GetRequest("r", [b"r"]), [read])])
         assert parts[-1] == ErrorResponse([1, 2], RESULT_TOO_LARGE)
 
     asyncio.run(scenario())
 
 
-def test_what_shows_no_value_is_answered_however_full_the_answer_is() -> None:
+def test_a_result_without_values_never_overflows() -> None:
     async def scenario() -> None:
-        held, done = OverflowCache(), [ExecuteResponse([0], [(Applied(True, 5, 9),)], "n1")]
+        cache, done = OverflowCache(), [ExecuteResponse([0], [(Applied(True, 5, 9),)], "n1")]
         read = GetResponse([0, 1, 2], [make_value_record(b"r", LARGE, 1, 1)] * 3)
         parts: list[ClientResponse] = [*done]
-        held.fit([(GetRequest("r", [b"r"] * 3), [read]), (removing(keys=[b"a"]), parts)])
+        cache.fit([(GetRequest("r", [b"r"] * 3), [read]), (delete_request(keys=[b"a"]), parts)])
         assert parts == done
 
     asyncio.run(scenario())
 
 
-def test_reads_make_room_for_what_was_replaced() -> None:
-    """An answer that is too large is thrown away: a read is repeated, a deletion finds nothing."""
+def test_reads_fail_to_make_space_for_previous_values() -> None:
+    """A read can be repeated, but a repeated delete would no longer find the previous value."""
     large = make_value_record(b"r", LARGE, 1, 1)
-    removal = PutRequest("d", [b"a", b"b"], [None, None], previous=True)
+    delete_pipeline = PutRequest("d", [b"a", b"b"], [None, None], previous=True)
     for others in ([], [PutResponse([0, 1], [5, 6], [7, 7], [large, large])]):
         stored: list[ClientResponse] = [*others]
         reads: list[ClientResponse] = [GetResponse([0], [large]), GetResponse([1, 2], [large] * 2)]
-        OverflowCache().fit([(GetRequest("d", [b"r"] * 3), reads), (removal, stored)])
+        OverflowCache().fit([(GetRequest("d", [b"r"] * 3), reads), (delete_pipeline, stored)])
         assert stored == others
         assert reads[0] == GetResponse([0], [large])
         assert isinstance(reads[1], ErrorResponse if others else GetResponse)
         assert reads[1].entries == [1, 2]
 
 
-def test_without_a_request_id_nothing_is_held() -> None:
+def test_nothing_is_cached_without_a_request_id() -> None:
     async def scenario() -> None:
-        held, parts = OverflowCache(), answer()
-        held.fit([(removing(client=0), parts)])
-        assert parts == answer()
+        cache, parts = OverflowCache(), delete_responses()
+        cache.fit([(delete_request(client=0), parts)])
+        assert parts == delete_responses()
 
     asyncio.run(scenario())
 
 
-def test_nothing_is_held_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_results_expire(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits.raft, "OVERFLOW_RESULT_TTL_MS", 0)
 
     async def scenario() -> None:
-        held = OverflowCache()
-        held.fit([(removing(), answer())])
+        cache = OverflowCache()
+        cache.fit([(delete_request(), delete_responses())])
         await asyncio.sleep(0.001)
-        assert held.take(removing(), []) == []
+        assert cache.take(delete_request(), []) == []
 
     asyncio.run(scenario())
 
 
-def test_what_was_fetched_takes_no_memory_any_more() -> None:
+def test_a_fetched_result_is_freed() -> None:
     async def scenario() -> None:
-        held, value = OverflowCache(), bytes(limits.api.REQUEST_BYTES_MAX)
+        cache, value = OverflowCache(), bytes(limits.api.REQUEST_BYTES_MAX)
         before = sys.getrefcount(value)
-        parts = answer()
+        parts = delete_responses()
         done = Applied(True, 5, 9, make_value_record(b"c", value, 1, 1))
         parts[2] = ExecuteResponse([2], [(done,)], "n1")
         del done
-        held.fit([(removing(), parts)])
+        cache.fit([(delete_request(), parts)])
         assert sys.getrefcount(value) > before
-        assert len(held.take(removing(), [])) == 1
+        assert len(cache.take(delete_request(), [])) == 1
         assert sys.getrefcount(value) == before
 
     asyncio.run(scenario())
 
 
-def test_large_values_removed_by_any_client_are_fetched_from_the_same_node(
+def test_large_deleted_values_are_fetched_by_retrying_on_the_same_node(
     inbox: Any, run: Run
 ) -> None:
-    """Together they are more than gRPC takes, and no group would remember them."""
+    """The values together exceed a gRPC message, and are too large for the Raft sessions."""
     values = {b"%d" % i: bytes([i]) * limits.api.VALUE_BYTES_HARD_MAX for i in range(5)}
 
-    def take_out(message: ClientRequest) -> list[ClientResponse]:
+    def delete_values(message: ClientRequest) -> list[ClientResponse]:
         assert isinstance(message, ExecuteRequest)
         keys = [operation.key for (operation,) in message.batches]
         found = [make_value_record(key, values.pop(key), 1, 1) for key in keys]
@@ -162,15 +162,17 @@ def test_large_values_removed_by_any_client_are_fetched_from_the_same_node(
         ]
 
     async def scenario() -> None:
-        inbox.client_reply = take_out
-        async with door(inbox, limits.transport.MESSAGE_BYTES_MAX) as stub:
+        inbox.client_reply = delete_values
+        async with serving(inbox, limits.transport.MESSAGE_BYTES_MAX) as stub:
             left, seen = [*range(5)], []
             while left:
-                (result,) = (await stub.Pipeline(removal({b"%d" % i: i + 1 for i in left}))).results
+                (result,) = (
+                    await stub.Pipeline(delete_pipeline({b"%d" % i: i + 1 for i in left}))
+                ).results
                 later = [left[entry] for errors in result.errors for entry in errors.entries]
                 assert {errors.retry for errors in result.errors} <= {pb.RETRY_SAME_NODE}
-                shown = [one.results[0] for one in result.execute.batches if one.results]
-                seen += [one.previous.value[:1] for one in shown]
+                returned = [one.results[0] for one in result.execute.batches if one.results]
+                seen += [one.previous.value[:1] for one in returned]
                 assert len(later) < len(left)
                 left = later
             assert seen == [bytes([i]) for i in range(5)]
@@ -179,13 +181,13 @@ def test_large_values_removed_by_any_client_are_fetched_from_the_same_node(
     run(scenario())
 
 
-def test_a_full_node_does_not_lose_what_is_asked_for_again(inbox: Any, run: Run) -> None:
+def test_a_full_queue_does_not_lose_a_cached_result(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.full = True
-        held = OverflowCache()
-        held.fit([(removing(), answer())])
-        again = removal({b"new": 9, b"c": 3})
-        (result,) = await pipeline.run(inbox, again, lambda: 0, held)  # type: ignore[misc]
+        cache = OverflowCache()
+        cache.fit([(delete_request(), delete_responses())])
+        again = delete_pipeline({b"new": 9, b"c": 3})
+        (result,) = await pipeline.run(inbox, again, lambda: 0, cache)  # type: ignore[misc]
         (errors,) = result.errors
         assert (list(errors.entries), errors.retry) == ([0], pb.RETRY_SAFE)
         assert result.execute.batches[1].results[0].previous.value == LARGE

@@ -1,7 +1,4 @@
-"""Many requests in one call.
-
-Which steps of a pipeline may run, as values.
-"""
+"""Pipelines: decoding steps, ordering them, blocking them after failures, and encoding results."""
 
 import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -34,13 +31,13 @@ from dynakv.node.messages.client import (
 )
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc
-from tests.support.rpc import FakeInbox
+from tests.support.rpc import FakeNodeHandle
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 
 
 @contextlib.asynccontextmanager
-async def door(inbox: Any, answer_bytes_max: int = 4 << 20) -> AsyncIterator[Any]:
+async def serving(inbox: Any, answer_bytes_max: int = 4 << 20) -> AsyncIterator[Any]:
     server = await serve_clients(inbox, inbox, "127.0.0.1:0")
     options = [("grpc.max_receive_message_length", answer_bytes_max)]
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", options) as channel:
@@ -48,8 +45,8 @@ async def door(inbox: Any, answer_bytes_max: int = 4 << 20) -> AsyncIterator[Any
     await server.stop()
 
 
-def answered(message: ClientRequest) -> list[ClientResponse]:
-    """Answer each entry in a part of its own, last one first."""
+def respond_per_entry(message: ClientRequest) -> list[ClientResponse]:
+    """Return one response part per entry, in reverse order."""
     entries = reversed(range(len(message.keys)))
     match message:
         case PutRequest():
@@ -72,8 +69,8 @@ GET = step(get=pb.GetStep(keys=[b"a", b"b"]))
 PUT = step(put=pb.PutStep(keys=[b"a", b"c"], values=[b"1", b"2"]))
 
 
-def test_each_kind_becomes_one_message() -> None:
-    whole = request(
+def test_each_step_becomes_one_request() -> None:
+    pipeline = request(
         PUT,
         GET,
         step(delete=pb.DeleteStep(keys=[b"d"], previous=True)),
@@ -83,7 +80,7 @@ def test_each_kind_becomes_one_message() -> None:
         r=1,
         w=2,
     )
-    assert decode_steps(FakeInbox(), whole) == [
+    assert decode_steps(FakeNodeHandle(), pipeline) == [
         PutRequest("ks", [b"a", b"c"], [b"1", b"2"], w=2),
         GetRequest("ks", [b"a", b"b"], r=1),
         PutRequest("ks", [b"d"], [None], w=2, previous=True),
@@ -92,16 +89,16 @@ def test_each_kind_becomes_one_message() -> None:
     ]
 
 
-def test_a_column_of_one_holds_for_all_keys() -> None:
+def test_a_single_value_applies_to_all_keys() -> None:
     keys, values = [b"a", b"b"], [b"1", b"2"]
     put = pb.PutStep(keys=keys, values=values, ttls_ms=[7], times=[1, 2], writers=[9])
-    (message,) = decode_steps(FakeInbox(), request(step(put=put)))
+    (message,) = decode_steps(FakeNodeHandle(), request(step(put=put)))
     assert message == PutRequest("default", keys, values, [7, 7], None, [1, 2], [9, 9])
 
 
-def test_keep_ttl_holds_for_all_keys() -> None:
+def test_keep_ttl_applies_to_all_keys() -> None:
     put = pb.PutStep(keys=[b"a", b"b"], values=[b"1", b"2"], keep_ttl=True)
-    (message,) = decode_steps(FakeInbox(), request(step(put=put)))
+    (message,) = decode_steps(FakeNodeHandle(), request(step(put=put)))
     assert isinstance(message, PutRequest)
     assert message.expiries_ms == [KEEP_EXPIRY] * 2
 
@@ -131,15 +128,15 @@ K = [b"a", b"b", b"c"]
         (step(get=pb.GetStep(keys=[b"k"] * limits.api.REQUEST_KEYS_MAX)), "1002 keys"),
     ],
 )
-def test_a_bad_step_is_named_and_nothing_of_the_pipeline_is_done(bad: pb.Step, names: str) -> None:
+def test_an_invalid_step_rejects_the_pipeline_and_is_named(bad: pb.Step, names: str) -> None:
     with pytest.raises(UsageError, match=names):
-        decode_steps(FakeInbox(), request(GET, bad))
+        decode_steps(FakeNodeHandle(), request(GET, bad))
 
 
 def test_parts_in_any_order_make_one_result_per_step(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = answered
-        async with door(inbox) as stub:
+        inbox.client_reply = respond_per_entry
+        async with serving(inbox) as stub:
             reply = await stub.Pipeline(
                 request(PUT, step(expire=pb.ExpireStep(keys=[b"x", b"y"], ttls_ms=[1])))
             )
@@ -154,7 +151,7 @@ def test_parts_in_any_order_make_one_result_per_step(inbox: Any, run: Run) -> No
     run(scenario())
 
 
-def test_found_values_stand_at_their_entries(inbox: Any, run: Run) -> None:
+def test_get_results_are_in_key_order(inbox: Any, run: Run) -> None:
     rows = [None, make_record(b"b", b"", 9, 1, 2), make_record(b"c", None, 0, 3, 4)]
 
     async def scenario() -> None:
@@ -162,7 +159,7 @@ def test_found_values_stand_at_their_entries(inbox: Any, run: Run) -> None:
             GetResponse([0, 2], rows[::2]),
             GetResponse([1], rows[1:2]),
         ]
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             reply = await stub.Pipeline(request(step(get=pb.GetStep(keys=K))))
         assert reply.results[0].get == pb.GetResults(
             found=[False, True, False],
@@ -175,14 +172,14 @@ def test_found_values_stand_at_their_entries(inbox: Any, run: Run) -> None:
     run(scenario())
 
 
-def test_failed_entries_are_named_beside_those_that_succeeded(inbox: Any, run: Run) -> None:
+def test_a_step_reports_failed_and_successful_entries_together(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         failure = Failure(ErrorKind.UNKNOWN, "1 of 2 replicas answered")
         inbox.client_reply = lambda message: [
             ErrorResponse([1], failure),
             PutResponse([0], [5], [6], None),
         ]
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             reply = await stub.Pipeline(request(PUT))
         assert reply.results[0] == pb.StepResult(
             put=pb.PutResults(times=[5, 0], writers=[6, 0]),
@@ -200,11 +197,11 @@ def test_failed_entries_are_named_beside_those_that_succeeded(inbox: Any, run: R
     run(scenario())
 
 
-def test_observed_values_are_returned_where_asked_for(inbox: Any, run: Run) -> None:
+def test_previous_values_are_returned_on_request(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         old = make_record(b"a", b"old", 0, 1, 2)
         inbox.client_reply = lambda message: [PutResponse([0, 1], [5, 6], [7, 8], [old, None])]
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             put = pb.PutStep(keys=[b"a", b"c"], values=[b"1", b"2"], previous=True)
             reply = await stub.Pipeline(request(step(put=put)))
         assert list(reply.results[0].put.previous) == [
@@ -215,18 +212,18 @@ def test_observed_values_are_returned_where_asked_for(inbox: Any, run: Run) -> N
     run(scenario())
 
 
-def test_steps_share_the_room_for_what_they_replaced(inbox: Any, run: Run) -> None:
-    """An answer that is too large is thrown away, with all values that it alone had."""
+def test_the_steps_of_a_pipeline_share_one_response_budget(inbox: Any, run: Run) -> None:
+    """gRPC would discard an oversize response, and the replaced values would be lost."""
 
     async def scenario() -> None:
-        inbox.client_reply = answered
+        inbox.client_reply = respond_per_entry
         steps = [step(delete=pb.DeleteStep(keys=[key], previous=True)) for key in K]
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             await stub.Pipeline(request(*steps))
             await stub.Pipeline(request(*steps))
-        rooms = [message.budget for message in inbox.asked]
-        assert None not in rooms
-        assert [room is rooms[0] for room in rooms] == [True] * 3 + [False] * 3
+        budgets = [message.budget for message in inbox.asked]
+        assert None not in budgets
+        assert [budget is budgets[0] for budget in budgets] == [True] * 3 + [False] * 3
 
     run(scenario())
 
@@ -244,13 +241,13 @@ def test_a_step_waits_for_writes_of_its_keys(
     inbox: Any, run: Run, second: pb.Step, waits: bool
 ) -> None:
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             call = stub.Pipeline(request(PUT, second))
             await inbox.until(lambda: inbox.asked)
             assert len(inbox.asked) == (1 if waits else 2)
-            inbox.client_reply = answered
+            inbox.client_reply = respond_per_entry
             for message, answer in zip(list(inbox.asked), list(inbox.answers), strict=True):
-                for part in answered(message):
+                for part in respond_per_entry(message):
                     answer(part)
             await call
         assert len(inbox.asked) == 2
@@ -260,11 +257,11 @@ def test_a_step_waits_for_writes_of_its_keys(
 
 def test_a_write_waits_for_reads_of_its_keys_and_reads_do_not(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             call = stub.Pipeline(request(GET, GET, PUT))
             await inbox.until(lambda: inbox.asked)
             assert [type(message) for message in inbox.asked] == [GetRequest, GetRequest]
-            inbox.client_reply = answered
+            inbox.client_reply = respond_per_entry
             for answer in list(inbox.answers):
                 answer(GetResponse([0, 1], [None, None]))
             await call
@@ -275,7 +272,7 @@ def test_a_write_waits_for_reads_of_its_keys_and_reads_do_not(inbox: Any, run: R
 
 def test_a_step_without_keys_is_answered_without_the_node(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             reply = await stub.Pipeline(request(step(get=pb.GetStep())))
         assert list(reply.results) == [pb.StepResult(get=pb.GetResults())]
 
@@ -283,10 +280,10 @@ def test_a_step_without_keys_is_answered_without_the_node(inbox: Any, run: Run) 
     assert inbox.asked == []
 
 
-def test_a_full_inbox_refuses_the_whole_call_where_nothing_was_done(inbox: Any, run: Run) -> None:
+def test_a_full_queue_rejects_the_whole_call_if_no_step_has_run(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.full = True
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Pipeline(request(GET, PUT))
         assert caught.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
@@ -294,14 +291,14 @@ def test_a_full_inbox_refuses_the_whole_call_where_nothing_was_done(inbox: Any, 
     run(scenario())
 
 
-def test_an_inbox_that_fills_up_fails_the_later_steps_only(inbox: Any, run: Run) -> None:
+def test_a_queue_that_fills_up_fails_only_the_later_steps(inbox: Any, run: Run) -> None:
     def answer_and_fill(message: ClientRequest) -> list[ClientResponse]:
         inbox.full = True
-        return answered(message)
+        return respond_per_entry(message)
 
     async def scenario() -> None:
         inbox.client_reply = answer_and_fill
-        async with door(inbox) as stub:
+        async with serving(inbox) as stub:
             reply = await stub.Pipeline(request(GET, PUT))
         assert not reply.results[0].errors
         (errors,) = reply.results[1].errors
@@ -311,8 +308,8 @@ def test_an_inbox_that_fills_up_fails_the_later_steps_only(inbox: Any, run: Run)
     run(scenario())
 
 
-def executes(*writes: tuple[bytes, int]) -> pb.Step:
-    """Puts of Raft keyspaces, each with the sequence of its request id."""
+def execute_step(*writes: tuple[bytes, int]) -> pb.Step:
+    """Return a step of Raft puts, each given as a key and the sequence of its request ID."""
     batches = [
         pb.Batch(
             operations=[pb.Operation(key=key, put=pb.PutOperation(value=b"%d" % sequence))],
@@ -324,7 +321,7 @@ def executes(*writes: tuple[bytes, int]) -> pb.Step:
 
 
 @pytest.mark.parametrize("kind", [ErrorKind.UNAVAILABLE, ErrorKind.UNKNOWN])
-def test_a_command_is_not_run_before_the_repetition_of_an_earlier_one_of_its_key(
+def test_a_batch_is_blocked_by_an_earlier_failure_on_its_key(
     inbox: Any, run: Run, kind: ErrorKind
 ) -> None:
     def answer(message: ClientRequest) -> list[ClientResponse]:
@@ -339,21 +336,21 @@ def test_a_command_is_not_run_before_the_repetition_of_an_earlier_one_of_its_key
 
     async def scenario() -> None:
         inbox.client_reply = answer
-        async with door(inbox) as stub:
-            first, later = executes((b"k", 1), (b"z", 2)), executes((b"k", 3), (b"z", 4))
-            reply = await stub.Pipeline(request(first, later, executes((b"k", 5))))
+        async with serving(inbox) as stub:
+            first, later = execute_step((b"k", 1), (b"z", 2)), execute_step((b"k", 3), (b"z", 4))
+            reply = await stub.Pipeline(request(first, later, execute_step((b"k", 5))))
         assert [message.sequences for message in inbox.asked] == [[1, 2], [4]]
         (errors,) = reply.results[1].errors
         assert (list(errors.entries), errors.retry) == ([0], pb.RETRY_SAFE)
-        held, done = reply.results[1].execute.batches
-        assert not held.results
+        blocked, done = reply.results[1].execute.batches
+        assert not blocked.results
         assert done.results[0].stamp.time == 4
         assert reply.results[2].errors[0].retry == pb.RETRY_SAFE
 
     run(scenario())
 
 
-def test_a_command_that_found_the_inbox_full_holds_back_later_ones_too(
+def test_a_batch_rejected_by_a_full_queue_blocks_later_batches(
     inbox: Any, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     take = inbox.submit
@@ -366,8 +363,8 @@ def test_a_command_that_found_the_inbox_full_holds_back_later_ones_too(
         inbox.client_reply = lambda message: [
             ExecuteResponse([0], [(Applied(True, message.sequences[0], 9, None),)])
         ]
-        async with door(inbox) as stub:
-            steps = [executes((b"k", sequence)) for sequence in (1, 2, 3)]
+        async with serving(inbox) as stub:
+            steps = [execute_step((b"k", sequence)) for sequence in (1, 2, 3)]
             reply = await stub.Pipeline(request(*steps))
         assert [message.sequences for message in inbox.asked] == [[1]]
         assert [len(result.errors) for result in reply.results] == [0, 1, 1]
@@ -376,12 +373,12 @@ def test_a_command_that_found_the_inbox_full_holds_back_later_ones_too(
 
 
 def execute(*batches: bytes) -> ExecuteRequest:
-    """Return batches that each write keys of one letter."""
+    """Return a request with one batch per argument. Each byte of an argument is a key to write."""
     operations = [tuple(PutOperation(b"%c" % key, b"") for key in batch) for batch in batches]
     return ExecuteRequest("r", operations, sequences=[*range(len(batches))])
 
 
-def test_only_reads_of_one_key_run_side_by_side() -> None:
+def test_steps_on_the_same_key_run_concurrently_only_if_both_read() -> None:
     seen = _ConcurrentKeys()
     seen.add(GetRequest("ks", [b"r"]), [b"r"])
     seen.add(PutRequest("ks", [b"w"], [b""]), [b"w"])
@@ -391,7 +388,7 @@ def test_only_reads_of_one_key_run_side_by_side() -> None:
     assert not seen.conflicts(execute(b"z"), [b"z"])
 
 
-def test_commands_behind_a_failure_of_their_key_are_held_back_and_others_behind_them() -> None:
+def test_a_blocked_batch_also_blocks_batches_on_its_other_keys() -> None:
     failed = _FailedKeys()
     assert failed.blocked_entries(execute(b"a")) == []
     failed.record(execute(b"a", b"b"), [ErrorResponse([0], Failure(ErrorKind.UNKNOWN, ""))])
@@ -399,7 +396,7 @@ def test_commands_behind_a_failure_of_their_key_are_held_back_and_others_behind_
     assert failed.blocked_entries(execute(b"c")) == [0]
 
 
-def test_a_command_behind_a_failed_read_is_held_back() -> None:
+def test_a_failed_read_blocks_a_later_batch() -> None:
     failed = _FailedKeys()
     failed.record(
         GetRequest("r", [b"a", b"b"]), [ErrorResponse([1], Failure(ErrorKind.TIMEOUT, ""))]
@@ -407,7 +404,7 @@ def test_a_command_behind_a_failed_read_is_held_back() -> None:
     assert failed.blocked_entries(execute(b"a", b"b")) == [1]
 
 
-def test_stamped_writes_and_reads_are_never_held_back() -> None:
+def test_leaderless_writes_and_reads_are_never_blocked() -> None:
     failed = _FailedKeys()
     put = PutRequest("ks", [b"a"], [b""])
     failed.record(put, [ErrorResponse([0], Failure(ErrorKind.UNAVAILABLE, ""))])
@@ -415,14 +412,14 @@ def test_stamped_writes_and_reads_are_never_held_back() -> None:
 
 
 @pytest.mark.parametrize("kind", [ErrorKind.INVALID, ErrorKind.PRECONDITION])
-def test_what_can_never_succeed_holds_nothing_back(kind: ErrorKind) -> None:
+def test_a_usage_error_blocks_nothing(kind: ErrorKind) -> None:
     failed = _FailedKeys()
     failed.record(execute(b"a"), [ErrorResponse([0], Failure(kind, ""))])
     failed.record(PutRequest("r", [b"b"], [b""]), [PutResponse([0], [1], [1], None)])
     assert failed.blocked_entries(execute(b"a", b"b")) == []
 
 
-def test_a_part_of_a_message_keeps_its_columns_parallel() -> None:
+def test_selecting_entries_keeps_the_columns_parallel() -> None:
     part = _select_entries(execute(b"a", b"b", b"c"), [0, 2])
     assert isinstance(part, ExecuteRequest)
     assert (keys_of(part), part.sequences, part.clients) == ([b"a", b"c"], [0, 2], None)

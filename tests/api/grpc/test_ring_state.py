@@ -1,4 +1,4 @@
-"""The layout as clients see it."""
+"""GetRingState reports the layout and the node's view of the members."""
 
 import asyncio
 from typing import Any
@@ -19,12 +19,12 @@ from dynakv.core.topology.layout import (
 from dynakv.v1 import ring_pb2 as pb
 
 
-def asked(inbox: Any) -> pb.GetRingStateResponse:
+def get_ring_state(inbox: Any) -> pb.GetRingStateResponse:
     return asyncio.run(RingState(inbox).get(pb.GetRingStateRequest(), None))
 
 
-def test_members_show_what_the_layout_and_the_node_say_of_them(inbox: Any) -> None:
-    ring = asked(inbox)
+def test_members_have_their_layout_fields_and_their_reachability(inbox: Any) -> None:
+    ring = get_ring_state(inbox)
     assert ring.answered_by == "n1"
     assert ring.epoch == 1
     assert ring.cluster_id == inbox.the_layout.cluster_id
@@ -37,20 +37,24 @@ def test_members_show_what_the_layout_and_the_node_say_of_them(inbox: Any) -> No
 
 
 def test_replicas_are_indices_into_the_members(inbox: Any) -> None:
-    ring = asked(inbox)
-    ((shown,), (keyspace,)) = (ring.keyspaces, inbox.the_layout.keyspaces)
-    assert (shown.name, shown.n, shown.read_quorum, shown.write_quorum, shown.replicas_wanted) == (
-        *("default", 3, 2, 2, 3),
-    )
-    assert (shown.mode, shown.default_level) == (pb.MODE_LEADERLESS, pb.LEVEL_QUORUM)
+    ring = get_ring_state(inbox)
+    ((encoded,), (keyspace,)) = (ring.keyspaces, inbox.the_layout.keyspaces)
+    assert (
+        encoded.name,
+        encoded.n,
+        encoded.read_quorum,
+        encoded.write_quorum,
+        encoded.replicas_wanted,
+    ) == (*("default", 3, 2, 2, 3),)
+    assert (encoded.mode, encoded.default_level) == (pb.MODE_LEADERLESS, pb.LEVEL_QUORUM)
     names = [member.node_id for member in ring.members]
     assert (
-        tuple(tuple(names[i] for i in group.replicas) for group in shown.groups)
+        tuple(tuple(names[i] for i in group.replicas) for group in encoded.groups)
         == keyspace.placement
     )
 
 
-def test_a_new_layout_is_shown_at_once(inbox: Any) -> None:
+def test_a_new_layout_replaces_the_cached_one(inbox: Any) -> None:
     state = RingState(inbox)
     request = pb.GetRingStateRequest()
     asyncio.run(state.get(request, None))
@@ -61,17 +65,17 @@ def test_a_new_layout_is_shown_at_once(inbox: Any) -> None:
     assert [member.node_id for member in ring.members] == ["n9"]
 
 
-def test_the_age_of_a_change_is_told_only_where_its_beginning_is_known(inbox: Any) -> None:
+def test_the_elapsed_time_of_a_change_is_zero_if_its_start_is_unknown(inbox: Any) -> None:
     layout = inbox.the_layout
-    for began_ms, since_ms in ((0, 0), (40_000, 2_000)):
-        change = RingChange(1, layout.members, layout.members, (), started_ms=began_ms)
+    for started_ms, elapsed_ms in ((0, 0), (40_000, 2_000)):
+        change = RingChange(1, layout.members, layout.members, (), started_ms=started_ms)
         inbox.the_layout = replace(layout, change=change)
         state = RingState(inbox, wall_ms=lambda: 42_000)
         ring = asyncio.run(state.get(pb.GetRingStateRequest(), None))
-        assert ring.change.elapsed_ms == since_ms
+        assert ring.change.elapsed_ms == elapsed_ms
 
 
-def test_wire_enums_have_the_names_of_ours() -> None:
+def test_proto_enums_have_the_names_of_the_python_enums() -> None:
     assert pb.ConsistencyLevel.keys()[1:] == [f"LEVEL_{level.name}" for level in ConsistencyLevel]
     assert pb.Mode.keys()[1:] == [f"MODE_{mode.name}" for mode in Mode]
     assert set(LEVEL_TO_PROTO) == set(ConsistencyLevel)

@@ -1,4 +1,4 @@
-"""Two servers, two ports."""
+"""The client and peer servers: binding, separation of services, health and reflection."""
 
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -38,9 +38,7 @@ def test_a_port_in_use_is_a_usage_error_that_names_the_address(
     run(scenario())
 
 
-def test_clients_cannot_reach_peer_methods_and_peers_no_client_methods(
-    inbox: Any, run: Run
-) -> None:
+def test_each_port_serves_only_its_own_services(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         clients = await serve_clients(inbox, inbox, "127.0.0.1:0")
         peers = await serve_peers(inbox, "127.0.0.1:0")
@@ -63,7 +61,7 @@ def test_clients_cannot_reach_peer_methods_and_peers_no_client_methods(
     run(scenario())
 
 
-def test_health_follows_what_the_node_says_of_itself(inbox: Any, run: Run) -> None:
+def test_health_checks_report_the_serving_status_of_each_service(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         server = await serve_clients(inbox, inbox, "127.0.0.1:0")
         async with channel_to(server.port) as channel:
@@ -79,7 +77,7 @@ def test_health_follows_what_the_node_says_of_itself(inbox: Any, run: Run) -> No
     run(scenario())
 
 
-def test_reflection_lists_the_client_service(inbox: Any, run: Run) -> None:
+def test_reflection_lists_only_the_client_services(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         server = await serve_clients(inbox, inbox, "127.0.0.1:0")
         async with channel_to(server.port) as channel:

@@ -24,7 +24,7 @@ def test_every_kind_is_in_the_table() -> None:
 
 
 @pytest.mark.parametrize(("kind", "code", "word", "retry"), TABLE)
-def test_details_and_entry_errors_say_the_same(
+def test_status_details_and_entry_errors_agree(
     kind: ErrorKind, code: str, word: str, retry: pb.Retry
 ) -> None:
     failure = Failure(kind, "why")

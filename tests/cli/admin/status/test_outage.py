@@ -32,7 +32,7 @@ from dynakv.node.coordinator.consistency import Consistency
 from dynakv.node.state.placement import Placement
 from dynakv.v1 import ring_pb2
 from tests.support.admin_nodes import cluster, state
-from tests.support.rpc import FakeInbox
+from tests.support.rpc import FakeNodeHandle
 
 KEYS = [b"%d" % i for i in range(2_000)]  # some of every group
 
@@ -61,7 +61,7 @@ def replacing_the_dead() -> Layout:
 
 
 def seen_by_clients(layout: Layout) -> ring_pb2.GetRingStateResponse:
-    inbox = FakeInbox()
+    inbox = FakeNodeHandle()
     inbox.the_layout = layout
     return asyncio.run(RingState(inbox).get(ring_pb2.GetRingStateRequest(), None))
 
