@@ -125,7 +125,9 @@ def keeps(answers: list[Callable[[], None]]) -> Script:
     def script(world: RaftWorld, message: ClientRequest) -> None:
         parts = world.groups.answer(message)
         take = next(
-            inbox.answers[-1] for inbox in world.inboxes.values() if inbox.asked[-1:] == [message]
+            inbox.callbacks[-1]
+            for inbox in world.inboxes.values()
+            if inbox.requests[-1:] == [message]
         )
         answers.append(lambda: [take(part) for part in parts] and None)
 

@@ -171,7 +171,7 @@ def mutate(rng: Random, wire: Wire) -> str:
 
 
 def _mutable_fields(wire: Wire) -> Iterator[_FieldRef]:
-    """Yield every scalar field and repeated entry of a message, including fields that are not set."""
+    """Yield every scalar field and repeated entry of a message, including unset fields."""
     for field in wire.DESCRIPTOR.fields:
         value = getattr(wire, field.name)
         if field.type == Field.TYPE_MESSAGE:

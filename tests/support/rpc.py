@@ -29,11 +29,11 @@ class FakeNodeHandle:
         self.known = True  # The result of `handle_header`.
         self.version = PROTOCOL_VERSION
         self.epoch = 1
-        self.asked: list[ClientRequest] = []
-        self.answers: list[Callable[[ClientResponse], None]] = []
+        self.requests: list[ClientRequest] = []
+        self.callbacks: list[Callable[[ClientResponse], None]] = []
         self.client_reply: Callable[[ClientRequest], list[ClientResponse]] = lambda message: []
-        self.peer_asked: list[tuple[str, PeerRequest]] = []
-        self.peer_answers: list[Callable[[PeerResponse], None]] = []
+        self.peer_requests: list[tuple[str, PeerRequest]] = []
+        self.peer_callbacks: list[Callable[[PeerResponse], None]] = []
         self.peer_reply: Callable[[PeerRequest], PeerResponse | None] = lambda message: None
         self.headers: list[Header] = []
         self.replies: dict[int, PeerResponse] = {}
@@ -47,8 +47,8 @@ class FakeNodeHandle:
     def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
         if self.full:
             return False
-        self.asked.append(message)
-        self.answers.append(answer)
+        self.requests.append(message)
+        self.callbacks.append(answer)
         self._changed.set()
         loop = asyncio.get_running_loop()
         for part in self.client_reply(message):
@@ -65,8 +65,8 @@ class FakeNodeHandle:
         self.timeouts_ms.append(timeout_ms)
         if self.full:
             return False
-        self.peer_asked.append((sender, message))
-        self.peer_answers.append(answer)
+        self.peer_requests.append((sender, message))
+        self.peer_callbacks.append(answer)
         self._changed.set()
         reply = self.peer_reply(message)
         if reply is not None:
@@ -152,12 +152,12 @@ def proxy() -> Proxy:
 
 
 @pytest.fixture
-def inbox() -> FakeNodeHandle:
+def node() -> FakeNodeHandle:
     return FakeNodeHandle()
 
 
 @pytest.fixture
-def peer_inbox() -> FakeNodeHandle:
+def peer_node() -> FakeNodeHandle:
     """The fake node at the other end of a peer link."""
     return FakeNodeHandle("n2")
 

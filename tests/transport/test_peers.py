@@ -50,12 +50,12 @@ def write_of_size(size: int) -> ReplicaWriteRequest:
 
 
 @contextlib.asynccontextmanager
-async def linked(inbox: Any, peer_inbox: Any) -> AsyncIterator[tuple[PeerTransport, Clock, Any]]:
+async def linked(node: Any, peer_node: Any) -> AsyncIterator[tuple[PeerTransport, Clock, Any]]:
     """Yield a transport whose three lanes to n2 are open, with its clock and n2's server."""
     clock = Clock()
-    server = await serve_peers(peer_inbox, "127.0.0.1:0")
-    peers = PeerTransport(inbox, {"n2": f"127.0.0.1:{server.port}"}, mono_ms=clock)
-    await inbox.until(lambda: len(inbox.headers) >= 3)
+    server = await serve_peers(peer_node, "127.0.0.1:0")
+    peers = PeerTransport(node, {"n2": f"127.0.0.1:{server.port}"}, mono_ms=clock)
+    await node.until(lambda: len(node.headers) >= 3)
     yield peers, clock, server
     await peers.close()
     await server.stop()
@@ -72,204 +72,202 @@ async def linked(inbox: Any, peer_inbox: Any) -> AsyncIterator[tuple[PeerTranspo
     ],
 )
 def test_a_request_gets_its_response(
-    inbox: Any, peer_inbox: Any, run: Run, message: PeerRequest, reply: PeerResponse
+    node: Any, peer_node: Any, run: Run, message: PeerRequest, reply: PeerResponse
 ) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: reply
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        peer_node.peer_reply = lambda message: reply
+        async with linked(node, peer_node) as (peers, _, _):
             peers.send(request(1 << 90, message))
-            await inbox.until(lambda: inbox.replies)
+            await node.until(lambda: node.replies)
 
     run(scenario())
-    assert inbox.replies == {1 << 90: reply}
-    assert peer_inbox.peer_asked == [("n1", message)]
-    assert {header.node_id for header in peer_inbox.headers} == {"n1"}
+    assert node.replies == {1 << 90: reply}
+    assert peer_node.peer_requests == [("n1", message)]
+    assert {header.node_id for header in peer_node.headers} == {"n1"}
 
 
-def test_requests_of_one_iteration_share_a_frame(inbox: Any, peer_inbox: Any, run: Run) -> None:
+def test_requests_of_one_iteration_share_a_frame(node: Any, peer_node: Any, run: Run) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        peer_node.peer_reply = lambda message: ReplicaWriteResponse(None, None)
+        async with linked(node, peer_node) as (peers, _, _):
             for call in range(100):
                 peers.send(request(call))
-            await inbox.until(lambda: len(inbox.replies) == 100)
+            await node.until(lambda: len(node.replies) == 100)
             assert peers.metrics.frames_sent == 1
 
     run(scenario())
-    assert len(peer_inbox.headers) == 1
+    assert len(peer_node.headers) == 1
 
 
-def test_a_flush_sends_at_once_and_only_once(inbox: Any, peer_inbox: Any, run: Run) -> None:
+def test_a_flush_sends_at_once_and_only_once(node: Any, peer_node: Any, run: Run) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        peer_node.peer_reply = lambda message: ReplicaWriteResponse(None, None)
+        async with linked(node, peer_node) as (peers, _, _):
             peers.send(request(1))
             peers.flush()
             assert peers.metrics.frames_sent == 1
-            await inbox.until(lambda: len(inbox.replies) == 1)
+            await node.until(lambda: len(node.replies) == 1)
             assert peers.metrics.frames_sent == 1
 
     run(scenario())
 
 
 def test_frames_on_the_data_lane_respect_the_size_limit(
-    inbox: Any, peer_inbox: Any, run: Run
+    node: Any, peer_node: Any, run: Run
 ) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        peer_node.peer_reply = lambda message: ReplicaWriteResponse(None, None)
+        async with linked(node, peer_node) as (peers, _, _):
             for call in range(8):
                 peers.send(request(call, write_of_size(limits.transport.FRAME_BYTES_MAX // 3)))
-            await inbox.until(lambda: len(inbox.replies) == 8)
+            await node.until(lambda: len(node.replies) == 8)
             assert peers.metrics.frames_sent == 4
 
     run(scenario())
 
 
 def test_heartbeats_bypass_a_large_value_and_the_outstanding_limit(
-    inbox: Any, peer_inbox: Any, run: Run
+    node: Any, peer_node: Any, run: Run
 ) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda m: (
+        peer_node.peer_reply = lambda m: (
             PeerHeartbeatResponse(1, 2, 3) if isinstance(m, PeerHeartbeatRequest) else None
         )
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        async with linked(node, peer_node) as (peers, _, _):
             peers.send(request(1, write_of_size(limits.transport.OUTSTANDING_BYTES_MAX + 1)))
             peers.send(request(2, write_of_size(1)))
             peers.send(request(3, HEARTBEAT))
-            await inbox.until(lambda: 3 in inbox.replies)
-            assert inbox.replies == {
+            await node.until(lambda: 3 in node.replies)
+            assert node.replies == {
                 2: PeerFailure(FailureReason.OVERLOADED),
                 3: PeerHeartbeatResponse(1, 2, 3),
             }
-            await peer_inbox.until(lambda: len(peer_inbox.peer_asked) == 2)
+            await peer_node.until(lambda: len(peer_node.peer_requests) == 2)
 
     run(scenario())
     # The links were closed before the response arrived.
-    assert inbox.reason(1) == FailureReason.CONNECTION_LOST
+    assert node.reason(1) == FailureReason.CONNECTION_LOST
 
 
-def test_a_failure_is_never_delivered_during_send(inbox: Any, peer_inbox: Any, run: Run) -> None:
+def test_a_failure_is_never_delivered_during_send(node: Any, peer_node: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        async with linked(node, peer_node) as (peers, _, _):
             peers.send(request(1, to="n9"))
-            assert inbox.replies == {}
-            await inbox.until(lambda: inbox.replies)
+            assert node.replies == {}
+            await node.until(lambda: node.replies)
 
     run(scenario())
-    assert inbox.reason(1) == FailureReason.UNREACHABLE
+    assert node.reason(1) == FailureReason.UNREACHABLE
 
 
 def test_requests_beyond_the_outstanding_limit_fail_until_a_response_arrives(
-    inbox: Any, peer_inbox: Any, run: Run
+    node: Any, peer_node: Any, run: Run
 ) -> None:
     count = limits.transport.OUTSTANDING_REQUESTS_MAX
 
     async def scenario() -> None:
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        async with linked(node, peer_node) as (peers, _, _):
             for call in range(count + 1):
                 peers.send(request(call, READ))
-            await inbox.until(lambda: inbox.replies)
-            assert inbox.replies == {count: PeerFailure(FailureReason.OVERLOADED)}
+            await node.until(lambda: node.replies)
+            assert node.replies == {count: PeerFailure(FailureReason.OVERLOADED)}
             assert peers.metrics.overloaded == 1
-            await peer_inbox.until(lambda: peer_inbox.peer_answers)
-            peer_inbox.peer_answers[0](ReplicaReadResponse(None, [None]))
-            await inbox.until(lambda: 0 in inbox.replies)
+            await peer_node.until(lambda: peer_node.peer_callbacks)
+            peer_node.peer_callbacks[0](ReplicaReadResponse(None, [None]))
+            await node.until(lambda: 0 in node.replies)
             peers.send(request(count + 1, READ))
-            await peer_inbox.until(lambda: len(peer_inbox.peer_asked) == count + 1)
+            await peer_node.until(lambda: len(peer_node.peer_requests) == count + 1)
 
     run(scenario())
 
 
-def test_a_response_releases_the_bytes_of_its_request(
-    inbox: Any, peer_inbox: Any, run: Run
-) -> None:
+def test_a_response_releases_the_bytes_of_its_request(node: Any, peer_node: Any, run: Run) -> None:
     half = write_of_size(limits.transport.OUTSTANDING_BYTES_MAX // 2)
 
     async def scenario() -> None:
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        async with linked(node, peer_node) as (peers, _, _):
             for call in (1, 2, 3):
                 peers.send(request(call, half))
-            await inbox.until(lambda: inbox.replies)
-            assert inbox.replies == {3: PeerFailure(FailureReason.OVERLOADED)}
-            await peer_inbox.until(lambda: len(peer_inbox.peer_answers) == 2)
-            peer_inbox.peer_answers[0](ReplicaWriteResponse(None, None))
-            await inbox.until(lambda: 1 in inbox.replies)
+            await node.until(lambda: node.replies)
+            assert node.replies == {3: PeerFailure(FailureReason.OVERLOADED)}
+            await peer_node.until(lambda: len(peer_node.peer_callbacks) == 2)
+            peer_node.peer_callbacks[0](ReplicaWriteResponse(None, None))
+            await node.until(lambda: 1 in node.replies)
             peers.send(request(4, half))
-            await peer_inbox.until(lambda: len(peer_inbox.peer_answers) == 3)
+            await peer_node.until(lambda: len(peer_node.peer_callbacks) == 3)
 
     run(scenario())
 
 
 @pytest.mark.parametrize("unanswered", [HEARTBEAT, write_of_size(1)])
 def test_the_largest_request_can_be_sent_while_another_is_outstanding(
-    inbox: Any, peer_inbox: Any, run: Run, unanswered: PeerRequest
+    node: Any, peer_node: Any, run: Run, unanswered: PeerRequest
 ) -> None:
     async def scenario() -> None:
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        async with linked(node, peer_node) as (peers, _, _):
             peers.send(request(1, unanswered))
             peers.send(request(2, write_of_size(limits.api.REQUEST_BYTES_MAX)))
-            await peer_inbox.until(lambda: len(peer_inbox.peer_asked) == 2)
+            await peer_node.until(lambda: len(peer_node.peer_requests) == 2)
 
     run(scenario())
 
 
 def test_a_request_larger_than_a_grpc_message_is_rejected(
-    inbox: Any, peer_inbox: Any, run: Run
+    node: Any, peer_node: Any, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        async with linked(node, peer_node) as (peers, _, _):
             peers.send(request(1, write_of_size(limits.transport.MESSAGE_BYTES_MAX)))
-            await inbox.until(lambda: inbox.replies)
+            await node.until(lambda: node.replies)
 
     run(scenario())
-    assert inbox.reason(1) == FailureReason.OVERLOADED
+    assert node.reason(1) == FailureReason.OVERLOADED
 
 
-def test_requests_to_a_disconnected_peer_fail_immediately(inbox: Any, run: Run) -> None:
+def test_requests_to_a_disconnected_peer_fail_immediately(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        peers = PeerTransport(inbox, {"n2": "127.0.0.1:1"}, mono_ms=Clock())
+        peers = PeerTransport(node, {"n2": "127.0.0.1:1"}, mono_ms=Clock())
         for call, message in enumerate(
             (WRITE, HEARTBEAT, write_of_size(limits.transport.FRAME_BYTES_MAX))
         ):
             peers.send(request(call, message))
-        await inbox.until(lambda: len(inbox.replies) == 3)
+        await node.until(lambda: len(node.replies) == 3)
         await peers.close()
 
     run(scenario())
-    assert set(inbox.replies.values()) == {PeerFailure(FailureReason.UNREACHABLE)}
+    assert set(node.replies.values()) == {PeerFailure(FailureReason.UNREACHABLE)}
 
 
 def test_a_broken_stream_fails_its_requests_and_reconnects(
-    inbox: Any, peer_inbox: Any, run: Run
+    node: Any, peer_node: Any, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with linked(inbox, peer_inbox) as (peers, _, server):
+        async with linked(node, peer_node) as (peers, _, server):
             peers.send(request(1))
-            await peer_inbox.until(lambda: peer_inbox.peer_asked)
-            inbox.headers.clear()
+            await peer_node.until(lambda: peer_node.peer_requests)
+            node.headers.clear()
             await server.stop()
-            await inbox.until(lambda: inbox.replies)
-            assert inbox.reason(1) == FailureReason.CONNECTION_LOST
+            await node.until(lambda: node.replies)
+            assert node.reason(1) == FailureReason.CONNECTION_LOST
             peers.send(request(2))
-            await inbox.until(lambda: 2 in inbox.replies)
-            assert inbox.reason(2) == FailureReason.UNREACHABLE
-            again = await serve_peers(peer_inbox, f"127.0.0.1:{server.port}")
-            await inbox.until(lambda: len(inbox.headers) >= 3)
-            peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
+            await node.until(lambda: 2 in node.replies)
+            assert node.reason(2) == FailureReason.UNREACHABLE
+            again = await serve_peers(peer_node, f"127.0.0.1:{server.port}")
+            await node.until(lambda: len(node.headers) >= 3)
+            peer_node.peer_reply = lambda message: ReplicaWriteResponse(None, None)
             peers.send(request(3))
-            await inbox.until(lambda: 3 in inbox.replies)
+            await node.until(lambda: 3 in node.replies)
             await again.stop()
 
     run(scenario())
-    assert inbox.replies[3] == ReplicaWriteResponse(None, None)
+    assert node.replies[3] == ReplicaWriteResponse(None, None)
 
 
 def test_an_unwritten_request_is_unreachable_when_the_links_close(
-    inbox: Any, peer_inbox: Any, run: Run
+    node: Any, peer_node: Any, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        async with linked(node, peer_node) as (peers, _, _):
             peers.send(request(1, write_of_size(7 << 20)))
             peers.send(request(2, write_of_size(7 << 20)))
             frames_before = peers.metrics.frames_sent
@@ -280,62 +278,62 @@ def test_an_unwritten_request_is_unreachable_when_the_links_close(
 
     frames: list[int] = []
     run(scenario())
-    assert inbox.reason(1) == FailureReason.CONNECTION_LOST
-    assert inbox.reason(2) == (
+    assert node.reason(1) == FailureReason.CONNECTION_LOST
+    assert node.reason(2) == (
         FailureReason.UNREACHABLE if frames == [1] else FailureReason.CONNECTION_LOST
     )
 
 
 def test_an_expired_request_fails_and_its_response_counts_as_late(
-    inbox: Any, peer_inbox: Any, run: Run
+    node: Any, peer_node: Any, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with linked(inbox, peer_inbox) as (peers, clock, _):
+        async with linked(node, peer_node) as (peers, clock, _):
             peers.send(request(1))
-            await peer_inbox.until(lambda: peer_inbox.peer_answers)
+            await peer_node.until(lambda: peer_node.peer_callbacks)
             clock.mono_ms = 60_001
-            await inbox.until(lambda: inbox.replies)
-            assert inbox.reason(1) == FailureReason.CONNECTION_LOST
-            peer_inbox.peer_answers[0](ReplicaWriteResponse(None, None))
+            await node.until(lambda: node.replies)
+            assert node.reason(1) == FailureReason.CONNECTION_LOST
+            peer_node.peer_callbacks[0](ReplicaWriteResponse(None, None))
             peers.send(SendRequest(2, "n2", READ, 99_000))
-            await peer_inbox.until(lambda: len(peer_inbox.peer_answers) == 2)
-            peer_inbox.peer_answers[1](ReplicaReadResponse(None, [None]))
-            await inbox.until(lambda: 2 in inbox.replies)
+            await peer_node.until(lambda: len(peer_node.peer_callbacks) == 2)
+            peer_node.peer_callbacks[1](ReplicaReadResponse(None, [None]))
+            await node.until(lambda: 2 in node.replies)
             assert peers.metrics.late_responses == 1
 
     run(scenario())
 
 
 def test_a_request_whose_deadline_has_passed_is_not_sent(
-    inbox: Any, peer_inbox: Any, run: Run
+    node: Any, peer_node: Any, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with linked(inbox, peer_inbox) as (peers, clock, _):
+        async with linked(node, peer_node) as (peers, clock, _):
             clock.mono_ms = 60_000
             peers.send(request(1))
-            await inbox.until(lambda: inbox.replies)
+            await node.until(lambda: node.replies)
 
     run(scenario())
-    assert inbox.reason(1) == FailureReason.OVERLOADED  # the link is up
+    assert node.reason(1) == FailureReason.OVERLOADED  # the link is up
 
 
 def test_a_slow_link_reports_overloaded_instead_of_unreachable(
-    inbox: Any, peer_inbox: Any, run: Run, monkeypatch: pytest.MonkeyPatch
+    node: Any, peer_node: Any, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         limits.transport, "DEADLINE_POLL_MS", 0
     )  # Expire the requests before the peer can read the first one.
 
     async def scenario() -> None:
-        async with linked(inbox, peer_inbox) as (peers, clock, _):
+        async with linked(node, peer_node) as (peers, clock, _):
             peers.send(request(1, write_of_size(7 << 20)))
             peers.send(request(2, write_of_size(7 << 20)))
             clock.mono_ms = 60_001
-            await inbox.until(lambda: len(inbox.replies) == 2)
+            await node.until(lambda: len(node.replies) == 2)
 
     run(scenario())
-    assert inbox.reason(1) == FailureReason.CONNECTION_LOST
-    assert inbox.reason(2) == FailureReason.OVERLOADED
+    assert node.reason(1) == FailureReason.CONNECTION_LOST
+    assert node.reason(2) == FailureReason.OVERLOADED
 
 
 @pytest.mark.parametrize(
@@ -349,108 +347,106 @@ def test_a_slow_link_reports_overloaded_instead_of_unreachable(
     ],
 )
 def test_a_mismatched_response_closes_the_stream(
-    inbox: Any, peer_inbox: Any, run: Run, message: PeerRequest, reply: PeerResponse
+    node: Any, peer_node: Any, run: Run, message: PeerRequest, reply: PeerResponse
 ) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: reply
-        async with linked(inbox, peer_inbox) as (peers, _, _):
+        peer_node.peer_reply = lambda message: reply
+        async with linked(node, peer_node) as (peers, _, _):
             peers.send(request(1, message))
-            await inbox.until(lambda: inbox.replies)
-            await inbox.until(lambda: len(inbox.headers) >= 5)  # the lane is open again
+            await node.until(lambda: node.replies)
+            await node.until(lambda: len(node.headers) >= 5)  # the lane is open again
             assert peers.metrics.peer_errors == 1
 
     run(scenario())
-    assert inbox.reason(1) == FailureReason.CONNECTION_LOST
+    assert node.reason(1) == FailureReason.CONNECTION_LOST
 
 
-def test_a_response_from_an_unknown_peer_is_discarded(
-    inbox: Any, peer_inbox: Any, run: Run
-) -> None:
+def test_a_response_from_an_unknown_peer_is_discarded(node: Any, peer_node: Any, run: Run) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
-        async with linked(inbox, peer_inbox) as (peers, _, _):
-            inbox.known = False
+        peer_node.peer_reply = lambda message: ReplicaWriteResponse(None, None)
+        async with linked(node, peer_node) as (peers, _, _):
+            node.known = False
             peers.send(request(1))
-            await inbox.until(lambda: inbox.replies)
+            await node.until(lambda: node.replies)
 
     run(scenario())
-    assert inbox.reason(1) == FailureReason.CONNECTION_LOST
+    assert node.reason(1) == FailureReason.CONNECTION_LOST
 
 
-def test_a_failure_from_an_unknown_peer_is_delivered(inbox: Any, peer_inbox: Any, run: Run) -> None:
+def test_a_failure_from_an_unknown_peer_is_delivered(node: Any, peer_node: Any, run: Run) -> None:
     async def scenario() -> None:
-        peer_inbox.known = False
-        async with linked(inbox, peer_inbox) as (peers, _, _):
-            inbox.known = False
+        peer_node.known = False
+        async with linked(node, peer_node) as (peers, _, _):
+            node.known = False
             peers.send(request(1))
-            await inbox.until(lambda: inbox.replies)
+            await node.until(lambda: node.replies)
 
     run(scenario())
-    assert inbox.reason(1) == FailureReason.CLUSTER_MISMATCH
+    assert node.reason(1) == FailureReason.CLUSTER_MISMATCH
 
 
 def test_an_address_that_leads_to_another_node_is_never_used(
-    inbox: Any, peer_inbox: Any, run: Run
+    node: Any, peer_node: Any, run: Run
 ) -> None:
     async def scenario() -> None:
-        server = await serve_peers(peer_inbox, "127.0.0.1:0")
-        peers = PeerTransport(inbox, {"n3": f"127.0.0.1:{server.port}"}, mono_ms=Clock())
+        server = await serve_peers(peer_node, "127.0.0.1:0")
+        peers = PeerTransport(node, {"n3": f"127.0.0.1:{server.port}"}, mono_ms=Clock())
         while peers.metrics.peer_errors == 0:  # noqa: ASYNC110 - a counter sets no event
             await asyncio.sleep(0)
         peers.send(request(1, to="n3"))
-        await inbox.until(lambda: inbox.replies)
+        await node.until(lambda: node.replies)
         await peers.close()
         await server.stop()
 
     run(scenario())
-    assert inbox.reason(1) == FailureReason.UNREACHABLE
-    assert inbox.headers == []
-    assert peer_inbox.peer_asked == []
+    assert node.reason(1) == FailureReason.UNREACHABLE
+    assert node.headers == []
+    assert peer_node.peer_requests == []
 
 
 def test_links_follow_membership_changes_after_a_grace_period(
-    inbox: Any, peer_inbox: Any, run: Run, monkeypatch: pytest.MonkeyPatch
+    node: Any, peer_node: Any, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits.transport, "REMOVED_PEER_GRACE_MS", 100)
 
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
-        async with linked(inbox, peer_inbox) as (peers, _, server):
+        peer_node.peer_reply = lambda message: ReplicaWriteResponse(None, None)
+        async with linked(node, peer_node) as (peers, _, server):
             peers.set_peers({})
             peers.send(request(1))
-            await inbox.until(lambda: 1 in inbox.replies)
+            await node.until(lambda: 1 in node.replies)
             await asyncio.sleep(0.2)
             peers.send(request(2))
-            await inbox.until(lambda: 2 in inbox.replies)
-            known = len(inbox.headers)
+            await node.until(lambda: 2 in node.replies)
+            known = len(node.headers)
             peers.set_peers({"n2": f"127.0.0.1:{server.port}"})
-            await inbox.until(lambda: len(inbox.headers) >= known + 3)
+            await node.until(lambda: len(node.headers) >= known + 3)
             peers.send(request(3))
-            await inbox.until(lambda: 3 in inbox.replies)
+            await node.until(lambda: 3 in node.replies)
             peers.set_peers({"n2": "127.0.0.1:1"})  # The peer's address has changed.
             peers.send(request(4))
-            await inbox.until(lambda: 4 in inbox.replies)
+            await node.until(lambda: 4 in node.replies)
 
     run(scenario())
-    assert isinstance(inbox.replies[1], ReplicaWriteResponse)
-    assert isinstance(inbox.replies[3], ReplicaWriteResponse)
-    assert inbox.reason(2) == inbox.reason(4) == FailureReason.UNREACHABLE
+    assert isinstance(node.replies[1], ReplicaWriteResponse)
+    assert isinstance(node.replies[3], ReplicaWriteResponse)
+    assert node.reason(2) == node.reason(4) == FailureReason.UNREACHABLE
 
 
 @pytest.mark.slow
 def test_a_silent_peer_is_detected_before_the_suspect_timeout(
-    inbox: Any, peer_inbox: Any, proxy: Any, run: Run
+    node: Any, peer_node: Any, proxy: Any, run: Run
 ) -> None:
     async def scenario() -> None:
-        server = await serve_peers(peer_inbox, "127.0.0.1:0")
-        async with proxy.before(server.port) as port:
-            peers = PeerTransport(inbox, {"n2": f"127.0.0.1:{port}"}, mono_ms=Clock())
-            await inbox.until(lambda: len(inbox.headers) >= 3)
+        server = await serve_peers(peer_node, "127.0.0.1:0")
+        async with proxy.forward_to(server.port) as port:
+            peers = PeerTransport(node, {"n2": f"127.0.0.1:{port}"}, mono_ms=Clock())
+            await node.until(lambda: len(node.headers) >= 3)
             proxy.silent = True
             peers.send(request(1))
             async with asyncio.timeout(limits.defaults.SUSPECT_TIMEOUT_MS / 1000):
-                await inbox.until(lambda: inbox.replies)
-            assert inbox.reason(1) == FailureReason.CONNECTION_LOST
+                await node.until(lambda: node.replies)
+            assert node.reason(1) == FailureReason.CONNECTION_LOST
             await peers.close()
         await server.stop()
 

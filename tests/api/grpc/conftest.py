@@ -1,5 +1,5 @@
 """Shared fixtures for the tests in this folder."""
 
-from tests.support.rpc import inbox, peer_inbox, proxy, run
+from tests.support.rpc import node, peer_node, proxy, run
 
-__all__ = ["inbox", "peer_inbox", "proxy", "run"]
+__all__ = ["node", "peer_node", "proxy", "run"]

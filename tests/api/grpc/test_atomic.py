@@ -25,16 +25,16 @@ ABSENT = pb.Condition(present=False)
 
 
 @pytest.fixture
-def groups(inbox: FakeNodeHandle) -> RaftGroups:
-    inbox.the_layout = raft_layout("r", default_ttl_ms=TTL_MS)
-    raft_groups = RaftGroups(inbox.the_layout)
-    inbox.client_reply = raft_groups.answer
+def groups(node: FakeNodeHandle) -> RaftGroups:
+    node.the_layout = raft_layout("r", default_ttl_ms=TTL_MS)
+    raft_groups = RaftGroups(node.the_layout)
+    node.client_reply = raft_groups.answer
     return raft_groups
 
 
 @contextlib.asynccontextmanager
-async def serving(inbox: Any) -> AsyncIterator[Any]:
-    server = await serve_clients(inbox, inbox, "127.0.0.1:0", wall_ms=lambda: 123)
+async def serving(node: Any) -> AsyncIterator[Any]:
+    server = await serve_clients(node, node, "127.0.0.1:0", wall_ms=lambda: 123)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield kvstore_pb2_grpc.KVStoreStub(channel)
     await server.stop()
@@ -56,10 +56,10 @@ def request_id(sequence: int, client: int = 5) -> pb.RequestId:
 
 
 def test_a_conditional_write_is_applied_only_if_its_condition_holds(
-    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
+    node: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             put = pb.PutRequest(keyspace="r", key=b"k", value=b"1", condition=ABSENT, previous=True)
             first = await stub.Put(put)
             assert (first.condition_failed, first.leader, first.previous.found) == (
@@ -89,10 +89,10 @@ def test_a_conditional_write_is_applied_only_if_its_condition_holds(
 
 
 def test_append_and_increment_return_the_new_length_and_value(
-    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
+    node: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             append = pb.AppendRequest(keyspace="r", key=b"a", suffix=b"xyz")
             assert (await stub.Append(append)).length == 3
             response = await stub.Append(append)
@@ -115,10 +115,10 @@ def test_append_and_increment_return_the_new_length_and_value(
 
 
 def test_a_retry_with_the_same_request_id_returns_the_original_result(
-    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
+    node: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             call = pb.IncrementRequest(keyspace="r", key=b"n", amount=1, request_id=request_id(1))
             first, again = await stub.Increment(call), await stub.Increment(call)
             assert (first.number, again.number) == (1, 1)
@@ -141,10 +141,10 @@ def test_a_retry_with_the_same_request_id_returns_the_original_result(
 
 
 def test_an_expiry_changes_only_if_its_condition_holds(
-    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
+    node: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             await stub.Put(pb.PutRequest(keyspace="r", key=b"k", value=b"v"))
             expire = pb.ExpireRequest(
                 keyspace="r", key=b"k", ttl_ms=50, when=pb.EXPIRE_CONDITION_IF_NO_EXPIRY
@@ -159,7 +159,7 @@ def test_an_expiry_changes_only_if_its_condition_holds(
     run(scenario())
 
 
-def test_a_batch_is_atomic(inbox: FakeNodeHandle, groups: RaftGroups, run: Run) -> None:
+def test_a_batch_is_atomic(node: FakeNodeHandle, groups: RaftGroups, run: Run) -> None:
     operations = [
         pb.Operation(key=b"{t}a", read=pb.ReadOperation(), condition=ABSENT),
         pb.Operation(key=b"{t}a", put=pb.PutOperation(value=b"1")),
@@ -167,7 +167,7 @@ def test_a_batch_is_atomic(inbox: FakeNodeHandle, groups: RaftGroups, run: Run) 
     ]
 
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             call = pb.ExecuteRequest(
                 keyspace="r", batch=pb.Batch(operations=operations), previous=True
             )
@@ -194,14 +194,14 @@ def test_a_batch_is_atomic(inbox: FakeNodeHandle, groups: RaftGroups, run: Run) 
 
 
 def test_a_pipeline_runs_batches_in_order_with_reads(
-    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
+    node: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     def increments(*keys: bytes) -> pb.Step:
         batches = [pb.Batch(operations=[pb.Operation(key=key, increment=1)]) for key in keys]
         return pb.Step(execute=pb.ExecuteStep(batches=batches))
 
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             read = pb.Step(get=pb.GetStep(keys=[b"a"]))
             call = pb.PipelineRequest(
                 keyspace="r", steps=[increments(b"a", b"b"), read, increments(b"a"), read]
@@ -216,12 +216,12 @@ def test_a_pipeline_runs_batches_in_order_with_reads(
     run(scenario())
 
 
-def test_an_error_names_the_leader(inbox: FakeNodeHandle, run: Run) -> None:
+def test_an_error_names_the_leader(node: FakeNodeHandle, run: Run) -> None:
     failure = Failure(ErrorKind.UNAVAILABLE, "no leader here")
-    inbox.client_reply = lambda message: [ErrorResponse([0], failure, "n3")]
+    node.client_reply = lambda message: [ErrorResponse([0], failure, "n3")]
 
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             step = pb.Step(get=pb.GetStep(keys=[b"a"]))
             (result,) = (await stub.Pipeline(pb.PipelineRequest(steps=[step]))).results
             assert (result.errors[0].leader, result.errors[0].retry) == ("n3", pb.RETRY_SAFE)
@@ -232,26 +232,26 @@ def test_an_error_names_the_leader(inbox: FakeNodeHandle, run: Run) -> None:
 
 
 def test_a_stale_read_passes_its_maximum_age_to_the_node(
-    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
+    node: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             response = await stub.Get(pb.GetRequest(keyspace="r", key=b"a", max_age_ms=0))
             assert (response.found, response.leader) == (False, "n2")
             await stub.Get(pb.GetRequest(keyspace="r", key=b"a"))
             step = pb.Step(get=pb.GetStep(keys=[b"a"]))
             await stub.Pipeline(pb.PipelineRequest(keyspace="r", steps=[step], max_age_ms=70))
-            ages = [message.max_age_ms for message in inbox.asked]  # type: ignore[union-attr]
+            ages = [message.max_age_ms for message in node.requests]  # type: ignore[union-attr]
             assert ages == [0, None, 70]
 
     run(scenario())
 
 
 def test_levels_and_stamps_cannot_be_combined_with_conditions(
-    inbox: FakeNodeHandle, groups: RaftGroups, run: Run
+    node: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             put = pb.PutRequest(keyspace="r", key=b"k", condition=ABSENT, w=1)
             put.stamp.time = 4
             code, text, _ = await error_of(stub.Put(put))
@@ -262,21 +262,21 @@ def test_levels_and_stamps_cannot_be_combined_with_conditions(
             assert text.startswith(
                 "steps[0].execute: a keyspace in Raft mode does not accept level"
             )
-            assert not inbox.asked
+            assert not node.requests
 
     run(scenario())
 
 
 def test_an_expired_session_is_an_unknown_outcome_and_a_full_queue_is_safe_to_retry(
-    inbox: FakeNodeHandle, run: Run
+    node: FakeNodeHandle, run: Run
 ) -> None:
-    inbox.client_reply = lambda message: [ExecuteResponse([0], [(SessionExpired(),)], "n1")]
+    node.client_reply = lambda message: [ExecuteResponse([0], [(SessionExpired(),)], "n1")]
 
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             code, _, metadata = await error_of(stub.Append(pb.AppendRequest(key=b"k")))
             assert (code, metadata["retry"]) == (CODES.UNKNOWN, "same-stamp")
-            inbox.full = True
+            node.full = True
             code, _, metadata = await error_of(stub.Append(pb.AppendRequest(key=b"k")))
             assert (code, metadata["retry"]) == (CODES.RESOURCE_EXHAUSTED, "safe")
 

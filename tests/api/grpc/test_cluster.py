@@ -28,9 +28,9 @@ class Context:
         return self._left_s
 
 
-def test_keyspace_changes_reach_the_node_and_return_their_epoch(inbox: Any, run: Any) -> None:
-    inbox.client_reply = lambda message: [ChangeResponse([0], 5, 99)]
-    methods = Cluster(inbox, inbox)
+def test_keyspace_changes_reach_the_node_and_return_their_epoch(node: Any, run: Any) -> None:
+    node.client_reply = lambda message: [ChangeResponse([0], 5, 99)]
+    methods = Cluster(node, node)
 
     async def scenario() -> None:
         context: Any = Context()
@@ -47,37 +47,37 @@ def test_keyspace_changes_reach_the_node_and_return_their_epoch(inbox: Any, run:
             assert (response.epoch, response.keyspace_id) == (5, 99)
 
     run(scenario())
-    assert inbox.asked == [
+    assert node.requests == [
         CreateKeyspace(KeyspaceSettings("k", groups=16), 4, CHANGE_TIMEOUT_MS),
         AlterKeyspace("k", ConsistencyLevel.ONE, timeout_ms=CHANGE_TIMEOUT_MS),
         DropKeyspace("k", timeout_ms=2_970 - limits.api.RESPONSE_MARGIN_MS),
     ]
 
 
-def test_a_rejection_and_a_full_queue_are_returned_as_failures(inbox: Any, run: Any) -> None:
+def test_a_rejection_and_a_full_queue_are_returned_as_failures(node: Any, run: Any) -> None:
     failure = Failure(ErrorKind.UNAVAILABLE, "n3 is down")
-    inbox.client_reply = lambda message: [ErrorResponse([0], failure)]
-    methods = Cluster(inbox, inbox)
+    node.client_reply = lambda message: [ErrorResponse([0], failure)]
+    methods = Cluster(node, node)
 
     async def scenario() -> None:
         context: Any = Context()
         assert await methods.drop(pb.DropKeyspaceRequest(name="k"), context) is failure
-        inbox.full = True
+        node.full = True
         assert await methods.drop(pb.DropKeyspaceRequest(name="k"), context) is QUEUE_FULL
 
     run(scenario())
 
 
-def test_list_keyspaces_names_lagging_members_and_omits_the_groups(inbox: Any, run: Any) -> None:
+def test_list_keyspaces_names_lagging_members_and_omits_the_groups(node: Any, run: Any) -> None:
     peers = [
         PeerStatus("n2", True, 0, epoch=1),
         PeerStatus("n3", False, None),
     ]
-    inbox.status = lambda: SimpleNamespace(node=SimpleNamespace(newest_epoch=2, peers=peers))
+    node.status = lambda: SimpleNamespace(node=SimpleNamespace(newest_epoch=2, peers=peers))
 
     async def scenario() -> None:
         context: Any = Context()
-        found = await Cluster(inbox, inbox).list(pb.ListKeyspacesRequest(), context)
+        found = await Cluster(node, node).list(pb.ListKeyspacesRequest(), context)
         assert (found.answered_by, found.epoch, found.newest_epoch) == ("n1", 1, 2)
         assert list(found.behind) == ["n3"]
         (keyspace,) = found.keyspaces
@@ -87,9 +87,9 @@ def test_list_keyspaces_names_lagging_members_and_omits_the_groups(inbox: Any, r
     run(scenario())
 
 
-def test_ring_changes_reach_the_node_and_return_their_epoch(inbox: Any, run: Any) -> None:
-    inbox.client_reply = lambda message: [ChangeResponse([0], 5, 0)]
-    methods = Cluster(inbox, inbox)
+def test_ring_changes_reach_the_node_and_return_their_epoch(node: Any, run: Any) -> None:
+    node.client_reply = lambda message: [ChangeResponse([0], 5, 0)]
+    methods = Cluster(node, node)
 
     async def scenario() -> None:
         context: Any = Context()
@@ -106,20 +106,20 @@ def test_ring_changes_reach_the_node_and_return_their_epoch(inbox: Any, run: Any
         assert reverted.epoch == 5
 
     run(scenario())
-    assert inbox.asked == [
+    assert node.requests == [
         ChangeRing(CHANGES, apply=True, if_epoch=4, timeout_ms=CHANGE_TIMEOUT_MS),
         RevertRing(5, CHANGE_TIMEOUT_MS),
     ]
 
 
-def test_a_rejected_ring_change_returns_the_failure(inbox: Any, run: Any) -> None:
+def test_a_rejected_ring_change_returns_the_failure(node: Any, run: Any) -> None:
     failure = Failure(ErrorKind.PRECONDITION, "nothing is staged")
-    inbox.client_reply = lambda message: [ErrorResponse([0], failure)]
+    node.client_reply = lambda message: [ErrorResponse([0], failure)]
 
     async def scenario() -> None:
         context: Any = Context()
         assert (
-            await Cluster(inbox, inbox).change_ring(ring_changes_pb2.ChangeRingRequest(), context)
+            await Cluster(node, node).change_ring(ring_changes_pb2.ChangeRingRequest(), context)
             == failure
         )
 

@@ -39,10 +39,10 @@ def test_parts_for_a_cancelled_call_are_dropped() -> None:
     asyncio.run(scenario())
 
 
-def test_submit_returns_none_if_the_queue_is_full(inbox: Any) -> None:
+def test_submit_returns_none_if_the_queue_is_full(node: Any) -> None:
     async def scenario() -> None:
-        inbox.full = True
-        assert submit(inbox, GetRequest("default", [b"k"])) is None
+        node.full = True
+        assert submit(node, GetRequest("default", [b"k"])) is None
 
     asyncio.run(scenario())
 

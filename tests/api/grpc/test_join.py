@@ -29,11 +29,11 @@ def layout_of(response: pb.AddNodeResponse | Failure) -> Layout:
     return decode(response.layout)
 
 
-def test_a_join_request_is_listed_until_it_expires(inbox: Any) -> None:
+def test_a_join_request_is_listed_until_it_expires(node: Any) -> None:
     now = [100.0]
-    join_requests = JoinRequests(inbox, lambda: now[0])
+    join_requests = JoinRequests(node, lambda: now[0])
     response = add_node(join_requests)
-    assert layout_of(response) == inbox.the_layout
+    assert layout_of(response) == node.the_layout
     assert isinstance(response, pb.AddNodeResponse)
     assert response.waits_for == "an operator"
     assert join_requests.pending() == [NEW]
@@ -41,29 +41,29 @@ def test_a_join_request_is_listed_until_it_expires(inbox: Any) -> None:
     assert join_requests.pending() == []
 
 
-def test_with_admit_the_node_becomes_a_member_and_nothing_else_is_applied(inbox: Any) -> None:
-    inbox.client_reply = lambda message: [ChangeResponse([0], 2, 0)]
-    response = add_node(JoinRequests(inbox), admit=True)
+def test_with_admit_the_node_becomes_a_member_and_nothing_else_is_applied(node: Any) -> None:
+    node.client_reply = lambda message: [ChangeResponse([0], 2, 0)]
+    response = add_node(JoinRequests(node), admit=True)
     assert isinstance(response, pb.AddNodeResponse)
     assert response.waits_for == ""
-    (change,) = inbox.asked
+    (change,) = node.requests
     assert isinstance(change, ChangeRing)
     assert (change.changes, change.apply, change.alone) == ((Join(NEW),), True, True)
 
 
-def test_a_temporary_failure_is_reported_and_a_permanent_one_rejects_the_node(inbox: Any) -> None:
+def test_a_temporary_failure_is_reported_and_a_permanent_one_rejects_the_node(node: Any) -> None:
     temporary = Failure(ErrorKind.UNAVAILABLE, "member n1 is down")
-    inbox.client_reply = lambda message: [ErrorResponse([0], temporary)]
-    response = add_node(JoinRequests(inbox), admit=True)
+    node.client_reply = lambda message: [ErrorResponse([0], temporary)]
+    response = add_node(JoinRequests(node), admit=True)
     assert isinstance(response, pb.AddNodeResponse)
     assert response.waits_for == "member n1 is down"
     permanent = Failure(ErrorKind.INVALID, "weight 99 is not from 0 to 64")
-    inbox.client_reply = lambda message: [ErrorResponse([0], permanent)]
-    assert add_node(JoinRequests(inbox), admit=True) == permanent
+    node.client_reply = lambda message: [ErrorResponse([0], permanent)]
+    assert add_node(JoinRequests(node), admit=True) == permanent
 
 
-def test_an_existing_member_needs_no_approval(inbox: Any) -> None:
-    join_requests = JoinRequests(inbox)
+def test_an_existing_member_needs_no_approval(node: Any) -> None:
+    join_requests = JoinRequests(node)
     response = add_node(join_requests, node_id="n2", address="127.0.0.1:2")
     assert isinstance(response, pb.AddNodeResponse)
     assert response.waits_for == ""
@@ -71,17 +71,17 @@ def test_an_existing_member_needs_no_approval(inbox: Any) -> None:
 
 
 def test_a_members_id_and_address_conflict_unless_only_a_down_members_address_is_reused(
-    inbox: Any,
+    node: Any,
 ) -> None:
-    inbox.up = {"n1": True, "n2": True, "n3": False}
-    conflict = add_node(JoinRequests(inbox), node_id="n2")
+    node.up = {"n1": True, "n2": True, "n3": False}
+    conflict = add_node(JoinRequests(node), node_id="n2")
     assert isinstance(conflict, Failure)
     assert "'n2' is already a member at 127.0.0.1:2, not at 10.0.0.9:1" in conflict.reason
-    conflict = add_node(JoinRequests(inbox), address="127.0.0.1:2")
+    conflict = add_node(JoinRequests(node), address="127.0.0.1:2")
     assert isinstance(conflict, Failure)
     assert "127.0.0.1:2 is already the address of member 'n2'" in conflict.reason
-    inbox.client_reply = lambda message: [ChangeResponse([0], 2, 0)]
-    replacement = add_node(JoinRequests(inbox), address="127.0.0.1:3", admit=True)
+    node.client_reply = lambda message: [ChangeResponse([0], 2, 0)]
+    replacement = add_node(JoinRequests(node), address="127.0.0.1:3", admit=True)
     assert isinstance(replacement, pb.AddNodeResponse)
     assert (
         replacement.waits_for
@@ -89,15 +89,15 @@ def test_a_members_id_and_address_conflict_unless_only_a_down_members_address_is
     )
 
 
-def test_an_invalid_address_is_rejected(inbox: Any) -> None:
+def test_an_invalid_address_is_rejected(node: Any) -> None:
     with pytest.raises(UsageError, match="address = 'here': must be host:port"):
-        add_node(JoinRequests(inbox), address="here")
+        add_node(JoinRequests(node), address="here")
 
 
 def test_another_protocol_version_is_rejected_with_both_versions(
-    inbox: Any,
+    node: Any,
 ) -> None:
-    join_requests = JoinRequests(inbox)
+    join_requests = JoinRequests(node)
     refused = add_node(join_requests, version=PROTOCOL_VERSION + 1, admit=True)
     assert isinstance(refused, Failure)
     assert refused.kind is ErrorKind.PRECONDITION

@@ -40,8 +40,8 @@ HLC = 1_000 << 16
 
 
 @contextlib.asynccontextmanager
-async def serving(inbox: Any) -> AsyncIterator[tuple[Any, grpc.aio.Channel]]:
-    server = await serve_clients(inbox, inbox, "127.0.0.1:0", wall_ms=lambda: 123)
+async def serving(node: Any) -> AsyncIterator[tuple[Any, grpc.aio.Channel]]:
+    server = await serve_clients(node, node, "127.0.0.1:0", wall_ms=lambda: 123)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield client_port_stub(channel), channel
     await server.stop()
@@ -66,19 +66,19 @@ def error_info(error: grpc.aio.AioRpcError) -> ErrorInfo:
     return info
 
 
-def test_every_method_of_each_client_service_is_served(inbox: Any) -> None:
+def test_every_method_of_each_client_service_is_served(node: Any) -> None:
     for service, handlers in (
-        (kv.SERVICE, kv.KVStore(inbox).handlers()),
-        (cluster.SERVICE, cluster.Cluster(inbox, inbox).handlers()),
-        (maintenance.SERVICE, maintenance.handlers(inbox, inbox, lambda: 0, FakeSnapshots())),
+        (kv.SERVICE, kv.KVStore(node).handlers()),
+        (cluster.SERVICE, cluster.Cluster(node, node).handlers()),
+        (maintenance.SERVICE, maintenance.handlers(node, node, lambda: 0, FakeSnapshots())),
     ):
         assert set(handlers) == {m.name for m in service.methods}
 
 
-def test_put_passes_all_its_options_to_the_node(inbox: Any, run: Run) -> None:
+def test_put_passes_all_its_options_to_the_node(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = put_response
-        async with serving(inbox) as (stub, _):
+        node.client_reply = put_response
+        async with serving(node) as (stub, _):
             stamp = pb.Stamp(time=1, writer=2)
             request = pb.PutRequest(
                 keyspace="ks",
@@ -96,53 +96,53 @@ def test_put_passes_all_its_options_to_the_node(inbox: Any, run: Run) -> None:
         )
 
     run(scenario())
-    assert inbox.asked == [
+    assert node.requests == [
         PutRequest(
             "ks", [b"\x00k"], [b""], [7], None, [1], [2], ConsistencyLevel.ALL, 3, previous=True
         )
     ]
 
 
-def test_a_plain_put_uses_the_defaults_of_the_node(inbox: Any, run: Run) -> None:
+def test_a_plain_put_uses_the_defaults_of_the_node(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = put_response
-        async with serving(inbox) as (stub, _):
+        node.client_reply = put_response
+        async with serving(node) as (stub, _):
             reply = await stub.Put(pb.PutRequest(key=b"k", value=b"v"))
         assert not reply.HasField("previous")
 
     run(scenario())
-    assert inbox.asked == [PutRequest("default", [b"k"], [b"v"])]
+    assert node.requests == [PutRequest("default", [b"k"], [b"v"])]
 
 
-def test_the_largest_numbers_reach_the_node_unchanged(inbox: Any, run: Run) -> None:
+def test_the_largest_numbers_reach_the_node_unchanged(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = put_response
-        async with serving(inbox) as (stub, _):
+        node.client_reply = put_response
+        async with serving(node) as (stub, _):
             await stub.Put(pb.PutRequest(key=b"k", ttl_ms=(1 << 63) - 1, w=(1 << 32) - 1))
 
     run(scenario())
-    assert inbox.asked == [PutRequest("default", [b"k"], [b""], [(1 << 63) - 1], w=(1 << 32) - 1)]
+    assert node.requests == [PutRequest("default", [b"k"], [b""], [(1 << 63) - 1], w=(1 << 32) - 1)]
 
 
-def test_keep_ttl_becomes_keep_expiry(inbox: Any, run: Run) -> None:
+def test_keep_ttl_becomes_keep_expiry(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = put_response
-        async with serving(inbox) as (stub, _):
+        node.client_reply = put_response
+        async with serving(node) as (stub, _):
             await stub.Put(pb.PutRequest(key=b"k", value=b"v", keep_ttl=True))
 
     run(scenario())
-    assert inbox.asked[0].expiries_ms == [KEEP_EXPIRY]
+    assert node.requests[0].expiries_ms == [KEEP_EXPIRY]
 
 
-def test_delete_is_a_put_of_no_value(inbox: Any, run: Run) -> None:
+def test_delete_is_a_put_of_no_value(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = put_response
-        async with serving(inbox) as (stub, _):
+        node.client_reply = put_response
+        async with serving(node) as (stub, _):
             reply = await stub.Delete(pb.DeleteRequest(key=b"k", w=2))
         assert reply == pb.DeleteResponse(hlc=HLC, stamp=pb.Stamp(time=5, writer=6))
 
     run(scenario())
-    assert inbox.asked == [PutRequest("default", [b"k"], [None], w=2)]
+    assert node.requests == [PutRequest("default", [b"k"], [None], w=2)]
 
 
 STAMP = pb.Stamp(time=9 << 16, writer=2)
@@ -169,36 +169,39 @@ STAMP = pb.Stamp(time=9 << 16, writer=2)
     ],
 )
 def test_get_returns_the_value_stamp_and_expiry(
-    inbox: Any, run: Run, record: Record | None, response: pb.GetResponse
+    node: Any, run: Run, record: Record | None, response: pb.GetResponse
 ) -> None:
     async def scenario() -> None:
-        inbox.client_reply = lambda message: [GetResponse([0], [record])]
-        async with serving(inbox) as (stub, _):
+        node.client_reply = lambda message: [GetResponse([0], [record])]
+        async with serving(node) as (stub, _):
             assert await stub.Get(pb.GetRequest(key=b"k", r=1)) == response
 
     run(scenario())
-    assert inbox.asked == [GetRequest("default", [b"k"], None, 1)]
+    assert node.requests == [GetRequest("default", [b"k"], None, 1)]
 
 
-def test_expire_and_persist_report_if_they_applied(inbox: Any, run: Run) -> None:
+def test_expire_and_persist_report_if_they_applied(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = lambda message: [ExpireResponse([0], [message.ttls_ms is not None])]
-        async with serving(inbox) as (stub, _):
+        node.client_reply = lambda message: [ExpireResponse([0], [message.ttls_ms is not None])]
+        async with serving(node) as (stub, _):
             assert (await stub.Expire(pb.ExpireRequest(key=b"k", ttl_ms=5))).applied
             assert not (await stub.Persist(pb.PersistRequest(key=b"k"))).applied
 
     run(scenario())
-    assert inbox.asked == [ExpireRequest("default", [b"k"], [5]), ExpireRequest("default", [b"k"])]
+    assert node.requests == [
+        ExpireRequest("default", [b"k"], [5]),
+        ExpireRequest("default", [b"k"]),
+    ]
 
 
-def test_list_continues_at_its_cursor(inbox: Any, run: Run) -> None:
+def test_list_continues_at_its_cursor(node: Any, run: Run) -> None:
     pages = {None: b"b\xff", b"b\xff": None}
 
     async def scenario() -> None:
-        inbox.client_reply = lambda message: [
+        node.client_reply = lambda message: [
             ListResponse([0], [make_record(b"b", b"v", 50, 9 << 16, 2)], pages[message.after])
         ]
-        async with serving(inbox) as (stub, _):
+        async with serving(node) as (stub, _):
             request = pb.ListRequest(start=b"a", end=b"c", limit=1)
             first = await stub.List(request)
             request.cursor = first.next_cursor
@@ -209,7 +212,7 @@ def test_list_continues_at_its_cursor(inbox: Any, run: Run) -> None:
         assert last == pb.ListResponse(hlc=HLC, entries=[entry])
 
     run(scenario())
-    assert inbox.asked == [
+    assert node.requests == [
         ListRequest("default", b"a", b"c", None, 1),
         ListRequest("default", b"a", b"c", b"b\xff", 1),
     ]
@@ -227,11 +230,11 @@ def test_list_continues_at_its_cursor(inbox: Any, run: Run) -> None:
     ],
 )
 def test_a_failure_has_a_status_code_and_a_retry_hint(
-    inbox: Any, run: Run, kind: ErrorKind, code: grpc.StatusCode, retry: str
+    node: Any, run: Run, kind: ErrorKind, code: grpc.StatusCode, retry: str
 ) -> None:
     async def scenario() -> None:
-        inbox.client_reply = lambda message: [ErrorResponse([0], Failure(kind, "because ünd so"))]
-        async with serving(inbox) as (stub, _):
+        node.client_reply = lambda message: [ErrorResponse([0], Failure(kind, "because ünd so"))]
+        async with serving(node) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Get(pb.GetRequest(key=b"k"))
         assert caught.value.code() == code
@@ -260,10 +263,10 @@ def test_a_failure_has_a_status_code_and_a_retry_hint(
     ],
 )
 def test_invalid_fields_are_rejected_before_they_reach_the_node(
-    inbox: Any, run: Run, method: str, request_: Any, names: str
+    node: Any, run: Run, method: str, request_: Any, names: str
 ) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as (stub, _):
+        async with serving(node) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await getattr(stub, method)(request_)
         assert caught.value.code() == grpc.StatusCode.INVALID_ARGUMENT
@@ -271,12 +274,12 @@ def test_invalid_fields_are_rejected_before_they_reach_the_node(
         assert error_info(caught.value).metadata["retry"] == "never"
 
     run(scenario())
-    assert inbox.asked == []
+    assert node.requests == []
 
 
-def test_an_unparsable_request_is_an_invalid_argument(inbox: Any, run: Run) -> None:
+def test_an_unparsable_request_is_an_invalid_argument(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as (_, channel):
+        async with serving(node) as (_, channel):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await channel.unary_unary("/dynakv.v1.KVStore/Put")(b"\xff\xff")
         assert caught.value.code() == grpc.StatusCode.INVALID_ARGUMENT
@@ -285,10 +288,10 @@ def test_an_unparsable_request_is_an_invalid_argument(inbox: Any, run: Run) -> N
     run(scenario())
 
 
-def test_an_oversize_message_is_refused_and_the_next_one_served(inbox: Any, run: Run) -> None:
+def test_an_oversize_message_is_refused_and_the_next_one_served(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = put_response
-        async with serving(inbox) as (stub, _):
+        node.client_reply = put_response
+        async with serving(node) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Put(
                     pb.PutRequest(key=b"k", value=bytes(limits.transport.MESSAGE_BYTES_MAX))
@@ -297,13 +300,13 @@ def test_an_oversize_message_is_refused_and_the_next_one_served(inbox: Any, run:
             await stub.Put(pb.PutRequest(key=b"k", value=bytes(limits.api.VALUE_BYTES_HARD_MAX)))
 
     run(scenario())
-    assert len(inbox.asked) == 1
+    assert len(node.requests) == 1
 
 
-def test_a_full_queue_is_resource_exhausted(inbox: Any, run: Run) -> None:
+def test_a_full_queue_is_resource_exhausted(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.full = True
-        async with serving(inbox) as (stub, _):
+        node.full = True
+        async with serving(node) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Get(pb.GetRequest(key=b"k"))
         assert caught.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
@@ -312,19 +315,19 @@ def test_a_full_queue_is_resource_exhausted(inbox: Any, run: Run) -> None:
     run(scenario())
 
 
-def test_the_grpc_deadline_becomes_the_request_timeout(inbox: Any, run: Run) -> None:
+def test_the_grpc_deadline_becomes_the_request_timeout(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = put_response
-        async with serving(inbox) as (stub, _):
+        node.client_reply = put_response
+        async with serving(node) as (stub, _):
             await stub.Put(pb.PutRequest(key=b"k"), timeout=5)
             await stub.Put(pb.PutRequest(key=b"k"), timeout=3600)
 
     run(scenario())
-    assert 4_000 < inbox.asked[0].timeout_ms < 5_100  # gRPC rounds deadlines up.
-    assert inbox.asked[1].timeout_ms == limits.api.DEADLINE_MS_MAX
+    assert 4_000 < node.requests[0].timeout_ms < 5_100  # gRPC rounds deadlines up.
+    assert node.requests[1].timeout_ms == limits.api.DEADLINE_MS_MAX
 
 
-def test_the_response_to_a_cancelled_call_is_dropped(inbox: Any, run: Run) -> None:
+def test_the_response_to_a_cancelled_call_is_dropped(node: Any, run: Run) -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         failures: list[dict[str, Any]] = []
@@ -336,16 +339,16 @@ def test_the_response_to_a_cancelled_call_is_dropped(inbox: Any, run: Run) -> No
                 failures.append(context)
 
         loop.set_exception_handler(failed)
-        async with serving(inbox) as (stub, _):
+        async with serving(node) as (stub, _):
             call = stub.Get(pb.GetRequest(key=b"gone"))
-            await inbox.until(lambda: inbox.asked)
+            await node.until(lambda: node.requests)
             call.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await call
-            inbox.client_reply = lambda message: [GetResponse([0], [None])]
+            node.client_reply = lambda message: [GetResponse([0], [None])]
             # After this, the server has seen the cancellation.
             await stub.Get(pb.GetRequest(key=b"k"))
-            inbox.answers[0](GetResponse([0], [None]))
+            node.callbacks[0](GetResponse([0], [None]))
         assert failures == []
 
     run(scenario())
@@ -364,39 +367,39 @@ def test_the_response_to_a_cancelled_call_is_dropped(inbox: Any, run: Run) -> No
     ],
 )
 def test_a_request_for_another_cluster_is_refused_with_nothing_done(
-    inbox: Any, run: Run, method: str, request_type: Any
+    node: Any, run: Run, method: str, request_type: Any
 ) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as (stub, _):
+        async with serving(node) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await getattr(stub, method)(request_type(cluster_id=0xAB))
-            own = f"{inbox.the_layout.cluster_id:016x}"
+            own = f"{node.the_layout.cluster_id:016x}"
             assert str(caught.value.details()) == (
                 "nothing was done: the request is for cluster 00000000000000ab, and node n1 belongs"
                 f" to cluster {own}"
             )
             assert error_info(caught.value).metadata["retry"] == "safe"
-            assert not inbox.asked
+            assert not node.requests
 
     run(scenario())
 
 
-def test_a_request_for_this_cluster_is_served(inbox: Any, run: Run) -> None:
+def test_a_request_for_this_cluster_is_served(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as (stub, _):
-            inbox.former = [8, 9]
-            for cluster_id in (0, inbox.the_layout.cluster_id, 9):
+        async with serving(node) as (stub, _):
+            node.former = [8, 9]
+            for cluster_id in (0, node.the_layout.cluster_id, 9):
                 await stub.Pipeline(pb.PipelineRequest(cluster_id=cluster_id))
 
     run(scenario())
 
 
-def test_handshake_returns_the_identity_and_the_clocks(inbox: Any, run: Run) -> None:
+def test_handshake_returns_the_identity_and_the_clocks(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.former = [8, 9]
-        async with serving(inbox) as (stub, _):
+        node.former = [8, 9]
+        async with serving(node) as (stub, _):
             assert await stub.Handshake(pb.HandshakeRequest()) == pb.HandshakeResponse(
-                cluster_id=inbox.the_layout.cluster_id,
+                cluster_id=node.the_layout.cluster_id,
                 node_id="n1",
                 epoch=1,
                 hlc=HLC,

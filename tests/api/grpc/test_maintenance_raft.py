@@ -62,14 +62,14 @@ def test_groups_can_be_filtered_by_keyspace() -> None:
 
 
 def test_take_leadership_validates_the_group_and_explains_rejections() -> None:
-    inbox = FakeAdmin()
-    raft = RaftMethods(inbox, inbox)  # type: ignore[arg-type]
+    node = FakeAdmin()
+    raft = RaftMethods(node, node)  # type: ignore[arg-type]
     request = pb.TakeLeadershipRequest(keyspace="a", group=3)
     asyncio.run(raft.take(request, None))
-    keyspace = inbox.the_layout.keyspace("a")
+    keyspace = node.the_layout.keyspace("a")
     assert keyspace is not None
-    assert inbox.taken == [(int(keyspace.keyspace_id), 3)]
-    inbox.rejection = "no leader is known that could hand over"
+    assert node.taken == [(int(keyspace.keyspace_id), 3)]
+    node.rejection = "no leader is known that could hand over"
     with pytest.raises(RefusedError, match="n1 cannot lead group 3 of keyspace 'a': no leader"):
         asyncio.run(raft.take(request, None))
     for name, group, text in (
@@ -83,11 +83,11 @@ def test_take_leadership_validates_the_group_and_explains_rejections() -> None:
 
 
 def test_leaders_of_all_or_of_one_keyspace_are_rebalanced() -> None:
-    inbox = FakeAdmin()
-    raft = RaftMethods(inbox, inbox)  # type: ignore[arg-type]
+    node = FakeAdmin()
+    raft = RaftMethods(node, node)  # type: ignore[arg-type]
     response = asyncio.run(raft.rebalance(pb.RebalanceLeadersRequest(), None))
     assert (response.node_id, response.groups) == ("n1", 2)
     asyncio.run(raft.rebalance(pb.RebalanceLeadersRequest(keyspace="b"), None))
-    keyspace = inbox.the_layout.keyspace("b")
+    keyspace = node.the_layout.keyspace("b")
     assert keyspace is not None
-    assert inbox.rebalanced == [None, int(keyspace.keyspace_id)]
+    assert node.rebalanced == [None, int(keyspace.keyspace_id)]

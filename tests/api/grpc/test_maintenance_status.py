@@ -77,18 +77,18 @@ class FakeAdmin(FakeNodeHandle):
 
 
 @contextlib.asynccontextmanager
-async def serving(inbox: Any) -> AsyncIterator[Any]:
-    server = await serve_clients(inbox, inbox, "127.0.0.1:0", wall_ms=lambda: NOW_MS)
+async def serving(node: Any) -> AsyncIterator[Any]:
+    server = await serve_clients(node, node, "127.0.0.1:0", wall_ms=lambda: NOW_MS)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield client_port_stub(channel)
     await server.stop()
 
 
-def status_of(inbox: FakeAdmin, run: Run) -> pb.GetNodeStatusResponse:
+def status_of(node: FakeAdmin, run: Run) -> pb.GetNodeStatusResponse:
     found: list[pb.GetNodeStatusResponse] = []
 
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             found.append(await stub.GetNodeStatus(pb.GetNodeStatusRequest()))
 
     run(scenario())
@@ -96,9 +96,9 @@ def status_of(inbox: FakeAdmin, run: Run) -> pb.GetNodeStatusResponse:
 
 
 def test_the_status_contains_every_field(run: Run) -> None:
-    inbox = FakeAdmin()
-    header = inbox.header()
-    assert status_of(inbox, run) == pb.GetNodeStatusResponse(
+    node = FakeAdmin()
+    header = node.header()
+    assert status_of(node, run) == pb.GetNodeStatusResponse(
         node_id="n1",
         version=__version__,
         cluster_id=header.cluster_id,
@@ -140,9 +140,9 @@ def test_a_failed_disk_omits_only_the_store_status(run: Run) -> None:
     async def failed() -> StoreStats:
         raise StorageError("gone")
 
-    inbox = FakeAdmin()
-    inbox.store = failed
-    reply = status_of(inbox, run)
+    node = FakeAdmin()
+    node.store = failed
+    reply = status_of(node, run)
     assert not reply.HasField("store")
     assert reply.starts == 4
 
@@ -153,9 +153,9 @@ def test_a_hanging_disk_omits_only_the_store_status(run: Run) -> None:
         raise AssertionError
 
     async def scenario() -> None:
-        inbox = FakeAdmin()
-        inbox.store = hanging
-        status = StatusMethods(inbox, inbox, lambda: NOW_MS, disk_timeout_ms=1)
+        node = FakeAdmin()
+        node.store = hanging
+        status = StatusMethods(node, node, lambda: NOW_MS, disk_timeout_ms=1)
         reply = await status.get(pb.GetNodeStatusRequest(), None)
         assert not reply.HasField("store")
         assert reply.counters["puts"] == 6
@@ -164,13 +164,13 @@ def test_a_hanging_disk_omits_only_the_store_status(run: Run) -> None:
 
 
 def inspect_key(
-    inbox: FakeAdmin, run: Run, reply: PeerResponse, key: bytes = b"k"
+    node: FakeAdmin, run: Run, reply: PeerResponse, key: bytes = b"k"
 ) -> pb.InspectKeyResponse:
     found: list[pb.InspectKeyResponse] = []
-    inbox.peer_reply = lambda message: reply
+    node.peer_reply = lambda message: reply
 
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             found.append(await stub.InspectKey(pb.InspectKeyRequest(key=key), timeout=8))
 
     run(scenario())
@@ -178,14 +178,14 @@ def inspect_key(
 
 
 def test_inspect_reads_only_the_local_replica(run: Run) -> None:
-    inbox = FakeAdmin()
+    node = FakeAdmin()
     record = make_record(b"k", b"value", 60_000, 5 << 16, 6)
-    found = inspect_key(inbox, run, ReplicaReadResponse(None, [record]))
-    keyspace = inbox.the_layout.keyspaces[0]
-    assert inbox.peer_asked == [("n1", ReplicaReadRequest(keyspace.keyspace_id, 1, [b"k"]))]
-    assert inbox.asked == []
+    found = inspect_key(node, run, ReplicaReadResponse(None, [record]))
+    keyspace = node.the_layout.keyspaces[0]
+    assert node.peer_requests == [("n1", ReplicaReadRequest(keyspace.keyspace_id, 1, [b"k"]))]
+    assert node.requests == []
     # The call's deadline is 8 s, which gRPC rounds up by at most 1%.
-    assert 0 < inbox.timeouts_ms[0] <= 8_080
+    assert 0 < node.timeouts_ms[0] <= 8_080
     token = token_of(b"k", hash_tags=False)
     assert (found.node_id, found.token, found.group) == ("n1", token, token >> 62)
     assert found.replica  # three members, three replicas
@@ -251,14 +251,14 @@ def test_an_invalid_inspect_request_names_the_field_and_the_limit(
 
 def test_a_full_queue_or_a_rejected_read_is_a_retryable_error(run: Run) -> None:
     async def scenario() -> None:
-        inbox = FakeAdmin()
-        async with serving(inbox) as stub:
-            inbox.full = True
+        node = FakeAdmin()
+        async with serving(node) as stub:
+            node.full = True
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.InspectKey(pb.InspectKeyRequest(key=b"k"))
             assert caught.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
-            inbox.full = False
-            inbox.peer_reply = lambda message: PeerFailure(FailureReason.WRONG_EPOCH)
+            node.full = False
+            node.peer_reply = lambda message: PeerFailure(FailureReason.WRONG_EPOCH)
             with pytest.raises(grpc.aio.AioRpcError, match="WRONG_EPOCH") as caught:
                 await stub.InspectKey(pb.InspectKeyRequest(key=b"k"))
             assert caught.value.code() is grpc.StatusCode.UNAVAILABLE

@@ -54,16 +54,16 @@ def test_every_task_is_listed_with_all_its_fields() -> None:
 
 
 def test_repair_covers_everything_one_keyspace_or_one_group() -> None:
-    inbox = FakeAdmin()
-    tasks = TaskMethods(inbox, inbox)  # type: ignore[arg-type]
-    keyspace_id = int(inbox.the_layout.keyspaces[0].keyspace_id)
+    node = FakeAdmin()
+    tasks = TaskMethods(node, node)  # type: ignore[arg-type]
+    keyspace_id = int(node.the_layout.keyspaces[0].keyspace_id)
     for request in (
         pb.StartRepairRequest(),
         pb.StartRepairRequest(keyspace="default"),
         pb.StartRepairRequest(keyspace="default", group=0),
     ):
         assert list(asyncio.run(tasks.repair(request, None)).task_ids) == [4, 5]
-    assert inbox.repairs == [(None, None), (keyspace_id, None), (keyspace_id, 0)]
+    assert node.repairs == [(None, None), (keyspace_id, None), (keyspace_id, 0)]
 
 
 @pytest.mark.parametrize(
@@ -85,8 +85,8 @@ def test_an_unknown_keyspace_or_group_is_named_in_the_error(
 
 
 def test_repair_is_paused_and_resumed() -> None:
-    inbox = FakeAdmin()
-    tasks = TaskMethods(inbox, inbox)  # type: ignore[arg-type]
+    node = FakeAdmin()
+    tasks = TaskMethods(node, node)  # type: ignore[arg-type]
     for paused in (True, False):
         asyncio.run(tasks.pause(pb.PauseRepairRequest(paused=paused), None))
         response = asyncio.run(tasks.list(pb.ListTasksRequest(), None))
@@ -94,12 +94,12 @@ def test_repair_is_paused_and_resumed() -> None:
 
 
 def test_a_loss_is_accepted_in_all_keyspaces_or_in_one() -> None:
-    inbox = FakeAdmin()
-    tasks = TaskMethods(inbox, inbox)  # type: ignore[arg-type]
-    keyspace_id = int(inbox.the_layout.keyspaces[0].keyspace_id)
+    node = FakeAdmin()
+    tasks = TaskMethods(node, node)  # type: ignore[arg-type]
+    keyspace_id = int(node.the_layout.keyspaces[0].keyspace_id)
     for request in (pb.AcceptDataLossRequest(), pb.AcceptDataLossRequest(keyspace="default")):
         response = asyncio.run(tasks.accept_data_loss(request, None))
         assert (response.node_id, response.groups, response.corrupt_rows) == ("n1", 37, 2)
-    assert inbox.repairs == [(None, None), (keyspace_id, None)]
+    assert node.repairs == [(None, None), (keyspace_id, None)]
     with pytest.raises(UsageError, match="keyspace 'x' does not exist"):
         asyncio.run(tasks.accept_data_loss(pb.AcceptDataLossRequest(keyspace="x"), None))

@@ -42,13 +42,13 @@ METHOD = "/dynakv.v1.NodeInternal/Exchange"
 
 
 @contextlib.asynccontextmanager
-async def serving(inbox: Any) -> AsyncIterator[tuple[Any, Any]]:
+async def serving(node: Any) -> AsyncIterator[tuple[Any, Any]]:
     """Start a peer server, and yield a stub and an open Exchange stream."""
-    server = await serve_peers(inbox, "127.0.0.1:0")
+    server = await serve_peers(node, "127.0.0.1:0")
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", UNBOUNDED) as channel:
         exchange = channel.stream_stream(METHOD)()
         hello = codec_frame.decode_frame(await exchange.read())
-        assert hello == codec_frame.Frame(inbox.header(), [], [], [])
+        assert hello == codec_frame.Frame(node.header(), [], [], [])
         yield node_internal_pb2_grpc.NodeInternalStub(channel), exchange
         exchange.cancel()
     await server.stop()
@@ -68,43 +68,43 @@ async def read_responses(exchange: Any, count: int) -> dict[int, PeerResponse]:
     return found
 
 
-def test_every_method_of_the_service_is_served(inbox: Any) -> None:
-    service = node_internal.NodeInternal(inbox)
+def test_every_method_of_the_service_is_served(node: Any) -> None:
+    service = node_internal.NodeInternal(node)
     assert set(service.handlers()) == {method.name for method in node_internal.SERVICE.methods}
     assert f"/{node_internal.SERVICE.full_name}/Exchange" == METHOD
 
 
-def test_responses_may_be_sent_in_any_order(inbox: Any, run: Run) -> None:
+def test_responses_may_be_sent_in_any_order(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as (_, exchange):
+        async with serving(node) as (_, exchange):
             await exchange.write(request_frame(WRITE, READ))
-            await inbox.until(lambda: len(inbox.peer_answers) == 2)
-            inbox.peer_answers[1](ReplicaReadResponse(None, [None]))
+            await node.until(lambda: len(node.peer_callbacks) == 2)
+            node.peer_callbacks[1](ReplicaReadResponse(None, [None]))
             assert await read_responses(exchange, 1) == {1: ReplicaReadResponse(None, [None])}
-            inbox.peer_answers[0](ReplicaWriteResponse(None, None))
+            node.peer_callbacks[0](ReplicaWriteResponse(None, None))
             assert await read_responses(exchange, 1) == {0: ReplicaWriteResponse(None, None)}
 
     run(scenario())
-    assert inbox.peer_asked == [("n2", WRITE), ("n2", READ)]
-    assert inbox.headers == [HEADER]
+    assert node.peer_requests == [("n2", WRITE), ("n2", READ)]
+    assert node.headers == [HEADER]
 
 
-def test_responses_of_one_iteration_share_a_frame(inbox: Any, run: Run) -> None:
+def test_responses_of_one_iteration_share_a_frame(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as (_, exchange):
+        async with serving(node) as (_, exchange):
             await exchange.write(request_frame(*[WRITE] * 100))
-            await inbox.until(lambda: len(inbox.peer_answers) == 100)
-            for answer in inbox.peer_answers:
+            await node.until(lambda: len(node.peer_callbacks) == 100)
+            for answer in node.peer_callbacks:
                 answer(ReplicaWriteResponse(None, None))
             assert len(codec_frame.decode_frame(await exchange.read()).responses) == 100
 
     run(scenario())
 
 
-def test_an_unknown_request_kind_is_unsupported(inbox: Any, run: Run) -> None:
+def test_an_unknown_request_kind_is_unsupported(node: Any, run: Run) -> None:
     async def scenario() -> None:
         unknown = pb.Frame(requests=[pb.PeerRequest(call_id=7)]).SerializeToString()
-        async with serving(inbox) as (_, exchange):
+        async with serving(node) as (_, exchange):
             await exchange.write(codec_frame.encode_frame(HEADER, [unknown]))
             assert await read_responses(exchange, 1) == {7: PeerFailure(FailureReason.UNSUPPORTED)}
 
@@ -113,47 +113,47 @@ def test_an_unknown_request_kind_is_unsupported(inbox: Any, run: Run) -> None:
 
 @pytest.mark.parametrize("version", [PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1])
 def test_only_the_header_of_another_version_reaches_the_node(
-    inbox: Any, run: Run, version: int
+    node: Any, run: Run, version: int
 ) -> None:
     header = Header(version, "n2", 1, 2, 3, 4, 5)
 
     async def scenario() -> None:
-        async with serving(inbox) as (_, exchange):
+        async with serving(node) as (_, exchange):
             await exchange.write(request_frame(WRITE, header=header))
             assert await read_responses(exchange, 1) == {0: PeerFailure(FailureReason.UNSUPPORTED)}
 
     run(scenario())
-    assert inbox.peer_asked == []
-    assert inbox.headers == [header]
+    assert node.peer_requests == []
+    assert node.headers == [header]
 
 
-def test_requests_of_an_unknown_peer_are_rejected(inbox: Any, run: Run) -> None:
+def test_requests_of_an_unknown_peer_are_rejected(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.known = False
-        async with serving(inbox) as (_, exchange):
+        node.known = False
+        async with serving(node) as (_, exchange):
             await exchange.write(request_frame(WRITE, PeerHeartbeatRequest(1, 2, 3)))
             mismatch = PeerFailure(FailureReason.CLUSTER_MISMATCH)
             assert await read_responses(exchange, 2) == {0: mismatch, 1: mismatch}
 
     run(scenario())
-    assert inbox.peer_asked == []
+    assert node.peer_requests == []
 
 
-def test_an_unknown_peer_may_fetch_the_layout(inbox: Any, run: Run) -> None:
+def test_an_unknown_peer_may_fetch_the_layout(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.known = False
-        inbox.peer_reply = lambda message: FetchLayoutResponse(b"layout")
-        async with serving(inbox) as (_, exchange):
+        node.known = False
+        node.peer_reply = lambda message: FetchLayoutResponse(b"layout")
+        async with serving(node) as (_, exchange):
             await exchange.write(request_frame(FetchLayoutRequest()))
             assert await read_responses(exchange, 1) == {0: FetchLayoutResponse(b"layout")}
 
     run(scenario())
 
 
-def test_a_full_queue_is_reported_as_overloaded(inbox: Any, run: Run) -> None:
+def test_a_full_queue_is_reported_as_overloaded(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.full = True
-        async with serving(inbox) as (_, exchange):
+        node.full = True
+        async with serving(node) as (_, exchange):
             await exchange.write(request_frame(WRITE))
             assert await read_responses(exchange, 1) == {0: PeerFailure(FailureReason.OVERLOADED)}
 
@@ -174,10 +174,10 @@ def test_a_full_queue_is_reported_as_overloaded(inbox: Any, run: Run) -> None:
     ],
 )
 def test_a_malformed_frame_ends_its_stream_and_no_other(
-    inbox: Any, run: Run, raw: bytes, names: str
+    node: Any, run: Run, raw: bytes, names: str
 ) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as (stub, exchange):
+        async with serving(node) as (stub, exchange):
             await exchange.write(raw)
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await exchange.read()
@@ -188,33 +188,31 @@ def test_a_malformed_frame_ends_its_stream_and_no_other(
     run(scenario())
 
 
-def test_a_response_is_dropped_after_its_stream_has_ended(inbox: Any, run: Run) -> None:
+def test_a_response_is_dropped_after_its_stream_has_ended(node: Any, run: Run) -> None:
     async def scenario() -> None:
         failures: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, what: failures.append(what))
-        async with serving(inbox) as (stub, exchange):
+        async with serving(node) as (stub, exchange):
             await exchange.write(request_frame(WRITE))
-            await inbox.until(lambda: inbox.peer_answers)
+            await node.until(lambda: node.peer_callbacks)
             exchange.cancel()
             await stub.GetRingState(node_internal.ring_pb2.GetRingStateRequest())
-            inbox.peer_answers[0](ReplicaWriteResponse(None, None))
-        inbox.peer_answers[0](ReplicaWriteResponse(None, None))
+            node.peer_callbacks[0](ReplicaWriteResponse(None, None))
+        node.peer_callbacks[0](ReplicaWriteResponse(None, None))
         assert failures == []
 
     run(scenario())
 
 
-def test_a_connection_lost_during_a_response_logs_no_error(
-    inbox: Any, proxy: Any, run: Run
-) -> None:
+def test_a_connection_lost_during_a_response_logs_no_error(node: Any, proxy: Any, run: Run) -> None:
     async def scenario() -> None:
         failures: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, what: failures.append(what))
         big = ReplicaReadResponse(None, [make_record(b"k", bytes(8 << 20), 0, 1, 2)])
-        inbox.peer_reply = lambda message: big
-        server = await serve_peers(inbox, "127.0.0.1:0")
+        node.peer_reply = lambda message: big
+        server = await serve_peers(node, "127.0.0.1:0")
         async with (
-            proxy.before(server.port) as port,
+            proxy.forward_to(server.port) as port,
             grpc.aio.insecure_channel(f"127.0.0.1:{port}", UNBOUNDED) as channel,
         ):
             exchange = channel.stream_stream(METHOD)()
@@ -230,13 +228,13 @@ def test_a_connection_lost_during_a_response_logs_no_error(
     run(scenario())
 
 
-def test_an_oversize_response_becomes_a_lost_connection(inbox: Any, run: Run) -> None:
+def test_an_oversize_response_becomes_a_lost_connection(node: Any, run: Run) -> None:
     async def scenario() -> None:
         big = make_record(b"k", bytes(8 << 20), 0, 1, 2)
-        async with serving(inbox) as (_, exchange):
+        async with serving(node) as (_, exchange):
             await exchange.write(request_frame(ReplicaReadRequest(1, 2, [b"k"] * 4)))
-            await inbox.until(lambda: inbox.peer_answers)
-            inbox.peer_answers[0](ReplicaReadResponse(None, [big] * 4))
+            await node.until(lambda: node.peer_callbacks)
+            node.peer_callbacks[0](ReplicaReadResponse(None, [big] * 4))
             assert await read_responses(exchange, 1) == {
                 0: PeerFailure(FailureReason.CONNECTION_LOST)
             }
@@ -244,29 +242,29 @@ def test_an_oversize_response_becomes_a_lost_connection(inbox: Any, run: Run) ->
     run(scenario())
 
 
-def test_a_peer_that_does_not_read_responses_gets_backpressure(inbox: Any, run: Run) -> None:
+def test_a_peer_that_does_not_read_responses_gets_backpressure(node: Any, run: Run) -> None:
     async def scenario() -> None:
         big = ReplicaReadResponse(None, [make_record(b"k", bytes(8 << 20), 0, 1, 2)])
-        inbox.peer_reply = lambda message: (
+        node.peer_reply = lambda message: (
             big if isinstance(message, ReplicaReadRequest) else PeerHeartbeatResponse(1, 2, 3)
         )
-        async with serving(inbox) as (stub, exchange):
+        async with serving(node) as (stub, exchange):
             for call in range(10):
                 part = codec_frame.encode_request(call, 60_000, READ)
                 await exchange.write(codec_frame.encode_frame(HEADER, [part]))
-            await inbox.until(lambda: len(inbox.peer_asked) >= 3)
+            await node.until(lambda: len(node.peer_requests) >= 3)
             for _ in range(20):
                 request = pb.HeartbeatRequest(header=codec_frame.encode_header(HEADER))
                 await stub.Heartbeat(request)
-            assert len([m for _, m in inbox.peer_asked if isinstance(m, ReplicaReadRequest)]) < 10
+            assert len([m for _, m in node.peer_requests if isinstance(m, ReplicaReadRequest)]) < 10
             assert len(await read_responses(exchange, 10)) == 10
 
     run(scenario())
 
 
-def test_a_response_that_was_queued_too_long_is_dropped(inbox: Any, run: Run) -> None:
+def test_a_response_that_was_queued_too_long_is_dropped(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        queue = ResponseQueue(None, inbox, lambda: None)  # type: ignore[arg-type]
+        queue = ResponseQueue(None, node, lambda: None)  # type: ignore[arg-type]
         for timeout_ms in (20, 60_000, 0):  # 0 means no timeout.
             queue.handle_frame(
                 codec_frame.encode_frame(
@@ -278,40 +276,40 @@ def test_a_response_that_was_queued_too_long_is_dropped(inbox: Any, run: Run) ->
         assert [call for call, _ in frame.responses] == [60_000, 0]
         assert queue.size == 0
 
-    inbox.peer_reply = lambda _: ReplicaReadResponse(None, [None])
+    node.peer_reply = lambda _: ReplicaReadResponse(None, [None])
     run(scenario())
 
 
-def test_replicate_submits_one_write(inbox: Any, run: Run) -> None:
+def test_replicate_submits_one_write(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.peer_reply = lambda message: ReplicaWriteResponse(
+        node.peer_reply = lambda message: ReplicaWriteResponse(
             [KeyStatus.TIMESTAMP_IN_FUTURE], [None]
         )
         envelope = pb.Frame.FromString(codec_frame.encode_request(1, 2, WRITE)).requests[0]
         request = pb.ReplicateRequest(
             header=codec_frame.encode_header(HEADER), write=envelope.replica_write
         )
-        async with serving(inbox) as (stub, _):
+        async with serving(node) as (stub, _):
             reply = await stub.Replicate(request)
             assert list(reply.write.statuses) == [pb.KEY_STATUS_TIMESTAMP_IN_FUTURE]
             assert list(reply.write.previous.absent) == [0]
             assert reply.header.node_id == "n1"
-            inbox.known = False
+            node.known = False
             assert (
                 await stub.Replicate(request)
             ).failure.reason == pb.FAILURE_REASON_CLUSTER_MISMATCH
-            inbox.known, inbox.full = True, True
+            node.known, node.full = True, True
             assert (await stub.Replicate(request)).failure.reason == pb.FAILURE_REASON_OVERLOADED
 
     run(scenario())
-    assert inbox.peer_asked == [("n2", WRITE)]
+    assert node.peer_requests == [("n2", WRITE)]
 
 
-def test_heartbeat_returns_the_response_of_the_node(inbox: Any, run: Run) -> None:
+def test_heartbeat_returns_the_response_of_the_node(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.peer_reply = lambda message: PeerHeartbeatResponse(4, 5, 6, epoch=8)
+        node.peer_reply = lambda message: PeerHeartbeatResponse(4, 5, 6, epoch=8)
         beat = pb.PeerHeartbeatRequest(cluster_id=1, layout_digest=2, wall_ms=3, epoch=7)
-        async with serving(inbox) as (stub, _):
+        async with serving(node) as (stub, _):
             request = pb.HeartbeatRequest(header=codec_frame.encode_header(HEADER), heartbeat=beat)
             reply = await stub.Heartbeat(request)
         assert reply.heartbeat == pb.PeerHeartbeatResponse(
@@ -319,12 +317,12 @@ def test_heartbeat_returns_the_response_of_the_node(inbox: Any, run: Run) -> Non
         )
 
     run(scenario())
-    assert inbox.peer_asked == [("n2", PeerHeartbeatRequest(1, 2, 3, epoch=7))]
+    assert node.peer_requests == [("n2", PeerHeartbeatRequest(1, 2, 3, epoch=7))]
 
 
-def test_a_unary_request_without_a_header_is_an_invalid_argument(inbox: Any, run: Run) -> None:
+def test_a_unary_request_without_a_header_is_an_invalid_argument(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as (stub, _):
+        async with serving(node) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Heartbeat(pb.HeartbeatRequest())
         assert caught.value.code() == grpc.StatusCode.INVALID_ARGUMENT
@@ -332,11 +330,11 @@ def test_a_unary_request_without_a_header_is_an_invalid_argument(inbox: Any, run
     run(scenario())
 
 
-def test_the_timeout_of_a_request_reaches_the_node(inbox: Any, run: Run) -> None:
+def test_the_timeout_of_a_request_reaches_the_node(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as (_, exchange):
+        async with serving(node) as (_, exchange):
             await exchange.write(request_frame(WRITE))
-            await inbox.until(lambda: inbox.timeouts_ms)
+            await node.until(lambda: node.timeouts_ms)
 
     run(scenario())
-    assert inbox.timeouts_ms == [60_000]
+    assert node.timeouts_ms == [60_000]

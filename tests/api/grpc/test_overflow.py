@@ -147,9 +147,7 @@ def test_a_fetched_result_is_freed() -> None:
     asyncio.run(scenario())
 
 
-def test_large_deleted_values_are_fetched_by_retrying_on_the_same_node(
-    inbox: Any, run: Run
-) -> None:
+def test_large_deleted_values_are_fetched_by_retrying_on_the_same_node(node: Any, run: Run) -> None:
     """The values together exceed a gRPC message, and are too large for the Raft sessions."""
     values = {b"%d" % i: bytes([i]) * limits.api.VALUE_BYTES_HARD_MAX for i in range(5)}
 
@@ -162,8 +160,8 @@ def test_large_deleted_values_are_fetched_by_retrying_on_the_same_node(
         ]
 
     async def scenario() -> None:
-        inbox.client_reply = delete_values
-        async with serving(inbox, limits.transport.MESSAGE_BYTES_MAX) as stub:
+        node.client_reply = delete_values
+        async with serving(node, limits.transport.MESSAGE_BYTES_MAX) as stub:
             left, seen = [*range(5)], []
             while left:
                 (result,) = (
@@ -176,18 +174,18 @@ def test_large_deleted_values_are_fetched_by_retrying_on_the_same_node(
                 assert len(later) < len(left)
                 left = later
             assert seen == [bytes([i]) for i in range(5)]
-            assert len(inbox.asked) == 1
+            assert len(node.requests) == 1
 
     run(scenario())
 
 
-def test_a_full_queue_does_not_lose_a_cached_result(inbox: Any, run: Run) -> None:
+def test_a_full_queue_does_not_lose_a_cached_result(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.full = True
+        node.full = True
         cache = OverflowCache()
         cache.fit([(delete_request(), delete_responses())])
         again = delete_pipeline({b"new": 9, b"c": 3})
-        (result,) = await pipeline.run(inbox, again, lambda: 0, cache)  # type: ignore[misc]
+        (result,) = await pipeline.run(node, again, lambda: 0, cache)  # type: ignore[misc]
         (errors,) = result.errors
         assert (list(errors.entries), errors.retry) == ([0], pb.RETRY_SAFE)
         assert result.execute.batches[1].results[0].previous.value == LARGE

@@ -37,8 +37,8 @@ Run = Callable[[Coroutine[Any, Any, None]], None]
 
 
 @contextlib.asynccontextmanager
-async def serving(inbox: Any, answer_bytes_max: int = 4 << 20) -> AsyncIterator[Any]:
-    server = await serve_clients(inbox, inbox, "127.0.0.1:0")
+async def serving(node: Any, answer_bytes_max: int = 4 << 20) -> AsyncIterator[Any]:
+    server = await serve_clients(node, node, "127.0.0.1:0")
     options = [("grpc.max_receive_message_length", answer_bytes_max)]
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", options) as channel:
         yield kvstore_pb2_grpc.KVStoreStub(channel)
@@ -133,10 +133,10 @@ def test_an_invalid_step_rejects_the_pipeline_and_is_named(bad: pb.Step, names: 
         decode_steps(FakeNodeHandle(), request(GET, bad))
 
 
-def test_parts_in_any_order_make_one_result_per_step(inbox: Any, run: Run) -> None:
+def test_parts_in_any_order_make_one_result_per_step(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = respond_per_entry
-        async with serving(inbox) as stub:
+        node.client_reply = respond_per_entry
+        async with serving(node) as stub:
             reply = await stub.Pipeline(
                 request(PUT, step(expire=pb.ExpireStep(keys=[b"x", b"y"], ttls_ms=[1])))
             )
@@ -151,15 +151,15 @@ def test_parts_in_any_order_make_one_result_per_step(inbox: Any, run: Run) -> No
     run(scenario())
 
 
-def test_get_results_are_in_key_order(inbox: Any, run: Run) -> None:
+def test_get_results_are_in_key_order(node: Any, run: Run) -> None:
     rows = [None, make_record(b"b", b"", 9, 1, 2), make_record(b"c", None, 0, 3, 4)]
 
     async def scenario() -> None:
-        inbox.client_reply = lambda message: [
+        node.client_reply = lambda message: [
             GetResponse([0, 2], rows[::2]),
             GetResponse([1], rows[1:2]),
         ]
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             reply = await stub.Pipeline(request(step(get=pb.GetStep(keys=K))))
         assert reply.results[0].get == pb.GetResults(
             found=[False, True, False],
@@ -172,14 +172,14 @@ def test_get_results_are_in_key_order(inbox: Any, run: Run) -> None:
     run(scenario())
 
 
-def test_a_step_reports_failed_and_successful_entries_together(inbox: Any, run: Run) -> None:
+def test_a_step_reports_failed_and_successful_entries_together(node: Any, run: Run) -> None:
     async def scenario() -> None:
         failure = Failure(ErrorKind.UNKNOWN, "1 of 2 replicas answered")
-        inbox.client_reply = lambda message: [
+        node.client_reply = lambda message: [
             ErrorResponse([1], failure),
             PutResponse([0], [5], [6], None),
         ]
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             reply = await stub.Pipeline(request(PUT))
         assert reply.results[0] == pb.StepResult(
             put=pb.PutResults(times=[5, 0], writers=[6, 0]),
@@ -197,11 +197,11 @@ def test_a_step_reports_failed_and_successful_entries_together(inbox: Any, run: 
     run(scenario())
 
 
-def test_previous_values_are_returned_on_request(inbox: Any, run: Run) -> None:
+def test_previous_values_are_returned_on_request(node: Any, run: Run) -> None:
     async def scenario() -> None:
         old = make_record(b"a", b"old", 0, 1, 2)
-        inbox.client_reply = lambda message: [PutResponse([0, 1], [5, 6], [7, 8], [old, None])]
-        async with serving(inbox) as stub:
+        node.client_reply = lambda message: [PutResponse([0, 1], [5, 6], [7, 8], [old, None])]
+        async with serving(node) as stub:
             put = pb.PutStep(keys=[b"a", b"c"], values=[b"1", b"2"], previous=True)
             reply = await stub.Pipeline(request(step(put=put)))
         assert list(reply.results[0].put.previous) == [
@@ -212,16 +212,16 @@ def test_previous_values_are_returned_on_request(inbox: Any, run: Run) -> None:
     run(scenario())
 
 
-def test_the_steps_of_a_pipeline_share_one_response_budget(inbox: Any, run: Run) -> None:
+def test_the_steps_of_a_pipeline_share_one_response_budget(node: Any, run: Run) -> None:
     """gRPC would discard an oversize response, and the replaced values would be lost."""
 
     async def scenario() -> None:
-        inbox.client_reply = respond_per_entry
+        node.client_reply = respond_per_entry
         steps = [step(delete=pb.DeleteStep(keys=[key], previous=True)) for key in K]
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             await stub.Pipeline(request(*steps))
             await stub.Pipeline(request(*steps))
-        budgets = [message.budget for message in inbox.asked]
+        budgets = [message.budget for message in node.requests]
         assert None not in budgets
         assert [budget is budgets[0] for budget in budgets] == [True] * 3 + [False] * 3
 
@@ -238,52 +238,52 @@ def test_the_steps_of_a_pipeline_share_one_response_budget(inbox: Any, run: Run)
     ],
 )
 def test_a_step_waits_for_writes_of_its_keys(
-    inbox: Any, run: Run, second: pb.Step, waits: bool
+    node: Any, run: Run, second: pb.Step, waits: bool
 ) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             call = stub.Pipeline(request(PUT, second))
-            await inbox.until(lambda: inbox.asked)
-            assert len(inbox.asked) == (1 if waits else 2)
-            inbox.client_reply = respond_per_entry
-            for message, answer in zip(list(inbox.asked), list(inbox.answers), strict=True):
+            await node.until(lambda: node.requests)
+            assert len(node.requests) == (1 if waits else 2)
+            node.client_reply = respond_per_entry
+            for message, answer in zip(list(node.requests), list(node.callbacks), strict=True):
                 for part in respond_per_entry(message):
                     answer(part)
             await call
-        assert len(inbox.asked) == 2
+        assert len(node.requests) == 2
 
     run(scenario())
 
 
-def test_a_write_waits_for_reads_of_its_keys_and_reads_do_not(inbox: Any, run: Run) -> None:
+def test_a_write_waits_for_reads_of_its_keys_and_reads_do_not(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             call = stub.Pipeline(request(GET, GET, PUT))
-            await inbox.until(lambda: inbox.asked)
-            assert [type(message) for message in inbox.asked] == [GetRequest, GetRequest]
-            inbox.client_reply = respond_per_entry
-            for answer in list(inbox.answers):
+            await node.until(lambda: node.requests)
+            assert [type(message) for message in node.requests] == [GetRequest, GetRequest]
+            node.client_reply = respond_per_entry
+            for answer in list(node.callbacks):
                 answer(GetResponse([0, 1], [None, None]))
             await call
-        assert [type(message) for message in inbox.asked] == [GetRequest, GetRequest, PutRequest]
+        assert [type(message) for message in node.requests] == [GetRequest, GetRequest, PutRequest]
 
     run(scenario())
 
 
-def test_a_step_without_keys_is_answered_without_the_node(inbox: Any, run: Run) -> None:
+def test_a_step_without_keys_is_answered_without_the_node(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             reply = await stub.Pipeline(request(step(get=pb.GetStep())))
         assert list(reply.results) == [pb.StepResult(get=pb.GetResults())]
 
     run(scenario())
-    assert inbox.asked == []
+    assert node.requests == []
 
 
-def test_a_full_queue_rejects_the_whole_call_if_no_step_has_run(inbox: Any, run: Run) -> None:
+def test_a_full_queue_rejects_the_whole_call_if_no_step_has_run(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.full = True
-        async with serving(inbox) as stub:
+        node.full = True
+        async with serving(node) as stub:
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Pipeline(request(GET, PUT))
         assert caught.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
@@ -291,14 +291,14 @@ def test_a_full_queue_rejects_the_whole_call_if_no_step_has_run(inbox: Any, run:
     run(scenario())
 
 
-def test_a_queue_that_fills_up_fails_only_the_later_steps(inbox: Any, run: Run) -> None:
+def test_a_queue_that_fills_up_fails_only_the_later_steps(node: Any, run: Run) -> None:
     def answer_and_fill(message: ClientRequest) -> list[ClientResponse]:
-        inbox.full = True
+        node.full = True
         return respond_per_entry(message)
 
     async def scenario() -> None:
-        inbox.client_reply = answer_and_fill
-        async with serving(inbox) as stub:
+        node.client_reply = answer_and_fill
+        async with serving(node) as stub:
             reply = await stub.Pipeline(request(GET, PUT))
         assert not reply.results[0].errors
         (errors,) = reply.results[1].errors
@@ -322,7 +322,7 @@ def execute_step(*writes: tuple[bytes, int]) -> pb.Step:
 
 @pytest.mark.parametrize("kind", [ErrorKind.UNAVAILABLE, ErrorKind.UNKNOWN])
 def test_a_batch_is_blocked_by_an_earlier_failure_on_its_key(
-    inbox: Any, run: Run, kind: ErrorKind
+    node: Any, run: Run, kind: ErrorKind
 ) -> None:
     def answer(message: ClientRequest) -> list[ClientResponse]:
         assert isinstance(message, ExecuteRequest)
@@ -335,11 +335,11 @@ def test_a_batch_is_blocked_by_an_earlier_failure_on_its_key(
         return [*failed, ExecuteResponse(done, results)]
 
     async def scenario() -> None:
-        inbox.client_reply = answer
-        async with serving(inbox) as stub:
+        node.client_reply = answer
+        async with serving(node) as stub:
             first, later = execute_step((b"k", 1), (b"z", 2)), execute_step((b"k", 3), (b"z", 4))
             reply = await stub.Pipeline(request(first, later, execute_step((b"k", 5))))
-        assert [message.sequences for message in inbox.asked] == [[1, 2], [4]]
+        assert [message.sequences for message in node.requests] == [[1, 2], [4]]
         (errors,) = reply.results[1].errors
         assert (list(errors.entries), errors.retry) == ([0], pb.RETRY_SAFE)
         blocked, done = reply.results[1].execute.batches
@@ -351,22 +351,22 @@ def test_a_batch_is_blocked_by_an_earlier_failure_on_its_key(
 
 
 def test_a_batch_rejected_by_a_full_queue_blocks_later_batches(
-    inbox: Any, run: Run, monkeypatch: pytest.MonkeyPatch
+    node: Any, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    take = inbox.submit
+    take = node.submit
 
     def submit(message: Any, answer: Callable[[ClientResponse], None]) -> bool:
         return message.sequences != [2] and take(message, answer)
 
     async def scenario() -> None:
-        monkeypatch.setattr(inbox, "submit", submit)
-        inbox.client_reply = lambda message: [
+        monkeypatch.setattr(node, "submit", submit)
+        node.client_reply = lambda message: [
             ExecuteResponse([0], [(Applied(True, message.sequences[0], 9, None),)])
         ]
-        async with serving(inbox) as stub:
+        async with serving(node) as stub:
             steps = [execute_step((b"k", sequence)) for sequence in (1, 2, 3)]
             reply = await stub.Pipeline(request(*steps))
-        assert [message.sequences for message in inbox.asked] == [[1]]
+        assert [message.sequences for message in node.requests] == [[1]]
         assert [len(result.errors) for result in reply.results] == [0, 1, 1]
 
     run(scenario())

@@ -19,16 +19,16 @@ from dynakv.core.topology.layout import (
 from dynakv.v1 import ring_pb2 as pb
 
 
-def get_ring_state(inbox: Any) -> pb.GetRingStateResponse:
-    return asyncio.run(RingState(inbox).get(pb.GetRingStateRequest(), None))
+def get_ring_state(node: Any) -> pb.GetRingStateResponse:
+    return asyncio.run(RingState(node).get(pb.GetRingStateRequest(), None))
 
 
-def test_members_have_their_layout_fields_and_their_reachability(inbox: Any) -> None:
-    ring = get_ring_state(inbox)
+def test_members_have_their_layout_fields_and_their_reachability(node: Any) -> None:
+    ring = get_ring_state(node)
     assert ring.answered_by == "n1"
     assert ring.epoch == 1
-    assert ring.cluster_id == inbox.the_layout.cluster_id
-    assert ring.digest == inbox.the_layout.digest()
+    assert ring.cluster_id == node.the_layout.cluster_id
+    assert ring.digest == node.the_layout.digest()
     assert [(m.node_id, m.address, m.zone, m.weight, m.state) for m in ring.members] == [
         ("n1", "127.0.0.1:1", "z1", 1, pb.MEMBER_STATE_UP),
         ("n2", "127.0.0.1:2", "z2", 1, pb.MEMBER_STATE_DOWN),
@@ -36,9 +36,9 @@ def test_members_have_their_layout_fields_and_their_reachability(inbox: Any) -> 
     ]
 
 
-def test_replicas_are_indices_into_the_members(inbox: Any) -> None:
-    ring = get_ring_state(inbox)
-    ((encoded,), (keyspace,)) = (ring.keyspaces, inbox.the_layout.keyspaces)
+def test_replicas_are_indices_into_the_members(node: Any) -> None:
+    ring = get_ring_state(node)
+    ((encoded,), (keyspace,)) = (ring.keyspaces, node.the_layout.keyspaces)
     assert (
         encoded.name,
         encoded.n,
@@ -54,23 +54,23 @@ def test_replicas_are_indices_into_the_members(inbox: Any) -> None:
     )
 
 
-def test_a_new_layout_replaces_the_cached_one(inbox: Any) -> None:
-    state = RingState(inbox)
+def test_a_new_layout_replaces_the_cached_one(node: Any) -> None:
+    state = RingState(node)
     request = pb.GetRingStateRequest()
     asyncio.run(state.get(request, None))
     members = [Member(NodeId("n9"), "127.0.0.1:9")]
-    inbox.the_layout = first_layout(members, [KeyspaceSettings("default", groups=4)])
-    inbox.up = {}
+    node.the_layout = first_layout(members, [KeyspaceSettings("default", groups=4)])
+    node.up = {}
     ring = asyncio.run(state.get(request, None))
     assert [member.node_id for member in ring.members] == ["n9"]
 
 
-def test_the_elapsed_time_of_a_change_is_zero_if_its_start_is_unknown(inbox: Any) -> None:
-    layout = inbox.the_layout
+def test_the_elapsed_time_of_a_change_is_zero_if_its_start_is_unknown(node: Any) -> None:
+    layout = node.the_layout
     for started_ms, elapsed_ms in ((0, 0), (40_000, 2_000)):
         change = RingChange(1, layout.members, layout.members, (), started_ms=started_ms)
-        inbox.the_layout = replace(layout, change=change)
-        state = RingState(inbox, wall_ms=lambda: 42_000)
+        node.the_layout = replace(layout, change=change)
+        state = RingState(node, wall_ms=lambda: 42_000)
         ring = asyncio.run(state.get(pb.GetRingStateRequest(), None))
         assert ring.change.elapsed_ms == elapsed_ms
 

@@ -27,21 +27,21 @@ def channel_to(port: int) -> grpc.aio.Channel:
     ids=["clients", "peers"],
 )
 def test_a_port_in_use_is_a_usage_error_that_names_the_address(
-    inbox: Any, run: Run, serve: Any
+    node: Any, run: Run, serve: Any
 ) -> None:
     async def scenario() -> None:
-        first = await serve(inbox, "127.0.0.1:0")
+        first = await serve(node, "127.0.0.1:0")
         with pytest.raises(UsageError, match=f"127.0.0.1:{first.port}"):
-            await serve(inbox, f"127.0.0.1:{first.port}")
+            await serve(node, f"127.0.0.1:{first.port}")
         await first.stop()
 
     run(scenario())
 
 
-def test_each_port_serves_only_its_own_services(inbox: Any, run: Run) -> None:
+def test_each_port_serves_only_its_own_services(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        clients = await serve_clients(inbox, inbox, "127.0.0.1:0")
-        peers = await serve_peers(inbox, "127.0.0.1:0")
+        clients = await serve_clients(node, node, "127.0.0.1:0")
+        peers = await serve_peers(node, "127.0.0.1:0")
         async with channel_to(clients.port) as client, channel_to(peers.port) as peer:
             for stub in (
                 node_internal_pb2_grpc.NodeInternalStub(client),
@@ -61,9 +61,9 @@ def test_each_port_serves_only_its_own_services(inbox: Any, run: Run) -> None:
     run(scenario())
 
 
-def test_health_checks_report_the_serving_status_of_each_service(inbox: Any, run: Run) -> None:
+def test_health_checks_report_the_serving_status_of_each_service(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        server = await serve_clients(inbox, inbox, "127.0.0.1:0")
+        server = await serve_clients(node, node, "127.0.0.1:0")
         async with channel_to(server.port) as channel:
             stub = health_pb2_grpc.HealthStub(channel)
             for name in ("", *CLIENT_SERVICES):
@@ -77,9 +77,9 @@ def test_health_checks_report_the_serving_status_of_each_service(inbox: Any, run
     run(scenario())
 
 
-def test_reflection_lists_only_the_client_services(inbox: Any, run: Run) -> None:
+def test_reflection_lists_only_the_client_services(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        server = await serve_clients(inbox, inbox, "127.0.0.1:0")
+        server = await serve_clients(node, node, "127.0.0.1:0")
         async with channel_to(server.port) as channel:
             stub = reflection_pb2_grpc.ServerReflectionStub(channel)
             request = reflection_pb2.ServerReflectionRequest(list_services="")
