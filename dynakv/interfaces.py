@@ -38,16 +38,16 @@ class NodeView(Protocol):
 class ClientHandler(NodeView, Protocol):
     """The data path, through which client requests enter the node."""
 
-    def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
+    def submit(self, message: ClientRequest, on_response: Callable[[ClientResponse], None]) -> bool:
         """Queue a client request.
 
         Args:
             message: The request, which may contain many keys.
-            answer: Receives the response. It is called several times if the keys are answered in
+            on_response: Receives the response. It is called several times if the keys are answered in
                 parts; each part lists the entries of the request that it covers.
 
         Returns:
-            False if admission control rejected the request. `answer` is then never called.
+            False if admission control rejected the request. `on_response` is then never called.
         """
 
 
@@ -58,7 +58,7 @@ class PeerHandler(NodeView, Protocol):
         self,
         sender: str,
         message: PeerRequest,
-        answer: Callable[[PeerResponse], None],
+        on_response: Callable[[PeerResponse], None],
         timeout_ms: int = 0,
     ) -> bool:
         """Queue a request from a peer.
@@ -66,12 +66,12 @@ class PeerHandler(NodeView, Protocol):
         Args:
             sender: Node ID of the peer.
             message: The request.
-            answer: Receives exactly one response.
+            on_response: Receives exactly one response.
             timeout_ms: A request that is queued for longer than this is answered with a failure
                 and is not executed. 0 means no limit.
 
         Returns:
-            False if the queue is full or the node is stopping. `answer` is then never called.
+            False if the queue is full or the node is stopping. `on_response` is then never called.
         """
 
     def handle_header(self, header: Header) -> bool:

@@ -103,17 +103,17 @@ class Driver:
 
     # --- NodeHandle --------------------------------------------------------------------------
 
-    def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
+    def submit(self, message: ClientRequest, on_response: Callable[[ClientResponse], None]) -> bool:
         """Queue a client request. Return False if too many keys are waiting for a response."""
         if self._draining:
             failure = Failure(ErrorKind.UNAVAILABLE, "nothing was done: the node is shutting down")
             self._loop.call_soon(
-                answer, ErrorResponse(list(range(count_entries(message))), failure)
+                on_response, ErrorResponse(list(range(count_entries(message))), failure)
             )
             return True
         call_id = self._last_call_id + 1
         if self.halted.done() or not self._clients.admit(
-            call_id, message, answer, self._loop.time()
+            call_id, message, on_response, self._loop.time()
         ):
             return False
         self._last_call_id = call_id
@@ -134,7 +134,7 @@ class Driver:
         self,
         sender: str,
         message: PeerRequest,
-        answer: Callable[[PeerResponse], None],
+        on_response: Callable[[PeerResponse], None],
         timeout_ms: int = 0,
     ) -> bool:
         """Queue a peer's request. Return False if the queue is full or the node is stopping."""
@@ -142,7 +142,7 @@ class Driver:
         call_id = self._last_call_id + 1
         if self._flushing or self.halted.done():
             return False
-        if not self._peers.admit(call_id, message, sender, end_s, answer):
+        if not self._peers.admit(call_id, message, sender, end_s, on_response):
             return False
         self._last_call_id = call_id
         self.schedule()

@@ -38,22 +38,22 @@ class _PendingRequest:
 
     __slots__ = (
         "admission_extra",
-        "answer",
         "batch_number",
         "batcher",
         "dispatched_s",
         "extra",
+        "on_response",
         "remaining",
     )
 
     def __init__(
         self,
-        answer: Callable[[ClientResponse], None],
+        on_response: Callable[[ClientResponse], None],
         remaining: int,
         extra: int,
         batcher: AdaptiveBatcher[QueuedRequest],
     ) -> None:
-        self.answer = answer
+        self.on_response = on_response
         self.remaining = remaining  # Number of unanswered entries.
         self.extra = extra  # Size of the values, in units of BYTES_PER_KEY.
         self.admission_extra = bytes_weight(remaining, extra) if extra else 0
@@ -81,7 +81,7 @@ class ClientQueue:
         self,
         call_id: int,
         message: ClientRequest,
-        answer: Callable[[ClientResponse], None],
+        on_response: Callable[[ClientResponse], None],
         now_s: float,
     ) -> bool:
         """Queue a request, or return False if too much work is already waiting."""
@@ -95,12 +95,12 @@ class ClientQueue:
         timeout_ms = message.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS
         if self._unanswered + count + extra > limits.server.CLIENT_KEYS_MAX:
             return False
-        caller = _PendingRequest(answer, count, extra, batcher)
-        weight = count + caller.admission_extra
+        pending = _PendingRequest(on_response, count, extra, batcher)
+        weight = count + pending.admission_extra
         if not batcher.admission.admit(weight, timeout_ms, int(now_s * 1000)):
             return False
         self._unanswered += count + extra
-        self._pending[call_id] = caller
+        self._pending[call_id] = pending
         due_s = now_s + timeout_ms / 1000 / limits.server.BATCH_DEADLINE_DIVISOR
         batcher.append((call_id, message, None, now_s + timeout_ms / 1000), count, due_s)
         return True
@@ -122,28 +122,28 @@ class ClientQueue:
         number = batcher.begin(now_s)
         while batcher.queue:
             call_id, message, sender, deadline_s = batcher.take()
-            caller = self._pending[call_id]
-            caller.batch_number, caller.dispatched_s = number, now_s
+            pending = self._pending[call_id]
+            pending.batch_number, pending.dispatched_s = number, now_s
             message = _with_time_left(cast("ClientRequest", message), deadline_s - now_s)
             yield call_id, message, sender, deadline_s
 
     def respond(self, call_id: int, response: ClientResponse, now_s: float) -> bool:
         """Deliver a full or partial response. Return False if `call_id` is not a client request."""
-        caller = self._pending.get(call_id)
-        if caller is None:
+        pending = self._pending.get(call_id)
+        if pending is None:
             return False
         count = len(response.entries)
-        batcher = caller.batcher
-        caller.remaining -= count
+        batcher = pending.batcher
+        pending.remaining -= count
         self._unanswered -= count
-        if caller.remaining:
+        if pending.remaining:
             batcher.admission.release(count)
         else:
             del self._pending[call_id]
-            self._unanswered -= caller.extra
-            batcher.admission.release(count + caller.admission_extra)
-        batcher.record_response(caller.batch_number, count, caller.dispatched_s, now_s)
-        caller.answer(response)
+            self._unanswered -= pending.extra
+            batcher.admission.release(count + pending.admission_extra)
+        batcher.record_response(pending.batch_number, count, pending.dispatched_s, now_s)
+        pending.on_response(response)
         return True
 
 
@@ -196,7 +196,7 @@ class PeerQueue:
         message: PeerRequest,
         sender: str,
         deadline_s: float,
-        answer: _PeerCallback,
+        on_response: _PeerCallback,
     ) -> bool:
         """Queue a request, or return False if too many keys of the same kind are waiting."""
         # Heartbeats have no keys and are always accepted, so that a busy node does not appear dead.
@@ -204,16 +204,16 @@ class PeerQueue:
         if count and self._keys[writes] + count > limits.server.PEER_KEYS_MAX:
             return False
         self._keys[writes] += count
-        self._pending[call_id] = (answer, writes, count)
+        self._pending[call_id] = (on_response, writes, count)
         queue = self.control if isinstance(message, CONTROL_REQUESTS) else self.others
         queue.append((call_id, message, sender, deadline_s))
         return True
 
     def respond(self, call_id: int, response: PeerResponse) -> None:
         """Deliver the only response to a request."""
-        answer, writes, count = self._pending.pop(call_id)
+        on_response, writes, count = self._pending.pop(call_id)
         self._keys[writes] -= count
-        answer(response)
+        on_response(response)
 
 
 def _count_keys(message: PeerRequest) -> int:

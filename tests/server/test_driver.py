@@ -66,15 +66,15 @@ def _unlimited_iteration_time(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_clients_are_rejected_while_too_many_keys_are_unanswered() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        driver = shell.driver
+        harness = DriverHarness()
+        driver = harness.driver
         for _ in range(limits.server.CLIENT_KEYS_MAX // 1000):
             assert driver.submit(get(1000), ignore)
         assert not driver.submit(get(), ignore)
         assert driver.unanswered() == limits.server.CLIENT_KEYS_MAX
         await run_iterations()  # The node has received all requests but answered none.
         assert not driver.submit(get(), ignore)
-        await shell.emit(SendResponse(1, GetResponse(list(range(1000)), [])))
+        await harness.emit(SendResponse(1, GetResponse(list(range(1000)), [])))
         assert driver.submit(get(1000), ignore)
         assert not driver.submit(get(), ignore)
 
@@ -83,15 +83,15 @@ def test_clients_are_rejected_while_too_many_keys_are_unanswered() -> None:
 
 def test_slow_writes_cause_writes_to_be_rejected_but_not_reads() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        driver, loop = shell.driver, asyncio.get_running_loop()
+        harness = DriverHarness()
+        driver, loop = harness.driver, asyncio.get_running_loop()
         assert isinstance(loop, VirtualTimeLoop)
         put = PutRequest("default", [b"k"] * 1000, [b"v"] * 1000)
         for call in range(1, 51):  # Every 500 ms, two requests arrive and one is answered.
             driver.submit(put, ignore)
             driver.submit(put, ignore)
             loop.seconds += 0.5
-            await shell.emit(SendResponse(call, PutResponse(list(range(1000)), [], [], None)))
+            await harness.emit(SendResponse(call, PutResponse(list(range(1000)), [], [], None)))
         driver.submit(put, ignore)
         # The limit is 1,536 keys, so the second request was still admitted but a third is not.
         assert driver.unanswered() == 2_000
@@ -103,40 +103,40 @@ def test_slow_writes_cause_writes_to_be_rejected_but_not_reads() -> None:
 
 def test_large_values_count_as_more_keys_until_they_are_answered() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        shell.driver.submit(PutRequest("default", [b"a", b"b"], [b"", bytes(8192)]), ignore)
-        assert shell.driver.unanswered() == 4
-        await shell.emit(SendResponse(1, PutResponse([0], [], [], None)))
-        assert shell.driver.unanswered() == 3
-        await shell.emit(SendResponse(1, PutResponse([1], [], [], None)))
-        assert shell.driver.unanswered() == 0
+        harness = DriverHarness()
+        harness.driver.submit(PutRequest("default", [b"a", b"b"], [b"", bytes(8192)]), ignore)
+        assert harness.driver.unanswered() == 4
+        await harness.emit(SendResponse(1, PutResponse([0], [], [], None)))
+        assert harness.driver.unanswered() == 3
+        await harness.emit(SendResponse(1, PutResponse([1], [], [], None)))
+        assert harness.driver.unanswered() == 0
 
     run(test)
 
 
 def test_a_partial_response_releases_only_its_own_keys() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         responses: list[object] = []
-        shell.driver.submit(get(5), responses.append)
+        harness.driver.submit(get(5), responses.append)
         first, second = GetResponse([1, 3], []), GetResponse([0, 2, 4], [])
-        await shell.emit(SendResponse(1, first))
-        assert shell.driver.unanswered() == 3
-        await shell.emit(SendResponse(1, second))
-        assert shell.driver.unanswered() == 0
+        await harness.emit(SendResponse(1, first))
+        assert harness.driver.unanswered() == 3
+        await harness.emit(SendResponse(1, second))
+        assert harness.driver.unanswered() == 0
         assert responses == [first, second]
-        assert shell.driver._clients._pending == {}
+        assert harness.driver._clients._pending == {}
 
     run(test)
 
 
 def test_a_message_without_keys_counts_as_one() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        shell.driver.submit(GetRequest("default", []), ignore)
-        assert shell.driver.unanswered() == 1
-        await shell.emit(SendResponse(1, GetResponse([0], [])))
-        assert shell.driver.unanswered() == 0
+        harness = DriverHarness()
+        harness.driver.submit(GetRequest("default", []), ignore)
+        assert harness.driver.unanswered() == 1
+        await harness.emit(SendResponse(1, GetResponse([0], [])))
+        assert harness.driver.unanswered() == 0
 
     run(test)
 
@@ -150,15 +150,15 @@ def test_an_iteration_takes_a_bounded_number_of_messages_and_leaves_the_rest(
         monkeypatch.setattr(limits.server, "ITERATION_MS_MAX", -1)
 
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         await run_iterations(1)
         for _ in range(3 * most):
-            shell.driver.submit(get(), ignore)
+            harness.driver.submit(get(), ignore)
         await asyncio.sleep(0)
-        assert len(shell.fake.events) == (least if time_is_up else most)
+        assert len(harness.fake.events) == (least if time_is_up else most)
         # The batcher holds a small remainder until a timer fires, so virtual time has to pass.
         await asyncio.sleep(1)
-        assert len(shell.fake.events) == 3 * most
+        assert len(harness.fake.events) == 3 * most
 
     run(test)
 
@@ -168,20 +168,20 @@ def test_an_iteration_takes_a_bounded_number_of_messages_and_leaves_the_rest(
 
 def test_an_iteration_serves_storage_then_peer_responses_heartbeats_peers_and_clients() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        driver, client = shell.driver, get()
-        await shell.emit(merge(41))
-        shell.fake.events.clear()
+        harness = DriverHarness()
+        driver, client = harness.driver, get()
+        await harness.emit(merge(41))
+        harness.fake.events.clear()
         driver.submit(client, ignore)
         driver.submit_peer_request("n2", WRITE, ignore)
         driver.submit_peer_request("n2", HEARTBEAT, ignore)
         driver.submit_peer_request("n3", READ, ignore)
         driver.handle_response(42, WRITE_RESPONSE)
-        shell.disk.commit()
-        before = shell.fake.iterations
+        harness.disk.commit()
+        before = harness.fake.iterations
         await run_iterations(1)
-        assert shell.fake.iterations == before + 1
-        events = shell.fake.events
+        assert harness.fake.iterations == before + 1
+        events = harness.fake.events
         assert [what for what, _ in events[:3]] == ["committed", "reply to 41", "reply to 42"]
         assert events[3:] == [("n2", HEARTBEAT), ("n2", WRITE), ("n3", READ), ("client", client)]
 
@@ -190,15 +190,15 @@ def test_an_iteration_serves_storage_then_peer_responses_heartbeats_peers_and_cl
 
 def test_a_heartbeat_overtakes_queued_work() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         await run_iterations(1)
         for _ in range(2_000):
-            shell.driver.submit_peer_request("n2", READ, ignore)
-            shell.driver.submit(get(), ignore)
-        shell.driver.submit_peer_request("n3", HEARTBEAT, ignore)
+            harness.driver.submit_peer_request("n2", READ, ignore)
+            harness.driver.submit(get(), ignore)
+        harness.driver.submit_peer_request("n3", HEARTBEAT, ignore)
         await asyncio.sleep(0)
-        assert shell.fake.events[0] == ("n3", HEARTBEAT)
-        kinds = {what for what, _ in shell.fake.events}
+        assert harness.fake.events[0] == ("n3", HEARTBEAT)
+        kinds = {what for what, _ in harness.fake.events}
         assert kinds == {"n3", "n2", "client"}  # Every queue was served.
 
     run(test)
@@ -206,40 +206,40 @@ def test_a_heartbeat_overtakes_queued_work() -> None:
 
 def test_a_frame_header_is_processed_immediately() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        assert shell.driver.handle_header(HEADER)
-        assert not shell.driver.handle_header(Header(PROTOCOL_VERSION, "n9", 1, 2, 3, 4, 5))
+        harness = DriverHarness()
+        assert harness.driver.handle_header(HEADER)
+        assert not harness.driver.handle_header(Header(PROTOCOL_VERSION, "n9", 1, 2, 3, 4, 5))
 
     run(test)
 
 
 def test_a_response_to_a_peer_is_delivered_once_and_its_callback_is_released() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         responses: list[tuple[str, object]] = []
-        shell.driver.submit_peer_request(
+        harness.driver.submit_peer_request(
             "n2", WRITE, lambda reply: responses.append(("save", reply))
         )
-        shell.driver.submit_peer_request(
+        harness.driver.submit_peer_request(
             "n3", READ, lambda reply: responses.append(("load", reply))
         )
         loaded = ReplicaReadResponse(None, [None])
-        await shell.emit(SendResponse(2, loaded), SendResponse(1, WRITE_RESPONSE))
+        await harness.emit(SendResponse(2, loaded), SendResponse(1, WRITE_RESPONSE))
         assert responses == [("load", loaded), ("save", WRITE_RESPONSE)]
-        assert shell.driver._peers._pending == {}
+        assert harness.driver._peers._pending == {}
 
     run(test)
 
 
 def test_requests_go_to_the_transport_and_events_to_the_log() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         request = SendRequest(7, "n2", READ, 1234)
         with capture_logs() as logs:
-            await shell.emit(
+            await harness.emit(
                 request, LogEvent("peer_up", {"peer": "n2"}), LogEvent("disk_full", {})
             )
-        assert shell.transport.sent == [request]
+        assert harness.transport.sent == [request]
         assert logs == [
             {"event": "peer_up", "log_level": "info", "peer": "n2"},
             {"event": "disk_full", "log_level": "warning"},
@@ -253,105 +253,105 @@ def test_requests_go_to_the_transport_and_events_to_the_log() -> None:
 
 def test_writes_during_a_transaction_form_the_next_transaction() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        await shell.emit(merge(1))
+        harness = DriverHarness()
+        await harness.emit(merge(1))
         for call in (2, 3, 4):
-            await shell.emit(merge(call))
-        assert len(shell.disk.commits) == 1
-        assert len(shell.disk.commit()) == 1
+            await harness.emit(merge(call))
+        assert len(harness.disk.commits) == 1
+        assert len(harness.disk.commit()) == 1
         # The next transaction starts without waiting for an iteration.
-        assert len(shell.disk.commits) == 1
-        assert len(shell.disk.commit()) == 3
+        assert len(harness.disk.commits) == 1
+        assert len(harness.disk.commit()) == 3
         await run_iterations(2)
-        replies = [what for what, _ in shell.fake.events if what.startswith("reply")]
+        replies = [what for what, _ in harness.fake.events if what.startswith("reply")]
         assert replies == ["reply to 1", "reply to 2", "reply to 3", "reply to 4"]
-        assert not shell.disk.commits
+        assert not harness.disk.commits
 
     run(test)
 
 
 def test_all_writes_of_an_iteration_share_one_transaction() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        await shell.emit(*(merge(call) for call in range(50)))
-        assert [len(operations) for operations, _ in shell.disk.commits] == [50]
+        harness = DriverHarness()
+        await harness.emit(*(merge(call) for call in range(50)))
+        assert [len(operations) for operations, _ in harness.disk.commits] == [50]
 
     run(test)
 
 
 def test_a_transaction_is_bounded_in_rows_and_bytes() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        await shell.emit(merge(1, 600), merge(2, 400), merge(3, 1))
-        assert [len(shell.disk.commit()) for _ in range(2)] == [2, 1]
+        harness = DriverHarness()
+        await harness.emit(merge(1, 600), merge(2, 400), merge(3, 1))
+        assert [len(harness.disk.commit()) for _ in range(2)] == [2, 1]
         mib = b"x" * (1 << 20)
-        await shell.emit(merge(4, 3, mib), merge(5, 1, mib[:-99]), merge(6, 1, mib))
-        assert [len(shell.disk.commit()) for _ in range(2)] == [2, 1]
+        await harness.emit(merge(4, 3, mib), merge(5, 1, mib[:-99]), merge(6, 1, mib))
+        assert [len(harness.disk.commit()) for _ in range(2)] == [2, 1]
 
     run(test)
 
 
 def test_the_node_is_notified_of_a_disk_backlog() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         value = b"x" * (1 << 20)
         count = limits.server.DISK_WAITING_BYTES_MAX // len(value)
-        await shell.emit(*(merge(call, 1, value) for call in range(1, count + 1)))
-        await shell.emit()
-        assert shell.fake.backlogged
-        while shell.disk.commits:
-            shell.disk.commit()
-        await shell.emit()
-        assert not shell.fake.backlogged
+        await harness.emit(*(merge(call, 1, value) for call in range(1, count + 1)))
+        await harness.emit()
+        assert harness.fake.backlogged
+        while harness.disk.commits:
+            harness.disk.commit()
+        await harness.emit()
+        assert not harness.fake.backlogged
 
     run(test)
 
 
 def test_an_oversized_operation_gets_its_own_transaction() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        await shell.emit(merge(1, 1001), merge(2))
-        assert [len(shell.disk.commit()) for _ in range(2)] == [1, 1]
+        harness = DriverHarness()
+        await harness.emit(merge(1, 1001), merge(2))
+        assert [len(harness.disk.commit()) for _ in range(2)] == [1, 1]
 
     run(test)
 
 
 def test_reads_run_in_two_groups_concurrently_with_a_write() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        await shell.emit(merge(1), *(read(call, 100) for call in range(2, 12)))
-        assert [len(requests) for requests, _ in shell.disk.reads] == [3, 3]
-        shell.disk.read()
-        assert [len(requests) for requests, _ in shell.disk.reads] == [3, 3]
-        while shell.disk.reads:
-            shell.disk.read()
+        harness = DriverHarness()
+        await harness.emit(merge(1), *(read(call, 100) for call in range(2, 12)))
+        assert [len(requests) for requests, _ in harness.disk.reads] == [3, 3]
+        harness.disk.read()
+        assert [len(requests) for requests, _ in harness.disk.reads] == [3, 3]
+        while harness.disk.reads:
+            harness.disk.read()
         await run_iterations(2)
-        replies = [what for what, _ in shell.fake.events if what.startswith("reply")]
+        replies = [what for what, _ in harness.fake.events if what.startswith("reply")]
         assert replies == [f"reply to {call}" for call in range(2, 12)]
-        assert len(shell.disk.commits) == 1
+        assert len(harness.disk.commits) == 1
 
     run(test)
 
 
 def test_expired_reads_are_skipped() -> None:
     async def test() -> None:
-        shell, loop = DriverHarness(), asyncio.get_running_loop()
+        harness, loop = DriverHarness(), asyncio.get_running_loop()
         assert isinstance(loop, VirtualTimeLoop)
         soon_ms = loop.now().mono_ms + 1_000
         blocking = [
             read(call, limits.storage.READ_KEYS_MAX) for call in range(limits.storage.READERS)
         ]
-        await shell.emit(*blocking)
-        await shell.emit(*(read(call, 1, soon_ms) for call in range(1_000, 2_000)))
+        await harness.emit(*blocking)
+        await harness.emit(*(read(call, 1, soon_ms) for call in range(1_000, 2_000)))
         loop.seconds += 1.1
-        await shell.emit(read(2_000, 1), read(2_001, 2, soon_ms + 1_000))
+        await harness.emit(read(2_000, 1), read(2_001, 2, soon_ms + 1_000))
         await run_iterations()
-        assert [r for r in shell.fake.events if r[1] == ReadRecordsResult([])] == [
+        assert [r for r in harness.fake.events if r[1] == ReadRecordsResult([])] == [
             (f"reply to {call}", ReadRecordsResult([])) for call in range(1_000, 2_000)
         ]
         for _ in blocking:
-            shell.disk.read()
-        ((requests, _),) = shell.disk.reads
+            harness.disk.read()
+        ((requests, _),) = harness.disk.reads
         assert [len(request.keys) for request in requests] == [1, 2]
 
     run(test)
@@ -362,38 +362,38 @@ def test_expired_reads_are_skipped() -> None:
 
 def test_a_failed_write_halts_the_node_and_stops_all_responses() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         responses: list[object] = []
-        shell.driver.submit(get(), responses.append)
-        await shell.emit(merge(1))
-        shell.fake.events.clear()
-        _, done = shell.disk.commits.popleft()
+        harness.driver.submit(get(), responses.append)
+        await harness.emit(merge(1))
+        harness.fake.events.clear()
+        _, done = harness.disk.commits.popleft()
         done(StorageError("the disk is gone"))
-        assert shell.driver.halted.result() == "the disk is gone"
-        shell.driver.handle_response(9, WRITE_RESPONSE)
-        await shell.emit(SendResponse(1, GetResponse([0], [])))
-        assert (shell.fake.events, responses) == ([], [])
-        assert not shell.driver.submit(get(), ignore)
-        assert not shell.driver.submit_peer_request("n2", WRITE, ignore)
+        assert harness.driver.halted.result() == "the disk is gone"
+        harness.driver.handle_response(9, WRITE_RESPONSE)
+        await harness.emit(SendResponse(1, GetResponse([0], [])))
+        assert (harness.fake.events, responses) == ([], [])
+        assert not harness.driver.submit(get(), ignore)
+        assert not harness.driver.submit_peer_request("n2", WRITE, ignore)
 
     run(test)
 
 
 def test_a_failed_read_halts_the_node() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        await shell.emit(read(1, 1))
-        shell.disk.reads.popleft()[1](StorageError("no"))
-        assert shell.driver.halted.done()
+        harness = DriverHarness()
+        await harness.emit(read(1, 1))
+        harness.disk.reads.popleft()[1](StorageError("no"))
+        assert harness.driver.halted.done()
 
     run(test)
 
 
 def test_a_halt_effect_halts_the_node_with_the_first_reason() -> None:
     async def test() -> None:
-        shell = DriverHarness()
-        await shell.emit(Halt("first"), Halt("second"))
-        assert shell.driver.halted.result() == "first"
+        harness = DriverHarness()
+        await harness.emit(Halt("first"), Halt("second"))
+        assert harness.driver.halted.result() == "first"
 
     run(test)
 
@@ -403,10 +403,10 @@ def test_a_node_halts_although_its_log_fails() -> None:
         raise OSError("broken pipe")
 
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         asyncio.get_running_loop().set_exception_handler(ignore_error)
-        await shell.emit(Halt("the disk is gone"))
-        assert shell.driver.halted.result() == "the disk is gone"
+        await harness.emit(Halt("the disk is gone"))
+        assert harness.driver.halted.result() == "the disk is gone"
 
     structlog.configure(processors=[fails])
     try:
@@ -432,24 +432,24 @@ def real_node(members: int) -> Node:
 
 def test_a_put_is_answered_after_its_transaction_and_read_back() -> None:
     async def test() -> None:
-        shell = DriverHarness(real_node(1))
+        harness = DriverHarness(real_node(1))
         responses: list[Any] = []
-        shell.driver.submit(PutRequest("default", [b"k"], [b"v"]), responses.append)
+        harness.driver.submit(PutRequest("default", [b"k"], [b"v"]), responses.append)
         await run_iterations(3)
-        shell.disk.commit()  # The persisted upper bound of the clock.
+        harness.disk.commit()  # The persisted upper bound of the clock.
         await run_iterations(3)
         assert responses == []
-        shell.disk.commit()
+        harness.disk.commit()
         await run_iterations(3)
         assert isinstance(responses[0], PutResponse)
-        assert shell.driver.header().commit_sequence == 2
-        shell.driver.submit(GetRequest("default", [b"k"]), responses.append)
+        assert harness.driver.header().commit_sequence == 2
+        harness.driver.submit(GetRequest("default", [b"k"]), responses.append)
         await run_iterations(3)
         assert isinstance(responses[1], GetResponse)
         record = responses[1].records[0]
         assert isinstance(record, Record)
         assert record.value == b"v"
-        assert shell.driver.unanswered() == 0
+        assert harness.driver.unanswered() == 0
 
     run(test)
 
@@ -457,15 +457,15 @@ def test_a_put_is_answered_after_its_transaction_and_read_back() -> None:
 def test_disk_reads_inherit_the_deadline_of_their_request() -> None:
     async def test() -> None:
         node = real_node(1)
-        shell, loop = DriverHarness(node), asyncio.get_running_loop()
+        harness, loop = DriverHarness(node), asyncio.get_running_loop()
         assert isinstance(loop, VirtualTimeLoop)
         placement = node.context.topology.by_name["default"]
         responses: list[Any] = []
 
         async def request(key: bytes, timeout_ms: int) -> None:
             load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, [b"peer " + key])
-            assert shell.driver.submit_peer_request("n2", load, responses.append, timeout_ms)
-            shell.driver.submit(
+            assert harness.driver.submit_peer_request("n2", load, responses.append, timeout_ms)
+            harness.driver.submit(
                 GetRequest("default", [key], timeout_ms=timeout_ms), responses.append
             )
             await asyncio.sleep(0.1)
@@ -480,8 +480,8 @@ def test_disk_reads_inherit_the_deadline_of_their_request() -> None:
         assert later == ReplicaReadResponse([KeyStatus.RETRY], [None])
         await request(b"last", 9_000)
         read = []
-        while shell.disk.reads:
-            read += [key for request in shell.disk.read() for key in request.keys]
+        while harness.disk.reads:
+            read += [key for request in harness.disk.read() for key in request.keys]
         assert b"last" in read
         assert b"peer last" in read
         assert not {b"late", b"peer late"} & set(read)
@@ -491,12 +491,12 @@ def test_disk_reads_inherit_the_deadline_of_their_request() -> None:
 
 def test_the_nodes_timers_fire_without_any_message() -> None:
     async def test() -> None:
-        shell = DriverHarness(real_node(3))
+        harness = DriverHarness(real_node(3))
 
         def heartbeat_targets() -> list[str]:
             return [
                 request.to
-                for request in shell.transport.sent
+                for request in harness.transport.sent
                 if isinstance(request.message, PeerHeartbeatRequest)
             ]
 
@@ -504,7 +504,7 @@ def test_the_nodes_timers_fire_without_any_message() -> None:
         assert heartbeat_targets() == ["n2", "n3"]
         await asyncio.sleep(2.1)
         assert heartbeat_targets() == ["n2", "n3"] * 3
-        views = shell.driver.member_views()
+        views = harness.driver.member_views()
         assert {n: view.up for n, view in views.items()} == {"n1": True, "n2": False, "n3": False}
 
     run(test)
@@ -512,14 +512,14 @@ def test_the_nodes_timers_fire_without_any_message() -> None:
 
 def test_an_operation_ends_at_its_deadline_without_any_message() -> None:
     async def test() -> None:
-        shell = DriverHarness(real_node(1))
+        harness = DriverHarness(real_node(1))
         responses: list[object] = []
-        shell.driver.submit(GetRequest("default", [b"k"], timeout_ms=300), responses.append)
+        harness.driver.submit(GetRequest("default", [b"k"], timeout_ms=300), responses.append)
         await asyncio.sleep(0.25)
         assert responses == []
         await asyncio.sleep(0.12)
         assert len(responses) == 1
-        assert shell.driver.unanswered() == 0
+        assert harness.driver.unanswered() == 0
 
     run(test)
 
@@ -536,31 +536,31 @@ def test_the_wall_clock_and_the_monotonic_clock_are_read_consistently() -> None:
 
 def test_a_request_that_expires_in_the_queue_is_rejected_without_being_executed() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualTimeLoop)
         responses: list[object] = []
-        shell.driver.submit(GetRequest("default", [b"k"], timeout_ms=100), responses.append)
-        shell.driver.submit_peer_request("n2", READ, responses.append, timeout_ms=100)
+        harness.driver.submit(GetRequest("default", [b"k"], timeout_ms=100), responses.append)
+        harness.driver.submit_peer_request("n2", READ, responses.append, timeout_ms=100)
         # This request has no timeout, so it is served.
-        shell.driver.submit_peer_request("n2", WRITE, ignore)
+        harness.driver.submit_peer_request("n2", WRITE, ignore)
         loop.seconds += 1
         await run_iterations()
         refused, failed = responses[::-1]
         assert isinstance(refused, ErrorResponse)
         assert refused.failure.kind is ErrorKind.EXHAUSTED
         assert failed == PeerFailure(FailureReason.OVERLOADED)
-        assert [event for event in shell.fake.events if event[0] in {"client", "n2"}] == [
+        assert [event for event in harness.fake.events if event[0] in {"client", "n2"}] == [
             ("n2", WRITE)
         ]
-        assert shell.driver.unanswered() == 0
+        assert harness.driver.unanswered() == 0
 
     run(test)
 
 
 def test_time_in_the_queue_is_subtracted_from_the_timeout() -> None:
     async def test() -> None:
-        shell, loop = DriverHarness(), asyncio.get_running_loop()
+        harness, loop = DriverHarness(), asyncio.get_running_loop()
         assert isinstance(loop, VirtualTimeLoop)
         await run_iterations(1)
         for timeout_ms, waited_ms in (
@@ -568,10 +568,10 @@ def test_time_in_the_queue_is_subtracted_from_the_timeout() -> None:
             (400, 300),
             (0, limits.server.BATCH_HOLD_MS_MAX // 2),
         ):
-            shell.driver.submit(GetRequest("default", [b"k"] * 64, timeout_ms=timeout_ms), ignore)
+            harness.driver.submit(GetRequest("default", [b"k"] * 64, timeout_ms=timeout_ms), ignore)
             loop.seconds += waited_ms / 1000
             await run_iterations(2)
-        remaining_ms = [message.timeout_ms for _, message in shell.fake.events]  # type: ignore[attr-defined]
+        remaining_ms = [message.timeout_ms for _, message in harness.fake.events]  # type: ignore[attr-defined]
         assert remaining_ms[0] in (
             limits.defaults.REQUEST_TIMEOUT_MS - 301,
             limits.defaults.REQUEST_TIMEOUT_MS - 300,
@@ -586,26 +586,26 @@ def test_time_in_the_queue_is_subtracted_from_the_timeout() -> None:
 def test_disk_usage_includes_writes_since_the_last_measurement() -> None:
     async def test() -> None:
         def last_usage() -> DiskUsage:
-            return [what for kind, what in shell.fake.events if kind == "disk is"][-1]
+            return [what for kind, what in harness.fake.events if kind == "disk is"][-1]
 
-        shell = DriverHarness()
+        harness = DriverHarness()
         total, reserve = 1 << 40, reserve_bytes(1 << 40)
-        shell.disk.space = (reserve, total)
-        await shell.emit()
-        assert not shell.fake.events
-        await shell.emit(merge(1))
-        await shell.emit()  # Queued writes already count as used space.
+        harness.disk.space = (reserve, total)
+        await harness.emit()
+        assert not harness.fake.events
+        await harness.emit(merge(1))
+        await harness.emit()  # Queued writes already count as used space.
         assert last_usage() is DiskUsage.ALMOST_FULL
-        shell.disk.space = (reserve * 2, total)
-        await shell.emit()
+        harness.disk.space = (reserve * 2, total)
+        await harness.emit()
         assert last_usage() is DiskUsage.NORMAL
-        shell.disk.space = (reserve, total)
-        shell.disk.commit()
+        harness.disk.space = (reserve, total)
+        harness.disk.commit()
         await run_iterations()
-        await shell.emit()
+        await harness.emit()
         assert last_usage() is DiskUsage.NORMAL  # The new measurement already includes that commit.
-        await shell.emit(merge(2))
-        shell.disk.commit()
+        await harness.emit(merge(2))
+        harness.disk.commit()
         await run_iterations()
         assert last_usage() is DiskUsage.ALMOST_FULL  # This commit came after the measurement.
 
@@ -617,16 +617,16 @@ def test_disk_usage_includes_writes_since_the_last_measurement() -> None:
 
 def test_an_exception_in_an_iteration_halts_the_node() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         errors: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, what: errors.append(what))
 
         def broken(_: object) -> None:
             raise KeyError("error in a response callback")
 
-        shell.driver.submit(get(), broken)
-        await shell.emit(SendResponse(1, GetResponse([0], [])))
-        assert shell.driver.halted.done()
+        harness.driver.submit(get(), broken)
+        await harness.emit(SendResponse(1, GetResponse([0], [])))
+        assert harness.driver.halted.done()
         assert errors
 
     run(test)
@@ -634,29 +634,29 @@ def test_an_exception_in_an_iteration_halts_the_node() -> None:
 
 def test_large_values_fill_the_queue_like_many_keys() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         megabyte = PutRequest("default", [b"k"], [b"v" * (1 << 20)])
         taken = 0
-        while shell.driver.submit(megabyte, ignore):
+        while harness.driver.submit(megabyte, ignore):
             taken += 1
         assert 50 < taken < 100
-        await shell.emit(SendResponse(1, PutResponse([0], [1], [1], None)))
-        assert shell.driver.submit(megabyte, ignore)
-        assert not shell.driver.submit(megabyte, ignore)
+        await harness.emit(SendResponse(1, PutResponse([0], [1], [1], None)))
+        assert harness.driver.submit(megabyte, ignore)
+        assert not harness.driver.submit(megabyte, ignore)
 
     run(test)
 
 
 def test_a_draining_driver_rejects_new_requests_and_finishes_accepted_ones() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         first: list[object] = []
         second: list[object] = []
-        shell.driver.submit(get(), first.append)
+        harness.driver.submit(get(), first.append)
         await run_iterations()
-        shell.driver.drain()
-        assert shell.driver.submit(get(2), second.append)
-        await shell.emit(SendResponse(1, GetResponse([0], [])))
+        harness.driver.drain()
+        assert harness.driver.submit(get(2), second.append)
+        await harness.emit(SendResponse(1, GetResponse([0], [])))
         assert first == [GetResponse([0], [])]
         (refused,) = second
         assert isinstance(refused, ErrorResponse)
@@ -671,59 +671,59 @@ def test_a_draining_driver_rejects_new_requests_and_finishes_accepted_ones() -> 
 
 def test_client_requests_are_dispatched_together_when_the_previous_batch_is_answered() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         await run_iterations(1)
-        shell.driver.submit(get(), ignore)
+        harness.driver.submit(get(), ignore)
         await asyncio.sleep(0)
-        shell.fake.events.clear()
-        shell.driver.submit(get(), ignore)
+        harness.fake.events.clear()
+        harness.driver.submit(get(), ignore)
         await asyncio.sleep(0)
-        shell.driver.submit(get(), ignore)
+        harness.driver.submit(get(), ignore)
         await asyncio.sleep(0)
-        assert shell.fake.events == []
-        await shell.emit(SendResponse(1, GetResponse([0], [])))
-        assert [what for what, _ in shell.fake.events] == ["client", "client"]
+        assert harness.fake.events == []
+        await harness.emit(SendResponse(1, GetResponse([0], [])))
+        assert [what for what, _ in harness.fake.events] == ["client", "client"]
 
     run(test)
 
 
 def test_a_batch_is_dispatched_after_its_wait_and_reads_do_not_wait_for_writes() -> None:
     async def test() -> None:
-        shell = DriverHarness()
+        harness = DriverHarness()
         await run_iterations(1)
-        shell.driver.submit(PutRequest("default", [b"k"], [b"v"]), ignore)
-        shell.driver.submit(get(), ignore)
+        harness.driver.submit(PutRequest("default", [b"k"], [b"v"]), ignore)
+        harness.driver.submit(get(), ignore)
         await asyncio.sleep(0)
-        assert [what for what, _ in shell.fake.events] == ["client", "client"]
-        shell.fake.events.clear()
-        shell.driver.submit(get(), ignore)
+        assert [what for what, _ in harness.fake.events] == ["client", "client"]
+        harness.fake.events.clear()
+        harness.driver.submit(get(), ignore)
         await asyncio.sleep(limits.server.BATCH_HOLD_MS_MIN / 1000 - 0.0005)
-        assert shell.fake.events == []
+        assert harness.fake.events == []
         await asyncio.sleep(0.001)
-        assert [what for what, _ in shell.fake.events] == ["client"]
+        assert [what for what, _ in harness.fake.events] == ["client"]
 
     run(test)
 
 
 def test_a_pending_write_timer_does_not_delay_a_read_batch() -> None:
     async def test() -> None:
-        shell, loop = DriverHarness(), asyncio.get_running_loop()
+        harness, loop = DriverHarness(), asyncio.get_running_loop()
         assert isinstance(loop, VirtualTimeLoop)
         keys = limits.server.BATCH_LATENCY_WINDOW_KEYS
-        shell.driver.submit(PutRequest("default", [b"k"] * keys, [b"v"] * keys), ignore)
+        harness.driver.submit(PutRequest("default", [b"k"] * keys, [b"v"] * keys), ignore)
         await run_iterations(2)
         loop.seconds += 1
         # The write latency is now one second.
-        await shell.emit(SendResponse(1, PutResponse(list(range(keys)), [], [], None)))
+        await harness.emit(SendResponse(1, PutResponse(list(range(keys)), [], [], None)))
         for message in (PutRequest("default", [b"k"], [b"v"]), get()):
-            shell.driver.submit(message, ignore)
+            harness.driver.submit(message, ignore)
             await run_iterations(2)
-            shell.driver.submit(message, ignore)
+            harness.driver.submit(message, ignore)
             await run_iterations(2)
-        shell.fake.events.clear()
+        harness.fake.events.clear()
         await asyncio.sleep((limits.server.BATCH_HOLD_MS_MIN + 1) / 1000)
-        assert shell.fake.events == [("client", get())]
+        assert harness.fake.events == [("client", get())]
         await asyncio.sleep(limits.server.BATCH_HOLD_MS_MAX / 1000)
-        assert len(shell.fake.events) == 2
+        assert len(harness.fake.events) == 2
 
     run(test)

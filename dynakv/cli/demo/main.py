@@ -266,7 +266,7 @@ class _Demo:
         print(f"Started a {len(nodes)}-node cluster. Data and logs are in {self._directory}")
         for node in nodes:
             print(f"  {node.node_id}  clients {node.client}  peers {node.peer}  redis {node.redis}")
-        print("\nTo use dynakv-cli and dynakv-admin with it, run this in another terminal:")
+        print("\nTo connect with dynakv-cli or dynakv-admin, first run this in another terminal:")
         print(f"export DYNAKV_ENDPOINTS={self._plan.endpoints()}")
         key, value = _SAMPLE_KEY.decode(), _SAMPLE_VALUE.decode()
         print("\nWriting a sample key and reading it back:")

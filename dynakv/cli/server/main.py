@@ -347,10 +347,11 @@ def demo(
         bool, typer.Option("--once", help="Write and read one key, show the ring, and exit.")
     ] = False,
 ) -> None:
-    """Run a local cluster, with one process per node, until you press Ctrl-C.
+    """Run a local cluster to try DynaKV.
 
-    On a terminal, the demo opens a prompt where you can read and write keys, and kill, restart,
-    pause, partition or slow down nodes. Type 'help' there for the list of commands.
+    Each node is a separate process, and Ctrl-C stops them all. On a terminal, the demo opens a
+    prompt where you can read and write keys, and kill, restart, pause, partition or slow down
+    nodes. Type 'help' there for the list of commands.
     """
     if ctx.invoked_subcommand is not None:
         # An omitted flag is None, except for --once, which is False.

@@ -37,7 +37,7 @@ def test_the_redis_and_grpc_listeners_cannot_share_an_address(tmp_path: Path) ->
 
 def test_redis_database_numbers_must_be_valid_and_unique(tmp_path: Path) -> None:
     tables = [("default", 3), ("a", 0), ("b", 2), ("c", 2)]
-    text = "".join(f'[[keyspaces]]\nname = "{n}"\nredis_number = {i}\n' for n, i in tables)
+    text = "".join(f'[[keyspaces]]\nname = "{n}"\nredis_db = {i}\n' for n, i in tables)
     first, second, third = config_error(text, tmp_path).splitlines()
     rule = "must be 0 for keyspace 'default' and above 0 for all others"
     assert (first[:29], first.endswith(rule)) == ("keyspaces[0].redis_db = 3", True)
@@ -49,8 +49,8 @@ def test_redis_database_numbers_must_be_valid_and_unique(tmp_path: Path) -> None
 def test_a_new_cluster_may_begin_with_numbered_keyspaces(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text(
-        '[[keyspaces]]\nname = "cache"\nredis_number = 3\n'
-        '[[keyspaces]]\nname = "default"\nredis_number = 0\n[[keyspaces]]\nname = "other"\n',
+        '[[keyspaces]]\nname = "cache"\nredis_db = 3\n'
+        '[[keyspaces]]\nname = "default"\nredis_db = 0\n[[keyspaces]]\nname = "other"\n',
         encoding="utf-8",
     )
     assert load(file).config.layout().redis_databases() == {0: "default", 3: "cache"}

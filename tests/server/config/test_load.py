@@ -266,7 +266,7 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
             "[timing]\nrecover_after_ms = 1500\n",
             (
                 "timing.recover_after_ms = 1500 (FILE): must exceed timing.request_timeout_ms = "
-                "2000 by 1000"
+                "2000 by at least 1000"
             ),
         ),
         ("insecure = 'perhaps'\n", 'insecure = "perhaps" (FILE): must be true or false'),
