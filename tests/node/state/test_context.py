@@ -40,7 +40,8 @@ def test_call_ids_differ_between_runs() -> None:
     cluster = Cluster()
     first = cluster.nodes["n1"].context.runtime.send_request("n2", "m", 0, print)
     cluster.restart("n1")
-    assert cluster.nodes["n1"].context.runtime.send_request("n2", "m", 0, print) > first + (1 << 32)
+    second = cluster.nodes["n1"].context.runtime.send_request("n2", "m", 0, print)
+    assert abs(second - first) > 1 << 32  # The ranges are derived from a hash, in no fixed order.
 
 
 def test_an_unreachable_peer_is_marked_down_immediately() -> None:
