@@ -256,35 +256,36 @@ def repair(
     raise typer.Exit(asyncio.run(maintenance.run(chosen(endpoints), plan)))
 
 
-@app.command()
-def recover(
+@app.command("accept-data-loss")
+def accept_data_loss(
     *,
-    accept_loss: Annotated[
-        bool, typer.Option("--accept-loss", help="Let it do with what there is.")
-    ] = False,
     node: Annotated[
-        str, typer.Option("--node", metavar="NODE", help="That has forgotten, or has damaged rows.")
+        str,
+        typer.Option("--node", metavar="NODE", help="The node that lost data or has corrupt rows."),
     ],
     keyspace: Annotated[
-        str, typer.Option("--keyspace", "-k", metavar="NAME", help="[default: all]")
+        str,
+        typer.Option("--keyspace", "-k", metavar="NAME", help="Only this keyspace. [default: all]"),
     ] = "",
-    yes: Annotated[bool, typer.Option("--yes", help="It cannot be undone.")] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Confirm the data loss. It cannot be undone.")
+    ] = False,
     endpoints: Endpoints = None,
 ) -> None:
-    """End the recovery of a node whose other replicas will not come back.
+    """Make a recovering node serve the data that it has left.
 
-    A node that was restored, or was away for too long, recovers by itself; only where too few other
-    replicas can ever answer does it need this. So it is with damaged rows. Says first what may be
-    lost.
+    A node that was restored from a snapshot, was down for too long or has corrupt rows repairs
+    itself from the other replicas. Use this command only if too few of them will ever return.
+    Acknowledged writes may be lost, and deleted keys may reappear.
+
+    Without --yes, the command only prints what may be lost.
     """
     import asyncio
 
-    from dynakv.cli.admin import maintenance
+    from dynakv.cli.admin import data_loss
     from dynakv.client.settings import endpoints as chosen
 
-    if not accept_loss:
-        raise UsageError("a node recovers by itself; --accept-loss ends that with what it holds")
-    raise typer.Exit(asyncio.run(maintenance.accept(chosen(endpoints), node, keyspace, yes=yes)))
+    raise typer.Exit(asyncio.run(data_loss.accept(chosen(endpoints), node, keyspace, yes=yes)))
 
 
 ring.add_to(app)

@@ -315,7 +315,7 @@ def _differs(status: GetNodeStatusResponse, replies: dict[str, NodeReply]) -> It
 
 def _lacks(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
     """Yield what a node needs other replicas for, or an operator where these never return."""
-    command = f"dynakv-admin recover --accept-loss --node {name}"
+    command = f"dynakv-admin accept-data-loss --node {name}"
     if status.recovering_groups:
         yield (
             f"recovers {status.recovering_groups:,} shard groups;"

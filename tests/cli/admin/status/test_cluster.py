@@ -240,7 +240,7 @@ def test_damaged_rows_are_told_with_the_way_out() -> None:
     found = shown(n2=NodeReply(state(3, "n2"), status("n2", corrupt_rows=3), 1.0))
     assert found.state is State.DEGRADED
     assert "n2 has damaged rows: 3; other replicas heal them" in found.verdict
-    assert "dynakv-admin recover --accept-loss --node n2" in found.verdict
+    assert "dynakv-admin accept-data-loss --node n2" in found.verdict
 
 
 def test_quorums_are_not_certain_where_nodes_recover_some_groups() -> None:
