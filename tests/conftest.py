@@ -1,21 +1,30 @@
 """Settings for the whole test suite: timeouts by tier, and reproducible property tests."""
 
+import faulthandler
+import os
 import tempfile
 from pathlib import Path
 
+import hypothesis
 import pytest
-from hypothesis import settings
 from hypothesis.configuration import set_hypothesis_home_dir
+from pytest_timeout import Settings
 
 # Hypothesis caches data in its home directory, which must not be inside the source tree.
 set_hypothesis_home_dir(Path(tempfile.gettempdir()) / "dynakv-hypothesis")
-settings.register_profile(
+hypothesis.settings.register_profile(
     "dynakv", derandomize=True, deadline=None, max_examples=150, database=None
 )
-settings.load_profile("dynakv")
+hypothesis.settings.load_profile("dynakv")
 
 # The timeouts only end tests that hang, so they are generous enough for a busy machine.
 TIMEOUTS_S = {"nightly": 3600, "slow": 600}
+STDERR = pytest.StashKey[int]()
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Keep a descriptor of the real stderr, which pytest redirects while a test runs."""
+    config.stash[STDERR] = os.dup(2)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -24,3 +33,20 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         tier = next((tier for tier in TIMEOUTS_S if item.get_closest_marker(tier)), None)
         if tier is not None:
             item.add_marker(pytest.mark.timeout(TIMEOUTS_S[tier]))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_timeout_set_timer(item: pytest.Item, settings: Settings) -> None:
+    """End the process if a test survives its timeout.
+
+    pytest-timeout raises an exception from a signal handler. An event loop swallows that exception
+    if it arrives inside a callback, and a blocked C call never sees it.
+    """
+    faulthandler.dump_traceback_later(
+        settings.timeout + 30, exit=True, file=item.config.stash[STDERR]
+    )
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_timeout_cancel_timer(item: pytest.Item) -> None:
+    faulthandler.cancel_dump_traceback_later()
