@@ -1,7 +1,7 @@
-"""Two programs that read the same bytes in another way have other version numbers.
+"""Check that a change of a stored or transmitted type also raises the matching version number.
 
-Nothing else keeps nodes apart that would drop each other's fields unseen, or a program from a
-directory whose log it would read in another way than the one that wrote it.
+The version numbers are all that keeps a node from silently misreading the messages or the data
+directory of another version.
 """
 
 import re
@@ -20,32 +20,32 @@ from dynakv.core.topology.layout import Layout
 from dynakv.node.messages.peer import PROTOCOL_VERSION, Header, PeerRequest, PeerResponse
 from dynakv.storage.schema import FORMAT
 
-# travels as bytes, and is on disk
+# These types are both sent to peers and stored on disk.
 LOGGED: Final = (RaftCommand, ConfChange, ReplacementMember, Layout)
 
 
-def described(*types: object) -> str:
-    """Return all that these types are made of: fields and members in order, with their types."""
+def describe(*types: object) -> str:
+    """Describe the fields and enum members of these types, and of all types that they contain."""
     found: dict[type, str] = {}
 
-    def look(one: object) -> None:
-        for part in get_args(one):
-            look(part)
-        if not isinstance(one, type) or one in found:
+    def visit(type_: object) -> None:
+        for part in get_args(type_):
+            visit(part)
+        if not isinstance(type_, type) or type_ in found:
             return
-        if issubclass(one, Enum):
-            found[one] = str([(member.name, member.value) for member in one])
-        elif issubclass(one, Struct):
-            hints = get_type_hints(one)
-            fields = [(name, hints[name]) for name in one.__struct_fields__]
-            text = f"{one.__struct_config__.tag} {fields}"
-            found[one] = re.sub(r"[a-z_.]+\.(?=[A-Z])", "", text)  # without modules
+        if issubclass(type_, Enum):
+            found[type_] = str([(member.name, member.value) for member in type_])
+        elif issubclass(type_, Struct):
+            hints = get_type_hints(type_)
+            fields = [(name, hints[name]) for name in type_.__struct_fields__]
+            text = f"{type_.__struct_config__.tag} {fields}"
+            found[type_] = re.sub(r"[a-z_.]+\.(?=[A-Z])", "", text)  # Drop module paths.
             for hint in hints.values():
-                look(hint)
+                visit(hint)
 
-    for one in types:
-        look(one)
-    return "\n".join(sorted(f"{one.__name__} {text}" for one, text in found.items()))
+    for type_ in types:
+        visit(type_)
+    return "\n".join(sorted(f"{type_.__name__} {text}" for type_, text in found.items()))
 
 
 @pytest.mark.parametrize(
@@ -55,11 +55,11 @@ def described(*types: object) -> str:
         ("FORMAT", (5, "e0bba0a5d6cea0a8"), (*LOGGED, GroupState, ClientSession)),
     ],
 )
-def test_who_changes_a_type_raises_the_number_that_tells(
+def test_a_changed_type_needs_a_new_version_number(
     number: str, known: tuple[int, str], types: tuple[object, ...]
 ) -> None:
     now = {"PROTOCOL_VERSION": PROTOCOL_VERSION, "FORMAT": FORMAT}[number]
     before, digest = known
-    found = xxh3_64_hexdigest(described(*types).encode())
+    found = xxh3_64_hexdigest(describe(*types).encode())
     needed = max(now, before + (found != digest))
-    assert (now, found) == known, f"raise {number} to {needed}, and note here {(needed, found)}"
+    assert (now, found) == known, f"raise {number} to {needed}, and record here {(needed, found)}"
