@@ -157,7 +157,7 @@ class Http2Stream:
             head, flags, stream = _HEAD.unpack_from(chunk, start)
             length, kind = head >> 8, head & 0xFF
             if length > FRAME_BYTES:
-                raise PeerError(f"a peer sent an HTTP/2 frame of {length} bytes")
+                raise PeerError(f"a peer sent an oversize HTTP/2 frame of {length} bytes")
             end = start + _HEAD.size + length
             if end > size:
                 break
@@ -197,7 +197,7 @@ class Http2Stream:
         """Process a frame other than DATA. HTTP/2 requires unknown frame types to be ignored."""
         if kind == _SETTINGS and not flags & _ACK:
             if len(payload) % _SETTING.size:
-                raise PeerError(f"a peer sent HTTP/2 settings of {len(payload)} bytes")
+                raise PeerError(f"a peer sent malformed HTTP/2 settings of {len(payload)} bytes")
             for setting, value in _SETTING.iter_unpack(payload):
                 if setting == _INITIAL_WINDOW:
                     self._stream_window += value - self._initial_window
@@ -240,5 +240,5 @@ def _length(data: memoryview | bytearray, start: int = 0) -> int:
     """Return the length of the gRPC message whose prefix is at `start`, or raise `PeerError`."""
     compressed, length = _MESSAGE.unpack_from(data, start)
     if compressed or length > limits.transport.MESSAGE_BYTES_MAX:
-        raise PeerError(f"a peer sent a message of {length} bytes, compressed: {compressed}")
+        raise PeerError(f"a peer sent a compressed or oversize gRPC message of {length} bytes")
     return int(length)

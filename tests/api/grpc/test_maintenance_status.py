@@ -19,12 +19,12 @@ from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.status import (
     ExchangeStatus,
+    NodeStatus,
     PeerStatus,
     QueueStats,
     ServerStatus,
     StoreStats,
 )
-from dynakv.node.status import NodeStatus as NodeStatus
 from dynakv.v1 import node_status_pb2 as pb
 from tests.support.rpc import FakeNodeHandle
 from tests.support.stubs import client_port_stub
