@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from dynakv import AsyncClient, Client
-from dynakv.api.grpc.pipeline import RESULT_TOO_LARGE
+from dynakv.api.grpc.overflow import RESULT_TOO_LARGE
 from dynakv.client import settings
 from dynakv.client.results import BatchError, ConditionError, Entry
 from dynakv.errors import ErrorKind, Failure, RefusedError, UnknownOutcomeError, UsageError

@@ -344,7 +344,7 @@ def _find_keyspace(layout: Layout, name: str) -> Keyspace:
     keyspace = layout.keyspace(name)
     if keyspace is None:
         known = ", ".join(sorted(k.settings.name for k in layout.keyspaces))
-        raise UsageError(f"keyspace {name!r} does not exist. The keyspaces are: {known}")
+        raise UsageError(f"keyspace {name!r} does not exist; there are: {known}")
     return keyspace
 
 

@@ -233,7 +233,7 @@ def test_a_read_that_must_be_retried_is_not_reported_as_absent(run: Run) -> None
         (
             pb.InspectKeyRequest(keyspace="x", key=b"k"),
             "INVALID_ARGUMENT",
-            "keyspace 'x' does not exist. The keyspaces are: default",
+            "keyspace 'x' does not exist; there are: default",
         ),
     ],
 )

@@ -71,7 +71,7 @@ def test_repair_covers_everything_one_keyspace_or_one_group() -> None:
     [
         (
             pb.StartRepairRequest(keyspace="no"),
-            "keyspace 'no' does not exist. The keyspaces are: default",
+            "keyspace 'no' does not exist; there are: default",
         ),
         (pb.StartRepairRequest(keyspace="default", group=4), "no group 4. Its groups are 0 to 3"),
         (pb.StartRepairRequest(group=1), "group 1 was given without a keyspace"),
