@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dynakv import limits
-from dynakv.api.grpc import handler
+from dynakv.api.grpc import status
 from dynakv.client import retry, settings
 from dynakv.client.codec import decode_step_failures
 from dynakv.client.operation import Operation, OperationKind, RequestOptions
@@ -164,7 +164,7 @@ def servers_failure(message: PutRequest | ExecuteRequest) -> Failure:
 
 
 def cause_of(message: PutRequest | ExecuteRequest) -> FailureCause:
-    errors = handler.entry_errors([0], servers_failure(message))
+    errors = status.entry_errors([0], servers_failure(message))
     (trouble,) = decode_step_failures(pb.StepResult(errors=[errors]), "n1").values()
     return trouble.cause
 
