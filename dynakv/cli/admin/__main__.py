@@ -1,4 +1,4 @@
-"""`python -m dynakv.cli.admin` is the `dynakv-admin` command."""
+"""Entry point of `python -m dynakv.cli.admin`, which is the same as `dynakv-admin`."""
 
 from dynakv.cli.admin.commands.main import main
 

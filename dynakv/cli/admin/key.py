@@ -1,8 +1,8 @@
-"""What `dynakv-admin key` shows: where a key lives, what each replica holds, and who disagrees.
+"""`dynakv-admin key`: show the replicas of a key, the record on each, and any differences.
 
-Each replica is asked for its own record, past all quorums, so this shows what a read would repair
-before it is repaired. The replicas are asked at slightly different moments: a write under way may
-show as a disagreement that is none.
+The command reads each replica's local record directly, without a quorum or read repair, so it shows
+differences that a normal read would repair. The replicas respond at slightly different times, so a
+write that is in progress can look like a difference.
 """
 
 import json
@@ -20,11 +20,11 @@ from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import ring_pb2
 
 EXIT_AGREE: Final = 0
-EXIT_DIFFER: Final = 2  # or one of them did not answer
-EXIT_UNKNOWN: Final = 4  # none of them answered
+EXIT_DIFFER: Final = 2  # The replicas differ, or one of them did not respond.
+EXIT_UNKNOWN: Final = 4  # No replica responded.
 
 Stamp = tuple[int, int]
-_HELD: Final = {
+_RECORD_STATES: Final = {
     pb.RECORD_STATE_ABSENT: "nothing",
     pb.RECORD_STATE_VALUE: "value",
     pb.RECORD_STATE_TOMBSTONE: "tombstone",
@@ -41,25 +41,25 @@ _COLORS: Final = {
 }
 
 
-class Place(Struct, frozen=True):
-    """Where a key lives."""
+class KeyLocation(Struct, frozen=True):
+    """The position of a key on the ring, its replicas, and the quorums of its keyspace."""
 
     keyspace: str
     token: int
     group: int
-    replicas: dict[str, str]  # node id -> client address, empty where it is not known
+    replicas: dict[str, str]  # Client address by node ID. An unknown address is empty.
     n: int
-    rq: int
-    wq: int
+    read_quorum: int
+    write_quorum: int
 
 
-class Replica(Struct, frozen=True):
-    """What one replica holds; stamps are empty where the register was never written."""
+class ReplicaRecord(Struct, frozen=True):
+    """The record of the key on one replica. A stamp is empty if it was never written."""
 
     node: str
     address: str
-    state: str  # newest, behind, differs, damaged, silent; empty where no replica holds anything
-    holds: str  # value, tombstone, expired, nothing, damaged; empty where it is not known
+    state: str  # newest, behind, conflict, corrupt, unreachable, or empty (no replica has the key)
+    record: str  # value, tombstone, expired, absent or corrupt; "" if the replica is unreachable
     stamp: str = ""
     expires_at_ms: int = 0
     expiry_stamp: str = ""
@@ -68,133 +68,152 @@ class Replica(Struct, frozen=True):
     error: str = ""
 
 
-class KeyView(Struct, frozen=True):
-    """All of it; what `-o json` prints."""
+class KeyReport(Struct, frozen=True):
+    """The result of the command. `--output json` prints these fields."""
 
-    verdict: str
+    summary: str
     key: str
     keyspace: str
     token: str  # 16 hex digits
     group: int
     n: int
-    rq: int
-    wq: int
-    replicas: list[Replica]
+    read_quorum: int
+    write_quorum: int
+    replicas: list[ReplicaRecord]
     exit_code: int
 
 
-def place(state: ring_pb2.GetRingStateResponse, keyspace: str, key: bytes) -> Place:
-    """Return where a key lives. Raises UsageError where there is no such keyspace."""
-    found = next((k for k in state.keyspaces if k.name == keyspace), None)
-    if found is None:
-        known = ", ".join(k.name for k in state.keyspaces)
-        raise UsageError(f"keyspace {keyspace!r} does not exist; there are {known}")
-    token = token_of(key, hash_tags=found.hash_tags)
-    group = token >> group_shift(len(found.groups))
-    members = [state.members[i] for i in sorted(found.groups[group].replicas)]
+def locate_key(state: ring_pb2.GetRingStateResponse, keyspace: str, key: bytes) -> KeyLocation:
+    """Find the shard group and replicas of a key. Raise UsageError if the keyspace does not exist."""
+    keyspace_state = next((k for k in state.keyspaces if k.name == keyspace), None)
+    if keyspace_state is None:
+        names = ", ".join(k.name for k in state.keyspaces)
+        raise UsageError(f"keyspace {keyspace!r} does not exist; there are {names}")
+    token = token_of(key, hash_tags=keyspace_state.hash_tags)
+    group = token >> group_shift(len(keyspace_state.groups))
+    members = [state.members[i] for i in sorted(keyspace_state.groups[group].replicas)]
     replicas = {member.node_id: member.client_address for member in members}
-    return Place(keyspace, token, group, replicas, found.n, found.read_quorum, found.write_quorum)
+    return KeyLocation(
+        keyspace,
+        token,
+        group,
+        replicas,
+        keyspace_state.n,
+        keyspace_state.read_quorum,
+        keyspace_state.write_quorum,
+    )
 
 
-def view(key: bytes, where: Place, answers: Mapping[str, pb.InspectKeyResponse | str]) -> KeyView:
-    """Return what the replicas answered, compared; a text is why one did not."""
-    told = [
-        a for a in answers.values() if not isinstance(a, str) and a.state != pb.RECORD_STATE_CORRUPT
+def build_report(
+    key: bytes, location: KeyLocation, responses: Mapping[str, pb.InspectKeyResponse | str]
+) -> KeyReport:
+    """Compare the replicas' records. A response that is a string is that replica's error message."""
+    readable = [
+        response
+        for response in responses.values()
+        if not isinstance(response, str) and response.state != pb.RECORD_STATE_CORRUPT
     ]
-    value = max(map(_value_stamp, told), default=(0, 0))
-    expiry = max(map(_expiry_stamp, told), default=(0, 0))
-    newest = [a for a in told if (_value_stamp(a), _expiry_stamp(a)) == (value, expiry)]
-    checksums = {a.checksum for a in newest}
+    value_stamp = max(map(_value_stamp, readable), default=(0, 0))
+    expiry_stamp = max(map(_expiry_stamp, readable), default=(0, 0))
+    newest = [
+        response
+        for response in readable
+        if (_value_stamp(response), _expiry_stamp(response)) == (value_stamp, expiry_stamp)
+    ]
+    checksums = {response.checksum for response in newest}
     replicas = [
-        _replica(node, address, answers[node], newest, checksums)
-        for node, address in where.replicas.items()
+        _classify_replica(node, address, responses[node], newest, checksums)
+        for node, address in location.replicas.items()
     ]
     agree = len(newest) == len(replicas) and len(checksums) == 1
-    silent = all(replica.state == "silent" for replica in replicas)
-    return KeyView(
-        verdict=_verdict(where, replicas, newest),
+    all_unreachable = all(replica.state == "silent" for replica in replicas)
+    return KeyReport(
+        summary=_summarize(location, replicas, newest),
         key=formats.escape_bytes(key),
-        keyspace=where.keyspace,
-        token=f"{where.token:016x}",
-        group=where.group,
-        n=where.n,
-        rq=where.rq,
-        wq=where.wq,
+        keyspace=location.keyspace,
+        token=f"{location.token:016x}",
+        group=location.group,
+        n=location.n,
+        read_quorum=location.read_quorum,
+        write_quorum=location.write_quorum,
         replicas=replicas,
-        exit_code=EXIT_AGREE if agree else EXIT_UNKNOWN if silent else EXIT_DIFFER,
+        exit_code=EXIT_AGREE if agree else EXIT_UNKNOWN if all_unreachable else EXIT_DIFFER,
     )
 
 
-def as_json(shown: KeyView) -> str:
-    """Return it as indented JSON."""
-    return json.dumps(msgspec.to_builtins(shown), indent=2)
+def format_json(report: KeyReport) -> str:
+    """Format the report as indented JSON."""
+    return json.dumps(msgspec.to_builtins(report), indent=2)
 
 
-def as_table(shown: KeyView, *, color: bool) -> str:
-    """Return it as text for a terminal; `color` marks the states."""
+def format_table(report: KeyReport, *, color: bool) -> str:
+    """Format the report as a table. If `color` is set, the replica states are colored."""
     rows = [["NODE", "ADDRESS", "STATE", "HOLDS", "BYTES", "STAMP", "EXPIRES", "CHECKSUM"]]
-    for r in shown.replicas:
-        if r.error:
-            rows.append([r.node, r.address or "?", r.state, r.error])
+    for replica in report.replicas:
+        if replica.error:
+            rows.append([replica.node, replica.address or "?", replica.state, replica.error])
             continue
-        expires = formats.format_time(r.expires_at_ms) if r.expires_at_ms else "-"
-        size = f"{r.value_bytes:,}" if r.holds in ("value", "expired") else "-"
-        cells = [r.holds, size, r.stamp or "-", expires, r.checksum or "-"]
-        rows.append([r.node, r.address, r.state, *cells])
-    head, *lines = align_columns(rows, right={4})
+        expires = formats.format_time(replica.expires_at_ms) if replica.expires_at_ms else "-"
+        size = f"{replica.value_bytes:,}" if replica.record in ("value", "expired") else "-"
+        cells = [replica.record, size, replica.stamp or "-", expires, replica.checksum or "-"]
+        rows.append([replica.node, replica.address, replica.state, *cells])
+    heading, *lines = align_columns(rows, right={4})
     if color:
-        paired = zip(lines, shown.replicas, strict=True)
+        paired = zip(lines, report.replicas, strict=True)
         lines = [
-            line.replace(r.state, colorize(r.state, _COLORS[r.state]), 1) for line, r in paired
+            line.replace(replica.state, colorize(replica.state, _COLORS[replica.state]), 1)
+            for line, replica in paired
         ]
-    quorums = f"N={shown.n}, Rq={shown.rq}, Wq={shown.wq}"
-    where = (
-        f"token {shown.token}, shard group {shown.group} of keyspace {shown.keyspace}, {quorums}"
+    quorums = f"N={report.n}, Rq={report.read_quorum}, Wq={report.write_quorum}"
+    location = (
+        f"token {report.token}, shard group {report.group} of keyspace {report.keyspace}, {quorums}"
     )
-    return "\n".join([f"{shown.key}: {shown.verdict}", where, "", head, *lines])
+    return "\n".join([f"{report.key}: {report.summary}", location, "", heading, *lines])
 
 
-def _replica(
+def _classify_replica(
     node: str,
     address: str,
-    answer: pb.InspectKeyResponse | str,
+    response: pb.InspectKeyResponse | str,
     newest: list[pb.InspectKeyResponse],
     checksums: set[int],
-) -> Replica:
-    if isinstance(answer, str):
-        return Replica(node, address, "silent", "", error=answer)
-    if answer.state == pb.RECORD_STATE_CORRUPT:
-        return Replica(node, address, "damaged", "damaged")
-    if answer not in newest:
+) -> ReplicaRecord:
+    if isinstance(response, str):
+        return ReplicaRecord(node, address, "silent", "", error=response)
+    if response.state == pb.RECORD_STATE_CORRUPT:
+        return ReplicaRecord(node, address, "damaged", "damaged")
+    if response not in newest:
         state = "behind"
-    elif answer.state == pb.RECORD_STATE_ABSENT:
+    elif response.state == pb.RECORD_STATE_ABSENT:
         state = "empty"
     else:
         state = "newest" if len(checksums) == 1 else "differs"
-    return Replica(
+    return ReplicaRecord(
         node,
         address,
         state,
-        _HELD.get(answer.state, "?"),
-        _shown(_value_stamp(answer)),
-        answer.expires_at_ms,
-        _shown(_expiry_stamp(answer)),
-        answer.value_bytes,
-        f"{answer.checksum:016x}" if answer.checksum else "",
+        _RECORD_STATES.get(response.state, "?"),
+        _format_stamp(_value_stamp(response)),
+        response.expires_at_ms,
+        _format_stamp(_expiry_stamp(response)),
+        response.value_bytes,
+        f"{response.checksum:016x}" if response.checksum else "",
     )
 
 
-def _verdict(where: Place, replicas: list[Replica], newest: list[pb.InspectKeyResponse]) -> str:
+def _summarize(
+    location: KeyLocation, replicas: list[ReplicaRecord], newest: list[pb.InspectKeyResponse]
+) -> str:
     count = len(replicas)
     if not newest:
         return f"no replica of {count} tells what it holds"
-    held = _HELD.get(newest[0].state, "?")
-    parts = [f"{len(newest)} of {count} replicas hold the newest known ({held})"]
-    if held == "nothing":
+    record = _RECORD_STATES.get(newest[0].state, "?")
+    parts = [f"{len(newest)} of {count} replicas hold the newest known ({record})"]
+    if record == "nothing":
         parts = [f"{len(newest)} of {count} replicas hold nothing"]
     if len(newest) == count:
-        parts = [f"all {count} replicas agree ({held})"]
-    for state, what in (
+        parts = [f"all {count} replicas agree ({record})"]
+    for state, label in (
         ("behind", "behind"),
         ("differs", "with the same stamp and other content"),
         ("damaged", "damaged"),
@@ -202,19 +221,19 @@ def _verdict(where: Place, replicas: list[Replica], newest: list[pb.InspectKeyRe
     ):
         names = [replica.node for replica in replicas if replica.state == state]
         if names:
-            parts.append(f"{what}: {', '.join(names)}")
-    if held != "nothing" and len(newest) < where.wq:
-        parts.append(f"fewer than the {where.wq} of a quorum write")
+            parts.append(f"{label}: {', '.join(names)}")
+    if record != "nothing" and len(newest) < location.write_quorum:
+        parts.append(f"fewer than the {location.write_quorum} of a quorum write")
     return "; ".join(parts)
 
 
-def _value_stamp(answer: pb.InspectKeyResponse) -> Stamp:
-    return answer.value_time, answer.value_writer
+def _value_stamp(response: pb.InspectKeyResponse) -> Stamp:
+    return response.value_time, response.value_writer
 
 
-def _expiry_stamp(answer: pb.InspectKeyResponse) -> Stamp:
-    return answer.expiry_time, answer.expiry_writer
+def _expiry_stamp(response: pb.InspectKeyResponse) -> Stamp:
+    return response.expiry_time, response.expiry_writer
 
 
-def _shown(stamp: Stamp) -> str:
+def _format_stamp(stamp: Stamp) -> str:
     return formats.format_stamp(*stamp) if stamp != (0, 0) else ""

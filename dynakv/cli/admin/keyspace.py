@@ -1,4 +1,4 @@
-"""What `dynakv-admin keyspace` does: sends a change and says what became of it, shows the list."""
+"""`dynakv-admin keyspace`: send keyspace changes, and format the list of keyspaces."""
 
 import asyncio
 import json
@@ -19,14 +19,20 @@ from dynakv.errors import UnknownOutcomeError, UsageError
 from dynakv.v1 import keyspaces_pb2
 
 EXIT_UNKNOWN: Final = 3
-_LOOKS: Final = 5
-_LOOK_S: Final = 0.2
+_LIST_ATTEMPTS: Final = 5
+_LIST_RETRY_S: Final = 0.2
 
-_DONE: Final = {"CreateKeyspace": "created", "AlterKeyspace": "altered", "DropKeyspace": "dropped"}
+_PAST_TENSE: Final = {
+    "CreateKeyspace": "created",
+    "AlterKeyspace": "altered",
+    "DropKeyspace": "dropped",
+}
 
 
-def ttl(text: str | None) -> timedelta | None:
-    """Return a TTL of the command line; 0 is "none", where a TTL is given at all."""
+def parse_default_ttl(text: str | None) -> timedelta | None:
+    """Parse `--default-ttl`. Return None if it was not given. A TTL of 0 means that keys never
+    expire.
+    """
     if text is None:
         return None
     if text.strip() == "0":
@@ -34,137 +40,156 @@ def ttl(text: str | None) -> timedelta | None:
     return timedelta(milliseconds=formats.parse_ttl_ms(text, "--default-ttl"))
 
 
-def change(endpoints: str | None, method: str, request: Any, timeout: str) -> int:
-    """Send a change, say on stdout what it made, and return the exit code."""
+def send_change(endpoints: str | None, method: str, request: Any, timeout: str) -> int:
+    """Call the RPC `method` with a keyspace change, print the result, and return the exit code."""
     timeout_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
 
     async def send() -> Any:
         async with AdminConnection(chosen(endpoints)) as connection:
             if method == "CreateKeyspace" and request.replicas:
-                await _say_if_fewer(connection, request.replicas)
+                await _warn_if_too_few_nodes(connection, request.replicas)
             return await connection.administer(method, request, timeout_ms)
 
     try:
-        reply = asyncio.run(send())
+        response = asyncio.run(send())
     except UnknownOutcomeError as error:
         return terminal.report_error("dynakv-admin", error, {UnknownOutcomeError: EXIT_UNKNOWN})
     print(
-        f"keyspace {request.name} {_DONE[method]}: layout epoch {reply.epoch},"
-        f" id {reply.keyspace_id:016x}"
+        f"keyspace {request.name} {_PAST_TENSE[method]}: layout epoch {response.epoch},"
+        f" id {response.keyspace_id:016x}"
     )
     return 0
 
 
-async def _say_if_fewer(connection: AdminConnection, replicas: int) -> None:
-    """Say how many copies there will be, if not as many as are wanted."""
+async def _warn_if_too_few_nodes(connection: AdminConnection, replicas: int) -> None:
+    """Print a warning if fewer nodes store data than the requested number of replicas."""
     members = (await connection.ring_state()).members
-    n = sum(member.weight > 0 for member in members)
-    if n < replicas:
+    data_nodes = sum(member.weight > 0 for member in members)
+    if data_nodes < replicas:
         terminal.print_stderr(
-            f"{replicas} copies are wanted, {n} in effect until more nodes hold data"
+            f"{replicas} copies are wanted, {data_nodes} in effect until more nodes hold data"
         )
 
 
-def fetch(endpoints: str | None) -> KeyspaceList:
-    """Return the keyspaces as the first endpoint that answers sees them.
+def fetch_keyspaces(endpoints: str | None) -> KeyspaceList:
+    """Return the keyspaces from the first endpoint that responds.
 
-    Members say with their next heartbeat that they have a new layout; that is waited for.
+    A node confirms a new layout only with its next heartbeat. If some nodes have not confirmed the
+    current layout yet, the request is therefore repeated a few times.
     """
 
-    async def ask() -> KeyspaceList:
+    async def poll() -> KeyspaceList:
         async with AdminConnection(chosen(endpoints)) as connection:
             request = keyspaces_pb2.ListKeyspacesRequest()
-            for looks_left in reversed(range(_LOOKS)):
-                found = decode_keyspace_list(await connection.administer("ListKeyspaces", request))
-                if not found.behind or not looks_left:
+            for attempts_left in reversed(range(_LIST_ATTEMPTS)):
+                listing = decode_keyspace_list(
+                    await connection.administer("ListKeyspaces", request)
+                )
+                if not listing.behind or not attempts_left:
                     break
-                await asyncio.sleep(_LOOK_S)
-            return found
+                await asyncio.sleep(_LIST_RETRY_S)
+            return listing
 
-    return asyncio.run(ask())
+    return asyncio.run(poll())
 
 
-def one_of(found: KeyspaceList, name: str) -> KeyspaceInfo:
-    """Return the keyspace of that name. Raises UsageError where there is none."""
-    for keyspace in found.keyspaces:
+def find_keyspace(listing: KeyspaceList, name: str) -> KeyspaceInfo:
+    """Return the keyspace with this name. Raise UsageError if it does not exist."""
+    for keyspace in listing.keyspaces:
         if keyspace.name == name:
             return keyspace
-    known = ", ".join(keyspace.name for keyspace in found.keyspaces)
-    raise UsageError(f"keyspace {name!r} does not exist; there are: {known}")
+    names = ", ".join(keyspace.name for keyspace in listing.keyspaces)
+    raise UsageError(f"keyspace {name!r} does not exist; there are: {names}")
 
 
-def as_table(found: KeyspaceList) -> str:
-    """Return the list as text for a terminal."""
+def format_table(listing: KeyspaceList) -> str:
+    """Format the keyspaces as a table."""
     rows = [["NAME", "MODE", "REPLICAS", "GROUPS", "LEVEL", "TTL", "REDIS", "ID"]]
-    for k in found.keyspaces:
-        number = "-" if k.redis_db is None else str(k.redis_db)
-        replicas = f"{k.replicas}/{k.n}"
-        identity = f"{k.keyspace_id:016x}"
-        defaults = [_level(k), _ttl(k)]
-        rows.append([k.name, k.mode, replicas, str(k.groups), *defaults, number, identity])
-    return "\n".join([_agreement(found), "", *align_columns(rows, right={2, 3, 5, 6})])
+    for keyspace in listing.keyspaces:
+        redis_db = "-" if keyspace.redis_db is None else str(keyspace.redis_db)
+        replicas = f"{keyspace.replicas}/{keyspace.n}"
+        keyspace_id = f"{keyspace.keyspace_id:016x}"
+        defaults = [_format_level(keyspace), _format_ttl(keyspace)]
+        rows.append(
+            [
+                keyspace.name,
+                keyspace.mode,
+                replicas,
+                str(keyspace.groups),
+                *defaults,
+                redis_db,
+                keyspace_id,
+            ]
+        )
+    return "\n".join([_describe_layout(listing), "", *align_columns(rows, right={2, 3, 5, 6})])
 
 
-def as_text(k: KeyspaceInfo) -> str:
-    """Return one keyspace as text for a terminal, a setting a line."""
-    return "\n".join(align_columns(list(_settings(k)), right=set()))
+def format_details(keyspace: KeyspaceInfo) -> str:
+    """Format one keyspace with one setting per line."""
+    return "\n".join(align_columns(list(_setting_rows(keyspace)), right=set()))
 
 
-def as_json(found: KeyspaceList) -> str:
-    """Return the list as indented JSON."""
+def format_json(listing: KeyspaceList) -> str:
+    """Format the keyspaces as indented JSON."""
     return json.dumps(
         {
-            "answered_by": found.answered_by,
-            "epoch": found.epoch,
-            "newest_epoch": found.newest_epoch,
-            "behind": list(found.behind),
-            "keyspaces": [_builtins(keyspace) for keyspace in found.keyspaces],
+            "answered_by": listing.answered_by,
+            "epoch": listing.epoch,
+            "newest_epoch": listing.newest_epoch,
+            "behind": list(listing.behind),
+            "keyspaces": [_json_fields(keyspace) for keyspace in listing.keyspaces],
         },
         indent=2,
     )
 
 
-def one_as_json(k: KeyspaceInfo) -> str:
-    """Return one keyspace as indented JSON."""
-    return json.dumps(_builtins(k), indent=2)
+def format_details_json(keyspace: KeyspaceInfo) -> str:
+    """Format one keyspace as indented JSON."""
+    return json.dumps(_json_fields(keyspace), indent=2)
 
 
-def _agreement(found: KeyspaceList) -> str:
-    text = f"layout epoch {found.epoch}, as {found.answered_by} sees it"
-    if found.newest_epoch > found.epoch:
-        return f"{text}; epoch {found.newest_epoch} exists and is not in force there yet"
-    if found.behind:
-        return f"{text}; not confirmed by {', '.join(found.behind)}"
+def _describe_layout(listing: KeyspaceList) -> str:
+    text = f"layout epoch {listing.epoch}, as {listing.answered_by} sees it"
+    if listing.newest_epoch > listing.epoch:
+        return f"{text}; epoch {listing.newest_epoch} exists and is not in force there yet"
+    if listing.behind:
+        return f"{text}; not confirmed by {', '.join(listing.behind)}"
     return f"{text}; all members have it"
 
 
-def _settings(k: KeyspaceInfo) -> Iterator[list[str]]:
-    yield ["name", k.name]
-    yield ["id", f"{k.keyspace_id:016x}"]
-    yield ["mode", f"{k.mode} (fixed)"]
-    yield ["replicas", f"{k.replicas} wanted (fixed), {k.n} in effect; rq {k.rq}, wq {k.wq}"]
-    yield ["groups", f"{k.groups} (fixed)"]
-    yield ["hash tags", f"{'yes' if k.hash_tags else 'no'} (fixed)"]
-    yield ["default level", _level(k)]
-    yield ["default TTL", _ttl(k)]
-    yield ["Redis number", "none" if k.redis_db is None else str(k.redis_db)]
+def _setting_rows(keyspace: KeyspaceInfo) -> Iterator[list[str]]:
+    yield ["name", keyspace.name]
+    yield ["id", f"{keyspace.keyspace_id:016x}"]
+    yield ["mode", f"{keyspace.mode} (fixed)"]
+    yield [
+        "replicas",
+        (
+            f"{keyspace.replicas} wanted (fixed), {keyspace.n} in effect; rq {keyspace.rq}, wq "
+            f"{keyspace.wq}"
+        ),
+    ]
+    yield ["groups", f"{keyspace.groups} (fixed)"]
+    yield ["hash tags", f"{'yes' if keyspace.hash_tags else 'no'} (fixed)"]
+    yield ["default level", _format_level(keyspace)]
+    yield ["default TTL", _format_ttl(keyspace)]
+    yield ["Redis number", "none" if keyspace.redis_db is None else str(keyspace.redis_db)]
 
 
-def _level(k: KeyspaceInfo) -> str:
-    return "-" if _levelless(k) else k.default_level
+def _format_level(keyspace: KeyspaceInfo) -> str:
+    return "-" if _is_raft(keyspace) else keyspace.default_level
 
 
-def _levelless(k: KeyspaceInfo) -> bool:
-    return k.mode == Mode.RAFT.value
+def _is_raft(keyspace: KeyspaceInfo) -> bool:
+    return keyspace.mode == Mode.RAFT.value
 
 
-def _ttl(k: KeyspaceInfo) -> str:
-    return f"{k.default_ttl_ms} ms" if k.default_ttl_ms else "-"
+def _format_ttl(keyspace: KeyspaceInfo) -> str:
+    return f"{keyspace.default_ttl_ms} ms" if keyspace.default_ttl_ms else "-"
 
 
-def _builtins(k: KeyspaceInfo) -> dict[str, Any]:
-    content: dict[str, Any] = msgspec.to_builtins(k)
-    content["keyspace_id"] = f"{k.keyspace_id:016x}"
-    if _levelless(k):
+def _json_fields(keyspace: KeyspaceInfo) -> dict[str, Any]:
+    content: dict[str, Any] = msgspec.to_builtins(keyspace)
+    content["keyspace_id"] = f"{keyspace.keyspace_id:016x}"
+    if _is_raft(keyspace):
         content["default_level"] = None
     return content

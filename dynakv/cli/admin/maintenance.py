@@ -20,51 +20,54 @@ from dynakv.v1 import tasks_pb2 as pb
 from dynakv.v1.ring_pb2 import MODE_RAFT, GetRingStateResponse
 
 EXIT_FAILED: Final = 1
-WITHIN_MS: Final = 1_200
+REQUEST_TIMEOUT_MS: Final = 1_200
 _STATES: Final = {
     pb.TASK_STATE_RUNNING: "running",
     pb.TASK_STATE_DONE: "done",
     pb.TASK_STATE_FAILED: "failed",
 }
 
-Told = dict[str, pb.ListTasksResponse | str]  # node id -> what it said, or why nothing
+# The response or an error message, by node ID.
+TaskResponses = dict[str, pb.ListTasksResponse | str]
 
 
-async def of_all(where: dict[str, str], within_ms: int = WITHIN_MS) -> Told:
-    """Return what each node says of its tasks, or why it says nothing."""
+async def fetch_tasks(
+    addresses: dict[str, str], timeout_ms: int = REQUEST_TIMEOUT_MS
+) -> TaskResponses:
+    """Fetch the tasks of the nodes in `addresses`, which maps node IDs to client addresses."""
 
-    async def ask(connection: AdminConnection) -> pb.ListTasksResponse:
-        return await connection.tasks(within_ms)
+    async def list_tasks(connection: AdminConnection) -> pb.ListTasksResponse:
+        return await connection.tasks(timeout_ms)
 
-    return await fanout.call_each(where, ask, within_ms)
+    return await fanout.call_each(addresses, list_tasks, timeout_ms)
 
 
-def as_table(told: Told) -> str:
-    """Return all tasks of all nodes, for a person."""
+def format_table(responses: TaskResponses) -> str:
+    """Format the tasks of all nodes as a table, followed by the nodes that did not respond."""
     rows: list[tuple[str, ...]] = [
         ("NODE", "ID", "TASK", "ABOUT", "STATE", "DONE", "SHIPPED", "SINCE", "LEFT", "")
     ]
-    silent: list[str] = []
+    errors: list[str] = []
     paused: list[str] = []
-    for node, said in told.items():
-        if isinstance(said, str):
-            silent.append(f"{node}: {said}")
+    for node, response in responses.items():
+        if isinstance(response, str):
+            errors.append(f"{node}: {response}")
             continue
-        if said.repair_paused:
+        if response.repair_paused:
             paused.append(node)
-        rows += [_row(node, task) for task in said.tasks]
+        rows += [_table_row(node, task) for task in response.tasks]
     lines = list(align_columns(rows, {1, 5, 6, 7, 8})) if len(rows) > 1 else ["no tasks"]
     if paused:
         lines.append(f"repair is paused on {', '.join(paused)}")
-    return "\n".join([*lines, *silent])
+    return "\n".join([*lines, *errors])
 
 
-def as_json(told: Told) -> str:
-    """Return the same for programs, on one line."""
-    return nodes_as_json(told, _shown)
+def format_json(responses: TaskResponses) -> str:
+    """Format the tasks of all nodes as one line of JSON."""
+    return nodes_as_json(responses, _json_fields)
 
 
-def _shown(said: pb.ListTasksResponse) -> dict[str, Any]:
+def _json_fields(response: pb.ListTasksResponse) -> dict[str, Any]:
     tasks = [
         {
             "id": task.task_id,
@@ -79,26 +82,29 @@ def _shown(said: pb.ListTasksResponse) -> dict[str, Any]:
             "left_ms": task.remaining_ms or None,
             "why": task.reason,
         }
-        for task in said.tasks
+        for task in response.tasks
     ]
-    return {"repair_paused": said.repair_paused, "tasks": tasks}
+    return {"repair_paused": response.repair_paused, "tasks": tasks}
 
 
-async def show(endpoints: list[str], interval_ms: int, *, as_data: bool, clear: bool) -> int:
-    """Print the tasks once, or every `interval_ms` for ever; 0, or 4 where no node told."""
+async def show(endpoints: list[str], interval_ms: int, *, json_output: bool, clear: bool) -> int:
+    """Print the tasks once, or repeatedly if `interval_ms` is not 0.
 
-    async def look() -> int:
-        told = await of_all(fanout.addresses(await fanout.first_ring_state(endpoints)))
-        text = as_json(told) if as_data else as_table(told)
-        print(CLEAR + text if clear and interval_ms and not as_data else text, flush=True)
-        return 4 if all(isinstance(said, str) for said in told.values()) else 0
+    Return the exit code, which is 4 if no node responded and 0 otherwise.
+    """
 
-    return await run_repeatedly(look, interval_ms)
+    async def print_tasks() -> int:
+        responses = await fetch_tasks(fanout.addresses(await fanout.first_ring_state(endpoints)))
+        text = format_json(responses) if json_output else format_table(responses)
+        print(CLEAR + text if clear and interval_ms and not json_output else text, flush=True)
+        return 4 if all(isinstance(response, str) for response in responses.values()) else 0
+
+    return await run_repeatedly(print_tasks, interval_ms)
 
 
-def _row(node: str, task: pb.Task) -> tuple[str, ...]:
+def _table_row(node: str, task: pb.Task) -> tuple[str, ...]:
     running = task.state == pb.TASK_STATE_RUNNING
-    lasted_ms = task.age_ms if running else task.duration_ms
+    elapsed_ms = task.age_ms if running else task.duration_ms
     return (
         node,
         str(task.task_id),
@@ -107,52 +113,57 @@ def _row(node: str, task: pb.Task) -> tuple[str, ...]:
         _STATES.get(task.state, "unknown"),
         f"{task.done}/{task.total}",
         formats.format_size(task.bytes),
-        formats.format_duration(max(1, lasted_ms)),
+        formats.format_duration(max(1, elapsed_ms)),
         formats.format_duration(task.remaining_ms) if task.remaining_ms else "",
         task.reason,
     )
 
 
-WAIT_MS: Final = 600_000
+WAIT_MS_DEFAULT: Final = 600_000
 WAIT_MS_MAX: Final = 24 * 3_600_000
-AGAIN_MS: Final = 500  # between two looks
-SAY_MS: Final = 2_000  # between two lines about progress
+POLL_INTERVAL_MS: Final = 500
+PROGRESS_INTERVAL_MS: Final = 2_000  # The minimum time between two progress messages.
 
 
-class Plan(Struct, frozen=True):
-    """What the options ask for."""
+class RepairOptions(Struct, frozen=True):
+    """The options of `dynakv-admin repair`."""
 
-    keyspace: str = ""  # empty: all
+    keyspace: str = ""  # Empty means all keyspaces.
     group: int | None = None
-    nodes: tuple[str, ...] = ()  # none: all
+    nodes: tuple[str, ...] = ()  # Empty means all nodes.
     wait: bool = False
-    timeout_ms: int = WAIT_MS
+    timeout_ms: int = WAIT_MS_DEFAULT
 
 
-async def run(endpoints: list[str], plan: Plan) -> int:
-    """Start repair and perhaps wait; return the exit code: 0 started, or all compared equal.
+async def run(endpoints: list[str], options: RepairOptions) -> int:
+    """Start the repairs, wait for them if `options.wait` is set, and return the exit code.
 
-    Raises UsageError where there is nothing that could be compared.
+    Raises:
+        UsageError: A node or the keyspace does not exist, or the keyspace is in Raft mode.
     """
     state = await fanout.first_ring_state(endpoints)
-    _refuse_unfit(state, plan.keyspace)
-    where = fanout.addresses(state)
-    where = fanout.select_nodes(where, plan.nodes or list(where))
-    started = await _start(where, plan)
-    silent = {node: said for node, said in started.items() if isinstance(said, str)}
-    for node, why in silent.items():
-        terminal.print_stderr(f"dynakv-admin: {node} did not begin: {why}")
-    ids = {node: list(said.task_ids) for node, said in started.items() if not isinstance(said, str)}
-    count = sum(map(len, ids.values()))
-    terminal.print_stderr(f"{count} comparisons begun on {len(ids)} of {len(where)} nodes")
-    if not plan.wait:
-        return EXIT_FAILED if silent else 0
-    equal = await _wait(where, ids, plan)
-    return 0 if equal else EXIT_FAILED
+    _check_repairable(state, options.keyspace)
+    addresses = fanout.addresses(state)
+    addresses = fanout.select_nodes(addresses, options.nodes or list(addresses))
+    started = await _start(addresses, options)
+    errors = {node: response for node, response in started.items() if isinstance(response, str)}
+    for node, error in errors.items():
+        terminal.print_stderr(f"dynakv-admin: {node} did not begin: {error}")
+    task_ids = {
+        node: list(response.task_ids)
+        for node, response in started.items()
+        if not isinstance(response, str)
+    }
+    count = sum(map(len, task_ids.values()))
+    terminal.print_stderr(f"{count} comparisons begun on {len(task_ids)} of {len(addresses)} nodes")
+    if not options.wait:
+        return EXIT_FAILED if errors else 0
+    succeeded = await _wait_for_repairs(addresses, task_ids, options)
+    return 0 if succeeded else EXIT_FAILED
 
 
-def _refuse_unfit(state: GetRingStateResponse, name: str) -> None:
-    """Raise UsageError for a keyspace without replicas that are compared; no name: all of them."""
+def _check_repairable(state: GetRingStateResponse, name: str) -> None:
+    """Raise UsageError if the keyspace cannot be repaired. An empty name selects all keyspaces."""
     modes = {keyspace.name: keyspace.mode for keyspace in state.keyspaces}
     if name and name not in modes:
         raise UsageError(f"keyspace {name!r} does not exist; there are: {', '.join(modes)}")
@@ -164,85 +175,102 @@ def _refuse_unfit(state: GetRingStateResponse, name: str) -> None:
 
 
 async def pause(endpoints: list[str], nodes: tuple[str, ...], *, paused: bool) -> int:
-    """Pause what nodes compare by themselves, or let them go on; return 1 if not all did."""
-    where = fanout.addresses(await fanout.first_ring_state(endpoints))
-    where = fanout.select_nodes(where, nodes or list(where))
+    """Pause or resume scheduled repair on `nodes`, or on all nodes if `nodes` is empty.
 
-    async def tell(connection: AdminConnection) -> None:
-        await connection.pause_repair(paused=paused, timeout_ms=WITHIN_MS)
+    Return the exit code, which is 1 if a node did not respond.
+    """
+    addresses = fanout.addresses(await fanout.first_ring_state(endpoints))
+    addresses = fanout.select_nodes(addresses, nodes or list(addresses))
 
-    told = await fanout.call_each(where, tell, WITHIN_MS)
-    silent = {node: said for node, said in told.items() if isinstance(said, str)}
-    for node, why in silent.items():
-        terminal.print_stderr(f"dynakv-admin: {node} was not reached: {why}")
-    what = "is paused" if paused else "goes on"
-    terminal.print_stderr(f"repair {what}: {len(told) - len(silent)} of {len(told)} nodes")
-    return EXIT_FAILED if silent else 0
+    async def set_paused(connection: AdminConnection) -> None:
+        await connection.pause_repair(paused=paused, timeout_ms=REQUEST_TIMEOUT_MS)
+
+    responses = await fanout.call_each(addresses, set_paused, REQUEST_TIMEOUT_MS)
+    errors = {node: response for node, response in responses.items() if isinstance(response, str)}
+    for node, error in errors.items():
+        terminal.print_stderr(f"dynakv-admin: {node} was not reached: {error}")
+    action = "is paused" if paused else "goes on"
+    terminal.print_stderr(
+        f"repair {action}: {len(responses) - len(errors)} of {len(responses)} nodes"
+    )
+    return EXIT_FAILED if errors else 0
 
 
-async def _start(where: dict[str, str], plan: Plan) -> dict[str, pb.StartRepairResponse | str]:
+async def _start(
+    addresses: dict[str, str], options: RepairOptions
+) -> dict[str, pb.StartRepairResponse | str]:
     async def start(connection: AdminConnection) -> pb.StartRepairResponse:
-        return await connection.start_repair(plan.keyspace, plan.group, WITHIN_MS)
+        return await connection.start_repair(options.keyspace, options.group, REQUEST_TIMEOUT_MS)
 
-    return await fanout.call_each(where, start, WITHIN_MS)
+    return await fanout.call_each(addresses, start, REQUEST_TIMEOUT_MS)
 
 
-async def _wait(where: dict[str, str], ids: dict[str, list[int]], plan: Plan) -> bool:
-    """Look until every node's comparisons ended well, or the time is over; say how it goes."""
-    end = time.monotonic() + plan.timeout_ms / 1000
-    said_at = time.monotonic()
-    equal: dict[str, list[pb.Task]] = {}  # nodes that are done, and what they compared
-    why = ""
-    while len(equal) < len(where):
-        if time.monotonic() >= end:
-            left = ", ".join(node for node in where if node not in equal)
-            waited = formats.format_duration(plan.timeout_ms)
+async def _wait_for_repairs(
+    addresses: dict[str, str], task_ids: dict[str, list[int]], options: RepairOptions
+) -> bool:
+    """Poll and print progress until all repairs have succeeded. Return False on a timeout.
+
+    `task_ids` lists the repair tasks of each node that has started them. It is updated when the
+    repair of a node is restarted.
+    """
+    deadline = time.monotonic() + options.timeout_ms / 1000
+    printed_at = time.monotonic()
+    finished: dict[str, list[pb.Task]] = {}  # The repair tasks of the nodes that have finished.
+    error = ""
+    while len(finished) < len(addresses):
+        if time.monotonic() >= deadline:
+            unfinished = ", ".join(node for node in addresses if node not in finished)
+            waited = formats.format_duration(options.timeout_ms)
             terminal.print_stderr(
-                f"dynakv-admin: not equal within {waited}: {left}: {why or 'it runs'}"
+                f"dynakv-admin: not equal within {waited}: {unfinished}: {error or 'it runs'}"
             )
             return False
-        await asyncio.sleep(AGAIN_MS / 1000)
-        told = await of_all(where)
-        done = total = shipped = 0
-        for node, answer in told.items():
-            if isinstance(answer, str):  # who is silent has not said that it is done
-                why = f"{node}: {answer}"
+        await asyncio.sleep(POLL_INTERVAL_MS / 1000)
+        responses = await fetch_tasks(addresses)
+        done = total = transferred_bytes = 0
+        for node, response in responses.items():
+            if isinstance(response, str):  # An unreachable node does not count as finished.
+                error = f"{node}: {response}"
                 continue
-            mine = _of(answer, ids.get(node))
-            done += sum(task.done for task in mine)
-            total += sum(task.total for task in mine)
-            shipped += sum(task.bytes for task in mine)
-            if node in ids and len(mine) < len(ids[node]):
-                del ids[node]  # restarted meanwhile, or so long ago that it was forgotten
-            if node in equal or any(task.state == pb.TASK_STATE_RUNNING for task in mine):
+            node_tasks = _select_tasks(response, task_ids.get(node))
+            done += sum(task.done for task in node_tasks)
+            total += sum(task.total for task in node_tasks)
+            transferred_bytes += sum(task.bytes for task in node_tasks)
+            if node in task_ids and len(node_tasks) < len(task_ids[node]):
+                # The node has restarted, or the tasks have dropped out of its task history.
+                del task_ids[node]
+            if node in finished or any(task.state == pb.TASK_STATE_RUNNING for task in node_tasks):
                 continue
-            if node in ids and all(task.state == pb.TASK_STATE_DONE for task in mine):
-                equal[node] = mine
+            if node in task_ids and all(task.state == pb.TASK_STATE_DONE for task in node_tasks):
+                finished[node] = node_tasks
                 continue
-            why = next((f"{node} {t.subject}: {t.reason}" for t in mine if t.reason), why)
-            await _again(node, where, ids, plan)
-        if time.monotonic() - said_at >= SAY_MS / 1000:
-            said_at = time.monotonic()
+            error = next((f"{node} {t.subject}: {t.reason}" for t in node_tasks if t.reason), error)
+            await _restart(node, addresses, task_ids, options)
+        if time.monotonic() - printed_at >= PROGRESS_INTERVAL_MS / 1000:
+            printed_at = time.monotonic()
             terminal.print_stderr(
-                f"{done} of {total} groups compared, {formats.format_size(shipped)} shipped"
+                f"{done} of {total} groups compared, {formats.format_size(transferred_bytes)} "
+                "shipped"
             )
-    compared = [task for mine in equal.values() for task in mine]
-    shipped = sum(task.bytes for task in compared)
+    finished_tasks = [task for node_tasks in finished.values() for task in node_tasks]
+    transferred_bytes = sum(task.bytes for task in finished_tasks)
     terminal.print_stderr(
-        f"all replicas are equal, {formats.format_size(shipped)} shipped"
-        if compared
+        f"all replicas are equal, {formats.format_size(transferred_bytes)} shipped"
+        if finished_tasks
         else "nothing was compared: but for Raft keyspaces, no two nodes share a shard group"
     )
     return True
 
 
-def _of(answer: pb.ListTasksResponse, ids: list[int] | None) -> list[pb.Task]:
-    return [task for task in answer.tasks if ids is not None and task.task_id in ids]
+def _select_tasks(response: pb.ListTasksResponse, task_ids: list[int] | None) -> list[pb.Task]:
+    return [task for task in response.tasks if task_ids is not None and task.task_id in task_ids]
 
 
-async def _again(node: str, where: dict[str, str], ids: dict[str, list[int]], plan: Plan) -> None:
-    """Let a node begin anew; one that does not answer is asked at the next look."""
-    ids.pop(node, None)
-    said = (await _start({node: where[node]}, plan))[node]
-    if not isinstance(said, str):
-        ids[node] = list(said.task_ids)
+async def _restart(
+    node: str, addresses: dict[str, str], task_ids: dict[str, list[int]], options: RepairOptions
+) -> None:
+    """Restart the repair on a node. If the node does not respond, the next poll tries again."""
+    task_ids.pop(node, None)
+    response = (await _start({node: addresses[node]}, options))[node]
+    if not isinstance(response, str):
+        task_ids[node] = list(response.task_ids)

@@ -1,4 +1,4 @@
-"""What `dynakv-admin raft` does: shows the Raft groups as their leaders see them, moves leaders."""
+"""`dynakv-admin raft`: show the Raft groups as their leaders report them, and transfer leadership."""
 
 import asyncio
 import contextlib
@@ -15,231 +15,262 @@ from dynakv.cli.common.tables import align_columns
 from dynakv.errors import RefusedError, UnreachableError
 from dynakv.v1 import raft_pb2 as pb
 
-WITHIN_MS: Final = 1_200
-AGAIN_MS: Final = 50  # between two looks at who leads
+REQUEST_TIMEOUT_MS: Final = 1_200
+POLL_INTERVAL_MS: Final = 50  # The interval between checks of a leadership transfer.
 EXIT_FAILED: Final = 1
 EXIT_DEGRADED: Final = 2
 EXIT_UNKNOWN: Final = 4
 
-Told = dict[str, pb.ListRaftGroupsResponse | str]  # node id -> what it said, or why nothing
+# The response or an error message, by node ID.
+RaftResponses = dict[str, pb.ListRaftGroupsResponse | str]
 
 
-class Wish(Struct, frozen=True):
-    """A group and the node that shall lead it."""
-
-    keyspace: str
-    group: int
-    to: str
-
-
-class GroupView(Struct, frozen=True):
-    """A group as all nodes together see it."""
+class TransferTarget(Struct, frozen=True):
+    """A Raft group and the ID of the node that should become its leader."""
 
     keyspace: str
     group: int
-    leader: str  # node id; empty: no node that answered leads it
-    told: pb.RaftGroup | None  # by the leader
-    stopped: dict[str, str]  # members that take part in nothing, and why
+    node: str
 
 
-def views(told: Told) -> list[GroupView]:
-    """Return the groups, sorted. Of two that say they lead, the one of the higher term does."""
+class GroupReport(Struct, frozen=True):
+    """The state of one Raft group, combined from the responses of all nodes."""
+
+    keyspace: str
+    group: int
+    leader: str  # A node ID. Empty if none of the responding nodes is the leader.
+    leader_state: pb.RaftGroup | None  # The group as the leader reports it.
+    stopped: dict[str, str]  # The reason why each stopped member has stopped, by node ID.
+
+
+def build_reports(responses: RaftResponses) -> list[GroupReport]:
+    """Combine the nodes' responses into one report per group, sorted by keyspace and group number.
+
+    If two nodes claim to be the leader of a group, the one with the higher term is reported.
+    """
     leaders: dict[tuple[str, int], tuple[str, pb.RaftGroup]] = {}
     stopped: dict[tuple[str, int], dict[str, str]] = {}
-    for node, said in told.items():
-        for one in () if isinstance(said, str) else said.groups:
-            where = (one.keyspace, one.group)
-            stopped.setdefault(where, {})
-            if one.reason:
-                stopped[where][node] = one.reason
-            if one.role == "leader":
-                known = leaders.get(where)
-                if known is None or known[1].term < one.term:
-                    leaders[where] = (node, one)
-    found = []
-    for where in sorted(stopped):
-        leader, group = leaders.get(where, ("", None))
-        found.append(GroupView(*where, leader, group, stopped[where]))
-    return found
+    for node, response in responses.items():
+        for group_state in () if isinstance(response, str) else response.groups:
+            group_id = (group_state.keyspace, group_state.group)
+            stopped.setdefault(group_id, {})
+            if group_state.reason:
+                stopped[group_id][node] = group_state.reason
+            if group_state.role == "leader":
+                current = leaders.get(group_id)
+                if current is None or current[1].term < group_state.term:
+                    leaders[group_id] = (node, group_state)
+    reports = []
+    for group_id in sorted(stopped):
+        leader, leader_state = leaders.get(group_id, ("", None))
+        reports.append(GroupReport(*group_id, leader, leader_state, stopped[group_id]))
+    return reports
 
 
-async def show(endpoints: list[str], keyspace: str, *, as_data: bool) -> int:
-    """Print all groups; return the exit code of `raft status`. Raises UsageError."""
-    told = await _ask_all(endpoints, keyspace)
-    shown = views(told)
-    print(as_json(shown, told) if as_data else as_table(shown, told))
-    if all(isinstance(said, str) for said in told.values()):
+async def show(endpoints: list[str], keyspace: str, *, json_output: bool) -> int:
+    """Print all Raft groups and return the exit code. Raise UsageError for an invalid keyspace."""
+    responses = await _fetch_from_all_nodes(endpoints, keyspace)
+    reports = build_reports(responses)
+    print(format_json(reports, responses) if json_output else format_table(reports, responses))
+    if all(isinstance(response, str) for response in responses.values()):
         return EXIT_UNKNOWN
-    whole = all(view.leader and not view.stopped for view in shown)
-    silent = any(isinstance(said, str) for said in told.values())
-    return 0 if whole and not silent else EXIT_DEGRADED
+    all_healthy = all(report.leader and not report.stopped for report in reports)
+    any_unreachable = any(isinstance(response, str) for response in responses.values())
+    return 0 if all_healthy and not any_unreachable else EXIT_DEGRADED
 
 
-def as_table(shown: list[GroupView], told: Told) -> str:
-    """Return a summary and the groups, for a person."""
-    silent = [f"{node}: {said}" for node, said in told.items() if isinstance(said, str)]
-    if not shown:
-        none = "no node answered" if len(silent) == len(told) else "no keyspace is in Raft mode"
-        return "\n".join([none, *silent])
+def format_table(reports: list[GroupReport], responses: RaftResponses) -> str:
+    """Format a summary line, the nodes that did not respond, and a table of the groups."""
+    errors = [
+        f"{node}: {response}" for node, response in responses.items() if isinstance(response, str)
+    ]
+    if not reports:
+        summary = (
+            "no node answered" if len(errors) == len(responses) else "no keyspace is in Raft mode"
+        )
+        return "\n".join([summary, *errors])
     rows = [["KEYSPACE", "GROUP", "LEADER", "TERM", "COMMIT", "APPLIED", "LAG", "LOG", ""]]
-    rows += [_row(view) for view in shown]
-    return "\n".join([_summary(shown), *silent, "", *align_columns(rows, right={1, 3, 4, 5, 7})])
+    rows += [_table_row(report) for report in reports]
+    return "\n".join(
+        [_summarize(reports), *errors, "", *align_columns(rows, right={1, 3, 4, 5, 7})]
+    )
 
 
-def as_json(shown: list[GroupView], told: Told) -> str:
-    """Return the same for programs, on one line."""
-    silent = {node: said for node, said in told.items() if isinstance(said, str)}
-    return json.dumps({"groups": [_shown(view) for view in shown], "silent": silent})
+def format_json(reports: list[GroupReport], responses: RaftResponses) -> str:
+    """Format the groups and the nodes that did not respond as one line of JSON."""
+    errors = {node: response for node, response in responses.items() if isinstance(response, str)}
+    return json.dumps({"groups": [_json_fields(report) for report in reports], "silent": errors})
 
 
-def _summary(shown: list[GroupView]) -> str:
+def _summarize(reports: list[GroupReport]) -> str:
     counts: dict[str, int] = {}
-    for view in shown:
-        if view.leader:
-            counts[view.leader] = counts.get(view.leader, 0) + 1
+    for report in reports:
+        if report.leader:
+            counts[report.leader] = counts.get(report.leader, 0) + 1
     parts = [f"{node} leads {counts[node]}" for node in sorted(counts)]
-    without = sum(not view.leader for view in shown)
-    if without:
-        parts.append(f"{without} without a leader that answers")
-    stopped = sum(bool(view.stopped) for view in shown)
+    leaderless = sum(not report.leader for report in reports)
+    if leaderless:
+        parts.append(f"{leaderless} without a leader that answers")
+    stopped = sum(bool(report.stopped) for report in reports)
     if stopped:
         parts.append(f"{stopped} with a member that stopped")
-    groups = "1 group" if len(shown) == 1 else f"{len(shown)} groups"
+    groups = "1 group" if len(reports) == 1 else f"{len(reports)} groups"
     return f"{groups}: {', '.join(parts)}"
 
 
-def _row(view: GroupView) -> list[str]:
-    notes = [f"{node} stopped: {why}" for node, why in view.stopped.items()]
-    told = view.told
-    if told is None:
-        return [view.keyspace, str(view.group), "-", "", "", "", "", "", "; ".join(notes)]
-    if not told.active:
+def _table_row(report: GroupReport) -> list[str]:
+    notes = [f"{node} stopped: {reason}" for node, reason in report.stopped.items()]
+    state = report.leader_state
+    if state is None:
+        return [report.keyspace, str(report.group), "-", "", "", "", "", "", "; ".join(notes)]
+    if not state.active:
         notes.insert(0, "asleep")
-    lags = ", ".join(f"{f.node_id} {told.last - f.match}{_flow(f)}" for f in told.followers)
-    kept = f"{told.entries} ({formats.format_size(told.log_bytes)})"
-    progress = [str(told.term), str(told.commit), str(told.applied)]
-    return [view.keyspace, str(view.group), view.leader, *progress, lags, kept, "; ".join(notes)]
+    lags = ", ".join(
+        f"{f.node_id} {state.last - f.match}{_follower_notes(f)}" for f in state.followers
+    )
+    log_size = f"{state.entries} ({formats.format_size(state.log_bytes)})"
+    progress = [str(state.term), str(state.commit), str(state.applied)]
+    return [
+        report.keyspace,
+        str(report.group),
+        report.leader,
+        *progress,
+        lags,
+        log_size,
+        "; ".join(notes),
+    ]
 
 
-def _flow(follower: pb.RaftFollower) -> str:
+def _follower_notes(follower: pb.RaftFollower) -> str:
     notes = ["learner"] if follower.learner else []
     if follower.state != "replicate":
         notes.append(follower.state)
     return f" ({', '.join(notes)})" if notes else ""
 
 
-def _shown(view: GroupView) -> dict[str, Any]:
-    told = view.told
+def _json_fields(report: GroupReport) -> dict[str, Any]:
+    state = report.leader_state
     data: dict[str, Any] = {
-        "keyspace": view.keyspace,
-        "group": view.group,
-        "leader": view.leader or None,
-        "stopped": view.stopped,
+        "keyspace": report.keyspace,
+        "group": report.group,
+        "leader": report.leader or None,
+        "stopped": report.stopped,
     }
-    if told is None:
+    if state is None:
         return data
     return data | {
-        "term": told.term,
-        "commit": told.commit,
-        "applied": told.applied,
-        "last": told.last,
-        "log_entries": told.entries,
-        "log_bytes": told.log_bytes,
-        "awake": told.active,
+        "term": state.term,
+        "commit": state.commit,
+        "applied": state.applied,
+        "last": state.last,
+        "log_entries": state.entries,
+        "log_bytes": state.log_bytes,
+        "awake": state.active,
         "followers": [
             {
-                "node": one.node_id,
-                "match": one.match,
-                "lag": told.last - one.match,
-                "flow": one.state,
-                "learner": one.learner,
+                "node": follower.node_id,
+                "match": follower.match,
+                "lag": state.last - follower.match,
+                "flow": follower.state,
+                "learner": follower.learner,
             }
-            for one in told.followers
+            for follower in state.followers
         ],
     }
 
 
-# --- who leads ---------------------------------------------------------------------------------
+# --- Leadership --------------------------------------------------------------------------------
 
 
-async def transfer(endpoints: list[str], wish: Wish, within_ms: int) -> int:
-    """Let a node lead a group and wait until it does; return the exit code.
+async def transfer_leader(endpoints: list[str], target: TransferTarget, timeout_ms: int) -> int:
+    """Transfer a group's leadership, wait until the target node leads, and return the exit code.
 
-    Raises UsageError for what does not exist, RefusedError where the node cannot.
+    Raises:
+        UsageError: The node, keyspace or group does not exist.
+        RefusedError: The target node is unreachable or cannot become the leader.
     """
-    where = fanout.select_nodes(
-        fanout.addresses(await fanout.first_ring_state(endpoints)), [wish.to]
+    addresses = fanout.select_nodes(
+        fanout.addresses(await fanout.first_ring_state(endpoints)), [target.node]
     )
     try:
-        return await _lead(where[wish.to], wish, within_ms)
-    except UnreachableError as error:  # this node only: others have answered
+        return await _take_leadership(addresses[target.node], target, timeout_ms)
+    # Only the target is unreachable, so this must not get the exit code for "no node answered".
+    except UnreachableError as error:
         raise RefusedError(str(error)) from error
 
 
-async def _lead(address: str, wish: Wish, within_ms: int) -> int:
-    end = time.monotonic() + within_ms / 1000
-    async with AdminConnection([address], within_ms) as connection:
-        request = pb.TakeLeadershipRequest(keyspace=wish.keyspace, group=wish.group)
-        await connection.administer("TakeLeadership", request, within_ms)
+async def _take_leadership(address: str, target: TransferTarget, timeout_ms: int) -> int:
+    deadline = time.monotonic() + timeout_ms / 1000
+    async with AdminConnection([address], timeout_ms) as connection:
+        request = pb.TakeLeadershipRequest(keyspace=target.keyspace, group=target.group)
+        await connection.administer("TakeLeadership", request, timeout_ms)
         while True:
-            listing = pb.ListRaftGroupsRequest(keyspace=wish.keyspace)
-            told = await connection.administer("ListRaftGroups", listing, within_ms)
-            mine = _of(told.groups, wish.group)
-            if mine is not None and mine.role == "leader":
-                print(f"{wish.to} leads group {wish.group} of keyspace {wish.keyspace}")
+            listing = pb.ListRaftGroupsRequest(keyspace=target.keyspace)
+            response = await connection.administer("ListRaftGroups", listing, timeout_ms)
+            state = _find_group(response.groups, target.group)
+            if state is not None and state.role == "leader":
+                print(f"{target.node} leads group {target.group} of keyspace {target.keyspace}")
                 return 0
-            if time.monotonic() > end:
+            if time.monotonic() > deadline:
                 break
-            await asyncio.sleep(AGAIN_MS / 1000)
-            with contextlib.suppress(RefusedError):  # a new leader does not know of it
-                await connection.administer("TakeLeadership", request, within_ms)
-    leader = mine.leader if mine is not None and mine.leader else "nobody that it knows of"
+            await asyncio.sleep(POLL_INTERVAL_MS / 1000)
+            # Repeat the request, because the leader may have changed and the new one has not
+            # received it.
+            with contextlib.suppress(RefusedError):
+                await connection.administer("TakeLeadership", request, timeout_ms)
+    leader = state.leader if state is not None and state.leader else "nobody that it knows of"
     terminal.print_stderr(
-        f"dynakv-admin: {wish.to} does not lead group {wish.group} of keyspace {wish.keyspace}"
-        f" after {within_ms / 1000:g} s: {leader} does; see `dynakv-admin raft status`"
+        f"dynakv-admin: {target.node} does not lead group {target.group} of keyspace "
+        f"{target.keyspace} after {timeout_ms / 1000:g} s: {leader} does; see `dynakv-admin raft "
+        "status`"
     )
     return EXIT_FAILED
 
 
 async def rebalance(endpoints: list[str], keyspace: str) -> int:
-    """Let all nodes hand over what others should lead; return 1 if not all were told."""
-    where = fanout.addresses(await fanout.first_ring_state(endpoints))
+    """Make every node give up the groups that another node should lead.
 
-    async def tell(connection: AdminConnection) -> int:
+    Return the exit code, which is 1 if a node did not respond.
+    """
+    addresses = fanout.addresses(await fanout.first_ring_state(endpoints))
+
+    async def rebalance_leaders(connection: AdminConnection) -> int:
         request = pb.RebalanceLeadersRequest(keyspace=keyspace)
-        reply = await connection.administer("RebalanceLeaders", request, WITHIN_MS)
-        return int(reply.groups)
+        response = await connection.administer("RebalanceLeaders", request, REQUEST_TIMEOUT_MS)
+        return int(response.groups)
 
-    told = await fanout.call_each(where, tell, WITHIN_MS)
-    for node, said in told.items():
-        if isinstance(said, str):
-            terminal.print_stderr(f"dynakv-admin: {node} was not told: {said}")
+    results = await fanout.call_each(addresses, rebalance_leaders, REQUEST_TIMEOUT_MS)
+    for node, result in results.items():
+        if isinstance(result, str):
+            terminal.print_stderr(f"dynakv-admin: {node} was not told: {result}")
         else:
-            print(f"{node} hands over {said} {'group' if said == 1 else 'groups'}")
-    return EXIT_FAILED if any(isinstance(said, str) for said in told.values()) else 0
+            print(f"{node} hands over {result} {'group' if result == 1 else 'groups'}")
+    return EXIT_FAILED if any(isinstance(result, str) for result in results.values()) else 0
 
 
-async def _ask_all(endpoints: list[str], keyspace: str) -> Told:
-    where = fanout.addresses(await fanout.first_ring_state(endpoints))
-    if keyspace:  # what is wrong with it is an error of the caller, not of the nodes
+async def _fetch_from_all_nodes(endpoints: list[str], keyspace: str) -> RaftResponses:
+    addresses = fanout.addresses(await fanout.first_ring_state(endpoints))
+    # Validate the keyspace first, so that a wrong name is a usage error and not a failure of every
+    # node.
+    if keyspace:
         request = pb.ListRaftGroupsRequest(keyspace=keyspace)
-        async with AdminConnection(endpoints, WITHIN_MS) as connection:
-            await connection.administer("ListRaftGroups", request, WITHIN_MS)
-    return await told_by(where, keyspace)
+        async with AdminConnection(endpoints, REQUEST_TIMEOUT_MS) as connection:
+            await connection.administer("ListRaftGroups", request, REQUEST_TIMEOUT_MS)
+    return await fetch_groups(addresses, keyspace)
 
 
-async def told_by(where: dict[str, str], keyspace: str) -> Told:
-    """Return what each node says of its groups, or why it says nothing."""
+async def fetch_groups(addresses: dict[str, str], keyspace: str) -> RaftResponses:
+    """Fetch the Raft groups of the nodes in `addresses`. An empty `keyspace` selects all keyspaces."""
     request = pb.ListRaftGroupsRequest(keyspace=keyspace)
 
-    async def ask(connection: AdminConnection) -> pb.ListRaftGroupsResponse:
-        told: pb.ListRaftGroupsResponse = await connection.administer(
-            "ListRaftGroups", request, WITHIN_MS
+    async def list_groups(connection: AdminConnection) -> pb.ListRaftGroupsResponse:
+        response: pb.ListRaftGroupsResponse = await connection.administer(
+            "ListRaftGroups", request, REQUEST_TIMEOUT_MS
         )
-        return told
+        return response
 
-    return await fanout.call_each(where, ask, WITHIN_MS)
+    return await fanout.call_each(addresses, list_groups, REQUEST_TIMEOUT_MS)
 
 
-def _of(groups: Iterable[pb.RaftGroup], number: int) -> pb.RaftGroup | None:
-    return next((one for one in groups if one.group == number), None)
+def _find_group(groups: Iterable[pb.RaftGroup], number: int) -> pb.RaftGroup | None:
+    return next((group for group in groups if group.group == number), None)

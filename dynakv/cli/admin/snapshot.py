@@ -1,7 +1,10 @@
-"""`dynakv-admin snapshot`: snapshots of nodes, begun, listed and removed.
+"""`dynakv-admin snapshot`: create, list and delete snapshots of nodes' databases.
 
-A snapshot is of one node: those of several nodes are of different moments. It restores a node
-(`dynakv restore`), which then takes what it lacks from the others.
+A snapshot covers one node, and snapshots of different nodes are taken at different times. After
+`dynakv restore`, the node fetches newer data from the other replicas.
+
+The `nodes` parameters are the value of `--node`: a comma-separated list of node IDs, "all", or ""
+for the first node that responds.
 """
 
 import asyncio
@@ -12,162 +15,175 @@ from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.tables import align_columns, nodes_as_json
 from dynakv.v1 import snapshots_pb2 as pb
 
-WITHIN_MS: Final = 5_000
-AGAIN_MS: Final = 250  # between two looks
-SAY_EVERY: Final = 8  # looks, between two lines about progress
+REQUEST_TIMEOUT_MS: Final = 5_000
+POLL_INTERVAL_MS: Final = 250
+POLLS_PER_PROGRESS_LINE: Final = 8
 EXIT_FAILED: Final = 1
-ALL: Final = "all"
+ALL_NODES: Final = "all"
 _STATES: Final = {
     pb.SNAPSHOT_STATE_RUNNING: "running",
     pb.SNAPSHOT_STATE_COMPLETE: "complete",
     pb.SNAPSHOT_STATE_FAILED: "failed",
 }
 
-Told = dict[str, pb.ListSnapshotsResponse | str]  # node id -> what it said, or why nothing
+# The response or an error message, by node ID.
+SnapshotResponses = dict[str, pb.ListSnapshotsResponse | str]
 
 
 async def create(endpoints: list[str], nodes: str, name: str, *, wait: bool) -> int:
-    """Begin a snapshot on nodes, perhaps wait; return the exit code: 0 begun, or complete."""
-    where = await _chosen(endpoints, nodes)
+    """Start a snapshot on each selected node, and wait for completion if `wait` is set.
 
-    async def ask(connection: AdminConnection) -> pb.CreateSnapshotResponse:
-        return await connection.create_snapshot(name, WITHIN_MS)
+    Return the exit code, which is 1 if any snapshot could not be started or has failed.
+    """
+    addresses = await _select_nodes(endpoints, nodes)
 
-    told = await fanout.call_each(where, ask, WITHIN_MS)
-    begun: dict[str, str] = {}  # node -> name
-    for node, said in told.items():
-        if isinstance(said, str):
-            terminal.print_stderr(f"dynakv-admin: {node} did not begin: {said}")
+    async def create_snapshot(connection: AdminConnection) -> pb.CreateSnapshotResponse:
+        return await connection.create_snapshot(name, REQUEST_TIMEOUT_MS)
+
+    responses = await fanout.call_each(addresses, create_snapshot, REQUEST_TIMEOUT_MS)
+    started: dict[str, str] = {}  # The snapshot name, by node ID.
+    for node, response in responses.items():
+        if isinstance(response, str):
+            terminal.print_stderr(f"dynakv-admin: {node} did not begin: {response}")
         else:
-            begun[node] = said.snapshot.name
-            terminal.print_stderr(f"{node}: {said.snapshot.name} begun, {said.snapshot.path}")
-    code = 0 if len(begun) == len(where) else EXIT_FAILED
-    return max(code, await _wait(where, begun)) if wait else code
+            started[node] = response.snapshot.name
+            terminal.print_stderr(
+                f"{node}: {response.snapshot.name} begun, {response.snapshot.path}"
+            )
+    code = 0 if len(started) == len(addresses) else EXIT_FAILED
+    return max(code, await _wait_for_snapshots(addresses, started)) if wait else code
 
 
-async def show(endpoints: list[str], nodes: str, *, as_data: bool) -> int:
-    """Print the snapshots of nodes; return 0, or 1 where a node did not tell."""
-    told = await _told(await _chosen(endpoints, nodes))
-    print(as_json(told) if as_data else as_table(told))
-    return EXIT_FAILED if any(isinstance(said, str) for said in told.values()) else 0
+async def show(endpoints: list[str], nodes: str, *, json_output: bool) -> int:
+    """Print the nodes' snapshots. Return the exit code, which is 1 if a node did not respond."""
+    responses = await _fetch_snapshots(await _select_nodes(endpoints, nodes))
+    print(format_json(responses) if json_output else format_table(responses))
+    return EXIT_FAILED if any(isinstance(response, str) for response in responses.values()) else 0
 
 
 async def delete(endpoints: list[str], nodes: str, name: str) -> int:
-    """Remove the snapshot of this name on nodes; return 0, or 1 where that failed."""
-    where = await _chosen(endpoints, nodes)
+    """Delete the named snapshot on the nodes. Return the exit code, which is 1 if any node failed."""
+    addresses = await _select_nodes(endpoints, nodes)
 
-    async def ask(connection: AdminConnection) -> pb.DeleteSnapshotResponse:
-        return await connection.delete_snapshot(name, WITHIN_MS)
+    async def delete_snapshot(connection: AdminConnection) -> pb.DeleteSnapshotResponse:
+        return await connection.delete_snapshot(name, REQUEST_TIMEOUT_MS)
 
     code = 0
-    for node, said in (await fanout.call_each(where, ask, WITHIN_MS)).items():
-        if isinstance(said, str):
-            terminal.print_stderr(f"dynakv-admin: {node} did not remove it: {said}")
+    for node, response in (
+        await fanout.call_each(addresses, delete_snapshot, REQUEST_TIMEOUT_MS)
+    ).items():
+        if isinstance(response, str):
+            terminal.print_stderr(f"dynakv-admin: {node} did not remove it: {response}")
             code = EXIT_FAILED
         else:
             terminal.print_stderr(f"{node}: {name} removed")
     return code
 
 
-def as_table(told: Told) -> str:
-    """Return all snapshots of all nodes, for a person."""
+def format_table(responses: SnapshotResponses) -> str:
+    """Format the snapshots of all nodes as a table, followed by the nodes that did not respond."""
     rows: list[tuple[str, ...]] = [
         ("NODE", "NAME", "STATE", "SIZE", "AGE", "COMMIT", "TOOK", "PATH")
     ]
-    silent: list[str] = []
-    for node, said in told.items():
-        if isinstance(said, str):
-            silent.append(f"{node}: {said}")
+    errors: list[str] = []
+    for node, response in responses.items():
+        if isinstance(response, str):
+            errors.append(f"{node}: {response}")
         else:
-            rows += [_row(node, snapshot, said.wall_ms) for snapshot in said.snapshots]
+            rows += [
+                _table_row(node, snapshot, response.wall_ms) for snapshot in response.snapshots
+            ]
     lines = list(align_columns(rows, {3, 4, 5, 6})) if len(rows) > 1 else ["no snapshots"]
-    return "\n".join([*lines, *silent])
+    return "\n".join([*lines, *errors])
 
 
-def as_json(told: Told) -> str:
-    """Return the same for programs, on one line."""
-    return nodes_as_json(told, _shown)
+def format_json(responses: SnapshotResponses) -> str:
+    """Format the snapshots of all nodes as one line of JSON."""
+    return nodes_as_json(responses, _json_fields)
 
 
-def _shown(said: pb.ListSnapshotsResponse) -> dict[str, Any]:
+def _json_fields(response: pb.ListSnapshotsResponse) -> dict[str, Any]:
     snapshots = [
         {
-            "name": s.name,
-            "path": s.path,
-            "state": _STATES.get(s.state, "unknown"),
-            "bytes": s.bytes_done,
-            "bytes_estimated": s.bytes_estimated,
-            "began_ms": s.started_ms,
-            "age_ms": max(0, said.wall_ms - s.started_ms),
-            "took_ms": s.duration_ms or None,
-            "commit_sequence": s.commit_sequence or None,
-            "error": s.error,
+            "name": snapshot.name,
+            "path": snapshot.path,
+            "state": _STATES.get(snapshot.state, "unknown"),
+            "bytes": snapshot.bytes_done,
+            "bytes_estimated": snapshot.bytes_estimated,
+            "began_ms": snapshot.started_ms,
+            "age_ms": max(0, response.wall_ms - snapshot.started_ms),
+            "took_ms": snapshot.duration_ms or None,
+            "commit_sequence": snapshot.commit_sequence or None,
+            "error": snapshot.error,
         }
-        for s in said.snapshots
+        for snapshot in response.snapshots
     ]
     return {"snapshots": snapshots}
 
 
-async def _chosen(endpoints: list[str], nodes: str) -> dict[str, str]:
-    """Return id and address of the nodes named; "": the one that answers; "all": all."""
+async def _select_nodes(endpoints: list[str], nodes: str) -> dict[str, str]:
+    """Return the client addresses, by node ID, of the nodes that `--node` selects."""
     state = await fanout.first_ring_state(endpoints)
-    where = fanout.addresses(state)
-    if nodes == ALL:
-        return where
+    addresses = fanout.addresses(state)
+    if nodes == ALL_NODES:
+        return addresses
     names = [name for name in nodes.split(",") if name] or [state.answered_by]
-    return fanout.select_nodes(where, names)
+    return fanout.select_nodes(addresses, names)
 
 
-async def _told(where: dict[str, str]) -> Told:
-    async def ask(connection: AdminConnection) -> pb.ListSnapshotsResponse:
-        return await connection.snapshots(WITHIN_MS)
+async def _fetch_snapshots(addresses: dict[str, str]) -> SnapshotResponses:
+    async def list_snapshots(connection: AdminConnection) -> pb.ListSnapshotsResponse:
+        return await connection.snapshots(REQUEST_TIMEOUT_MS)
 
-    return await fanout.call_each(where, ask, WITHIN_MS)
+    return await fanout.call_each(addresses, list_snapshots, REQUEST_TIMEOUT_MS)
 
 
-async def _wait(where: dict[str, str], begun: dict[str, str]) -> int:
-    """Look until every snapshot is complete or failed; say how it goes."""
-    code, looks = 0, 0
-    while begun:
-        told = await _told({node: where[node] for node in begun})
-        for node, said in told.items():
-            name = begun[node]
-            if isinstance(said, str):
-                terminal.print_stderr(f"dynakv-admin: {node}: {said}")
+async def _wait_for_snapshots(addresses: dict[str, str], started: dict[str, str]) -> int:
+    """Poll and print progress until every snapshot has completed or failed; return the exit code.
+
+    `started` maps node IDs to snapshot names. Finished snapshots are removed from it.
+    """
+    code, polls = 0, 0
+    while started:
+        responses = await _fetch_snapshots({node: addresses[node] for node in started})
+        for node, response in responses.items():
+            name = started[node]
+            if isinstance(response, str):
+                terminal.print_stderr(f"dynakv-admin: {node}: {response}")
                 code = EXIT_FAILED
-                del begun[node]
+                del started[node]
                 continue
-            mine = [s for s in said.snapshots if s.name == name]
-            if mine and mine[-1].state == pb.SNAPSHOT_STATE_RUNNING:
-                if looks % SAY_EVERY == 0:
-                    terminal.print_stderr(f"{node}: {_progress(mine[-1])}")
+            matches = [snapshot for snapshot in response.snapshots if snapshot.name == name]
+            if matches and matches[-1].state == pb.SNAPSHOT_STATE_RUNNING:
+                if polls % POLLS_PER_PROGRESS_LINE == 0:
+                    terminal.print_stderr(f"{node}: {_format_progress(matches[-1])}")
                 continue
-            del begun[node]
-            if mine and mine[-1].state == pb.SNAPSHOT_STATE_COMPLETE:
-                size = formats.format_size(mine[-1].bytes_done)
+            del started[node]
+            if matches and matches[-1].state == pb.SNAPSHOT_STATE_COMPLETE:
+                size = formats.format_size(matches[-1].bytes_done)
                 terminal.print_stderr(
-                    f"{node}: {name} complete, {size}, commit {mine[-1].commit_sequence}"
+                    f"{node}: {name} complete, {size}, commit {matches[-1].commit_sequence}"
                 )
             else:
-                why = mine[-1].error if mine else "it is gone: the node was restarted"
-                terminal.print_stderr(f"dynakv-admin: {node}: {name} failed: {why}")
+                error = matches[-1].error if matches else "it is gone: the node was restarted"
+                terminal.print_stderr(f"dynakv-admin: {node}: {name} failed: {error}")
                 code = EXIT_FAILED
-        looks += 1
-        if begun:
-            await asyncio.sleep(AGAIN_MS / 1000)
+        polls += 1
+        if started:
+            await asyncio.sleep(POLL_INTERVAL_MS / 1000)
     return code
 
 
-def _progress(snapshot: pb.Snapshot) -> str:
+def _format_progress(snapshot: pb.Snapshot) -> str:
     rate = snapshot.bytes_done * 1000 // max(1, snapshot.duration_ms)
-    done, whole = (
+    done, total = (
         formats.format_size(snapshot.bytes_done),
         formats.format_size(snapshot.bytes_estimated),
     )
-    return f"{snapshot.name}: {done} of about {whole}, {formats.format_size(rate)}/s"
+    return f"{snapshot.name}: {done} of about {total}, {formats.format_size(rate)}/s"
 
 
-def _row(node: str, snapshot: pb.Snapshot, now_ms: int) -> tuple[str, ...]:
+def _table_row(node: str, snapshot: pb.Snapshot, now_ms: int) -> tuple[str, ...]:
     running = snapshot.state == pb.SNAPSHOT_STATE_RUNNING
     complete = snapshot.state == pb.SNAPSHOT_STATE_COMPLETE
     size = formats.format_size(snapshot.bytes_done)

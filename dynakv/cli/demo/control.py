@@ -147,7 +147,7 @@ class DemoController:
                 return format_status(list(self.children.values()), views, self._network)
             case Ring():
                 view = structs.replace(await self._any_view(), groups=None)
-                return show.as_table(view, color=False)
+                return show.format_table(view, color=False)
             case Leaders():
                 return await self._leaders()
 
@@ -377,12 +377,12 @@ class DemoController:
 
     async def _leaders(self) -> str:
         clients = {name: child.node.client for name, child in self.children.items()}
-        responses = await raft.told_by(clients, "")
+        responses = await raft.fetch_groups(clients, "")
         if all(isinstance(response, str) for response in responses.values()):
             raise UnreachableError("no node responded")
-        return raft.as_table(raft.views(responses), responses)
+        return raft.format_table(raft.build_reports(responses), responses)
 
-    async def _any_view(self) -> show.Ring:
+    async def _any_view(self) -> show.RingReport:
         for child in self.children.values():
             if child.state is ProcessState.RUNNING:
                 view = await fetch_view(child.node.client)

@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dynakv.cli.admin.ring.staging import change_now, members_of
+from dynakv.cli.admin.ring.staging import apply_now, fetch_member_ids
 from dynakv.cli.common import terminal
 from dynakv.cli.demo.cluster import PLAN_FILE, DemoNode, DemoPlan, check_ports, save_plan
 from dynakv.cli.demo.network import ProxyNetwork
@@ -95,12 +95,12 @@ class DemoMembership:
             )
         if child.state is ProcessState.PAUSED:
             raise UsageError(f"{name} is paused: resume or kill it first")
-        if name in await members_of(others):
-            await change_now(others, Leave(NodeId(name)))
+        if name in await fetch_member_ids(others):
+            await apply_now(others, Leave(NodeId(name)))
         if child.state is ProcessState.RUNNING:
             child.state = ProcessState.LEAVING
         end = time.monotonic() + LEAVE_TIMEOUT_S
-        while child.is_alive or name in await members_of(others):
+        while child.is_alive or name in await fetch_member_ids(others):
             if time.monotonic() > end:
                 raise UsageError(
                     f"{name} is still leaving after {LEAVE_TIMEOUT_S} s; 'ring' shows the progress"
@@ -115,7 +115,7 @@ class DemoMembership:
         """
         name = child.node.node_id
         try:
-            has_left = name not in await members_of(self._other_endpoints(child))
+            has_left = name not in await fetch_member_ids(self._other_endpoints(child))
         except UnreachableError:
             has_left = False
         if child.state is not ProcessState.DIED:

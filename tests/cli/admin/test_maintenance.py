@@ -6,7 +6,7 @@ import pytest
 
 from dynakv.cli.admin import maintenance
 from dynakv.cli.admin.commands import main
-from dynakv.cli.admin.maintenance import Plan
+from dynakv.cli.admin.maintenance import RepairOptions
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 from dynakv.v1 import tasks_pb2 as pb
@@ -17,28 +17,28 @@ DONE, FAILED, RUNNING = pb.TASK_STATE_DONE, pb.TASK_STATE_FAILED, pb.TASK_STATE_
 
 @pytest.fixture(autouse=True)
 def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(maintenance, "AGAIN_MS", 1)
-    monkeypatch.setattr(maintenance, "SAY_MS", 0)
-    monkeypatch.setattr(maintenance, "WITHIN_MS", 500)
+    monkeypatch.setattr(maintenance, "POLL_INTERVAL_MS", 1)
+    monkeypatch.setattr(maintenance, "PROGRESS_INTERVAL_MS", 0)
+    monkeypatch.setattr(maintenance, "REQUEST_TIMEOUT_MS", 500)
 
 
 def task(state: int, done: int = 0, why: str = "") -> list[pb.Task]:
     return [pb.Task(task_id=7, state=state, done=done, total=9, reason=why, subject="with n2")]  # type: ignore[arg-type]
 
 
-def run(nodes: list[Node], plan: Plan) -> int:
+def run(nodes: list[Node], plan: RepairOptions) -> int:
     return asyncio.run(maintenance.run([nodes[0].address], plan))
 
 
 def test_repair_begins_on_all_nodes_or_on_the_chosen_ones() -> None:
     with cluster(3) as nodes:
-        assert run(nodes, Plan("default", 3)) == 0
+        assert run(nodes, RepairOptions("default", 3)) == 0
         assert [[(r.keyspace, r.group) for r in n.repairs] for n in nodes] == [[("default", 3)]] * 3
-        assert run(nodes, Plan(nodes=("n2",))) == 0
+        assert run(nodes, RepairOptions(nodes=("n2",))) == 0
         assert [len(node.repairs) for node in nodes] == [1, 2, 1]
         assert not nodes[1].repairs[1].HasField("group")
         with pytest.raises(UsageError, match="no node is named 'n9'; there are: n1, n2, n3"):
-            run(nodes, Plan(nodes=("n9",)))
+            run(nodes, RepairOptions(nodes=("n9",)))
 
 
 def test_waiting_ends_when_every_node_is_done_and_shows_progress_before(
@@ -47,7 +47,7 @@ def test_waiting_ends_when_every_node_is_done_and_shows_progress_before(
     with cluster(2) as nodes:
         nodes[0].looks = [task(RUNNING, 3), task(DONE, 9)]
         nodes[1].looks = [task(DONE, 9)]
-        assert run(nodes, Plan(wait=True)) == 0
+        assert run(nodes, RepairOptions(wait=True)) == 0
     said = capsys.readouterr().err
     assert "12 of 18 groups compared" in said
     assert said.endswith("all replicas are equal, 0 B shipped\n")
@@ -56,7 +56,7 @@ def test_waiting_ends_when_every_node_is_done_and_shows_progress_before(
 def test_nothing_compared_is_not_called_equal(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(1) as nodes:
         nodes[0].repair_ids = []
-        assert run(nodes, Plan(wait=True)) == 0
+        assert run(nodes, RepairOptions(wait=True)) == 0
     said = capsys.readouterr().err
     assert "nothing was compared" in said
     assert "equal" not in said
@@ -65,10 +65,10 @@ def test_nothing_compared_is_not_called_equal(capsys: pytest.CaptureFixture[str]
 def test_a_keyspace_without_anything_to_compare_is_refused() -> None:
     with cluster(2) as nodes:
         with pytest.raises(UsageError, match="keyspace 'no' does not exist; there are: default"):
-            run(nodes, Plan("no"))
+            run(nodes, RepairOptions("no"))
         nodes[0].ring.keyspaces[0].mode = ring_pb2.MODE_RAFT
         with pytest.raises(UsageError, match="'dynakv-admin raft status -k default' shows"):
-            run(nodes, Plan("default"))
+            run(nodes, RepairOptions("default"))
         assert [node.repairs for node in nodes] == [[], []]
 
 
@@ -76,7 +76,7 @@ def test_a_node_that_failed_begins_again() -> None:
     with cluster(2) as nodes:
         nodes[0].looks = [task(FAILED, 3, "n2 is down"), task(DONE, 9)]
         nodes[1].looks = [task(DONE, 9)]
-        assert run(nodes, Plan(wait=True)) == 0
+        assert run(nodes, RepairOptions(wait=True)) == 0
         assert [len(node.repairs) for node in nodes] == [2, 1]
 
 
@@ -84,7 +84,7 @@ def test_time_that_is_over_is_told_with_the_reason(capsys: pytest.CaptureFixture
     with cluster(2) as nodes:
         nodes[0].looks = [task(FAILED, 3, "n2 is down")]
         nodes[1].looks = [task(DONE, 9)]
-        assert run(nodes, Plan(wait=True, timeout_ms=100)) == 1
+        assert run(nodes, RepairOptions(wait=True, timeout_ms=100)) == 1
     said = capsys.readouterr().err
     assert "not equal within 100 ms: n1: n1 with n2: n2 is down" in said.replace("100ms", "100 ms")
 
@@ -93,7 +93,7 @@ def test_a_node_that_falls_silent_has_compared_nothing(capsys: pytest.CaptureFix
     with cluster(2) as nodes:
         nodes[0].looks = [task(DONE, 9)]
         nodes[1].silent_after = "StartRepair"
-        assert run(nodes, Plan(wait=True, timeout_ms=100)) == 1
+        assert run(nodes, RepairOptions(wait=True, timeout_ms=100)) == 1
     said = capsys.readouterr().err
     assert "2 comparisons begun on 2 of 2 nodes" in said
     assert "not equal within" in said
@@ -103,7 +103,7 @@ def test_a_node_that_falls_silent_has_compared_nothing(capsys: pytest.CaptureFix
 def test_a_node_that_does_not_begin_is_told(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(2) as nodes:
         nodes[1].silent = True
-        assert run(nodes, Plan()) == 1
+        assert run(nodes, RepairOptions()) == 1
     assert "n2 did not begin: no answer within 0.5 s" in capsys.readouterr().err
 
 

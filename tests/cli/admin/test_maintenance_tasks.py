@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dynakv.cli.admin.commands.main import app
-from dynakv.cli.admin.maintenance import as_json, as_table
+from dynakv.cli.admin.maintenance import format_json, format_table
 from dynakv.cli.common import terminal
 from dynakv.v1 import tasks_pb2 as pb
 from tests.support.admin_nodes import cluster
@@ -21,7 +21,7 @@ def test_a_table_shows_progress_and_what_failed() -> None:
     failed = task(
         2, state=pb.TASK_STATE_FAILED, duration_ms=1_500, remaining_ms=0, reason="n2 is down"
     )
-    table = as_table({"n1": pb.ListTasksResponse(tasks=[failed, task()])})
+    table = format_table({"n1": pb.ListTasksResponse(tasks=[failed, task()])})
     head, first, second = table.splitlines()
     assert head.split()[:3] == ["NODE", "ID", "TASK"]
     assert first.endswith("n2 is down")
@@ -32,7 +32,7 @@ def test_a_table_shows_progress_and_what_failed() -> None:
 
 def test_no_tasks_silent_nodes_and_paused_ones_are_told() -> None:
     told = {"n1": pb.ListTasksResponse(repair_paused=True), "n2": "no connection"}
-    assert as_table(told).splitlines() == [  # type: ignore[arg-type]
+    assert format_table(told).splitlines() == [  # type: ignore[arg-type]
         "no tasks",
         "repair is paused on n1",
         "n2: no connection",
@@ -40,7 +40,7 @@ def test_no_tasks_silent_nodes_and_paused_ones_are_told() -> None:
 
 
 def test_json_holds_everything() -> None:
-    data = json.loads(as_json({"n1": pb.ListTasksResponse(tasks=[task()]), "n2": "away"}))
+    data = json.loads(format_json({"n1": pb.ListTasksResponse(tasks=[task()]), "n2": "away"}))
     first, second = data["nodes"]
     assert second == {"node": "n2", "error": "away"}
     (shown,) = first["tasks"]

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dynakv.cli.admin.commands.main import EXIT_CODES, app
-from dynakv.cli.admin.raft import as_json, as_table, views
+from dynakv.cli.admin.raft import build_reports, format_json, format_table
 from dynakv.cli.common import terminal
 from dynakv.server.ports import free_ports
 from dynakv.v1 import raft_pb2 as pb
@@ -32,7 +32,7 @@ def said(*groups: pb.RaftGroup) -> pb.ListRaftGroupsResponse:
 
 def test_a_group_is_shown_as_its_leader_sees_it() -> None:
     told = {"n1": said(led(0)), "n2": said(group(0)), "n3": "no connection"}
-    summary, silent, _, head, row = as_table(views(told), told).splitlines()  # type: ignore[arg-type]
+    summary, silent, _, head, row = format_table(build_reports(told), told).splitlines()  # type: ignore[arg-type]
     assert summary == "1 group: n1 leads 1"
     assert silent == "n3: no connection"
     assert head.split()[:3] == ["KEYSPACE", "GROUP", "LEADER"]
@@ -42,25 +42,25 @@ def test_a_group_is_shown_as_its_leader_sees_it() -> None:
 
 def test_of_two_leaders_the_one_of_the_higher_term_leads() -> None:
     told = {"n1": said(led(0)), "n2": said(group(0, "leader", term=4))}
-    (view,) = views(told)  # type: ignore[arg-type]
+    (view,) = build_reports(told)  # type: ignore[arg-type]
     assert view.leader == "n2"
 
 
 def test_groups_without_a_leader_and_members_that_stopped_are_told() -> None:
     told = {"n1": said(group(0), group(1, "stopped", reason="its log was lost"))}
-    text = as_table(views(told), told)  # type: ignore[arg-type]
+    text = format_table(build_reports(told), told)  # type: ignore[arg-type]
     assert "2 groups: 2 without a leader that answers, 1 with a member that stopped" in text
     assert "n1 stopped: its log was lost" in text
 
 
 def test_nothing_to_show_is_told_apart_from_nobody_who_answers() -> None:
-    assert as_table([], {"n1": said(), "n2": "away"}) == "no keyspace is in Raft mode\nn2: away"
-    assert as_table([], {"n1": "away"}) == "no node answered\nn1: away"
+    assert format_table([], {"n1": said(), "n2": "away"}) == "no keyspace is in Raft mode\nn2: away"
+    assert format_table([], {"n1": "away"}) == "no node answered\nn1: away"
 
 
 def test_json_holds_everything() -> None:
     told = {"n1": said(led(0)), "n2": said(group(0)), "n3": "away"}
-    data = json.loads(as_json(views(told), told))  # type: ignore[arg-type]
+    data = json.loads(format_json(build_reports(told), told))  # type: ignore[arg-type]
     assert data["silent"] == {"n3": "away"}
     (shown,) = data["groups"]
     assert (shown["leader"], shown["term"], shown["log_bytes"]) == ("n1", 3, 2048)

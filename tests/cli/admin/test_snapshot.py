@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dynakv.cli.admin.commands.main import app
-from dynakv.cli.admin.snapshot import as_json, as_table
+from dynakv.cli.admin.snapshot import format_json, format_table
 from dynakv.cli.common import terminal
 from dynakv.v1 import snapshots_pb2 as pb
 from tests.support.admin_nodes import cluster
@@ -26,7 +26,7 @@ def test_a_table_shows_size_age_and_commit_and_how_far_a_running_one_is() -> Non
         name="now", state=pb.SNAPSHOT_STATE_RUNNING, bytes_done=1 << 20, duration_ms=2_000
     )
     said = pb.ListSnapshotsResponse(wall_ms=64_000, snapshots=[snapshot(), running])
-    head, first, second, silent = as_table({"n1": said, "n2": "no connection"}).splitlines()
+    head, first, second, silent = format_table({"n1": said, "n2": "no connection"}).splitlines()
     assert head.split()[:3] == ["NODE", "NAME", "STATE"]
     for words in ("n1", "daily", "complete", "3.0 MiB", "1m00s", "99", "/d/daily.db"):
         assert words in first
@@ -37,8 +37,8 @@ def test_a_table_shows_size_age_and_commit_and_how_far_a_running_one_is() -> Non
 def test_a_failed_one_shows_why() -> None:
     failed = snapshot(state=pb.SNAPSHOT_STATE_FAILED, error="given up: no room")
     said = pb.ListSnapshotsResponse(wall_ms=64_000, snapshots=[failed])
-    assert as_table({"n1": said}).endswith("given up: no room")
-    (node,) = json.loads(as_json({"n1": said}))["nodes"]
+    assert format_table({"n1": said}).endswith("given up: no room")
+    (node,) = json.loads(format_json({"n1": said}))["nodes"]
     assert node["snapshots"][0]["error"] == "given up: no room"
 
 

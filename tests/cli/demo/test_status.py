@@ -2,22 +2,22 @@
 
 from pathlib import Path
 
-from dynakv.cli.admin.ring.show import Balance, Group, Node, Ring
+from dynakv.cli.admin.ring.show import Balance, Group, RingNode, RingReport
 from dynakv.cli.demo import cluster, status
 from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.cli.demo.process import NodeProcess, ProcessState
 from dynakv.cli.demo.status import replicas_of
 
 
-def view(*up: str, replicas: list[list[str]] | None = None) -> Ring:
+def view(*up: str, replicas: list[list[str]] | None = None) -> RingReport:
     """Return a view of the ring of n1, n2 and n3 in which the nodes `up` are up."""
     nodes = [
-        Node("UN" if n in up else "DN", n, "alive", "", "", "", 1, 128, 2, 2.0, 0.33)
+        RingNode("UN" if n in up else "DN", n, "alive", "", "", "", 1, 128, 2, 2.0, 0.33)
         for n in ("n1", "n2", "n3")
     ]
     placed = replicas or [["n1", "n2", "n3"], ["n2", "n3", "n1"]]
     groups = [Group(i, "", r) for i, r in enumerate(placed)]
-    return Ring(
+    return RingReport(
         "n1", "", 1, "", "default", 3, 2, 2, len(groups), nodes, Balance(2, 2, 2, 2, 1), groups
     )
 
@@ -91,7 +91,7 @@ def test_the_summary_starts_with_the_health_level() -> None:
 
 def test_every_node_has_a_line_whatever_its_state() -> None:
     nodes = children(ProcessState.KILLED, ProcessState.DIED, ProcessState.KILLED)
-    views: dict[str, Ring | None] = {"n3": view("n2", "n3")}
+    views: dict[str, RingReport | None] = {"n3": view("n2", "n3")}
     slow = links()
     slow.slow("n2", 50)
     lines = status.format_status(nodes, views, slow).splitlines()

@@ -87,11 +87,11 @@ def create(
         hash_tags=hash_tags,
         mode=mode.value,
         default_level=None if default_level is None else default_level.value,
-        default_ttl=keyspace.ttl(default_ttl),
+        default_ttl=keyspace.parse_default_ttl(default_ttl),
         redis_db=redis_db,
         if_epoch=if_epoch,
     )
-    raise typer.Exit(keyspace.change(endpoints, "CreateKeyspace", request, timeout))
+    raise typer.Exit(keyspace.send_change(endpoints, "CreateKeyspace", request, timeout))
 
 
 @app.command()
@@ -118,12 +118,12 @@ def alter(
     request = build_alter_request(
         name,
         default_level=None if default_level is None else default_level.value,
-        default_ttl=keyspace.ttl(default_ttl),
+        default_ttl=keyspace.parse_default_ttl(default_ttl),
         redis_db=redis_db,
         no_redis_db=no_redis_db,
         if_epoch=if_epoch,
     )
-    raise typer.Exit(keyspace.change(endpoints, "AlterKeyspace", request, timeout))
+    raise typer.Exit(keyspace.send_change(endpoints, "AlterKeyspace", request, timeout))
 
 
 @app.command()
@@ -156,7 +156,7 @@ def drop(
             )
         raise UsageError("nothing was removed: say --yes to do it")
     request = dropping(name, if_epoch=if_epoch, force=force)
-    raise typer.Exit(keyspace.change(endpoints, "DropKeyspace", request, timeout))
+    raise typer.Exit(keyspace.send_change(endpoints, "DropKeyspace", request, timeout))
 
 
 @app.command("list")
@@ -167,8 +167,8 @@ def list_(*, output: OutputOption = Output.TABLE, endpoints: Endpoints = None) -
     """
     from dynakv.cli.admin import keyspace
 
-    found = keyspace.fetch(endpoints)
-    print(keyspace.as_json(found) if output is Output.JSON else keyspace.as_table(found))
+    found = keyspace.fetch_keyspaces(endpoints)
+    print(keyspace.format_json(found) if output is Output.JSON else keyspace.format_table(found))
 
 
 @app.command()
@@ -176,5 +176,9 @@ def show(name: Name, *, output: OutputOption = Output.TABLE, endpoints: Endpoint
     """Show one keyspace."""
     from dynakv.cli.admin import keyspace
 
-    found = keyspace.one_of(keyspace.fetch(endpoints), name)
-    print(keyspace.one_as_json(found) if output is Output.JSON else keyspace.as_text(found))
+    found = keyspace.find_keyspace(keyspace.fetch_keyspaces(endpoints), name)
+    print(
+        keyspace.format_details_json(found)
+        if output is Output.JSON
+        else keyspace.format_details(found)
+    )

@@ -79,14 +79,14 @@ def status(
     import sys
 
     from dynakv.cli.admin.status import render
-    from dynakv.cli.admin.status.cluster import State
+    from dynakv.cli.admin.status.cluster import Health
     from dynakv.cli.common.tables import use_color
     from dynakv.client.settings import endpoints as chosen
 
     if timeout is not None and wait_for is None:
         raise UsageError("--timeout is for --wait-for")
-    wanted = State(wait_for.value) if wait_for is not None else None
-    plan = render.Plan(watch, wanted, timeout, json=output is Output.JSON)
+    wanted = Health(wait_for.value) if wait_for is not None else None
+    plan = render.StatusOptions(watch, wanted, timeout, json=output is Output.JSON)
     looking = render.run(chosen(endpoints), plan, color=use_color(), clear=sys.stdout.isatty())
     raise typer.Exit(asyncio.run(looking))
 
@@ -113,15 +113,17 @@ def key(
     raw = formats.parse_key(name)
     asked = chosen(endpoints)
 
-    async def look() -> admin_key.KeyView:
-        where = admin_key.place(await fanout.first_ring_state(asked), keyspace, raw)
-        return admin_key.view(raw, where, await fanout.inspect_key(where.replicas, raw, keyspace))
+    async def look() -> admin_key.KeyReport:
+        where = admin_key.locate_key(await fanout.first_ring_state(asked), keyspace, raw)
+        return admin_key.build_report(
+            raw, where, await fanout.inspect_key(where.replicas, raw, keyspace)
+        )
 
     shown = asyncio.run(look())
     print(
-        admin_key.as_json(shown)
+        admin_key.format_json(shown)
         if output is Output.JSON
-        else admin_key.as_table(shown, color=use_color())
+        else admin_key.format_table(shown, color=use_color())
     )
     raise typer.Exit(shown.exit_code)
 
@@ -159,18 +161,18 @@ def what_if(
     from dynakv.cli.common import fanout
     from dynakv.client.settings import endpoints as chosen
 
-    wanted = plan.Wanted(join or (), leave or (), replace or (), weight or (), zone or ())
-    changing = wanted != plan.Wanted((), (), (), (), ())
+    wanted = plan.ChangeOptions(join or (), leave or (), replace or (), weight or (), zone or ())
+    changing = wanted != plan.ChangeOptions((), (), (), (), ())
     if bool(down) == changing:
         raise UsageError("name either nodes that are --down or a change such as --join n4")
     state = asyncio.run(fanout.first_ring_state(chosen(endpoints)))
     if changing:
-        moved = plan.view(state, plan.changes_of(wanted, state))
+        moved = plan.build_plan(state, plan.parse_changes(wanted, state))
         as_json = output is Output.JSON
-        print(plan.as_json(moved) if as_json else plan.as_table(moved))
+        print(plan.format_json(moved) if as_json else plan.format_table(moved))
         return
-    shown = outage.view(state, outage.members_named(down, state))
-    print(outage.as_json(shown) if output is Output.JSON else outage.as_table(shown))
+    shown = outage.build_report(state, outage.parse_down_nodes(down, state))
+    print(outage.format_json(shown) if output is Output.JSON else outage.format_table(shown))
     raise typer.Exit(EXIT_LOST if shown.loses_a_quorum else 0)
 
 
@@ -197,7 +199,7 @@ def tasks(
     looking = maintenance.show(
         chosen(endpoints),
         interval_ms,
-        as_data=output is Output.JSON,
+        json_output=output is Output.JSON,
         clear=sys.stdout.isatty(),
     )
     raise typer.Exit(asyncio.run(looking))
@@ -249,10 +251,10 @@ def repair(
         if wait or keyspace:
             raise UsageError("--pause and --resume go with --node only: they are for all of a node")
         raise typer.Exit(asyncio.run(maintenance.pause(chosen(endpoints), nodes, paused=pause)))
-    timeout_ms = maintenance.WAIT_MS
+    timeout_ms = maintenance.WAIT_MS_DEFAULT
     if timeout is not None:
         timeout_ms = formats.parse_duration_ms(timeout, "--timeout", maintenance.WAIT_MS_MAX)
-    plan = maintenance.Plan(keyspace, group, nodes, wait, timeout_ms)
+    plan = maintenance.RepairOptions(keyspace, group, nodes, wait, timeout_ms)
     raise typer.Exit(asyncio.run(maintenance.run(chosen(endpoints), plan)))
 
 

@@ -32,7 +32,7 @@ def status(
     from dynakv.client.settings import endpoints as chosen
 
     as_data = output is Output.JSON
-    raise typer.Exit(asyncio.run(raft.show(chosen(endpoints), keyspace, as_data=as_data)))
+    raise typer.Exit(asyncio.run(raft.show(chosen(endpoints), keyspace, json_output=as_data)))
 
 
 @app.command("transfer-leader")
@@ -57,7 +57,9 @@ def transfer_leader(
     from dynakv.client.settings import endpoints as chosen
 
     within_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
-    moving = raft.transfer(chosen(endpoints), raft.Wish(keyspace, group, to), within_ms)
+    moving = raft.transfer_leader(
+        chosen(endpoints), raft.TransferTarget(keyspace, group, to), within_ms
+    )
     raise typer.Exit(asyncio.run(moving))
 
 

@@ -79,7 +79,7 @@ def ring(
         return
     if watch is not None and output is RingOutput.SVG:
         raise UsageError("--watch is for tables and JSON, not for a drawing")
-    asked = show.Asked(keyspace, groups, vnodes, output.value)
+    asked = show.RingOptions(keyspace, groups, vnodes, output.value)
     interval_ms = 0 if watch is None else render.interval_ms(watch)
     clear = sys.stdout.isatty()
     asyncio.run(show.show(chosen(endpoints), asked, interval_ms, color=use_color(), clear=clear))
@@ -108,7 +108,7 @@ def plan(*, output: OutputOption = Output.TABLE, endpoints: Endpoints = None) ->
     from dynakv.cli.admin.ring import staging
     from dynakv.client.settings import endpoints as chosen
 
-    raise typer.Exit(staging.plan(chosen(endpoints), as_data=output is Output.JSON))
+    raise typer.Exit(staging.show_plan(chosen(endpoints), json_output=output is Output.JSON))
 
 
 @ring_app.command()
@@ -142,8 +142,8 @@ def apply(
     wait_ms = 0
     if wait:
         wait_ms = formats.parse_duration_ms(timeout or "1h", "--timeout", staging.WAIT_MS_MAX)
-    options = staging.Apply(if_epoch, force, yes, wait_ms)
-    raise typer.Exit(staging.apply(chosen(endpoints), options, as_data=output is Output.JSON))
+    options = staging.ApplyOptions(if_epoch, force, yes, wait_ms)
+    raise typer.Exit(staging.apply(chosen(endpoints), options, json_output=output is Output.JSON))
 
 
 @ring_app.command()
@@ -155,7 +155,7 @@ def revert(
     from dynakv.client.settings import endpoints as chosen
 
     as_data = output is Output.JSON
-    raise typer.Exit(staging.revert(chosen(endpoints), if_epoch, as_data=as_data))
+    raise typer.Exit(staging.revert(chosen(endpoints), if_epoch, json_output=as_data))
 
 
 def join(
@@ -170,7 +170,7 @@ def join(
     """Stage that a new node joins; one that waits (dynakv start --join) has said where it is."""
     from dynakv.cli.admin.ring import staging
 
-    change = staging.join(staging.NewNode(node, address, zone, weight))
+    change = staging.join_change(staging.NewNode(node, address, zone, weight))
     _stage(change, output, endpoints)
 
 
@@ -187,7 +187,7 @@ def replace(
     """Stage that a new node takes the place of another one, its groups, zone and weight."""
     from dynakv.cli.admin.ring import staging
 
-    change = staging.replace(old, staging.NewNode(new, address, zone, weight))
+    change = staging.replace_change(old, staging.NewNode(new, address, zone, weight))
     _stage(change, output, endpoints)
 
 
@@ -207,7 +207,7 @@ def remove(node: Node, *, output: OutputOption = Output.TABLE, endpoints: Endpoi
 def _go(node: str, output: Output, endpoints: str | None, *, dead: bool) -> None:
     from dynakv.cli.admin.ring import staging
 
-    change = staging.leave(node, dead=dead)
+    change = staging.leave_change(node, dead=dead)
     _stage(change, output, endpoints)
 
 
@@ -245,7 +245,7 @@ def _stage(
     from dynakv.cli.admin.ring import staging
     from dynakv.client.settings import endpoints as chosen
 
-    raise typer.Exit(staging.stage(chosen(endpoints), change, as_data=output is Output.JSON))
+    raise typer.Exit(staging.stage(chosen(endpoints), change, json_output=output is Output.JSON))
 
 
 def add_to(app: typer.Typer) -> None:

@@ -51,7 +51,7 @@ def list_(
     from dynakv.client.settings import endpoints as chosen
 
     as_data = output is Output.JSON
-    raise typer.Exit(asyncio.run(snapshot.show(chosen(endpoints), node, as_data=as_data)))
+    raise typer.Exit(asyncio.run(snapshot.show(chosen(endpoints), node, json_output=as_data)))
 
 
 @app.command()

@@ -1,7 +1,7 @@
-"""How a change of members would place the groups, for `what-if --join ...` and `ring plan`.
+"""Prediction of the data that a membership change moves, for `ring plan` and `what-if --join` etc.
 
-Computed here from the layout that a node answers, by the code that plans the change. Nothing is
-changed.
+The prediction runs locally. It applies the cluster's own planner (`core/topology/planner.py`) to
+the layout that a node has returned, and changes nothing.
 """
 
 import json
@@ -35,14 +35,14 @@ from dynakv.core.topology.layout import (
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 
-_NEW: Final = "NODE[:ZONE[:WEIGHT]]"
-# The pace of a move where nothing else is asked of the nodes (docs/ring.md, "Measured").
+_NEW_NODE_SYNTAX: Final = "NODE[:ZONE[:WEIGHT]]"
+# The transfer rates of idle nodes, from the measurements in docs/ring.md.
 _GROUPS_PER_S: Final = 25
 _BYTES_PER_S: Final = 4 << 20
 
 
-class Wanted(Struct, frozen=True):
-    """The changes as they stand on the command line, each option a list."""
+class ChangeOptions(Struct, frozen=True):
+    """The unparsed membership options of `dynakv-admin what-if`. Each option can be repeated."""
 
     join: Sequence[str] = ()  # NODE[:ZONE[:WEIGHT]]
     leave: Sequence[str] = ()  # NODE,...
@@ -51,99 +51,106 @@ class Wanted(Struct, frozen=True):
     zone: Sequence[str] = ()  # NODE=ZONE
 
 
-class Moved(Struct, frozen=True):
-    """One keyspace before and after."""
+class KeyspacePlan(Struct, frozen=True):
+    """The effect of a change on one keyspace."""
 
     keyspace: str
     n: int
-    rq: int
-    wq: int
+    read_quorum: int
+    write_quorum: int
     n_after: int
-    rq_after: int
-    wq_after: int
-    copies: int  # replicas of groups that some node has to copy
-    replicas: int  # of all its groups, afterwards
-    ideal_copies: float  # what rising shares alone would copy
+    read_quorum_after: int
+    write_quorum_after: int
+    copies: int  # The number of shard group replicas that must be copied to another node.
+    replicas: int  # The total number of shard group replicas after the change.
+    ideal_copies: float  # The number of copies needed just to fill the nodes whose quota grows.
 
 
-class Load(Struct, frozen=True):
-    """One node; groups of all keyspaces together."""
+class NodePlan(Struct, frozen=True):
+    """The effect of a change on one node. The counts are shard groups, summed over all keyspaces."""
 
     node: str
     zone: str
     weight: int
-    groups: int  # 0 also of one that comes
-    groups_after: int  # 0 also of one that goes
+    groups: int  # 0 for a node that joins.
+    groups_after: int  # 0 for a node that leaves.
     ideal_after: float
-    gains: int  # groups that it has to copy
-    bytes: int | None = None  # about so many; None: not known
+    groups_to_receive: int  # The number of shard groups that the node must receive.
+    bytes: int | None = None  # The estimated size of these groups, or None if it is unknown.
 
 
-class Change(Struct, frozen=True):
-    """All of it; what `-o json` prints."""
+class ChangePlan(Struct, frozen=True):
+    """The predicted effect of a change. `--output json` prints these fields."""
 
-    verdict: str
-    epoch: int  # of the layout that it was computed from
-    keyspaces: list[Moved]
-    nodes: list[Load]
-    bytes: int | None = None  # of all copies
-    takes_ms: int | None = None  # about so long where clients ask nothing of the nodes
+    summary: str
+    epoch: int  # The epoch of the layout that the plan is based on.
+    keyspaces: list[KeyspacePlan]
+    nodes: list[NodePlan]
+    bytes: int | None = None  # The estimated size of all data to copy.
+    duration_ms: int | None = None  # The estimated duration on idle nodes.
 
 
-def with_bytes(shown: Change, sizes: Mapping[str, int]) -> Change:
-    """Return it with estimates, from the sizes of the databases now, by node.
+def add_estimates(plan: ChangePlan, sizes: Mapping[str, int]) -> ChangePlan:
+    """Add size and time estimates to a plan, given the current database size of each node in bytes.
 
-    All groups count as equally large; a node copies a few at a time, the others wait for it. Beside
-    clients it rests most of the time, so that no pace can be promised there.
+    The estimate assumes that all shard groups have the same size. A node copies only a few groups
+    at a time, so the node that receives the most data determines the duration. The duration holds
+    only for idle nodes: under client load the transfer is throttled, and its rate cannot be
+    predicted.
     """
-    held = sum(load.groups for load in shown.nodes if load.node in sizes)
-    if not held or not any(load.gains for load in shown.nodes):
-        return shown
-    each = sum(sizes.values()) / held
-    nodes = [replace(load, bytes=round(load.gains * each)) for load in shown.nodes]
-    copies = sum(load.gains for load in nodes)
-    slowest = max((load.bytes or 0 for load in nodes), default=0)
-    takes_ms = round(1000 * (copies / _GROUPS_PER_S + slowest / _BYTES_PER_S))
-    total = round(copies * each)
-    verdict = (
-        f"{shown.verdict}: about {formats.format_size(total)}, in "
-        f"{formats.format_duration(takes_ms)} on idle nodes, several times as long under load"
+    total_groups = sum(node.groups for node in plan.nodes if node.node in sizes)
+    if not total_groups or not any(node.groups_to_receive for node in plan.nodes):
+        return plan
+    bytes_per_group = sum(sizes.values()) / total_groups
+    nodes = [
+        replace(node, bytes=round(node.groups_to_receive * bytes_per_group)) for node in plan.nodes
+    ]
+    copies = sum(node.groups_to_receive for node in nodes)
+    node_bytes_max = max((node.bytes or 0 for node in nodes), default=0)
+    duration_ms = round(1000 * (copies / _GROUPS_PER_S + node_bytes_max / _BYTES_PER_S))
+    total = round(copies * bytes_per_group)
+    summary = (
+        f"{plan.summary}: about {formats.format_size(total)}, in "
+        f"{formats.format_duration(duration_ms)} on idle nodes, several times as long under load"
     )
-    return replace(shown, verdict=verdict, nodes=nodes, bytes=total, takes_ms=takes_ms)
+    return replace(plan, summary=summary, nodes=nodes, bytes=total, duration_ms=duration_ms)
 
 
-def changes_of(wanted: Wanted, state: ring_pb2.GetRingStateResponse) -> list[MemberChange]:
-    """Return the changes in order: who leaves, who is replaced, who joins, weights, zones.
+def parse_changes(
+    options: ChangeOptions, state: ring_pb2.GetRingStateResponse
+) -> list[MemberChange]:
+    """Parse the options into changes, in this order: leaves, replacements, joins, weights, zones.
 
-    Raises UsageError where a text does not say what its option needs.
+    Raises:
+        UsageError: The value of an option is malformed.
     """
-    by_name = {m.node_id: m for m in _members(state)}
-    leaving = [part.strip() for text in wanted.leave for part in text.split(",")]
-    found: list[MemberChange] = [Leave(NodeId(name)) for name in leaving]
-    for text in wanted.replace:
-        old, new = _pair(text, "--replace", f"OLD={_NEW}")
-        member = _member(new, "--replace", by_name.get(NodeId(old)))
-        found.append(Replace(NodeId(old), member))
-    found += [Join(_member(text, "--join", None)) for text in wanted.join]
-    for text in wanted.weight:
-        name, weight = _pair(text, "--set-weight", "NODE=WEIGHT")
-        found.append(SetWeight(NodeId(name), _number(weight, "--set-weight", text)))
-    for text in wanted.zone:
-        name, zone = _pair(text, "--set-zone", "NODE=ZONE")
-        found.append(SetZone(NodeId(name), zone))
-    return found
+    by_name = {m.node_id: m for m in _decode_members(state)}
+    leaving = [part.strip() for text in options.leave for part in text.split(",")]
+    changes: list[MemberChange] = [Leave(NodeId(name)) for name in leaving]
+    for text in options.replace:
+        old, new = _parse_pair(text, "--replace", f"OLD={_NEW_NODE_SYNTAX}")
+        member = _parse_member(new, "--replace", by_name.get(NodeId(old)))
+        changes.append(Replace(NodeId(old), member))
+    changes += [Join(_parse_member(text, "--join", None)) for text in options.join]
+    for text in options.weight:
+        name, weight = _parse_pair(text, "--set-weight", "NODE=WEIGHT")
+        changes.append(SetWeight(NodeId(name), _parse_weight(weight, "--set-weight", text)))
+    for text in options.zone:
+        name, zone = _parse_pair(text, "--set-zone", "NODE=ZONE")
+        changes.append(SetZone(NodeId(name), zone))
+    return changes
 
 
-def view(state: ring_pb2.GetRingStateResponse, changes: Sequence[MemberChange]) -> Change:
-    """Return what the changes would move. Raises UsageError where they make no layout."""
-    layout = _layout(state)
+def build_plan(state: ring_pb2.GetRingStateResponse, changes: Sequence[MemberChange]) -> ChangePlan:
+    """Predict the effect of the changes. Raise UsageError if the planner rejects them."""
+    layout = _decode_layout(state)
     planned = planner.plan_ring_change(layout, changes)
     if isinstance(planned, planner.PlanRejected):
         raise UsageError(planned.reason)
     after = planned.after
     pairs = list(zip(layout.keyspaces, after.keyspaces, strict=True))
-    moved = [
-        Moved(
+    keyspaces = [
+        KeyspacePlan(
             old.settings.name,
             old.n,
             old.read_quorum,
@@ -157,36 +164,45 @@ def view(state: ring_pb2.GetRingStateResponse, changes: Sequence[MemberChange]) 
         )
         for old, new in pairs
     ]
-    copies, replicas = sum(m.copies for m in moved), sum(m.replicas for m in moved)
-    verdict = f"this copies {copies:,} of {replicas:,} replicas of shard groups"
-    if ideal := sum(m.ideal_copies for m in moved):
-        verdict += f", {copies / ideal:.2f} x what rising shares ask for"
-    return Change(verdict, state.epoch, moved, _nodes(layout, after, pairs))
+    copies, replicas = sum(m.copies for m in keyspaces), sum(m.replicas for m in keyspaces)
+    summary = f"this copies {copies:,} of {replicas:,} replicas of shard groups"
+    if ideal := sum(m.ideal_copies for m in keyspaces):
+        summary += f", {copies / ideal:.2f} x what rising shares ask for"
+    return ChangePlan(summary, state.epoch, keyspaces, _build_node_plans(layout, after, pairs))
 
 
-def as_json(shown: Change) -> str:
-    """Return it as indented JSON."""
-    return json.dumps(msgspec.to_builtins(shown), indent=2)
+def format_json(plan: ChangePlan) -> str:
+    """Format the plan as indented JSON."""
+    return json.dumps(msgspec.to_builtins(plan), indent=2)
 
 
-def as_table(shown: Change) -> str:
-    """Return it as text for a terminal."""
+def format_table(plan: ChangePlan) -> str:
+    """Format the plan as a summary line, a table of keyspaces and a table of nodes."""
     keyspaces = [["KEYSPACE", "N", "RQ", "WQ", "COPIES", "OF", "IDEAL"]]
-    for k in shown.keyspaces:
-        quorums = [(k.n, k.n_after), (k.rq, k.rq_after), (k.wq, k.wq_after)]
-        steps = [str(a) if a == b else f"{a} -> {b}" for a, b in quorums]
-        figures = [f"{k.copies:,}", f"{k.replicas:,}", f"{k.ideal_copies:,.1f}"]
-        keyspaces.append([k.keyspace, *steps, *figures])
-    sized = any(n.bytes is not None for n in shown.nodes)
-    head = ["NODE", "ZONE", "WEIGHT", "GROUPS", "THEN", "IDEAL", "COPIES"]
-    nodes = [[*head, "BYTES"] if sized else head]
-    for n in shown.nodes:
-        counts = [f"{n.groups:,}", f"{n.groups_after:,}", f"{n.ideal_after:,.1f}", f"{n.gains:,}"]
-        size = [formats.format_size(n.bytes or 0)] if sized else []
+    for k in plan.keyspaces:
+        quorums = [
+            (k.n, k.n_after),
+            (k.read_quorum, k.read_quorum_after),
+            (k.write_quorum, k.write_quorum_after),
+        ]
+        quorum_cells = [str(a) if a == b else f"{a} -> {b}" for a, b in quorums]
+        copy_counts = [f"{k.copies:,}", f"{k.replicas:,}", f"{k.ideal_copies:,.1f}"]
+        keyspaces.append([k.keyspace, *quorum_cells, *copy_counts])
+    has_sizes = any(n.bytes is not None for n in plan.nodes)
+    heading = ["NODE", "ZONE", "WEIGHT", "GROUPS", "THEN", "IDEAL", "COPIES"]
+    nodes = [[*heading, "BYTES"] if has_sizes else heading]
+    for n in plan.nodes:
+        counts = [
+            f"{n.groups:,}",
+            f"{n.groups_after:,}",
+            f"{n.ideal_after:,.1f}",
+            f"{n.groups_to_receive:,}",
+        ]
+        size = [formats.format_size(n.bytes or 0)] if has_sizes else []
         nodes.append([n.node, n.zone or "-", str(n.weight), *counts, *size])
     return "\n".join(
         [
-            shown.verdict,
+            plan.summary,
             "",
             *align_columns(keyspaces, right=set(range(1, 7))),
             "",
@@ -195,28 +211,30 @@ def as_table(shown: Change) -> str:
     )
 
 
-def _nodes(before: Layout, after: Layout, pairs: Sequence[tuple[Keyspace, Keyspace]]) -> list[Load]:
+def _build_node_plans(
+    before: Layout, after: Layout, pairs: Sequence[tuple[Keyspace, Keyspace]]
+) -> list[NodePlan]:
     members = {m.node_id: m for m in (*before.members, *after.members)}
-    held = dict.fromkeys(members, 0)
-    holds, gains = dict(held), dict(held)
+    groups_before = dict.fromkeys(members, 0)
+    groups_after, gains = dict(groups_before), dict(groups_before)
     ideal = dict.fromkeys(members, Fraction())
     for old, new in pairs:
         for node_id, count in planner.groups_per_node(old).items():
-            held[node_id] += count
+            groups_before[node_id] += count
         for node_id, count in planner.groups_per_node(new).items():
-            holds[node_id] += count
+            groups_after[node_id] += count
         for node_id, share in planner.ideal_loads(after.members, new).items():
             ideal[node_id] += share
         for move in planner.list_moves(old, new):
             for node_id in move.gained:
                 gains[node_id] += 1
     return [
-        Load(
+        NodePlan(
             node_id,
             members[node_id].zone,
             members[node_id].weight,
-            held[node_id],
-            holds[node_id],
+            groups_before[node_id],
+            groups_after[node_id],
             round(float(ideal[node_id]), 2),
             gains[node_id],
         )
@@ -224,54 +242,61 @@ def _nodes(before: Layout, after: Layout, pairs: Sequence[tuple[Keyspace, Keyspa
     ]
 
 
-def _members(state: ring_pb2.GetRingStateResponse) -> list[Member]:
+def _decode_members(state: ring_pb2.GetRingStateResponse) -> list[Member]:
     return [Member(NodeId(m.node_id), m.address, m.zone, m.region, m.weight) for m in state.members]
 
 
-def _layout(state: ring_pb2.GetRingStateResponse) -> Layout:
-    """Return the layout, a change under way as if it had ended: the next one begins there."""
+def _decode_layout(state: ring_pb2.GetRingStateResponse) -> Layout:
+    """Rebuild the layout from a ring state.
+
+    A running change is treated as finished, because the next change starts from its result.
+    """
     names = [NodeId(m.node_id) for m in state.members]
-    members = tuple(m for m in _members(state) if m.node_id not in state.change.leaving)
-    keyspaces = tuple(_keyspace(k, names) for k in state.keyspaces)
+    members = tuple(m for m in _decode_members(state) if m.node_id not in state.change.leaving)
+    keyspaces = tuple(_decode_keyspace(k, names) for k in state.keyspaces)
     # The ring state does not describe the meta group and a plan does not show it, so any will do.
     meta = new_meta_group(members, KeyspaceId(0), state.epoch)
     return Layout(state.epoch, state.cluster_id, members, keyspaces, meta)
 
 
-def _keyspace(k: ring_pb2.Keyspace, names: Sequence[NodeId]) -> Keyspace:
-    groups = k.destinations or k.groups
-    n = len(k.destinations[0].replicas) if k.destinations else k.n
-    rq, wq = quorums_of(n) if k.destinations else (k.read_quorum, k.write_quorum)
+def _decode_keyspace(keyspace: ring_pb2.Keyspace, names: Sequence[NodeId]) -> Keyspace:
+    groups = keyspace.destinations or keyspace.groups
+    n = len(keyspace.destinations[0].replicas) if keyspace.destinations else keyspace.n
+    read_quorum, write_quorum = (
+        quorums_of(n) if keyspace.destinations else (keyspace.read_quorum, keyspace.write_quorum)
+    )
     return Keyspace(
-        KeyspaceId(k.keyspace_id),
-        KeyspaceSettings(k.name, replicas=k.replicas_wanted or k.n, groups=len(groups)),
+        KeyspaceId(keyspace.keyspace_id),
+        KeyspaceSettings(
+            keyspace.name, replicas=keyspace.replicas_wanted or keyspace.n, groups=len(groups)
+        ),
         n,
-        rq,
-        wq,
+        read_quorum,
+        write_quorum,
         tuple(tuple(names[i] for i in group.replicas) for group in groups),
     )
 
 
-def _member(text: str, option: str, like: Member | None) -> Member:
-    """Return a new member; zone and weight where the text has none are those of `like`."""
+def _parse_member(text: str, option: str, replaced: Member | None) -> Member:
+    """Parse NODE[:ZONE[:WEIGHT]]. A missing zone or weight is taken from the node that is replaced."""
     parts = text.split(":")
     if not 1 <= len(parts) <= 3 or not parts[0]:
-        raise UsageError(f"{option} {text!r}: must be {_NEW}")
-    zone = parts[1] if len(parts) > 1 else like.zone if like else ""
-    weight = like.weight if like else 1
+        raise UsageError(f"{option} {text!r}: must be {_NEW_NODE_SYNTAX}")
+    zone = parts[1] if len(parts) > 1 else replaced.zone if replaced else ""
+    weight = replaced.weight if replaced else 1
     if len(parts) > 2:
-        weight = _number(parts[2], option, text)
+        weight = _parse_weight(parts[2], option, text)
     return Member(NodeId(parts[0]), "", zone, weight=weight)
 
 
-def _pair(text: str, option: str, form: str) -> tuple[str, str]:
+def _parse_pair(text: str, option: str, form: str) -> tuple[str, str]:
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise UsageError(f"{option} {text!r}: must be {form}")
     return name, value
 
 
-def _number(text: str, option: str, whole: str) -> int:
+def _parse_weight(text: str, option: str, argument: str) -> int:
     if not text.isascii() or not text.isdigit():
-        raise UsageError(f"{option} {whole!r}: the weight {text!r} is no whole number")
+        raise UsageError(f"{option} {argument!r}: the weight {text!r} is no whole number")
     return int(text)

@@ -1,4 +1,4 @@
-"""Changes of the ring in words: those staged, and how far the one under way is."""
+"""Descriptions of ring changes: the progress of a running change, and each staged change."""
 
 from typing import Final
 
@@ -17,96 +17,111 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.v1 import ring_pb2
 
-_SHORT_MS: Final = 1_000  # a pace over less says nothing
+_RATE_WINDOW_MS_MIN: Final = 1_000  # A rate that is measured over a shorter time is meaningless.
 
 
-class Progress(Struct, frozen=True):
-    """How far it is; groups are those of all keyspaces whose replicas change."""
+class ChangeProgress(Struct, frozen=True):
+    """The progress of a ring change. It counts the moving shard groups of all keyspaces."""
 
-    sentence: str
+    summary: str
     groups: int
-    arrived: int
-    reverts: bool
+    groups_moved: int
+    reverting: bool
     leaving: list[str]
-    waits_for: list[str]  # members that have to take groups, and are down
-    stuck: list[str]  # keyspaces of which groups that have to move lack a majority of replicas
-    since_ms: int | None = None  # None: not known, or it goes elsewhere since it began
-    groups_per_second: float | None = None  # on average; None: not known yet
-    left_ms: int | None = None  # at that pace
+    waits_for: list[str]  # Nodes that have to receive shard groups but are down.
+    blocked_keyspaces: list[str]  # Keyspaces in which a moving group has no quorum.
+    # None if it is unknown, or if the target has changed since the start.
+    elapsed_ms: int | None = None
+    groups_per_second: float | None = None  # The average rate, or None if it is not known yet.
+    remaining_ms: int | None = None  # An estimate from that rate.
 
 
-def progress_of(state: ring_pb2.GetRingStateResponse) -> Progress | None:
-    """Return how far a change is as the answering node sees it; None: none is under way."""
+def change_progress(state: ring_pb2.GetRingStateResponse) -> ChangeProgress | None:
+    """Return the progress of the running ring change in `state`, or None if there is none."""
     if not state.HasField("change"):
         return None
     change = state.change
-    takes = _takers(state)
+    receivers = _receiving_nodes(state)
     down = [m.node_id for m in state.members if m.state == ring_pb2.MEMBER_STATE_DOWN]
-    long = change.elapsed_ms >= _SHORT_MS
-    pace = change.groups_arrived * 1000 / change.elapsed_ms if long else 0.0
-    left = change.groups - change.groups_arrived
-    found = Progress(
+    rate_is_known = change.elapsed_ms >= _RATE_WINDOW_MS_MIN
+    rate = change.groups_arrived * 1000 / change.elapsed_ms if rate_is_known else 0.0
+    remaining = change.groups - change.groups_arrived
+    progress = ChangeProgress(
         "",
         change.groups,
         change.groups_arrived,
         change.reverting,
         list(change.leaving),
-        [node for node in down if node in takes],
-        _stuck(state),
+        [node for node in down if node in receivers],
+        _blocked_keyspaces(state),
         change.elapsed_ms or None,
-        round(pace, 1) if pace else None,
-        round(left * 1000 / pace) if pace else None,
+        round(rate, 1) if rate else None,
+        round(remaining * 1000 / rate) if rate else None,
     )
-    return Progress(_sentence(found), *(getattr(found, f) for f in found.__struct_fields__[1:]))
+    return ChangeProgress(
+        _summarize(progress), *(getattr(progress, f) for f in progress.__struct_fields__[1:])
+    )
 
 
-def _takers(state: ring_pb2.GetRingStateResponse) -> set[str]:
-    """Return who holds groups in the end that it does not hold now."""
+def _receiving_nodes(state: ring_pb2.GetRingStateResponse) -> set[str]:
+    """Return the IDs of the nodes that still have to receive shard groups."""
     return {
-        state.members[place].node_id
+        state.members[index].node_id
         for keyspace in state.keyspaces
-        for now, then in zip(keyspace.groups, keyspace.destinations, strict=True)
-        for place in then.replicas
-        if place not in now.replicas
+        for current, target in zip(keyspace.groups, keyspace.destinations, strict=True)
+        for index in target.replicas
+        if index not in current.replicas
     }
 
 
-def _stuck(state: ring_pb2.GetRingStateResponse) -> list[str]:
-    """Return the keyspaces that only an operator can help if who is down never comes back."""
+def _blocked_keyspaces(state: ring_pb2.GetRingStateResponse) -> list[str]:
+    """Return the keyspaces in which a moving shard group has lost a majority of its replicas.
+
+    If the nodes that are down never return, the change cannot finish without an operator.
+    """
     up = [member.state != ring_pb2.MEMBER_STATE_DOWN for member in state.members]
     return [
         keyspace.name
         for keyspace in state.keyspaces
         if any(
-            set(now.replicas) != set(then.replicas)
-            and sum(up[place] for place in now.replicas) < majority(len(now.replicas))
-            for now, then in zip(keyspace.groups, keyspace.destinations, strict=True)
+            set(current.replicas) != set(target.replicas)
+            and sum(up[index] for index in current.replicas) < majority(len(current.replicas))
+            for current, target in zip(keyspace.groups, keyspace.destinations, strict=True)
         )
     ]
 
 
-def _sentence(p: Progress) -> str:
-    what = "a change of the ring is being reverted" if p.reverts else "the ring is changing"
-    parts = [f"{what}: {p.arrived:,} of {p.groups:,} shard groups have arrived"]
-    if p.left_ms is not None and p.groups_per_second and p.arrived < p.groups:
+def _summarize(progress: ChangeProgress) -> str:
+    action = (
+        "a change of the ring is being reverted" if progress.reverting else "the ring is changing"
+    )
+    parts = [
+        f"{action}: {progress.groups_moved:,} of {progress.groups:,} shard groups have arrived"
+    ]
+    if (
+        progress.remaining_ms is not None
+        and progress.groups_per_second
+        and progress.groups_moved < progress.groups
+    ):
         parts.append(
-            f"{p.groups_per_second:g} a second, about {formats.format_duration(p.left_ms)} left"
+            f"{progress.groups_per_second:g} a second, about "
+            f"{formats.format_duration(progress.remaining_ms)} left"
         )
-    if p.arrived == p.groups and p.leaving:
-        parts.append(f"still handing over: {', '.join(p.leaving)}")
-    if p.waits_for:
-        verb = "is" if len(p.waits_for) == 1 else "are"
-        parts.append(f"it waits for {', '.join(p.waits_for)}, which {verb} down")
-    if p.stuck:
+    if progress.groups_moved == progress.groups and progress.leaving:
+        parts.append(f"still handing over: {', '.join(progress.leaving)}")
+    if progress.waits_for:
+        verb = "is" if len(progress.waits_for) == 1 else "are"
+        parts.append(f"it waits for {', '.join(progress.waits_for)}, which {verb} down")
+    if progress.blocked_keyspaces:
         parts.append(
-            f"too few replicas are up of shard groups of {', '.join(p.stuck)}: start the others, or"
-            " if they are lost for good see docs/recovery.md"
+            f"too few replicas are up of shard groups of {', '.join(progress.blocked_keyspaces)}: "
+            "start the others, or if they are lost for good see docs/recovery.md"
         )
     return ", ".join(parts)
 
 
-def describe(change: MemberChange) -> str:
-    """Return a change in words."""
+def describe_change(change: MemberChange) -> str:
+    """Describe a membership change in a few words."""
     match change:
         case Join(member):
             zone = f", zone {member.zone}" if member.zone else ""

@@ -1,4 +1,8 @@
-"""Changes of the ring from the command line: staged one by one, looked at, applied, reverted."""
+"""Membership changes from the command line: stage them, review the plan, apply or revert them.
+
+As in Riak and Garage, commands such as `join_change` and `leave_change` only stage a change in the
+layout. No data moves until `ring apply` starts all staged changes together. See docs/ring.md.
+"""
 
 import asyncio
 import json
@@ -10,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from dynakv.cli.admin.ring import plan as ring_plan
-from dynakv.cli.admin.ring.progress import describe, progress_of
+from dynakv.cli.admin.ring.progress import change_progress, describe_change
 from dynakv.cli.common import fanout, formats, terminal
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.codec.layout import (
@@ -32,15 +36,15 @@ from dynakv.v1 import ring_changes_pb2 as pb
 from dynakv.v1 import ring_pb2
 
 EXIT_UNKNOWN: Final = 3
-AGAIN_S: Final = 5.0  # a change that is refused is tried again for so long
-LOOK_S: Final = 0.5  # between two looks of `ring apply --wait`
+RETRY_FOR_S: Final = 5.0  # A refused change is retried for this long.
+POLL_INTERVAL_S: Final = 0.5  # Used by `ring apply --wait`.
 WAIT_MS_MAX: Final = 24 * 3_600_000
 
-State = ring_pb2.GetRingStateResponse
+RingState = ring_pb2.GetRingStateResponse
 
 
 class NewNode(Struct, frozen=True):
-    """What is said of a node that comes; None: what it said itself, else the default."""
+    """The options for a new node. A field that is None comes from its join request or the default."""
 
     node_id: str
     address: str | None = None
@@ -48,37 +52,44 @@ class NewNode(Struct, frozen=True):
     weight: int | None = None
 
 
-class Apply(Struct, frozen=True):
-    """What the options of `ring apply` say."""
+class ApplyOptions(Struct, frozen=True):
+    """The options of `dynakv-admin ring apply`."""
 
     if_epoch: int | None = None
     force: bool = False
     yes: bool = False
-    wait_ms: int = 0  # 0: begin only
+    wait_ms: int = 0  # 0 means do not wait.
 
 
-# --- staging ---------------------------------------------------------------------------------
+# --- Staging ---------------------------------------------------------------------------------
 
 
-def join(new: NewNode) -> Callable[[State], MemberChange]:
-    """Return the change by which a node comes."""
-    return lambda state: Join(_new(new, state, None))
+def join_change(new: NewNode) -> Callable[[RingState], MemberChange]:
+    """Return a builder for the change that adds a node."""
+    return lambda state: Join(_build_member(new, state, None))
 
 
-def replace(old: str, new: NewNode) -> Callable[[State], MemberChange]:
-    """Return the change by which a node takes the place of another one: its zone and weight."""
+def replace_change(old: str, new: NewNode) -> Callable[[RingState], MemberChange]:
+    """Return a builder for the change that replaces the node `old`.
 
-    def made(state: State) -> MemberChange:
-        return Replace(NodeId(old), _new(new, state, _known(old, state)))
+    The new node inherits the zone and weight of the old node by default.
+    """
 
-    return made
+    def build(state: RingState) -> MemberChange:
+        return Replace(NodeId(old), _build_member(new, state, _find_member(old, state)))
+
+    return build
 
 
-def leave(node: str, *, dead: bool) -> Callable[[State], MemberChange]:
-    """Return the change by which a node goes: one that is up, or with `dead` one that is not."""
+def leave_change(node: str, *, dead: bool) -> Callable[[RingState], MemberChange]:
+    """Return a builder for the change that takes a node out of the cluster.
 
-    def made(state: State) -> MemberChange:
-        down = _known(node, state).state == ring_pb2.MEMBER_STATE_DOWN
+    The builder raises UsageError unless the node's state matches `dead`: the `leave_change` command
+    is for nodes that are up, and the `remove` command is for nodes that are down.
+    """
+
+    def build(state: RingState) -> MemberChange:
+        down = _find_member(node, state).state == ring_pb2.MEMBER_STATE_DOWN
         if down and not dead:
             raise UsageError(
                 f"{node} is down and cannot hand over what it holds: start it, or if it will not"
@@ -90,37 +101,42 @@ def leave(node: str, *, dead: bool) -> Callable[[State], MemberChange]:
             )
         return Leave(NodeId(node))
 
-    return made
+    return build
 
 
-def stage(endpoints: Sequence[str], make: Callable[[State], MemberChange], *, as_data: bool) -> int:
-    """Stage a change and say what is staged now; return the exit code."""
+def stage(
+    endpoints: Sequence[str],
+    build_change: Callable[[RingState], MemberChange],
+    *,
+    json_output: bool,
+) -> int:
+    """Build a change from the current ring state, stage and print it, and return the exit code."""
 
     async def send() -> tuple[MemberChange, int, list[MemberChange]]:
         async with AdminConnection(endpoints) as connection:
-            change = make(await connection.ring_state())
+            change = build_change(await connection.ring_state())
             request = pb.ChangeRingRequest(changes=encode_member_changes([change]))
-            epoch = await _changed(connection, "ChangeRing", request)
+            epoch = await _send_with_retries(connection, "ChangeRing", request)
             staged = decode_member_changes((await connection.ring_state()).staged)
             return change, epoch, list(staged)
 
     try:
         change, epoch, staged = asyncio.run(send())
     except UnknownOutcomeError as error:
-        return _unknown(error)
-    if as_data:
+        return _report_unknown_outcome(error)
+    if json_output:
         print(json.dumps({"epoch": epoch, "staged": msgspec.to_builtins(staged)}, indent=2))
         return 0
-    print(f"staged: {describe(change)}; layout epoch {epoch}")
+    print(f"staged: {describe_change(change)}; layout epoch {epoch}")
     if isinstance(change, Leave | Replace):
-        terminal.print_stderr(_what_goes(change))
+        terminal.print_stderr(_removal_warning(change))
     terminal.print_stderr(
         "nothing moves yet: 'dynakv-admin ring plan' shows what would, 'ring apply' begins"
     )
     return 0
 
 
-def _what_goes(change: Leave | Replace) -> str:
+def _removal_warning(change: Leave | Replace) -> str:
     return (
         f"a node that is up hands over what it holds and then stops. If {change.node_id} is lost:"
         " what was acknowledged at level quorum is on the others; a write at level one that had"
@@ -128,17 +144,21 @@ def _what_goes(change: Leave | Replace) -> str:
     )
 
 
-def _known(node: str, state: State) -> ring_pb2.Member:
+def _find_member(node: str, state: RingState) -> ring_pb2.Member:
     for member in state.members:
         if member.node_id == node:
             return member
-    known = ", ".join(m.node_id for m in state.members)
-    raise UsageError(f"{node!r} is no member; members are {known}")
+    names = ", ".join(m.node_id for m in state.members)
+    raise UsageError(f"{node!r} is no member; members are {names}")
 
 
-def _new(new: NewNode, state: State, like: ring_pb2.Member | None) -> Member:
-    """Return a node that comes: what is said of it, what it said itself, or what `like` has."""
-    waiting = next(
+def _build_member(new: NewNode, state: RingState, replaced: ring_pb2.Member | None) -> Member:
+    """Build the member entry of a new node from its options, join request and the replaced node.
+
+    The options take precedence. Otherwise the zone comes from the join request before the replaced
+    node, and the weight comes from the replaced node before the join request.
+    """
+    join_request = next(
         (decode_member(c) for c in state.join_requests if c.node_id == new.node_id), None
     )
     if new.address is not None:
@@ -146,68 +166,69 @@ def _new(new: NewNode, state: State, like: ring_pb2.Member | None) -> Member:
             address = format_address(*parse_address(new.address))
         except ValueError as error:
             raise UsageError(f"--address = {new.address!r}: {error}") from None
-    elif waiting is not None:
-        address = waiting.address
+    elif join_request is not None:
+        address = join_request.address
     else:
-        others = ", ".join(c.node_id for c in state.join_requests) or "none"
+        waiting_ids = ", ".join(c.node_id for c in state.join_requests) or "none"
         raise UsageError(
-            f"no node {new.node_id!r} waits to join (who waits: {others}): start it with"
+            f"no node {new.node_id!r} waits to join (who waits: {waiting_ids}): start it with"
             " 'dynakv start --join', or say where its peers will reach it with --address"
         )
-    found = waiting or Member(NodeId(new.node_id), address)
+    defaults = join_request or Member(NodeId(new.node_id), address)
     zone, weight = new.zone, new.weight
     if zone is None:
-        zone = found.zone or (like.zone if like is not None else "")
+        zone = defaults.zone or (replaced.zone if replaced is not None else "")
     if weight is None:
-        weight = like.weight if like is not None else found.weight
-    return Member(NodeId(new.node_id), address, zone, found.region, weight)
+        weight = replaced.weight if replaced is not None else defaults.weight
+    return Member(NodeId(new.node_id), address, zone, defaults.region, weight)
 
 
-# --- looking, applying, reverting ------------------------------------------------------------
+# --- Planning, applying and reverting --------------------------------------------------------
 
 
-def plan(endpoints: Sequence[str], *, as_data: bool) -> int:
-    """Show what is staged and what it would move."""
-    staged, cost = asyncio.run(_planned(endpoints))
-    if as_data:
-        content = {"staged": msgspec.to_builtins(staged), "plan": msgspec.to_builtins(cost)}
+def show_plan(endpoints: Sequence[str], *, json_output: bool) -> int:
+    """Print the staged changes and the data that they would move, and return the exit code."""
+    staged, change_plan = asyncio.run(_fetch_plan(endpoints))
+    if json_output:
+        content = {"staged": msgspec.to_builtins(staged), "plan": msgspec.to_builtins(change_plan)}
         print(json.dumps(content, indent=2))
-    elif cost is None:
+    elif change_plan is None:
         print("nothing is staged")
     else:
-        print("\n".join([*(f"- {describe(change)}" for change in staged), ""]))
-        print(ring_plan.as_table(cost))
+        print("\n".join([*(f"- {describe_change(change)}" for change in staged), ""]))
+        print(ring_plan.format_table(change_plan))
     return 0
 
 
-async def _planned(
+async def _fetch_plan(
     endpoints: Sequence[str],
-) -> tuple[tuple[MemberChange, ...], ring_plan.Change | None]:
-    found = await fanout.query_cluster(endpoints)
-    states = [reply.state for reply in found.replies.values() if reply.state is not None]
+) -> tuple[tuple[MemberChange, ...], ring_plan.ChangePlan | None]:
+    """Return the staged changes of the newest layout and their plan, or None if nothing is staged."""
+    cluster = await fanout.query_cluster(endpoints)
+    states = [reply.state for reply in cluster.replies.values() if reply.state is not None]
     if not states:
         raise UnreachableError(f"no endpoint answered; tried {', '.join(endpoints)}")
-    state = max(states, key=lambda one: one.epoch)
+    state = max(states, key=lambda candidate: candidate.epoch)
     staged = decode_member_changes(state.staged)
     if not staged:
         return (), None
     sizes = {
         reply.status.node_id: reply.status.store.database_bytes
-        for reply in found.replies.values()
+        for reply in cluster.replies.values()
         if reply.status is not None and reply.status.HasField("store")
     }
-    return staged, ring_plan.with_bytes(ring_plan.view(state, staged), sizes)
+    return staged, ring_plan.add_estimates(ring_plan.build_plan(state, staged), sizes)
 
 
-def apply(endpoints: Sequence[str], options: Apply, *, as_data: bool) -> int:
-    """Begin with what is staged, and with `wait_ms` stay until it is over; the exit code."""
-    staged, cost = asyncio.run(_planned(endpoints))
-    if cost is None:
-        return _look_on(endpoints, options, as_data=as_data)
+def apply(endpoints: Sequence[str], options: ApplyOptions, *, json_output: bool) -> int:
+    """Apply the staged changes, wait for them if `options.wait_ms` is set; return the exit code."""
+    staged, change_plan = asyncio.run(_fetch_plan(endpoints))
+    if change_plan is None:
+        return _wait_for_running_change(endpoints, options, json_output=json_output)
     for change in staged:
-        terminal.print_stderr(f"- {describe(change)}")
-    terminal.print_stderr(cost.verdict)
-    _refuse_unless_sure(options)
+        terminal.print_stderr(f"- {describe_change(change)}")
+    terminal.print_stderr(change_plan.summary)
+    _require_confirmation(options)
     request = pb.ChangeRingRequest(
         apply=True,
         force=options.force,
@@ -217,33 +238,39 @@ def apply(endpoints: Sequence[str], options: Apply, *, as_data: bool) -> int:
     epoch = _send(endpoints, "ChangeRing", request)
     if epoch is None:
         return EXIT_UNKNOWN
-    if as_data:
+    if json_output:
         print(json.dumps({"epoch": epoch, "applied": msgspec.to_builtins(staged)}, indent=2))
     else:
         print(f"applied: layout epoch {epoch}")
     if options.wait_ms:
-        return asyncio.run(_until_over(endpoints, epoch, options.wait_ms))
+        return asyncio.run(_wait_for_change(endpoints, epoch, options.wait_ms))
     terminal.print_stderr(
         "groups move now: 'dynakv-admin ring --watch' shows it, 'ring revert' leads back"
     )
     return 0
 
 
-def _look_on(endpoints: Sequence[str], options: Apply, *, as_data: bool) -> int:
-    """Stay until no change is under way. Raises UsageError where that was not asked for."""
+def _wait_for_running_change(
+    endpoints: Sequence[str], options: ApplyOptions, *, json_output: bool
+) -> int:
+    """Handle `ring apply` with nothing staged: wait for the running change, if there is one.
+
+    Raises:
+        UsageError: `--wait` was not given, or `--if-epoch` was given.
+    """
     if not options.wait_ms or options.if_epoch is not None:
         raise UsageError("nothing is staged: say first who joins, leaves or changes")
     state = asyncio.run(fanout.newest_ring_state(endpoints))
-    if as_data:
+    if json_output:
         print(json.dumps({"epoch": state.epoch, "applied": []}, indent=2))
     if not state.HasField("change"):
         terminal.print_stderr("nothing is staged, and no change is under way")
         return 0
     terminal.print_stderr("nothing is staged; a change is under way already")
-    return asyncio.run(_until_over(endpoints, state.epoch, options.wait_ms))
+    return asyncio.run(_wait_for_change(endpoints, state.epoch, options.wait_ms))
 
 
-def _refuse_unless_sure(options: Apply) -> None:
+def _require_confirmation(options: ApplyOptions) -> None:
     if options.force and not options.yes:
         terminal.print_stderr(
             "--force goes on although a replica that is down has not heard of it. If it is only cut"
@@ -252,18 +279,19 @@ def _refuse_unless_sure(options: Apply) -> None:
         raise UsageError("nothing was applied: say --yes to do it")
 
 
-def revert(endpoints: Sequence[str], if_epoch: int | None, *, as_data: bool) -> int:
-    """Forget what is staged, else lead a change under way back."""
+def revert(endpoints: Sequence[str], if_epoch: int | None, *, json_output: bool) -> int:
+    """Discard the staged changes or, if there are none, reverse the running change."""
     before = asyncio.run(fanout.newest_ring_state(endpoints))
-    # What happens is what is said, whoever stages or applies something meanwhile.
-    seen = pb.StagedChanges(changes=before.staged)
-    request = pb.RevertRingRequest(if_epoch=if_epoch or 0, if_staged=seen)
+    # The request is conditional on the staged changes that were just read. The printed result is
+    # therefore correct even if another operator stages or applies a change at the same time.
+    expected = pb.StagedChanges(changes=before.staged)
+    request = pb.RevertRingRequest(if_epoch=if_epoch or 0, if_staged=expected)
     epoch = _send(endpoints, "RevertRing", request)
     if epoch is None:
         return EXIT_UNKNOWN
-    what = "forgotten" if before.staged else "reverting"
-    if as_data:
-        print(json.dumps({"epoch": epoch, "outcome": what}, indent=2))
+    outcome = "forgotten" if before.staged else "reverting"
+    if json_output:
+        print(json.dumps({"epoch": epoch, "outcome": outcome}, indent=2))
     elif before.staged:
         print(f"forgotten: what was staged; layout epoch {epoch}")
     else:
@@ -272,79 +300,81 @@ def revert(endpoints: Sequence[str], if_epoch: int | None, *, as_data: bool) -> 
 
 
 def _send(endpoints: Sequence[str], method: str, request: Any) -> int | None:
-    """Return the epoch with the change; None where its outcome is unknown, which is said."""
+    """Send a change and return the new epoch. On an unknown outcome, print it and return None."""
 
     async def send() -> int:
         async with AdminConnection(endpoints) as connection:
-            return await _changed(connection, method, request)
+            return await _send_with_retries(connection, method, request)
 
     try:
         return asyncio.run(send())
     except UnknownOutcomeError as error:
-        _unknown(error)
+        _report_unknown_outcome(error)
         return None
 
 
-async def _changed(connection: AdminConnection, method: str, request: Any) -> int:
-    """Return the epoch with a change.
+async def _send_with_retries(connection: AdminConnection, method: str, request: Any) -> int:
+    """Send a change, retry while it is refused, and return the epoch of the layout that contains
+    it.
 
-    While groups move some member is always about to get the next layout, and refuses for a moment.
+    While shard groups are moving, new layouts follow each other quickly, and a change is refused
+    for a moment whenever a node has not received the latest one.
     """
-    end = time.monotonic() + AGAIN_S
+    deadline = time.monotonic() + RETRY_FOR_S
     while True:
         try:
             epoch: int = (await connection.administer(method, request)).epoch
         except RefusedError:
-            if time.monotonic() > end:
+            if time.monotonic() > deadline:
                 raise
             await asyncio.sleep(0.1)
         else:
             return epoch
 
 
-async def change_now(endpoints: Sequence[str], change: MemberChange) -> None:
-    """Begin with a change at once, whatever else is staged. Raises DynaKVError."""
+async def apply_now(endpoints: Sequence[str], change: MemberChange) -> None:
+    """Apply one change at once, independently of any staged changes. Raise DynaKVError on failure."""
     request = pb.ChangeRingRequest(changes=encode_member_changes([change]), apply=True, alone=True)
     async with AdminConnection(endpoints) as connection:
-        await _changed(connection, "ChangeRing", request)
+        await _send_with_retries(connection, "ChangeRing", request)
 
 
-async def members_of(endpoints: Sequence[str]) -> list[str]:
-    """Return who is a member in the newest layout of these nodes. Raises UnreachableError."""
+async def fetch_member_ids(endpoints: Sequence[str]) -> list[str]:
+    """Return the node IDs in the endpoints' newest layout. Raise UnreachableError if none responds."""
     return [member.node_id for member in (await fanout.newest_ring_state(endpoints)).members]
 
 
-def _unknown(error: UnknownOutcomeError) -> int:
+def _report_unknown_outcome(error: UnknownOutcomeError) -> int:
     return terminal.report_error("dynakv-admin", error, {UnknownOutcomeError: EXIT_UNKNOWN})
 
 
-async def _until_over(endpoints: Sequence[str], epoch: int, wait_ms: int) -> int:
-    """Say how far the change is that began with this epoch until it is over; 0, or 1 where it was
-    reverted, or takes longer than `wait_ms`.
+async def _wait_for_change(endpoints: Sequence[str], epoch: int, wait_ms: int) -> int:
+    """Print the progress of the change that started at `epoch` until it ends; return the exit code.
 
-    Members that a node names are asked from then on: the endpoints given may be those that leave.
+    The exit code is 1 if the change was reverted or takes longer than `wait_ms`. All nodes of the
+    layout are polled too, because the given endpoints may be the nodes that are leaving.
     """
-    end, said, reverted = time.monotonic() + wait_ms / 1000, "", False
-    where = dict.fromkeys(endpoints)
-    while time.monotonic() < end:
-        now = ""
+    deadline, last_message, reverted = time.monotonic() + wait_ms / 1000, "", False
+    addresses = dict.fromkeys(endpoints)
+    while time.monotonic() < deadline:
+        message = ""
         try:
-            state = await fanout.newest_ring_state(list(where))
-            where |= dict.fromkeys(filter(None, fanout.addresses(state).values()))
-            progress = progress_of(state)
+            state = await fanout.newest_ring_state(list(addresses))
+            addresses |= dict.fromkeys(filter(None, fanout.addresses(state).values()))
+            progress = change_progress(state)
             if progress is not None:
-                now, reverted = progress.sentence, progress.reverts
+                message, reverted = progress.summary, progress.reverting
             elif state.epoch >= epoch:
                 names = ", ".join(m.node_id for m in state.members)
-                over = "somebody has reverted it" if reverted else "done"
-                terminal.print_stderr(f"{over}: layout epoch {state.epoch}, members {names}")
+                outcome = "somebody has reverted it" if reverted else "done"
+                terminal.print_stderr(f"{outcome}: layout epoch {state.epoch}, members {names}")
                 return int(reverted)
         except DynaKVError as error:
-            now = str(error)
-        if now and now != said:
-            said = now
-            terminal.print_stderr(said)
-        await asyncio.sleep(LOOK_S)
+            message = str(error)
+        if message and message != last_message:
+            last_message = message
+            terminal.print_stderr(last_message)
+        await asyncio.sleep(POLL_INTERVAL_S)
     terminal.print_stderr(
         f"dynakv-admin: not over within {formats.format_duration(wait_ms)}; it goes on"
     )

@@ -1,19 +1,8 @@
-"""What the Raft groups of a cluster lack, for `dynakv-admin status`.
+"""The overall health of the cluster, as `dynakv-admin status` reports it.
 
-The layout says which groups there are, their members say who leads them; one that is out of reach
-from here may do so for others. A group that nobody leads serves nothing, however many of its
-replicas are up.
-
-How far the replicas of each keyspace are known to be alike, as all nodes together tell it.
-
-Two nodes that share shard groups of a keyspace are a pair. Either of them may begin a comparison,
-and tells when the last complete one ended; of a pair the younger counts, of a keyspace the oldest
-of its pairs: since then every replica was compared with every other one.
-
-What `dynakv-admin status` shows: a verdict, whether the nodes agree, each node's own figures.
-
-The verdict is ours, from who answered us and from the layout: a node that does not answer counts as
-down whatever the others believe of it, since its replicas cannot be counted on.
+The command derives the health itself, from the layout and from the nodes that responded. A node
+that did not respond counts as down even if the other nodes consider it up, because its replicas
+cannot be relied on.
 """
 
 from collections import Counter
@@ -24,287 +13,335 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynakv.cli.admin.ring.progress import Progress, progress_of
+from dynakv.cli.admin.ring.progress import ChangeProgress, change_progress
 from dynakv.cli.admin.status import outage
-from dynakv.cli.admin.status.nodes import Node, nodes_of
+from dynakv.cli.admin.status.nodes import NodeReport, build_node_reports
 from dynakv.cli.common import formats
 from dynakv.cli.common.fanout import NOT_A_CLIENT_PORT, ClusterReplies
 from dynakv.cli.common.tables import align_columns
 from dynakv.v1 import raft_pb2, ring_pb2
 
 
-def groups_without_leader(
-    found: ClusterReplies, layout: ring_pb2.GetRingStateResponse
+def describe_leaderless_groups(
+    cluster: ClusterReplies, layout: ring_pb2.GetRingStateResponse
 ) -> list[str]:
-    """Return a sentence for each keyspace with groups of which no member knows a leader."""
-    led = {(one.keyspace, one.group) for _, one in _groups(found) if one.leader}
-    sentences = []
+    """Return a message for each keyspace that has Raft groups in which no member knows a leader."""
+    with_leader = {
+        (group_state.keyspace, group_state.group)
+        for _, group_state in _reported_groups(cluster)
+        if group_state.leader
+    }
+    messages = []
     for keyspace in layout.keyspaces:
         if keyspace.mode == ring_pb2.MODE_RAFT:
-            count = sum((keyspace.name, group) not in led for group in range(len(keyspace.groups)))
+            count = sum(
+                (keyspace.name, group) not in with_leader for group in range(len(keyspace.groups))
+            )
             if count:
-                what = f"{count} of {len(keyspace.groups)} Raft groups of keyspace {keyspace.name}"
-                sentences.append(f"{what} have no leader")
-    return sentences
+                subject = (
+                    f"{count} of {len(keyspace.groups)} Raft groups of keyspace {keyspace.name}"
+                )
+                messages.append(f"{subject} have no leader")
+    return messages
 
 
-def stopped(found: ClusterReplies, layout: ring_pb2.GetRingStateResponse) -> list[str]:
-    """Return a sentence for each node that takes no part in groups of which it is a replica.
+def describe_stopped_members(
+    cluster: ClusterReplies, layout: ring_pb2.GetRingStateResponse
+) -> list[str]:
+    """Return a message for each node that has stopped participating in some of its Raft groups.
 
-    Where a group is on the move that is nothing wrong: a newcomer is no member yet.
+    Groups in transition are ignored, because it is normal that a new replica is not a member yet.
     """
-    resting = {
+    stable_groups = {
         (keyspace.name, group)
         for keyspace in layout.keyspaces
         for group in range(len(keyspace.groups))
         if group not in keyspace.groups_in_transition
     }
-    why: dict[str, dict[tuple[str, int], str]] = {}
-    for node, one in _groups(found):
-        where = (one.keyspace, one.group)
-        if one.reason and where in resting:
-            why.setdefault(node, {})[where] = one.reason
+    reasons: dict[str, dict[tuple[str, int], str]] = {}
+    for node, group_state in _reported_groups(cluster):
+        group_id = (group_state.keyspace, group_state.group)
+        if group_state.reason and group_id in stable_groups:
+            reasons.setdefault(node, {})[group_id] = group_state.reason
     return [
         f"{node} takes no part in {len(groups)} of its Raft groups: {next(iter(groups.values()))}"
-        for node, groups in sorted(why.items())
+        for node, groups in sorted(reasons.items())
     ]
 
 
-def _groups(found: ClusterReplies) -> Iterator[tuple[str, raft_pb2.RaftGroup]]:
-    """Yield what each node says of each of its groups; twice if it has two addresses."""
-    for reply in found.replies.values():
+def _reported_groups(cluster: ClusterReplies) -> Iterator[tuple[str, raft_pb2.RaftGroup]]:
+    """Yield (node ID, group) for every reported group. A node with two addresses appears twice."""
+    for reply in cluster.replies.values():
         if reply.raft is not None:
-            for one in reply.raft.groups:
-                yield reply.raft.node_id, one
+            for group_state in reply.raft.groups:
+                yield reply.raft.node_id, group_state
 
 
-_HEAD = ("KEYSPACE", "PAIRS COMPARED", "ALL SINCE", "SLOWEST", "TO DROP", "WAITS FOR")
+_HEADINGS = ("KEYSPACE", "PAIRS COMPARED", "ALL SINCE", "SLOWEST", "TO DROP", "WAITS FOR")
 
 
-class Repair(Struct, frozen=True):
-    """One keyspace; ages and times in milliseconds."""
+class RepairStatus(Struct, frozen=True):
+    """The state of anti-entropy repair and tombstone GC in one keyspace."""
 
     keyspace: str
-    pairs: int  # of nodes that share shard groups of it
-    compared: int  # of those, completely, in the present life of who began it
-    oldest_ms: int | None  # age of the oldest of these comparisons; None while some are missing
-    slowest_ms: int | None  # what the slowest of these took
-    to_drop: int  # deleted and expired records that are old enough, and not yet dropped
-    waits_for: list[str]  # members without which groups of some keyspace could not go on
+    pairs: int  # The number of node pairs that share shard groups of the keyspace.
+    pairs_repaired: int  # Pairs with a complete repair since the initiating node last started.
+    oldest_ms: int | None  # The age of the oldest of these repairs. None until every pair has one.
+    slowest_ms: int | None  # The duration of the slowest of these repairs.
+    purgeable_tombstones: int  # Deleted and expired records that are past the GC grace period.
+    gc_waits_for: list[str]  # The nodes that block tombstone GC in any keyspace.
 
 
-def repairs_of(layout: ring_pb2.GetRingStateResponse, nodes: Sequence[Node]) -> list[Repair]:
-    """Return how each keyspace of the layout stands; those in Raft mode have nothing to compare."""
+def build_repair_statuses(
+    layout: ring_pb2.GetRingStateResponse, nodes: Sequence[NodeReport]
+) -> list[RepairStatus]:
+    """Return the repair status of each leaderless keyspace. Raft keyspaces do not use anti-entropy."""
     names = [member.node_id for member in layout.members]
     waits_for = sorted({name for node in nodes for name in node.gc_waits_for})
     return [
-        _repair(keyspace, names, nodes, waits_for)
+        _build_repair_status(keyspace, names, nodes, waits_for)
         for keyspace in layout.keyspaces
         if keyspace.mode != ring_pb2.MODE_RAFT
     ]
 
 
-def _repair(
-    keyspace: ring_pb2.Keyspace, names: Sequence[str], nodes: Sequence[Node], waits_for: list[str]
-) -> Repair:
+def _build_repair_status(
+    keyspace: ring_pb2.Keyspace,
+    names: Sequence[str],
+    nodes: Sequence[NodeReport],
+    waits_for: list[str],
+) -> RepairStatus:
     placements = {tuple(group.replicas) for group in keyspace.groups}
     pairs = {
         (names[min(pair)], names[max(pair)])
         for replicas in placements
         for pair in combinations(replicas, 2)
     }
-    rounds: dict[tuple[str, str], tuple[int, int]] = {}  # pair -> age and duration of the last
+    # The age and duration of the latest repair of each pair.
+    latest: dict[tuple[str, str], tuple[int, int]] = {}
     for node in nodes:
-        for told in node.rounds:
-            ends = sorted((node.node, told.node), key=names.index) if told.node in names else []
-            if told.keyspace == keyspace.name and tuple(ends) in pairs:
+        for exchange in node.exchanges:
+            ends = (
+                sorted((node.node, exchange.node), key=names.index)
+                if exchange.node in names
+                else []
+            )
+            if exchange.keyspace == keyspace.name and tuple(ends) in pairs:
                 pair = (ends[0], ends[1])
-                rounds[pair] = min((told.age_ms, told.took_ms), rounds.get(pair, (1 << 63, 0)))
-    to_drop = sum(node.tombstones_waiting.get(keyspace.name, 0) for node in nodes)
-    return Repair(
+                latest[pair] = min(
+                    (exchange.age_ms, exchange.duration_ms), latest.get(pair, (1 << 63, 0))
+                )
+    purgeable = sum(node.tombstones_waiting.get(keyspace.name, 0) for node in nodes)
+    return RepairStatus(
         keyspace.name,
         len(pairs),
-        len(rounds),
-        max((age for age, _ in rounds.values()), default=None)
-        if len(rounds) == len(pairs)
+        len(latest),
+        max((age for age, _ in latest.values()), default=None)
+        if len(latest) == len(pairs)
         else None,
-        max((took for _, took in rounds.values()), default=None),
-        to_drop,
-        waits_for if to_drop else [],
+        max((duration for _, duration in latest.values()), default=None),
+        purgeable,
+        waits_for if purgeable else [],
     )
 
 
-def lines(repairs: Iterable[Repair]) -> list[str]:
-    """Return a table for people; nothing where no two nodes share anything."""
-    rows = [_row(repair) for repair in repairs if repair.pairs]
-    return list(align_columns([_HEAD, *rows], right={2, 3, 4})) if rows else []
+def format_repair_table(repairs: Iterable[RepairStatus]) -> list[str]:
+    """Return the lines of the repair table, or no lines if no two nodes share a shard group."""
+    rows = [_table_row(repair) for repair in repairs if repair.pairs]
+    return list(align_columns([_HEADINGS, *rows], right={2, 3, 4})) if rows else []
 
 
-def _row(repair: Repair) -> tuple[str, ...]:
-    missing = "none yet" if not repair.compared else "not all yet"
+def _table_row(repair: RepairStatus) -> tuple[str, ...]:
+    missing = "none yet" if not repair.pairs_repaired else "not all yet"
     return (
         repair.keyspace,
-        f"{repair.compared} of {repair.pairs}",
+        f"{repair.pairs_repaired} of {repair.pairs}",
         missing if repair.oldest_ms is None else f"{formats.format_duration(repair.oldest_ms)} ago",
         "-" if repair.slowest_ms is None else formats.format_duration(repair.slowest_ms),
-        f"{repair.to_drop:,}",
-        ", ".join(repair.waits_for) or "-",
+        f"{repair.purgeable_tombstones:,}",
+        ", ".join(repair.gc_waits_for) or "-",
     )
 
 
-PROBLEMS_MAX: Final = 3  # in the sentence; the table shows them all
+PROBLEMS_MAX: Final = 3  # In the summary line. All problems are listed below the tables.
 
 
-class State(Enum):
-    """How the cluster is, the best first."""
+class Health(Enum):
+    """The overall health of the cluster, from best to worst."""
 
     HEALTHY = "healthy"
-    DEGRADED = "degraded"  # something is wrong, every key can be read and written
-    UNAVAILABLE = "unavailable"  # some key cannot be read or written at level quorum
-    UNKNOWN = "unknown"  # nobody answered
+    DEGRADED = "degraded"  # There is a problem, but every key can be read and written.
+    UNAVAILABLE = "unavailable"  # Some keys cannot be read or written at level quorum.
+    UNKNOWN = "unknown"  # No node responded.
 
 
 EXIT_CODES: Final = {
-    State.HEALTHY: 0,
-    State.DEGRADED: 2,
-    State.UNAVAILABLE: 3,
-    State.UNKNOWN: 4,
+    Health.HEALTHY: 0,
+    Health.DEGRADED: 2,
+    Health.UNAVAILABLE: 3,
+    Health.UNKNOWN: 4,
 }
 
 
-class Status(Struct, frozen=True):
-    """All of it; what `-o json` prints."""
+class ClusterStatus(Struct, frozen=True):
+    """The result of `dynakv-admin status`. `--output json` prints these fields."""
 
-    state: State
-    verdict: str
-    agreement: str
+    health: Health
+    summary: str
+    layout_agreement: str
     cluster_id: str
     epoch: int
-    nodes: list[Node]
-    keyspaces: list[outage.Loss]
+    nodes: list[NodeReport]
+    keyspaces: list[outage.OutageImpact]
     problems: list[str]
-    repairs: list[Repair] = []  # by keyspace
-    change: Progress | None = None  # of the ring, under way
+    repairs: list[RepairStatus] = []  # One for each leaderless keyspace.
+    change: ChangeProgress | None = None  # The running ring change, if any.
 
     @property
     def exit_code(self) -> int:
-        """What the command ends with."""
-        return EXIT_CODES[self.state]
+        """The exit code of the command for this health."""
+        return EXIT_CODES[self.health]
 
 
-def view(found: ClusterReplies) -> Status:
-    """Return the status that the answers of a survey give."""
-    states = [reply.state for reply in found.replies.values() if reply.state is not None]
+def build_status(cluster: ClusterReplies) -> ClusterStatus:
+    """Derive the status of the cluster from the nodes' responses."""
+    states = [reply.state for reply in cluster.replies.values() if reply.state is not None]
     if not states:
-        return _nothing(found)
-    layout = _most_common(states)
-    nodes = nodes_of(found, layout)
-    away = frozenset(node.node for node in nodes if node.state == "down")
+        return _unknown_status(cluster)
+    layout = _most_common_layout(states)
+    nodes = build_node_reports(cluster, layout)
+    down = frozenset(node.node for node in nodes if node.state == "down")
     full = frozenset(node.node for node in nodes if node.disk_full)
     recovering = frozenset(node.node for node in nodes if node.recovering_groups)
-    mute = frozenset(node.node for node in nodes if _recovers_all(node, layout))
-    losses = outage.losses(layout, away, full, mute)
-    worst = outage.losses(layout, away, full, recovering)
-    leaderless = groups_without_leader(found, layout)
-    problems = [*leaderless, *stopped(found, layout)]
+    fully_recovering = frozenset(node.node for node in nodes if _is_fully_recovering(node, layout))
+    impacts = outage.compute_impacts(layout, down, full, fully_recovering)
+    worst_case = outage.compute_impacts(layout, down, full, recovering)
+    leaderless = describe_leaderless_groups(cluster, layout)
+    problems = [*leaderless, *describe_stopped_members(cluster, layout)]
     problems += [f"{node.node} {problem}" for node in nodes for problem in node.problems]
     if not any(n.clock_in_sync is not False for n in nodes if n.state == "up"):
-        problems.insert(0, _standstill(nodes))
-        state = State.UNAVAILABLE
-    elif leaderless or any(loss.loses_a_quorum for loss in losses):
-        state = State.UNAVAILABLE
+        problems.insert(0, _describe_clock_outage(nodes))
+        health = Health.UNAVAILABLE
+    elif leaderless or any(impact.loses_a_quorum for impact in impacts):
+        health = Health.UNAVAILABLE
     else:
-        state = State.DEGRADED if away or problems else State.HEALTHY
-    meaning = [_quorums(losses, worst, recovering - mute), *_hints(nodes), *_tombstones(nodes)]
-    change = progress_of(layout)
-    changing = [] if change is None else [change.sentence]
-    return Status(
-        state=state,
-        verdict=_verdict(state, nodes, [*meaning, *changing], problems),
-        agreement=_agreement(layout, nodes),
+        health = Health.DEGRADED if down or problems else Health.HEALTHY
+    effects = [
+        _describe_quorums(impacts, worst_case, recovering - fully_recovering),
+        *_describe_hints(nodes),
+        *_describe_blocked_gc(nodes),
+    ]
+    change = change_progress(layout)
+    changing = [] if change is None else [change.summary]
+    return ClusterStatus(
+        health=health,
+        summary=_summarize(health, nodes, [*effects, *changing], problems),
+        layout_agreement=_describe_agreement(layout, nodes),
         cluster_id=f"{layout.cluster_id:016x}",
         epoch=layout.epoch,
         nodes=nodes,
-        keyspaces=losses,
+        keyspaces=impacts,
         problems=problems,
-        repairs=repairs_of(layout, nodes),
+        repairs=build_repair_statuses(layout, nodes),
         change=change,
     )
 
 
-def _recovers_all(node: Node, layout: ring_pb2.GetRingStateResponse) -> bool:
-    """Say whether a node answers no read at all in leaderless keyspaces."""
-    place = [member.node_id for member in layout.members].index(node.node)
-    held = sum(
-        place in group.replicas
+def _is_fully_recovering(node: NodeReport, layout: ring_pb2.GetRingStateResponse) -> bool:
+    """Return True if a node is recovering all of its leaderless groups, so it serves no reads in
+    them.
+    """
+    index = [member.node_id for member in layout.members].index(node.node)
+    group_count = sum(
+        index in group.replicas
         for keyspace in layout.keyspaces
         if keyspace.mode != ring_pb2.MODE_RAFT
         for group in keyspace.groups
     )
-    return 0 < held <= node.recovering_groups
+    return 0 < group_count <= node.recovering_groups
 
 
-def _quorums(losses: list[outage.Loss], worst: list[outage.Loss], partly: Set[str]) -> str:
-    """Return what is lost, as part of a sentence. Nodes that recover some groups do not tell which:
-    `worst` is what is lost if those are the ones that matter."""
-    if any(loss.loses_a_quorum for loss in losses):
-        return outage.sentence(losses)
-    if any(loss.loses_a_quorum for loss in worst):
-        return f"read quorums are not certain while groups recover on {', '.join(sorted(partly))}"
-    return outage.sentence(worst)
+def _describe_quorums(
+    impacts: list[outage.OutageImpact],
+    worst_case: list[outage.OutageImpact],
+    partly_recovering: Set[str],
+) -> str:
+    """Describe the lost quorums, for the summary line.
+
+    A node reports how many shard groups it is recovering, but not which ones. `impacts` therefore
+    ignores the nodes in `partly_recovering`, and `worst_case` treats all of their groups as
+    recovering.
+    """
+    if any(impact.loses_a_quorum for impact in impacts):
+        return outage.describe_impacts(impacts)
+    if any(impact.loses_a_quorum for impact in worst_case):
+        return (
+            "read quorums are not certain while groups recover on "
+            f"{', '.join(sorted(partly_recovering))}"
+        )
+    return outage.describe_impacts(worst_case)
 
 
-def _standstill(nodes: Sequence[Node]) -> str:
-    """Return why no node takes requests: too few run to compare their clocks, or these disagree."""
-    away = [node.node for node in nodes if node.state == "down"]
-    if 2 * len(away) < len(nodes):
+def _describe_clock_outage(nodes: Sequence[NodeReport]) -> str:
+    """Explain why no node accepts requests: too few are up to compare clocks, or the clocks differ."""
+    down = [node.node for node in nodes if node.state == "down"]
+    if 2 * len(down) < len(nodes):
         return "no node trusts its clock, so none takes requests"
     return (
         f"no node takes requests before a majority of the {len(nodes)} members runs:"
-        f" start {', '.join(away)}"
+        f" start {', '.join(down)}"
     )
 
 
-def _nothing(found: ClusterReplies) -> Status:
-    count = len(found.endpoints)
+def _unknown_status(cluster: ClusterReplies) -> ClusterStatus:
+    """Return the status for the case that no node has responded."""
+    count = len(cluster.endpoints)
     tried = "the endpoint" if count == 1 else f"none of the {count} endpoints"
     answered = "did not answer" if count == 1 else "answered"
-    whom = ", ".join(found.endpoints)
-    verdict = f"UNKNOWN - {tried} {answered} within {found.timeout_ms / 1000:g} s; tried {whom}"
-    strange = [where for where, reply in found.replies.items() if reply.error == NOT_A_CLIENT_PORT]
-    if strange:  # every version knows its ring
-        verdict = (
-            f"UNKNOWN - {', '.join(strange)} answered, but serves no clients (perhaps a node's port"
-            " for its peers: use its client port)"
+    endpoints = ", ".join(cluster.endpoints)
+    summary = (
+        f"UNKNOWN - {tried} {answered} within {cluster.timeout_ms / 1000:g} s; tried {endpoints}"
+    )
+    peer_ports = [
+        address for address, reply in cluster.replies.items() if reply.error == NOT_A_CLIENT_PORT
+    ]
+    if peer_ports:  # The client port of every version implements GetRingState.
+        summary = (
+            f"UNKNOWN - {', '.join(peer_ports)} answered, but serves no clients (perhaps a node's "
+            "port for its peers: use its client port)"
         )
-    return Status(State.UNKNOWN, verdict, "", "", 0, [], [], [])
+    return ClusterStatus(Health.UNKNOWN, summary, "", "", 0, [], [], [])
 
 
-def _identity(state: ring_pb2.GetRingStateResponse) -> tuple[int, int, int]:
+def _layout_identity(state: ring_pb2.GetRingStateResponse) -> tuple[int, int, int]:
     return (state.cluster_id, state.epoch, state.digest)
 
 
-def _most_common(states: Sequence[ring_pb2.GetRingStateResponse]) -> ring_pb2.GetRingStateResponse:
-    """Return a state with the layout that most nodes have, of equally many the newest."""
-    votes = Counter(map(_identity, states))
-    return max(states, key=lambda s: (votes[_identity(s)], s.epoch, s.digest))
+def _most_common_layout(
+    states: Sequence[ring_pb2.GetRingStateResponse],
+) -> ring_pb2.GetRingStateResponse:
+    """Return a ring state with the layout that most nodes have. A tie goes to the newest layout."""
+    votes = Counter(map(_layout_identity, states))
+    return max(states, key=lambda s: (votes[_layout_identity(s)], s.epoch, s.digest))
 
 
-def _verdict(
-    state: State, nodes: Sequence[Node], meaning: Sequence[str], problems: Sequence[str]
+def _summarize(
+    health: Health, nodes: Sequence[NodeReport], effects: Sequence[str], problems: Sequence[str]
 ) -> str:
-    """Return the sentence: state, nodes, what it means for keys, and what else is wrong."""
+    """Return the summary line: the health, the node count, the effect on keys, and the first
+    problems.
+    """
     down = sum(node.state == "down" for node in nodes)
     count = len(nodes)
-    how = f"{down} of {count} nodes down" if down else f"{count} of {count} nodes up"
-    parts = [f"{state.name} - {how}", *meaning, *problems[:PROBLEMS_MAX]]
+    node_count = f"{down} of {count} nodes down" if down else f"{count} of {count} nodes up"
+    parts = [f"{health.name} - {node_count}", *effects, *problems[:PROBLEMS_MAX]]
     if len(problems) > PROBLEMS_MAX:
         parts.append(f"and {len(problems) - PROBLEMS_MAX} more")
     return "; ".join(parts)
 
 
-def _hints(nodes: Sequence[Node]) -> list[str]:
-    """Return what all nodes together keep for each that missed writes, as part of a sentence."""
+def _describe_hints(nodes: Sequence[NodeReport]) -> list[str]:
+    """Describe the total number of pending hints for each target node, for the summary line."""
     rows: Counter[str] = Counter()
     for node in nodes:
         rows.update({hints.node: hints.rows for hints in node.hints})
@@ -315,17 +352,19 @@ def _hints(nodes: Sequence[Node]) -> list[str]:
     return [", ".join(counts)] if counts else []
 
 
-def _tombstones(nodes: Sequence[Node]) -> list[str]:
-    """Return how many deleted and expired records wait for whom, as part of a sentence."""
-    missing = sorted({name for node in nodes for name in node.gc_waits_for})
+def _describe_blocked_gc(nodes: Sequence[NodeReport]) -> list[str]:
+    """Describe how many tombstones cannot be purged and which nodes block that, for the summary
+    line.
+    """
+    blockers = sorted({name for node in nodes for name in node.gc_waits_for})
     count = sum(sum(n.tombstones_waiting.values()) for n in nodes if n.gc_waits_for)
-    if not missing:
+    if not blockers:
         return []
-    what = "tombstone waits" if count == 1 else "tombstones wait"
-    return [f"{count:,} {what} for {', '.join(missing)}"]
+    noun = "tombstone waits" if count == 1 else "tombstones wait"
+    return [f"{count:,} {noun} for {', '.join(blockers)}"]
 
 
-def _agreement(layout: ring_pb2.GetRingStateResponse, nodes: Sequence[Node]) -> str:
+def _describe_agreement(layout: ring_pb2.GetRingStateResponse, nodes: Sequence[NodeReport]) -> str:
     digest = f"{layout.digest:016x}"
     agreeing = sum(node.layout_digest == digest for node in nodes)
     return f"layout {layout.epoch} agreed by {agreeing}/{len(nodes)}"

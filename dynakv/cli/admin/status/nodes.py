@@ -1,7 +1,7 @@
-"""One row per node of `dynakv-admin status`: what it says of itself, and what is wrong with it.
+"""The status and the problems of each node, for `dynakv-admin status`.
 
-Nothing that a node says of itself is taken from another one, but for its clock: the offset is the
-median of what the others have measured.
+A node's statistics come from the node itself. The exception is its clock offset, which is the
+median of the offsets that the other nodes have measured.
 """
 
 from collections.abc import Iterator
@@ -10,54 +10,56 @@ from statistics import median, mode
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.cli.admin.ring.show import GOSSIP
-from dynakv.cli.admin.status.outage import percent
+from dynakv.cli.admin.ring.show import GOSSIP_STATES
+from dynakv.cli.admin.status.outage import format_percent
 from dynakv.cli.common import formats
 from dynakv.cli.common.fanout import ClusterReplies, NodeReply
 from dynakv.v1 import ring_pb2
 from dynakv.v1.node_status_pb2 import GetNodeStatusResponse
 
 
-class Hints(Struct, frozen=True):
-    """What a node keeps for another one that missed writes."""
+class PendingHints(Struct, frozen=True):
+    """The hints that a node stores for another node that has missed writes."""
 
-    node: str  # whom they are for
+    node: str  # The target of the hints.
     rows: int
     bytes: int
-    age_ms: int | None = None  # none is stamped earlier; None: not known since a restart
+    # An upper bound on the hints' age. It can be unknown after a restart.
+    age_ms: int | None = None
 
 
-class Round(Struct, frozen=True):
-    """A complete comparison that a node began with another one; the last of a keyspace."""
+class RepairExchange(Struct, frozen=True):
+    """The latest complete anti-entropy exchange that a node started with one peer, in one keyspace."""
 
     keyspace: str
-    node: str  # the other one
-    age_ms: int  # since its end
-    took_ms: int
+    node: str  # The peer.
+    age_ms: int  # The time since the exchange ended.
+    duration_ms: int
 
 
-class Node(Struct, frozen=True):
-    """One member; None stands for what is not known of it."""
+class NodeReport(Struct, frozen=True):
+    """The status of one node. A field is None if its value is unknown."""
 
     node: str
-    state: str  # "up" or "down": whether it answered us
-    address: str  # of its KVStore; empty while no node has heard from it
+    state: str  # "up" if the node responded to this command, else "down".
+    address: str  # The client address. Empty if no node has learned it yet.
     zone: str
-    error: str  # why something is missing
+    error: str  # The reason why a response is missing.
     problems: list[str]
-    probe_ms: float | None = None
+    latency_ms: float | None = None
     rows_written: int | None = None
     database_bytes: int | None = None
     wal_bytes: int | None = None
     disk_free_share: float | None = None
-    clock_offset_ms: int | None = None  # median of what the other nodes measured
+    clock_offset_ms: int | None = None  # The median of the other nodes' measurements.
     clock_in_sync: bool | None = None
     clock_jumps: int | None = None
-    disk_full: bool = False  # below its reserve: this replica takes only deletions, or nothing
-    recovering_groups: int = 0  # leaderless ones, in which it answers no read yet
-    unanswered_keys: int | None = None
-    peer_keys: int | None = None
-    cache_hit_share: float | None = None  # None also before the first look-up
+    # Free space is below the reserve, so the node accepts only deletes or no writes.
+    disk_full: bool = False
+    recovering_groups: int = 0  # Leaderless shard groups for which the node serves no reads yet.
+    pending_client_keys: int | None = None
+    pending_peer_keys: int | None = None
+    cache_hit_share: float | None = None  # Also None before the first lookup.
     cache_bytes: int | None = None
     uptime_ms: int | None = None
     starts: int | None = None
@@ -66,65 +68,75 @@ class Node(Struct, frozen=True):
     version: str = ""
     layout_digest: str = ""
     counters: dict[str, int] = {}
-    hints: list[Hints] = []  # that it keeps for others
-    # Of shard groups whose collection it drives: records by keyspace, groups by who is missing.
+    hints: list[PendingHints] = []  # The hints that it stores for other nodes.
+    # Tombstone GC of the shard groups that this node coordinates: the purgeable records by
+    # keyspace, and the number of blocked groups by blocking node.
     tombstones_waiting: dict[str, int] = {}
     gc_waits_for: dict[str, int] = {}
-    rounds: list[Round] = []
-    tree_drifts: int | None = None  # hash trees that did not stand for the rows
-    silent_ms: int | None = None  # of one that is down: since any other node heard from it
-    downtime_ms_max: int | None = None  # a member that was away for longer rebuilds
-    gossip: dict[str, str] = {}  # what the other nodes have heard of it, where not all say alive
+    exchanges: list[RepairExchange] = []
+    tree_drifts: int | None = None  # The number of times that a Merkle tree did not match the rows.
+    # For a node that is down, the time since any node heard from it.
+    downtime_ms: int | None = None
+    downtime_ms_max: int | None = None  # A node that is down for longer must rebuild its data.
+    # Its gossip state on each other node, unless all report it as alive.
+    gossip: dict[str, str] = {}
 
     @property
     def notes(self) -> list[str]:
-        """What an operator may want to look into although nothing is wrong now."""
-        damaged = self.counters.get("corrupt_rows", 0)
-        notes = [f"met damaged rows since its start: {damaged:,}"] if damaged else []
-        shed = self.counters.get("hints_dropped_for_space", 0)
-        if shed:
-            notes.append(f"had no room for hints since its start: {shed:,}, left to anti-entropy")
-        if self.silent_ms is not None and self.downtime_ms_max:
-            silent, horizon = (
-                formats.format_duration(self.silent_ms),
+        """Observations that do not affect the cluster's health. Each one follows the node's ID."""
+        corrupt_rows = self.counters.get("corrupt_rows", 0)
+        notes = [f"met damaged rows since its start: {corrupt_rows:,}"] if corrupt_rows else []
+        dropped_hints = self.counters.get("hints_dropped_for_space", 0)
+        if dropped_hints:
+            notes.append(
+                f"had no room for hints since its start: {dropped_hints:,}, left to anti-entropy"
+            )
+        if self.downtime_ms is not None and self.downtime_ms_max:
+            downtime, downtime_max = (
+                formats.format_duration(self.downtime_ms),
                 formats.format_duration(self.downtime_ms_max),
             )
-            notes.append(f"has been silent for {silent}; after {horizon} it rebuilds its groups")
+            notes.append(
+                f"has been silent for {downtime}; after {downtime_max} it rebuilds its groups"
+            )
         if self.tree_drifts:
             notes.append(f"had hash trees unlike its rows since its start: {self.tree_drifts:,}")
-        thin = self.counters.get("under_replicated_versions", 0)
-        if thin:
+        under_replicated = self.counters.get("under_replicated_versions", 0)
+        if under_replicated:
             notes.append(
-                f"found {thin:,} versions older than the horizon on fewer than a write quorum of"
-                " replicas since its start: they never were acknowledged, or others lost them"
+                f"found {under_replicated:,} versions older than the horizon on fewer than a "
+                "write quorum of replicas since its start: they never were acknowledged, or "
+                "others lost them"
             )
         if self.gossip:
-            heard = ", ".join(f"{state} to {node}" for node, state in self.gossip.items())
-            notes.append(f"is by gossip {heard}")
+            states = ", ".join(f"{state} to {node}" for node, state in self.gossip.items())
+            notes.append(f"is by gossip {states}")
         waiting = sum(self.tombstones_waiting.values())
         if self.gc_waits_for:
-            missing = ", ".join(self.gc_waits_for)
-            notes.append(f"cannot drop {waiting:,} deleted or expired records without {missing}")
-        return [*notes, *map(_kept, self.hints)]
+            blockers = ", ".join(self.gc_waits_for)
+            notes.append(f"cannot drop {waiting:,} deleted or expired records without {blockers}")
+        return [*notes, *map(_describe_hints, self.hints)]
 
 
-def nodes_of(found: ClusterReplies, layout: ring_pb2.GetRingStateResponse) -> list[Node]:
-    """Return the members of the layout and what each of them answered."""
-    replies = _by_node(found)
+def build_node_reports(
+    cluster: ClusterReplies, layout: ring_pb2.GetRingStateResponse
+) -> list[NodeReport]:
+    """Return a report for each node of the layout, whether it has responded or not."""
+    replies = _replies_by_node(cluster)
     addresses: dict[str, str] = {}
     for reply in replies.values():
         for member in reply.state.members if reply.state is not None else ():
             addresses[member.node_id] = addresses.get(member.node_id) or member.client_address
     return [
-        _node(member, addresses.get(member.node_id, ""), found, replies, layout)
+        _build_report(member, addresses.get(member.node_id, ""), cluster, replies, layout)
         for member in layout.members
     ]
 
 
-def _by_node(found: ClusterReplies) -> dict[str, NodeReply]:
-    """Return the replies by node id; of two addresses of one node the fuller answer."""
+def _replies_by_node(cluster: ClusterReplies) -> dict[str, NodeReply]:
+    """Index the replies by node ID. If a node has two addresses, prefer the reply with a status."""
     replies: dict[str, NodeReply] = {}
-    for reply in found.replies.values():
+    for reply in cluster.replies.values():
         if reply.state is None:
             continue
         name = reply.state.answered_by
@@ -133,34 +145,34 @@ def _by_node(found: ClusterReplies) -> dict[str, NodeReply]:
     return replies
 
 
-def _node(
+def _build_report(
     member: ring_pb2.Member,
     address: str,
-    found: ClusterReplies,
+    cluster: ClusterReplies,
     replies: dict[str, NodeReply],
     layout: ring_pb2.GetRingStateResponse,
-) -> Node:
+) -> NodeReport:
     name = member.node_id
     reply = replies.get(name)
     if reply is None or reply.state is None:
-        silent = found.replies.get(address) if address else None
-        error = silent.error if silent else "no node knows its client address"
-        silent_ms, downtime_ms_max = _silence(name, replies)
-        return Node(
+        failed_reply = cluster.replies.get(address) if address else None
+        error = failed_reply.error if failed_reply else "no node knows its client address"
+        silent_ms, downtime_ms_max = _downtime(name, replies)
+        return NodeReport(
             name,
             "down",
             address,
             member.zone,
             error,
             [],
-            silent_ms=silent_ms,
+            downtime_ms=silent_ms,
             downtime_ms_max=downtime_ms_max,
-            gossip=_gossip(name, replies),
+            gossip=_gossip_states(name, replies),
         )
-    problems = list(_problems(name, reply, replies, layout))
+    problems = list(_find_problems(name, reply, replies, layout))
     digest = f"{reply.state.digest:016x}"
-    # Without GetNodeStatus a node answers and is up, and its figures are not known.
-    row = Node(
+    # If only GetNodeStatus failed, the node is up but its statistics are unknown.
+    report = NodeReport(
         name,
         "up",
         address,
@@ -168,153 +180,168 @@ def _node(
         reply.error,
         problems,
         layout_digest=digest,
-        gossip=_gossip(name, replies),
+        gossip=_gossip_states(name, replies),
     )
     if reply.status is None:
-        return row
-    return _with_figures(row, reply.status, reply.probe_ms, replies)
+        return report
+    return _add_statistics(report, reply.status, reply.probe_ms, replies)
 
 
-def _with_figures(
-    row: Node, status: GetNodeStatusResponse, probe_ms: float | None, replies: dict[str, NodeReply]
-) -> Node:
-    looked_up = status.cache.hits + status.cache.misses
+def _add_statistics(
+    report: NodeReport,
+    status: GetNodeStatusResponse,
+    probe_ms: float | None,
+    replies: dict[str, NodeReply],
+) -> NodeReport:
+    lookups = status.cache.hits + status.cache.misses
     store = status.store if status.HasField("store") else None
-    return Node(
-        row.node,
-        row.state,
-        row.address,
-        row.zone,
-        row.error,
-        row.problems,
-        probe_ms=None if probe_ms is None else round(probe_ms, 2),
+    return NodeReport(
+        report.node,
+        report.state,
+        report.address,
+        report.zone,
+        report.error,
+        report.problems,
+        latency_ms=None if probe_ms is None else round(probe_ms, 2),
         rows_written=store.rows_written if store else None,
         database_bytes=store.database_bytes if store else None,
         wal_bytes=store.wal_bytes if store else None,
         disk_free_share=round(store.disk_free_share, 4) if store else None,
         disk_full=status.disk_full,
         recovering_groups=status.recovering_groups,
-        clock_offset_ms=_clock_offset_ms(row.node, replies),
+        clock_offset_ms=_clock_offset_ms(report.node, replies),
         clock_in_sync=status.clock.in_sync,
         clock_jumps=status.clock.jumps,
-        unanswered_keys=status.load.client_keys,
-        peer_keys=status.load.peer_keys,
-        cache_hit_share=round(status.cache.hits / looked_up, 4) if looked_up else None,
+        pending_client_keys=status.load.client_keys,
+        pending_peer_keys=status.load.peer_keys,
+        cache_hit_share=round(status.cache.hits / lookups, 4) if lookups else None,
         cache_bytes=status.cache.bytes,
         uptime_ms=status.uptime_ms,
         starts=status.starts,
         incarnation=f"{status.incarnation:016x}",
         commit_sequence=status.commit_sequence,
         version=status.version,
-        layout_digest=row.layout_digest,
-        gossip=row.gossip,
+        layout_digest=report.layout_digest,
+        gossip=report.gossip,
         counters=dict(sorted(status.counters.items())),
         hints=[
-            Hints(h.node_id, h.rows, h.bytes, h.age_ms if h.HasField("age_ms") else None)
+            PendingHints(h.node_id, h.rows, h.bytes, h.age_ms if h.HasField("age_ms") else None)
             for h in status.hints
         ],
-        rounds=[Round(r.keyspace, r.node_id, r.age_ms, r.duration_ms) for r in status.exchanges],
+        exchanges=[
+            RepairExchange(r.keyspace, r.node_id, r.age_ms, r.duration_ms) for r in status.exchanges
+        ],
         tree_drifts=status.tree_drifts,
         downtime_ms_max=status.downtime_ms_max or None,
         tombstones_waiting=dict(sorted(status.gc.tombstones_waiting.items())),
-        # As of its last attempt: who answers us has come back since, but may lack the room.
+        # This reflects the node's last GC attempt. A blocking node that responds now has come back
+        # since then, and still blocks GC only if its disk is full.
         gc_waits_for={
-            missing: groups
-            for missing, groups in sorted(status.gc.waits_for.items())
-            if missing not in replies or _is_full(replies[missing])
+            blocker: groups
+            for blocker, groups in sorted(status.gc.waits_for.items())
+            if blocker not in replies or _has_full_disk(replies[blocker])
         },
     )
 
 
-def _is_full(reply: NodeReply) -> bool:
+def _has_full_disk(reply: NodeReply) -> bool:
     return reply.status is not None and reply.status.disk_full
 
 
-def _kept(hints: Hints) -> str:
+def _describe_hints(hints: PendingHints) -> str:
     count = f"{hints.rows:,} {'hint' if hints.rows == 1 else 'hints'}"
-    old = f", up to {formats.format_duration(hints.age_ms)} old" if hints.age_ms is not None else ""
-    return f"keeps {count} for {hints.node} ({formats.format_size(hints.bytes)}{old})"
+    age = f", up to {formats.format_duration(hints.age_ms)} old" if hints.age_ms is not None else ""
+    return f"keeps {count} for {hints.node} ({formats.format_size(hints.bytes)}{age})"
 
 
-def _gossip(name: str, replies: dict[str, NodeReply]) -> dict[str, str]:
-    """Return what each other node has heard of a member, by node id; empty if all say alive."""
-    heard = {
-        other: GOSSIP[member.gossip]
+def _gossip_states(name: str, replies: dict[str, NodeReply]) -> dict[str, str]:
+    """Return the node's gossip state according to each other node, or {} if all report it as alive."""
+    states = {
+        other: GOSSIP_STATES[member.gossip]
         for other, reply in sorted(replies.items())
         if other != name and reply.state is not None
         for member in reply.state.members
-        if member.node_id == name and member.gossip in GOSSIP
+        if member.node_id == name and member.gossip in GOSSIP_STATES
     }
-    return heard if set(heard.values()) - {"alive"} else {}
+    return states if set(states.values()) - {"alive"} else {}
 
 
-def _silence(name: str, replies: dict[str, NodeReply]) -> tuple[int | None, int | None]:
-    """Return for how long all others have not heard a node, and their horizon, as they tell."""
-    silent: list[tuple[int, int]] = [
+def _downtime(name: str, replies: dict[str, NodeReply]) -> tuple[int | None, int | None]:
+    """Return the time since any node last heard from this node, and the maximum downtime, in ms."""
+    measurements: list[tuple[int, int]] = [
         (peer.silent_ms, reply.status.downtime_ms_max)
         for reply in replies.values()
         if reply.status is not None and reply.status.downtime_ms_max
         for peer in reply.status.peers
         if peer.node_id == name
     ]
-    return min(silent, default=(None, None))
+    return min(measurements, default=(None, None))
 
 
-def _problems(
+def _find_problems(
     name: str,
     reply: NodeReply,
     replies: dict[str, NodeReply],
     layout: ring_pb2.GetRingStateResponse,
 ) -> Iterator[str]:
-    """Yield what is wrong with a node that answered, each to stand behind its name."""
+    """Yield the problems of a node that has responded. Each message follows the node's ID."""
     state, status = reply.state, reply.status
     assert state is not None
-    if not _agree(state, layout):
+    if not _layouts_agree(state, layout):
         yield f"has another layout (epoch {state.epoch}, digest {state.digest:016x})"
     if status is not None:
-        yield from _differs(status, replies)
-    blind = sorted(other for other, r in replies.items() if other != name and _is_down(name, r))
-    if blind:
-        yield f"is not reached by {', '.join(blind)}"
+        yield from _setting_mismatches(status, replies)
+    unreachable_from = sorted(
+        other for other, r in replies.items() if other != name and _is_down(name, r)
+    )
+    if unreachable_from:
+        yield f"is not reached by {', '.join(unreachable_from)}"
     if status is None:
         yield f"does not tell its figures: {reply.error}"
         return
     if not status.clock.in_sync:
-        yield _doubt(status)
+        yield _describe_clock_problem(status)
     offset_ms = _clock_offset_ms(name, replies)
     if offset_ms is not None and abs(offset_ms) > limits.clock.OFFSET_WARNING_MS:
         yield f"has a clock {offset_ms:+,} ms off"
-    yield from _lacks(name, status)
+    yield from _data_problems(name, status)
     if status.disk_full:
         yield "has a nearly full disk and takes at most deletions: make room there"
     if not status.HasField("store"):
         yield "has a disk that does not answer"
-    most = status.load.client_keys_max
-    if most and status.load.client_keys > most // 2:
-        yield f"is loaded to {percent(status.load.client_keys, most)}"
+    keys_max = status.load.client_keys_max
+    if keys_max and status.load.client_keys > keys_max // 2:
+        yield f"is loaded to {format_percent(status.load.client_keys, keys_max)}"
 
 
-def _agree(one: ring_pb2.GetRingStateResponse, other: ring_pb2.GetRingStateResponse) -> bool:
-    """Say whether two nodes have one layout, or two steps of a change that is under way.
+def _layouts_agree(
+    one: ring_pb2.GetRingStateResponse, other: ring_pb2.GetRingStateResponse
+) -> bool:
+    """Return True if two nodes have the same layout, or are at different steps of a running change.
 
-    Its next step is made when everybody has the last one: who does not get it holds up the change.
+    A node that is a step behind is not reported as a problem. The next step starts only when every
+    node has the current one, so such a node shows up as a change that makes no progress.
     """
     if one.cluster_id == other.cluster_id and one.epoch != other.epoch:
         return one.HasField("change") or other.HasField("change")
     return (one.cluster_id, one.digest) == (other.cluster_id, other.digest)
 
 
-def _differs(status: GetNodeStatusResponse, replies: dict[str, NodeReply]) -> Iterator[str]:
-    """Yield what has to be the same on all nodes, and is another here than on most."""
-    told = [reply.status.shared_settings for reply in replies.values() if reply.status is not None]
+def _setting_mismatches(
+    status: GetNodeStatusResponse, replies: dict[str, NodeReply]
+) -> Iterator[str]:
+    """Yield the settings that must be equal on all nodes but differ from the most common value."""
+    all_settings = [
+        reply.status.shared_settings for reply in replies.values() if reply.status is not None
+    ]
     for name, own in sorted(status.shared_settings.items()):
-        usual = mode(alike[name] for alike in told if name in alike)
-        if own != usual:
-            yield f"has {name} {own}, and others {usual}: it must be the same on all nodes"
+        most_common = mode(settings[name] for settings in all_settings if name in settings)
+        if own != most_common:
+            yield f"has {name} {own}, and others {most_common}: it must be the same on all nodes"
 
 
-def _lacks(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
-    """Yield what a node needs other replicas for, or an operator where these never return."""
+def _data_problems(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
+    """Yield the data problems that need other replicas, or an operator if those never return."""
     command = f"dynakv-admin accept-data-loss --node {name}"
     if status.recovering_groups:
         yield (
@@ -329,8 +356,8 @@ def _lacks(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
         )
 
 
-def _doubt(status: GetNodeStatusResponse) -> str:
-    """Return why a node takes no requests: it compared its clock with too few, or it differs."""
+def _describe_clock_problem(status: GetNodeStatusResponse) -> str:
+    """Explain why a node rejects requests: its clock is off, or was compared with too few peers."""
     unknown = [peer.node_id for peer in status.peers if not peer.HasField("clock_offset_ms")]
     if status.clock.jumps or len(status.peers) - len(unknown) >= (len(status.peers) + 1) // 2:
         return "doubts its clock and takes no requests"
@@ -338,14 +365,14 @@ def _doubt(status: GetNodeStatusResponse) -> str:
 
 
 def _is_down(name: str, reply: NodeReply) -> bool:
-    """Say whether the node that replied believes the node `name` down."""
+    """Return True if the node that sent `reply` considers the node `name` to be down."""
     assert reply.state is not None
     down = ring_pb2.MEMBER_STATE_DOWN
     return any(m.node_id == name and m.state == down for m in reply.state.members)
 
 
 def _clock_offset_ms(name: str, replies: dict[str, NodeReply]) -> int | None:
-    """Return how far a node's clock stands ahead, as the others see it; None before a sample."""
+    """Return the median of the peers' measurements of how far ahead a node's clock is, or None."""
     measured = [
         peer.clock_offset_ms
         for reply in replies.values()

@@ -1,13 +1,15 @@
-"""What is lost while some nodes are away, computed from the layout alone.
+"""The quorums that are lost while some nodes are down, computed from the layout alone.
 
-A quorum of either kind is a majority of the replicas that a group has now, which while it moves are
-not as many as its keyspace says. That holds for reads, too: fewer may answer one at rest, but so
-many as take a write have to hold what it returns (`node/coordinator/consistency.py`).
+`dynakv-admin status` uses this for the nodes that are down now, and `dynakv-admin what-if --down`
+for the nodes that the user names.
 
-Keys are spread evenly over the shard groups of a keyspace by their hash, so the share of groups
-that lack a quorum is the share of keys, up to the chance of the hash.
+Both quorums are computed as a majority of the group's current replicas, whose number can differ
+from the keyspace's N while the group is in transition. This also holds for reads, although R can be
+smaller: a quorum read returns a value only once a write quorum of replicas stores it
+(`node/coordinator/consistency.py`).
 
-What `dynakv-admin what-if` shows: which share of the keys would lose what without some nodes.
+Hashing spreads keys evenly over a keyspace's shard groups, so the fraction of groups without a
+quorum is approximately the fraction of keys without one.
 """
 
 import json
@@ -22,158 +24,172 @@ from dynakv.core.topology.layout import majority
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 
-_WHOLE: Final = 100
+_HUNDRED: Final = 100
 
 
-class Loss(Struct, frozen=True):
-    """What one keyspace loses; the counts are of its shard groups."""
+class OutageImpact(Struct, frozen=True):
+    """The effect of an outage on one keyspace. All counts are numbers of shard groups."""
 
     keyspace: str
     n: int
-    rq: int
-    wq: int
+    read_quorum: int
+    write_quorum: int
     groups: int
-    short: int  # lack at least one replica
-    no_read: int  # lack the replicas of a quorum read
-    no_write: int
-    gone: int  # lack every replica: not even level one answers
+    under_replicated: int  # At least one replica serves no reads.
+    no_read_quorum: int
+    no_write_quorum: int
+    no_replica: int  # No replica serves reads, so even reads at level one fail.
 
     @property
     def loses_a_quorum(self) -> bool:
-        """Whether some key can no longer be read or written at level quorum."""
-        return bool(self.no_read or self.no_write)
+        """True if some keys cannot be read or written at level quorum."""
+        return bool(self.no_read_quorum or self.no_write_quorum)
 
 
-def losses(
+def compute_impacts(
     state: ring_pb2.GetRingStateResponse,
-    away: Set[str],
+    down: Set[str],
     full: Set[str] = frozenset(),
-    mute: Set[str] = frozenset(),
-) -> list[Loss]:
-    """Return the loss of each keyspace.
+    recovering: Set[str] = frozenset(),
+) -> list[OutageImpact]:
+    """Return the effect of an outage on each keyspace.
 
-    Nodes in `full` still read but save nothing; those in `mute` recover: they save, and answer no
-    read of a leaderless keyspace.
+    Args:
+        state: The layout.
+        down: Nodes that serve neither reads nor writes.
+        full: Nodes with a full disk, which serve reads but no writes.
+        recovering: Nodes that serve writes, but no reads in leaderless keyspaces.
     """
     names = [member.node_id for member in state.members]
     return [
-        _loss(k, names, away, full, frozenset() if k.mode == ring_pb2.MODE_RAFT else mute)
+        _compute_impact(
+            k, names, down, full, frozenset() if k.mode == ring_pb2.MODE_RAFT else recovering
+        )
         for k in state.keyspaces
     ]
 
 
-def _loss(
+def _compute_impact(
     keyspace: ring_pb2.Keyspace,
     names: Sequence[str],
-    away: Set[str],
+    down: Set[str],
     full: Set[str],
-    mute: Set[str],
-) -> Loss:
-    short = no_read = no_write = gone = 0
+    recovering: Set[str],
+) -> OutageImpact:
+    under_replicated = no_read_quorum = no_write_quorum = no_replica = 0
     for group in keyspace.groups:
         replicas = {names[i] for i in group.replicas}
-        readers = len(replicas - away - mute)
-        writers = len(replicas - away - full)
+        readers = len(replicas - down - recovering)
+        writers = len(replicas - down - full)
         quorum = majority(len(replicas))
-        short += readers < len(replicas)
-        no_read += readers < quorum
-        no_write += writers < quorum
-        gone += readers == 0
-    return Loss(
+        under_replicated += readers < len(replicas)
+        no_read_quorum += readers < quorum
+        no_write_quorum += writers < quorum
+        no_replica += readers == 0
+    return OutageImpact(
         keyspace.name,
         keyspace.n,
         keyspace.read_quorum,
         keyspace.write_quorum,
         len(keyspace.groups),
-        short,
-        no_read,
-        no_write,
-        gone,
+        under_replicated,
+        no_read_quorum,
+        no_write_quorum,
+        no_replica,
     )
 
 
-def members_named(text: str, state: ring_pb2.GetRingStateResponse) -> list[str]:
-    """Return the node ids of a comma-separated list, each once. Raises UsageError."""
+def parse_down_nodes(text: str, state: ring_pb2.GetRingStateResponse) -> list[str]:
+    """Parse `--down` into distinct node IDs. Raise UsageError if it is empty or names a non-member."""
     known = [member.node_id for member in state.members]
     named = list(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
     unknown = [name for name in named if name not in known]
     if unknown or not named:
-        what = f"{unknown[0]!r} is no member" if unknown else f"{text!r} names no node"
-        raise UsageError(f"--down: {what}; members are {', '.join(known)}")
+        problem = f"{unknown[0]!r} is no member" if unknown else f"{text!r} names no node"
+        raise UsageError(f"--down: {problem}; members are {', '.join(known)}")
     return named
 
 
-def percent(part: int, whole: int) -> str:
-    """Return a share for people; what is not nothing and not all is never rounded to it."""
+def format_percent(part: int, total: int) -> str:
+    """Format a fraction as a percentage. Only exactly none is "0 %", and only exactly all is "100
+    %".
+    """
     if not part:
         return "0 %"
-    rounded = round(_WHOLE * part / whole)
+    rounded = round(_HUNDRED * part / total)
     if not rounded:
         return "under 1 %"
-    if rounded == _WHOLE and part < whole:
+    if rounded == _HUNDRED and part < total:
         return "over 99 %"
     return f"{rounded} %"
 
 
-def sentence(found: Iterable[Loss]) -> str:
-    """Return what the losses mean for keys, as part of a sentence: of the worst, and how many more
-    keyspaces lose something."""
-    found = list(found)
-    more = sum(loss.loses_a_quorum for loss in found) - 1
+def describe_impacts(impacts: Iterable[OutageImpact]) -> str:
+    """Describe the worst affected keyspace, and say how many other keyspaces lose a quorum."""
+    impacts = list(impacts)
+    more = sum(impact.loses_a_quorum for impact in impacts) - 1
     if more < 1:
-        return _of_the_worst(found)
+        return _describe_worst(impacts)
     others = "1 more keyspace lacks" if more == 1 else f"{more} more keyspaces lack"
-    return f"{_of_the_worst(found)}, and {others} quorums"
+    return f"{_describe_worst(impacts)}, and {others} quorums"
 
 
-def _of_the_worst(found: Sequence[Loss]) -> str:
-    worst = max(found, key=lambda loss: max(loss.no_read, loss.no_write) / max(loss.groups, 1))
-    where = f" of keyspace {worst.keyspace}" if len(found) > 1 else ""
-    read = percent(worst.no_read, worst.groups)
-    write = percent(worst.no_write, worst.groups)
-    if worst.no_read == worst.no_write and worst.no_read:
-        return f"{write} of keys{where} have no write quorum and no read quorum"
-    if worst.no_read and worst.no_write:
-        return f"{write} of keys{where} have no write quorum, {read} no read quorum"
-    if worst.no_write:
-        return f"{write} of keys{where} have no write quorum"
-    if worst.no_read:
-        return f"{read} of keys{where} have no read quorum"
-    if any(loss.short for loss in found):
+def _describe_worst(impacts: Sequence[OutageImpact]) -> str:
+    worst = max(
+        impacts,
+        key=lambda impact: (
+            max(impact.no_read_quorum, impact.no_write_quorum) / max(impact.groups, 1)
+        ),
+    )
+    scope = f" of keyspace {worst.keyspace}" if len(impacts) > 1 else ""
+    read = format_percent(worst.no_read_quorum, worst.groups)
+    write = format_percent(worst.no_write_quorum, worst.groups)
+    if worst.no_read_quorum == worst.no_write_quorum and worst.no_read_quorum:
+        return f"{write} of keys{scope} have no write quorum and no read quorum"
+    if worst.no_read_quorum and worst.no_write_quorum:
+        return f"{write} of keys{scope} have no write quorum, {read} no read quorum"
+    if worst.no_write_quorum:
+        return f"{write} of keys{scope} have no write quorum"
+    if worst.no_read_quorum:
+        return f"{read} of keys{scope} have no read quorum"
+    if any(impact.under_replicated for impact in impacts):
         return "every key still has a quorum"
     return "all replicas of every key are up"
 
 
-class WhatIf(Struct, frozen=True):
-    """All of it; what `-o json` prints. Counts are of shard groups."""
+class OutageReport(Struct, frozen=True):
+    """The result of `dynakv-admin what-if --down`. `--output json` prints these fields."""
 
-    verdict: str
+    summary: str
     down: list[str]
     epoch: int
-    keyspaces: list[Loss]
+    keyspaces: list[OutageImpact]
 
     @property
     def loses_a_quorum(self) -> bool:
-        """Whether some key would lose one."""
-        return any(loss.loses_a_quorum for loss in self.keyspaces)
+        """True if some keys in any keyspace would lose their read or write quorum."""
+        return any(impact.loses_a_quorum for impact in self.keyspaces)
 
 
-def view(state: ring_pb2.GetRingStateResponse, down: Sequence[str]) -> WhatIf:
-    """Return what the cluster would lose without the nodes `down`."""
-    found = losses(state, frozenset(down))
-    verdict = f"without {', '.join(down)} {sentence(found)}"
-    return WhatIf(verdict, list(down), state.epoch, found)
+def build_report(state: ring_pb2.GetRingStateResponse, down: Sequence[str]) -> OutageReport:
+    """Return the effect that it would have if the nodes in `down` were down."""
+    impacts = compute_impacts(state, frozenset(down))
+    summary = f"without {', '.join(down)} {describe_impacts(impacts)}"
+    return OutageReport(summary, list(down), state.epoch, impacts)
 
 
-def as_json(shown: WhatIf) -> str:
-    """Return it as indented JSON."""
-    return json.dumps(msgspec.to_builtins(shown), indent=2)
+def format_json(report: OutageReport) -> str:
+    """Format the report as indented JSON."""
+    return json.dumps(msgspec.to_builtins(report), indent=2)
 
 
-def as_table(shown: WhatIf) -> str:
-    """Return it as text for a terminal."""
+def format_table(report: OutageReport) -> str:
+    """Format the report as a summary line and a table of keyspaces."""
     rows = [["KEYSPACE", "N", "RQ", "WQ", "FEWER COPIES", "NO READ", "NO WRITE", "NO COPY"]]
-    for k in shown.keyspaces:
-        shares = [percent(c, k.groups) for c in (k.short, k.no_read, k.no_write, k.gone)]
-        rows.append([k.keyspace, str(k.n), str(k.rq), str(k.wq), *shares])
-    return "\n".join([shown.verdict, "", *align_columns(rows, right=set(range(1, 8)))])
+    for k in report.keyspaces:
+        shares = [
+            format_percent(c, k.groups)
+            for c in (k.under_replicated, k.no_read_quorum, k.no_write_quorum, k.no_replica)
+        ]
+        rows.append([k.keyspace, str(k.n), str(k.read_quorum), str(k.write_quorum), *shares])
+    return "\n".join([report.summary, "", *align_columns(rows, right=set(range(1, 8)))])

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dynakv.cli.admin.ring import plan
-from dynakv.cli.admin.ring.plan import Wanted, changes_of, view
+from dynakv.cli.admin.ring.plan import ChangeOptions, build_plan, parse_changes
 from dynakv.cli.common import formats
 from dynakv.core.topology.layout import Join, Leave, Member, NodeId, Replace, SetWeight, SetZone
 from dynakv.errors import UsageError
@@ -15,14 +15,14 @@ STATE = state_of([member(1, "a"), member(2, "b"), member(3, "c"), member(4, "a",
 
 
 def test_the_command_line_becomes_changes_in_one_order() -> None:
-    wanted = Wanted(
+    wanted = ChangeOptions(
         join=["n7", "n8:b:3"],
         leave=["n1, n2"],
         replace=["n4=n9"],
         weight=["n3=5"],
         zone=["n3="],
     )
-    assert changes_of(wanted, STATE) == [
+    assert parse_changes(wanted, STATE) == [
         Leave(NodeId("n1")),
         Leave(NodeId("n2")),
         Replace(NodeId("n4"), Member(NodeId("n9"), "", "a", weight=2)),
@@ -36,53 +36,53 @@ def test_the_command_line_becomes_changes_in_one_order() -> None:
 @pytest.mark.parametrize(
     ("wanted", "why"),
     [
-        (Wanted(join=[""]), "--join '': must be NODE"),
-        (Wanted(join=["a:b:c:d"]), "--join 'a:b:c:d': must be NODE"),
-        (Wanted(join=["a:b:x"]), "the weight 'x' is no whole number"),
-        (Wanted(weight=["n1"]), "--set-weight 'n1': must be NODE=WEIGHT"),
-        (Wanted(weight=["n1=-1"]), "the weight '-1' is no whole number"),
-        (Wanted(zone=["=a"]), "--set-zone '=a': must be NODE=ZONE"),
-        (Wanted(replace=["n1"]), "--replace 'n1': must be OLD=NODE"),
+        (ChangeOptions(join=[""]), "--join '': must be NODE"),
+        (ChangeOptions(join=["a:b:c:d"]), "--join 'a:b:c:d': must be NODE"),
+        (ChangeOptions(join=["a:b:x"]), "the weight 'x' is no whole number"),
+        (ChangeOptions(weight=["n1"]), "--set-weight 'n1': must be NODE=WEIGHT"),
+        (ChangeOptions(weight=["n1=-1"]), "the weight '-1' is no whole number"),
+        (ChangeOptions(zone=["=a"]), "--set-zone '=a': must be NODE=ZONE"),
+        (ChangeOptions(replace=["n1"]), "--replace 'n1': must be OLD=NODE"),
     ],
 )
-def test_a_text_that_says_no_change_is_a_usage_error(wanted: Wanted, why: str) -> None:
+def test_a_text_that_says_no_change_is_a_usage_error(wanted: ChangeOptions, why: str) -> None:
     with pytest.raises(UsageError, match=why):
-        changes_of(wanted, STATE)
+        parse_changes(wanted, STATE)
 
 
 def test_a_change_that_makes_no_layout_is_a_usage_error() -> None:
     with pytest.raises(UsageError, match="'n1' is already a member"):
-        view(STATE, changes_of(Wanted(join=["n1"]), STATE))
+        build_plan(STATE, parse_changes(ChangeOptions(join=["n1"]), STATE))
 
 
 def test_a_join_shows_what_moves_for_every_keyspace_and_node() -> None:
     state = state_of(FIVE)
-    shown = view(state, changes_of(Wanted(join=["n6"]), state))
+    shown = build_plan(state, parse_changes(ChangeOptions(join=["n6"]), state))
     default, small = shown.keyspaces
     assert (default.keyspace, default.n, default.n_after) == ("default", 3, 3)
     assert (default.copies, default.replicas, default.ideal_copies) == (128, 768, 128.0)
     assert (small.copies, small.replicas) == (3, 16)
     new = shown.nodes[-1]
-    assert (new.node, new.groups, new.groups_after, new.gains) == ("n6", 0, 131, 131)
-    assert sum(n.gains for n in shown.nodes) == default.copies + small.copies
-    assert shown.verdict.startswith("this copies 131 of 784 replicas of shard groups, 1.0")
+    assert (new.node, new.groups, new.groups_after, new.groups_to_receive) == ("n6", 0, 131, 131)
+    assert sum(n.groups_to_receive for n in shown.nodes) == default.copies + small.copies
+    assert shown.summary.startswith("this copies 131 of 784 replicas of shard groups, 1.0")
 
 
 def test_the_time_it_takes_is_said_to_be_that_of_idle_nodes() -> None:
     state = state_of(FIVE)
-    joining = view(state, changes_of(Wanted(join=["n6"]), state))
-    shown = plan.with_bytes(joining, {f"n{i}": 1 << 30 for i in range(1, 6)})
-    assert shown.takes_ms is not None
-    lasting = formats.format_duration(shown.takes_ms)
+    joining = build_plan(state, parse_changes(ChangeOptions(join=["n6"]), state))
+    shown = plan.add_estimates(joining, {f"n{i}": 1 << 30 for i in range(1, 6)})
+    assert shown.duration_ms is not None
+    lasting = formats.format_duration(shown.duration_ms)
     end = f", in {lasting} on idle nodes, several times as long under load"
-    assert shown.verdict.endswith(end)
+    assert shown.summary.endswith(end)
 
 
 def test_fewer_nodes_show_smaller_quorums_and_who_goes() -> None:
     state = state_of(FIVE[:3])
-    shown = view(state, changes_of(Wanted(leave=["n3"]), state))
-    lines = plan.as_table(shown).splitlines()
+    shown = build_plan(state, parse_changes(ChangeOptions(leave=["n3"]), state))
+    lines = plan.format_table(shown).splitlines()
     assert lines[2].split() == ["KEYSPACE", "N", "RQ", "WQ", "COPIES", "OF", "IDEAL"]
     assert lines[3].split()[:7] == ["default", "3", "->", "2", "2", "->", "1"]
     assert lines[-1].split() == ["n3", "-", "1", "262", "0", "0.0", "0"]
-    assert json.loads(plan.as_json(shown))["nodes"][2]["groups_after"] == 0
+    assert json.loads(plan.format_json(shown))["nodes"][2]["groups_after"] == 0

@@ -7,7 +7,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from dynakv.cli.admin.ring import show
-from dynakv.cli.admin.ring.show import OUTER, as_svg
+from dynakv.cli.admin.ring.show import OUTER_RADIUS, format_svg
 from tests.cli.admin.ring.test_show import FIVE, member, state_of
 
 SVG = "{http://www.w3.org/2000/svg}"
@@ -16,13 +16,15 @@ TITLE = re.compile(r"(\S+): shard groups (\d+) to (\d+), copy (\d+)")
 
 def drawn(count: int = 5, **changes: object) -> ET.Element:
     members = [member(i, **changes) for i in range(1, count + 1)]  # type: ignore[arg-type]
-    return ET.fromstring(as_svg(show.view(state_of(members, down=["n1"]), "default", groups=True)))
+    return ET.fromstring(
+        format_svg(show.build_report(state_of(members, down=["n1"]), "default", groups=True))
+    )
 
 
 def test_arcs_are_exactly_the_replicas_of_all_groups() -> None:
-    shown = show.view(state_of(FIVE), "default", groups=True)
+    shown = show.build_report(state_of(FIVE), "default", groups=True)
     found: dict[tuple[int, int], str] = {}
-    for path in ET.fromstring(as_svg(shown)).iter(f"{SVG}path"):
+    for path in ET.fromstring(format_svg(shown)).iter(f"{SVG}path"):
         match = TITLE.fullmatch(path.findtext(f"{SVG}title") or "")
         assert match is not None
         for group in range(int(match[2]), int(match[3]) + 1):
@@ -47,7 +49,7 @@ def test_a_lone_node_is_a_whole_ring_and_not_an_empty_path() -> None:
     points = re.findall(r"[ML](-?[\d.]+) (-?[\d.]+)", path.get("d", ""))
     assert len(points) == 4  # two halves: an arc of a whole turn would draw nothing
     radii = {round(math.hypot(float(x), float(y))) for x, y in points}
-    assert max(radii) == OUTER
+    assert max(radii) == OUTER_RADIUS
 
 
 def test_names_from_outside_are_escaped() -> None:

@@ -106,7 +106,7 @@ def test_the_plan_shows_what_moves_and_apply_begins(capsys: pytest.CaptureFixtur
 def test_waiting_ends_when_those_who_know_of_the_change_say_that_it_is_over(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(staging, "LOOK_S", 0.01)
+    monkeypatch.setattr(staging, "POLL_INTERVAL_S", 0.01)
     with cluster(2) as (node, cut_off):
         staged_by(node, "set-zone", "n1", "east")
         words = ("ring", "apply", "--wait", "--timeout", "400ms", "-e")
@@ -126,7 +126,7 @@ def test_waiting_ends_when_those_who_know_of_the_change_say_that_it_is_over(
 def test_waiting_without_anything_staged_is_for_the_change_under_way(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(staging, "LOOK_S", 0.01)
+    monkeypatch.setattr(staging, "POLL_INTERVAL_S", 0.01)
     with cluster(1) as (node,):
         words = ("ring", "apply", "-e", node.address, "--wait", "--timeout", "100ms")
         assert run(*words) == 0  # it may have ended just now
@@ -155,7 +155,7 @@ def test_a_change_that_somebody_reverts_does_not_pass_for_done(
             node.ring.ClearField("change")  # it has been led back
 
         monkeypatch.setattr(staging.terminal, "print_stderr", said)
-        assert asyncio.run(staging._until_over([node.address], 5, 5_000)) == 1
+        assert asyncio.run(staging._wait_for_change([node.address], 5, 5_000)) == 1
     assert "somebody has reverted it: layout epoch 6" in capsys.readouterr().err
 
 
@@ -168,15 +168,15 @@ def test_the_end_is_told_by_others_where_the_node_that_was_asked_leaves(
         keyspace.destinations.extend(keyspace.groups)
         leaving.ring.change.CopyFrom(ring_pb2.RingChange(groups=8, groups_arrived=3))
         leaving.silent_after = "GetRingState"
-        assert asyncio.run(staging._until_over([leaving.address], 5, 5_000)) == 0
+        assert asyncio.run(staging._wait_for_change([leaving.address], 5, 5_000)) == 0
     assert "done: layout epoch 5" in capsys.readouterr().err
 
 
 def test_an_error_that_stays_is_said_once(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(staging, "LOOK_S", 0.01)
-    assert asyncio.run(staging._until_over(["127.0.0.1:1"], 5, 300)) == 1
+    monkeypatch.setattr(staging, "POLL_INTERVAL_S", 0.01)
+    assert asyncio.run(staging._wait_for_change(["127.0.0.1:1"], 5, 300)) == 1
     assert capsys.readouterr().err.count("no endpoint answered") == 1
 
 
@@ -220,7 +220,7 @@ def test_force_says_what_it_breaks_first(capsys: pytest.CaptureFixture[str]) -> 
 def test_an_unknown_outcome_is_exit_code_3_and_a_refusal_1(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(staging, "AGAIN_S", 0.2)
+    monkeypatch.setattr(staging, "RETRY_FOR_S", 0.2)
     with cluster(1) as (node,):
         node.refusal = (grpc.StatusCode.UNKNOWN, "it may have happened")
         assert run("set-zone", "n1", "east", "-e", node.address) == 3

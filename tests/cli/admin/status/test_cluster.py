@@ -7,8 +7,8 @@ import json
 
 import pytest
 
-from dynakv.cli.admin.status.cluster import Repair, State, Status, view
-from dynakv.cli.admin.status.render import as_json, as_table
+from dynakv.cli.admin.status.cluster import ClusterStatus, Health, RepairStatus, build_status
+from dynakv.cli.admin.status.render import format_json, format_table
 from dynakv.cli.common.fanout import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import ring_pb2
@@ -17,24 +17,24 @@ from tests.support.admin_nodes import healthy, state, status, survey_of
 SILENT = NodeReply(error="no answer within 1.2 s")
 
 
-def shown(**changes: NodeReply) -> Status:
+def shown(**changes: NodeReply) -> ClusterStatus:
     """Return the status of three healthy nodes, but for the changed ones."""
     replies = healthy()
     replies |= {f"{name}:1": reply for name, reply in changes.items()}
-    return view(survey_of(replies))
+    return build_status(survey_of(replies))
 
 
 def test_three_nodes_that_answer_alike_are_healthy() -> None:
     found = shown()
-    assert found.verdict == "HEALTHY - 3 of 3 nodes up; all replicas of every key are up"
-    assert found.agreement == "layout 1 agreed by 3/3"
-    assert (found.state, found.exit_code, found.problems) == (State.HEALTHY, 0, [])
+    assert found.summary == "HEALTHY - 3 of 3 nodes up; all replicas of every key are up"
+    assert found.layout_agreement == "layout 1 agreed by 3/3"
+    assert (found.health, found.exit_code, found.problems) == (Health.HEALTHY, 0, [])
 
 
 def test_a_silent_node_counts_as_down_whatever_the_others_believe() -> None:
     found = shown(n3=SILENT)
-    assert found.verdict == "DEGRADED - 1 of 3 nodes down; every key still has a quorum"
-    assert found.agreement == "layout 1 agreed by 2/3"
+    assert found.summary == "DEGRADED - 1 of 3 nodes down; every key still has a quorum"
+    assert found.layout_agreement == "layout 1 agreed by 2/3"
     assert found.exit_code == 2
     assert (found.nodes[2].state, found.nodes[2].error) == ("down", "no answer within 1.2 s")
     assert found.nodes[2].database_bytes is None
@@ -42,29 +42,29 @@ def test_a_silent_node_counts_as_down_whatever_the_others_believe() -> None:
 
 def test_one_of_five_down_leaves_every_key_a_quorum() -> None:
     replies = healthy(5) | {"n4:1": SILENT}
-    found = view(survey_of(replies))
-    assert found.verdict == "DEGRADED - 1 of 5 nodes down; every key still has a quorum"
+    found = build_status(survey_of(replies))
+    assert found.summary == "DEGRADED - 1 of 5 nodes down; every key still has a quorum"
 
 
 def test_lost_quorums_are_unavailable_and_their_share_is_told() -> None:
     found = shown(n2=SILENT, n3=SILENT)
     text = "UNAVAILABLE - 2 of 3 nodes down; 100 % of keys have no write quorum and no read quorum"
-    assert found.verdict == text
+    assert found.summary == text
     assert found.exit_code == 3
 
 
 def test_nobody_who_answers_is_unknown() -> None:
-    found = view(ClusterReplies(["a:1", "b:2"], {"a:1": SILENT, "b:2": SILENT}, 1_200))
-    assert (found.state, found.exit_code) == (State.UNKNOWN, 4)
-    assert found.verdict == (
+    found = build_status(ClusterReplies(["a:1", "b:2"], {"a:1": SILENT, "b:2": SILENT}, 1_200))
+    assert (found.health, found.exit_code) == (Health.UNKNOWN, 4)
+    assert found.summary == (
         "UNKNOWN - none of the 2 endpoints answered within 1.2 s; tried a:1, b:2"
     )
-    assert as_table(found, color=False) == found.verdict
+    assert format_table(found, color=False) == found.summary
 
 
 def test_an_address_for_peers_is_told_from_silence() -> None:
     replies = {"a:1": NodeReply(error=NOT_A_CLIENT_PORT), "b:2": SILENT}
-    verdict = view(ClusterReplies(["a:1", "b:2"], replies, 1_200)).verdict
+    verdict = build_status(ClusterReplies(["a:1", "b:2"], replies, 1_200)).summary
     assert verdict.startswith("UNKNOWN - a:1 answered, but serves no clients (perhaps")
 
 
@@ -87,16 +87,16 @@ def test_what_a_node_says_of_itself_degrades_the_cluster(
     reply: pb.GetNodeStatusResponse, problem: str
 ) -> None:
     found = shown(n2=NodeReply(state(3, "n2"), reply, 1.0))
-    assert found.state is State.DEGRADED
+    assert found.health is Health.DEGRADED
     assert found.problems == [f"n2 {problem}"]
     verdict = f"3 of 3 nodes up; all replicas of every key are up; n2 {problem}"
-    assert found.verdict.endswith(verdict)
+    assert found.summary.endswith(verdict)
 
 
 def test_damage_that_was_met_is_a_note_and_no_verdict() -> None:
     found = shown(n2=NodeReply(state(3, "n2"), status("n2", counters={"corrupt_rows": 7}), 1.0))
-    assert (found.state, found.problems) == (State.HEALTHY, [])
-    assert as_table(found, color=False).endswith("- n2 met damaged rows since its start: 7")
+    assert (found.health, found.problems) == (Health.HEALTHY, [])
+    assert format_table(found, color=False).endswith("- n2 met damaged rows since its start: 7")
 
 
 def kept(*hints: tuple[str, int]) -> list[pb.HintStatus]:
@@ -110,14 +110,14 @@ def test_hints_of_all_nodes_are_added_up_for_each_that_missed_writes() -> None:
     found = shown(
         n1=NodeReply(state(3, "n1"), n1, 1.0), n2=NodeReply(state(3, "n2"), n2, 1.0), n3=SILENT
     )
-    assert found.verdict == (
+    assert found.summary == (
         "DEGRADED - 1 of 3 nodes down; every key still has a quorum;"
         " 1 hint for n1, 1,284 hints for n3"
     )
-    table = as_table(found, color=False)
+    table = format_table(found, color=False)
     assert "- n1 keeps 1,000 hints for n3 (87.9 KiB)" in table
     assert "- n2 keeps 1 hint for n1 (90 B)" in table
-    assert json.loads(as_json(found))["nodes"][0]["hints"] == [
+    assert json.loads(format_json(found))["nodes"][0]["hints"] == [
         {"node": "n3", "rows": 1_000, "bytes": 90_000, "age_ms": None}
     ]
 
@@ -138,7 +138,7 @@ def test_a_silent_node_is_told_when_it_has_to_rebuild() -> None:
         n1=NodeReply(state(3, "n1"), n1, 1.0), n2=NodeReply(state(3, "n2"), n2, 1.0), n3=SILENT
     )
     note = "- n3 has been silent for 1m00s; after 10d00h it rebuilds its groups"
-    assert as_table(found, color=False).endswith(note)
+    assert format_table(found, color=False).endswith(note)
 
 
 def test_a_node_that_is_not_alive_to_all_by_gossip_is_a_note() -> None:
@@ -165,8 +165,8 @@ def test_hints_alone_are_no_fault_they_are_on_their_way() -> None:
     n1 = status("n1")
     n1.hints.extend(kept(("n3", 5)))
     found = shown(n1=NodeReply(state(3, "n1"), n1, 1.0))
-    assert (found.state, found.exit_code) == (State.HEALTHY, 0)
-    assert found.verdict.endswith("; 5 hints for n3")
+    assert (found.health, found.exit_code) == (Health.HEALTHY, 0)
+    assert found.summary.endswith("; 5 hints for n3")
 
 
 def test_it_is_told_how_many_tombstones_wait_and_for_whom() -> None:
@@ -177,10 +177,10 @@ def test_it_is_told_how_many_tombstones_wait_and_for_whom() -> None:
     found = shown(
         n1=NodeReply(state(3, "n1"), n1, 1.0), n2=NodeReply(state(3, "n2"), n2, 1.0), n3=SILENT
     )
-    assert found.verdict.endswith("; 1,000 tombstones wait for n3")
-    table = as_table(found, color=False)
+    assert found.summary.endswith("; 1,000 tombstones wait for n3")
+    table = format_table(found, color=False)
     assert "- n1 cannot drop 1,000 deleted or expired records without n3" in table
-    shown_n1 = json.loads(as_json(found))["nodes"][0]
+    shown_n1 = json.loads(format_json(found))["nodes"][0]
     assert shown_n1["tombstones_waiting"] == {"default": 1_000}
     assert shown_n1["gc_waits_for"] == {"n3": 2}
 
@@ -190,8 +190,8 @@ def test_tombstones_do_not_wait_for_a_node_that_is_back() -> None:
     n1.gc.tombstones_waiting["default"] = 1_000
     n1.gc.waits_for["n3"] = 2  # at its last attempt
     found = shown(n1=NodeReply(state(3, "n1"), n1, 1.0))
-    assert found.verdict.endswith("; all replicas of every key are up")
-    assert found.nodes[0].notes == found.repairs[0].waits_for == []
+    assert found.summary.endswith("; all replicas of every key are up")
+    assert found.nodes[0].notes == found.repairs[0].gc_waits_for == []
 
 
 def test_tombstones_wait_for_a_node_whose_full_disk_lacks_what_others_hold() -> None:
@@ -206,18 +206,18 @@ def test_tombstones_wait_for_a_node_whose_full_disk_lacks_what_others_hold() -> 
 def test_hints_that_found_no_room_are_a_note() -> None:
     counters = {"hints_dropped_for_space": 7}
     found = shown(n2=NodeReply(state(3, "n2"), status("n2", counters=counters), 1.0))
-    assert as_table(found, color=False).endswith(
+    assert format_table(found, color=False).endswith(
         "- n2 had no room for hints since its start: 7, left to anti-entropy"
     )
 
 
 def test_a_full_disk_beside_a_dead_node_costs_the_write_quorum() -> None:
     found = shown(n2=NodeReply(state(3, "n2"), status("n2", disk_full=True), 1.0), n3=SILENT)
-    assert found.state is State.UNAVAILABLE
-    assert "100 % of keys have no write quorum;" in found.verdict
+    assert found.health is Health.UNAVAILABLE
+    assert "100 % of keys have no write quorum;" in found.summary
 
 
-def recovering(**groups: int) -> Status:
+def recovering(**groups: int) -> ClusterStatus:
     """Return the status while nodes recover so many of their 256 groups."""
     return shown(
         **{
@@ -230,24 +230,24 @@ def recovering(**groups: int) -> Status:
 def test_nodes_that_recover_all_their_groups_answer_no_read() -> None:
     found = recovering(n2=256, n3=256)
     text = "UNAVAILABLE - 3 of 3 nodes up; 100 % of keys have no read quorum; n2 recovers 256 shard"
-    assert found.verdict.startswith(text)
+    assert found.summary.startswith(text)
     assert found.exit_code == 3
     found = recovering(n2=256)
-    assert found.verdict.startswith("DEGRADED - 3 of 3 nodes up; every key still has a quorum; n2")
+    assert found.summary.startswith("DEGRADED - 3 of 3 nodes up; every key still has a quorum; n2")
 
 
 def test_damaged_rows_are_told_with_the_way_out() -> None:
     found = shown(n2=NodeReply(state(3, "n2"), status("n2", corrupt_rows=3), 1.0))
-    assert found.state is State.DEGRADED
-    assert "n2 has damaged rows: 3; other replicas heal them" in found.verdict
-    assert "dynakv-admin accept-data-loss --node n2" in found.verdict
+    assert found.health is Health.DEGRADED
+    assert "n2 has damaged rows: 3; other replicas heal them" in found.summary
+    assert "dynakv-admin accept-data-loss --node n2" in found.summary
 
 
 def test_quorums_are_not_certain_where_nodes_recover_some_groups() -> None:
     found = recovering(n1=1, n2=256)
     text = "DEGRADED - 3 of 3 nodes up; read quorums are not certain while groups recover on n1; n1"
-    assert found.verdict.startswith(text)
-    assert recovering(n1=1).verdict.startswith("DEGRADED - 3 of 3 nodes up; every key still has")
+    assert found.summary.startswith(text)
+    assert recovering(n1=1).summary.startswith("DEGRADED - 3 of 3 nodes up; every key still has")
 
 
 def test_a_cluster_where_no_clock_is_trusted_takes_no_requests() -> None:
@@ -256,21 +256,21 @@ def test_a_cluster_where_no_clock_is_trusted_takes_no_requests() -> None:
         for i in (1, 2, 3)
     }
     found = shown(**doubting)
-    assert found.state is State.UNAVAILABLE
+    assert found.health is Health.UNAVAILABLE
     assert found.problems[0] == "no node trusts its clock, so none takes requests"
-    assert found.verdict.endswith("; and 1 more")
+    assert found.summary.endswith("; and 1 more")
 
 
 def test_a_cluster_of_which_too_few_run_is_told_whom_to_start() -> None:
     first = status("n1", clock=pb.ClockStatus())
     first.peers.extend(pb.PeerStatus(node_id=name) for name in ("n2", "n3"))
     found = shown(n1=NodeReply(state(3, "n1"), first, 1.0), n2=SILENT, n3=SILENT)
-    assert found.state is State.UNAVAILABLE
+    assert found.health is Health.UNAVAILABLE
     assert found.problems[0] == (
         "no node takes requests before a majority of the 3 members runs: start n2, n3"
     )
     assert "n1 takes no requests before it can compare its clock with n2, n3" in found.problems
-    assert "doubts its clock" not in found.verdict
+    assert "doubts its clock" not in found.summary
 
 
 def test_the_clock_offset_is_the_median_of_what_the_others_measured() -> None:
@@ -285,7 +285,7 @@ def test_the_clock_offset_is_the_median_of_what_the_others_measured() -> None:
 
 def test_a_node_that_others_do_not_reach_is_named_with_them() -> None:
     found = shown(n1=NodeReply(state(3, "n1", down=["n3"]), status("n1"), 1.0))
-    assert found.state is State.DEGRADED
+    assert found.health is Health.DEGRADED
     assert found.problems == ["n3 is not reached by n1"]
 
 
@@ -294,7 +294,7 @@ def test_what_differs_and_has_to_be_the_same_on_all_nodes_is_told() -> None:
     for name, version in (("n1", 3), ("n2", 2), ("n3", 2)):
         told[name].shared_settings["protocol version"] = version
     found = shown(**{name: NodeReply(state(3, name), one, 1.0) for name, one in told.items()})
-    assert found.state is State.DEGRADED
+    assert found.health is Health.DEGRADED
     assert found.problems == [
         "n1 has protocol version 3, and others 2: it must be the same on all nodes"
     ]
@@ -302,7 +302,7 @@ def test_what_differs_and_has_to_be_the_same_on_all_nodes_is_told() -> None:
 
 def test_another_layout_is_told_and_does_not_count_as_agreement() -> None:
     found = shown(n3=NodeReply(state(3, "n3", epoch=2, digest=0xAB), status("n3"), 1.0))
-    assert found.agreement == "layout 1 agreed by 2/3"
+    assert found.layout_agreement == "layout 1 agreed by 2/3"
     assert found.problems == ["n3 has another layout (epoch 2, digest 00000000000000ab)"]
 
 
@@ -310,9 +310,9 @@ def test_the_steps_of_a_change_do_not_reach_all_nodes_at_the_same_moment() -> No
     late = state(3, "n3", epoch=2, digest=0xAB)
     late.change.CopyFrom(ring_pb2.RingChange(groups=8, groups_arrived=3))
     found = shown(n3=NodeReply(late, status("n3"), 1.0))
-    assert (found.state, found.problems) == (State.HEALTHY, [])
+    assert (found.health, found.problems) == (Health.HEALTHY, [])
     late.epoch = 1  # two layouts of one epoch are none of its steps
-    assert shown(n3=NodeReply(late, status("n3"), 1.0)).state is State.DEGRADED
+    assert shown(n3=NodeReply(late, status("n3"), 1.0)).health is Health.DEGRADED
 
 
 def test_a_node_that_reports_only_its_ring_state_is_up_without_statistics() -> None:
@@ -328,14 +328,14 @@ def test_a_member_that_no_node_has_heard_from_has_no_address() -> None:
     for reply in replies.values():
         assert reply.state is not None
         reply.state.members[2].client_address = ""
-    found = view(survey_of(replies))
+    found = build_status(survey_of(replies))
     assert found.nodes[2].error == "no node knows its client address"
     assert found.nodes[2].address == ""
 
 
 def test_a_node_found_under_two_addresses_counts_once() -> None:
     replies = healthy() | {"localhost:1": NodeReply(state(3, "n1"), error="no answer within 1.2 s")}
-    assert view(survey_of(replies)).exit_code == 0
+    assert build_status(survey_of(replies)).exit_code == 0
 
 
 def test_the_table_of_a_degraded_cluster() -> None:
@@ -344,8 +344,8 @@ def test_the_table_of_a_degraded_cluster() -> None:
         n3=NodeReply(state(3, "n3"), status("n3", clock=pb.ClockStatus()), 12.3),
     )
     assert (
-        as_table(found, color=False)
-        == f"""{found.verdict}
+        format_table(found, color=False)
+        == f"""{found.summary}
 layout 1 agreed by 2/3; cluster {found.cluster_id}
 
 ST  NODE  ADDRESS    PROBE     SIZE      CLOCK  WAITING  CACHE HITS  UPTIME  STARTS  VERSION
@@ -362,7 +362,7 @@ default   0 of 3           none yet        -        0  -
 
 def test_color_marks_the_verdict_and_the_states_only() -> None:
     found = shown(n2=SILENT)
-    plain, colored = as_table(found, color=False), as_table(found, color=True)
+    plain, colored = format_table(found, color=False), format_table(found, color=True)
     assert "\x1b" not in plain
     assert colored.startswith("\x1b[33mDEGRADED\x1b[0m - ")
     assert "\x1b[31mDN\x1b[0m" in colored
@@ -372,18 +372,18 @@ def test_color_marks_the_verdict_and_the_states_only() -> None:
 
 
 def test_json_has_all_figures_also_the_empty_ones() -> None:
-    found = json.loads(as_json(shown(n2=SILENT)))
+    found = json.loads(format_json(shown(n2=SILENT)))
     assert found["state"] == "degraded"
     assert found["nodes"][0]["counters"] == {"puts": 5}
     assert found["nodes"][1]["database_bytes"] is None
     assert found["keyspaces"][0]["short"] == 256
-    assert "\n" not in as_json(shown(), indent=None)
+    assert "\n" not in format_json(shown(), indent=None)
 
 
 MINUTE = 60_000
 
 
-def told(rounds: dict[str, list[tuple[str, int, int]]], keyspaces: int = 1) -> Status:
+def told(rounds: dict[str, list[tuple[str, int, int]]], keyspaces: int = 1) -> ClusterStatus:
     """Return the status of three nodes of which each began these rounds: peer, age, duration."""
     replies = {}
     for name in ("n1", "n2", "n3"):
@@ -393,7 +393,7 @@ def told(rounds: dict[str, list[tuple[str, int, int]]], keyspaces: int = 1) -> S
             for peer, age_ms, took_ms in rounds.get(name, [])
         )
         replies[f"{name}:1"] = NodeReply(state(3, name, keyspaces=keyspaces), said, 1.0)
-    return view(survey_of(replies))
+    return build_status(survey_of(replies))
 
 
 def test_the_oldest_pair_dates_a_keyspace_and_the_younger_report_a_pair() -> None:
@@ -403,20 +403,20 @@ def test_the_oldest_pair_dates_a_keyspace_and_the_younger_report_a_pair() -> Non
             "n2": [("n1", 2 * MINUTE, 50), ("n3", 4 * MINUTE, 200)],
         }
     )
-    assert found.repairs == [Repair("default", 3, 3, 4 * MINUTE, 730, 0, [])]
+    assert found.repairs == [RepairStatus("default", 3, 3, 4 * MINUTE, 730, 0, [])]
     row = "default   3 of 3          4m00s ago    730ms        0  -"
-    assert row in as_table(found, color=False)
+    assert row in format_table(found, color=False)
 
 
 def test_a_pair_that_was_not_compared_leaves_the_keyspace_undated() -> None:
     found = told({"n1": [("n2", MINUTE, 100), ("n3", MINUTE, 100)]})
-    assert found.repairs == [Repair("default", 3, 2, None, 100, 0, [])]
-    assert "2 of 3          not all yet" in as_table(found, color=False)
-    assert json.loads(as_json(found))["repairs"][0]["oldest_ms"] is None
+    assert found.repairs == [RepairStatus("default", 3, 2, None, 100, 0, [])]
+    assert "2 of 3          not all yet" in format_table(found, color=False)
+    assert json.loads(format_json(found))["repairs"][0]["oldest_ms"] is None
 
 
 def test_a_round_with_who_shares_nothing_or_is_no_member_counts_nothing() -> None:
-    assert told({"n1": [("n1", 1, 1), ("n9", 1, 1)]}).repairs[0].compared == 0
+    assert told({"n1": [("n1", 1, 1), ("n9", 1, 1)]}).repairs[0].pairs_repaired == 0
 
 
 def test_records_that_wait_to_be_dropped_stand_with_whom_they_wait_for() -> None:
@@ -428,10 +428,10 @@ def test_records_that_wait_to_be_dropped_stand_with_whom_they_wait_for() -> None
         "n1:1": NodeReply(state(3, "n1"), n1, 1.0),
         "n2:1": NodeReply(state(3, "n2"), n2, 1.0),
     }
-    found = view(survey_of(replies))
-    assert found.repairs[0].to_drop == 1_005
-    assert found.repairs[0].waits_for == ["n3"]
-    assert "-    1,005  n3" in as_table(found, color=False)
+    found = build_status(survey_of(replies))
+    assert found.repairs[0].purgeable_tombstones == 1_005
+    assert found.repairs[0].gc_waits_for == ["n3"]
+    assert "-    1,005  n3" in format_table(found, color=False)
 
 
 def test_a_keyspace_in_raft_mode_has_nothing_to_compare() -> None:
@@ -439,10 +439,10 @@ def test_a_keyspace_in_raft_mode_has_nothing_to_compare() -> None:
     for ring in rings.values():
         ring.keyspaces[0].mode = ring_pb2.MODE_RAFT
     replies = {f"{name}:1": NodeReply(ring, status(name), 1.0) for name, ring in rings.items()}
-    assert "default" not in [repair.keyspace for repair in view(survey_of(replies)).repairs]
+    assert "default" not in [repair.keyspace for repair in build_status(survey_of(replies)).repairs]
 
 
 def test_a_single_node_has_no_pairs_and_no_table() -> None:
-    found = view(survey_of({"n1:1": NodeReply(state(1, "n1"), status("n1"), 1.0)}))
+    found = build_status(survey_of({"n1:1": NodeReply(state(1, "n1"), status("n1"), 1.0)}))
     assert found.repairs[0].pairs == 0
-    assert "PAIRS" not in as_table(found, color=False)
+    assert "PAIRS" not in format_table(found, color=False)

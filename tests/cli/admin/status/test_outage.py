@@ -13,7 +13,13 @@ import pytest
 from dynakv.api.grpc.ring_state import RingState
 from dynakv.cli.admin.commands.main import app
 from dynakv.cli.admin.status import outage
-from dynakv.cli.admin.status.outage import Loss, losses, members_named, percent, sentence
+from dynakv.cli.admin.status.outage import (
+    OutageImpact,
+    compute_impacts,
+    describe_impacts,
+    format_percent,
+    parse_down_nodes,
+)
 from dynakv.cli.common import terminal
 from dynakv.core.topology import transition
 from dynakv.core.topology.layout import (
@@ -89,40 +95,49 @@ def test_a_group_lacks_a_quorum_where_a_coordinator_would_wait_in_vain(layout: L
     for size in range(len(names) + 1):
         for away in itertools.combinations(names, size):
             up = [len(set(replicas) - set(away)) for replicas in keyspace.placement]
-            (loss,) = losses(shown, frozenset(away))
-            assert loss.no_read == sum(up[group] < read for group, (read, _) in needed.items())
-            assert loss.no_write == sum(up[group] < write for group, (_, write) in needed.items())
+            (loss,) = compute_impacts(shown, frozenset(away))
+            assert loss.no_read_quorum == sum(
+                up[group] < read for group, (read, _) in needed.items()
+            )
+            assert loss.no_write_quorum == sum(
+                up[group] < write for group, (_, write) in needed.items()
+            )
 
 
 def test_groups_on_the_move_lose_their_quorum_with_the_newcomer() -> None:
-    (loss,) = losses(seen_by_clients(replacing_the_dead()), {"c", "d"})
-    assert (loss.no_read, loss.no_write) == (32, 32)
+    (loss,) = compute_impacts(seen_by_clients(replacing_the_dead()), {"c", "d"})
+    assert (loss.no_read_quorum, loss.no_write_quorum) == (32, 32)
 
 
 def test_half_of_the_replicas_is_no_quorum() -> None:
-    (loss,) = losses(seen_by_clients(at_rest("ab", 2)), frozenset(), mute={"b"})
-    assert (loss.no_read, loss.no_write) == (64, 0)
+    (loss,) = compute_impacts(seen_by_clients(at_rest("ab", 2)), frozenset(), recovering={"b"})
+    assert (loss.no_read_quorum, loss.no_write_quorum) == (64, 0)
 
 
 def test_one_node_of_three_costs_no_quorum_and_two_cost_all() -> None:
-    default = losses(state(3), {"n2"})[0]
-    assert (default.short, default.no_read, default.no_write, default.gone) == (256, 0, 0, 0)
-    default = losses(state(3), {"n1", "n2"})[0]
-    assert (default.no_read, default.no_write, default.gone) == (256, 256, 0)
-    assert losses(state(3), {"n1", "n2", "n3"})[0].gone == 256
+    default = compute_impacts(state(3), {"n2"})[0]
+    assert (
+        default.under_replicated,
+        default.no_read_quorum,
+        default.no_write_quorum,
+        default.no_replica,
+    ) == (256, 0, 0, 0)
+    default = compute_impacts(state(3), {"n1", "n2"})[0]
+    assert (default.no_read_quorum, default.no_write_quorum, default.no_replica) == (256, 256, 0)
+    assert compute_impacts(state(3), {"n1", "n2", "n3"})[0].no_replica == 256
 
 
 def test_a_full_disk_costs_the_write_quorum_alone() -> None:
-    default = losses(state(3), {"n1"}, {"n2"})[0]
-    assert (default.no_read, default.no_write) == (0, 256)
+    default = compute_impacts(state(3), {"n1"}, {"n2"})[0]
+    assert (default.no_read_quorum, default.no_write_quorum) == (0, 256)
 
 
 def test_recovering_replicas_cost_the_read_quorum_of_leaderless_keyspaces_alone() -> None:
     found = state(3)
-    default = losses(found, frozenset(), mute={"n1", "n2"})[0]
-    assert (default.no_read, default.no_write) == (256, 0)
+    default = compute_impacts(found, frozenset(), recovering={"n1", "n2"})[0]
+    assert (default.no_read_quorum, default.no_write_quorum) == (256, 0)
     found.keyspaces[0].mode = ring_pb2.MODE_RAFT
-    assert not losses(found, frozenset(), mute={"n1", "n2"})[0].loses_a_quorum
+    assert not compute_impacts(found, frozenset(), recovering={"n1", "n2"})[0].loses_a_quorum
 
 
 @pytest.mark.parametrize(
@@ -136,51 +151,64 @@ def test_recovering_replicas_cost_the_read_quorum_of_leaderless_keyspaces_alone(
     ],
 )
 def test_a_share_is_never_rounded_to_nothing_or_to_all(part: int, whole: int, text: str) -> None:
-    assert percent(part, whole) == text
+    assert format_percent(part, whole) == text
 
 
-def loss(name: str = "default", **counts: int) -> Loss:
+def loss(name: str = "default", **counts: int) -> OutageImpact:
     fields = dict.fromkeys(("short", "no_read", "no_write", "gone"), 0) | counts
-    return Loss(name, 3, 2, 2, 100, **fields)
+    return OutageImpact(name, 3, 2, 2, 100, **fields)
 
 
 @pytest.mark.parametrize(
     ("found", "text"),
     [
         ([loss()], "all replicas of every key are up"),
-        ([loss(short=100)], "every key still has a quorum"),
-        ([loss(short=12, no_write=12)], "12 % of keys have no write quorum"),
-        ([loss(short=12, no_read=12)], "12 % of keys have no read quorum"),
-        ([loss(no_read=7, no_write=7)], "7 % of keys have no write quorum and no read quorum"),
-        ([loss(no_read=5, no_write=7)], "7 % of keys have no write quorum, 5 % no read quorum"),
+        ([loss(under_replicated=100)], "every key still has a quorum"),
+        ([loss(under_replicated=12, no_write_quorum=12)], "12 % of keys have no write quorum"),
+        ([loss(under_replicated=12, no_read_quorum=12)], "12 % of keys have no read quorum"),
         (
-            [loss(no_write=3), loss("b", no_write=9)],
+            [loss(no_read_quorum=7, no_write_quorum=7)],
+            "7 % of keys have no write quorum and no read quorum",
+        ),
+        (
+            [loss(no_read_quorum=5, no_write_quorum=7)],
+            "7 % of keys have no write quorum, 5 % no read quorum",
+        ),
+        (
+            [loss(no_write_quorum=3), loss("b", no_write_quorum=9)],
             "9 % of keys of keyspace b have no write quorum, and 1 more keyspace lacks quorums",
         ),
         (
-            [loss("b", no_read=100), loss(no_read=100), loss("c", no_read=9), loss("d", short=9)],
+            [
+                loss("b", no_read_quorum=100),
+                loss(no_read_quorum=100),
+                loss("c", no_read_quorum=9),
+                loss("d", under_replicated=9),
+            ],
             "100 % of keys of keyspace b have no read quorum, and 2 more keyspaces lack quorums",
         ),
-        ([loss(), loss("b", short=1)], "every key still has a quorum"),
+        ([loss(), loss("b", under_replicated=1)], "every key still has a quorum"),
     ],
 )
-def test_the_sentence_names_the_worst_and_counts_the_others(found: list[Loss], text: str) -> None:
-    assert sentence(found) == text
+def test_the_sentence_names_the_worst_and_counts_the_others(
+    found: list[OutageImpact], text: str
+) -> None:
+    assert describe_impacts(found) == text
 
 
 def test_nodes_are_named_once_and_must_be_members() -> None:
     found = state(3)
-    assert members_named(" n2,n1,,n2 ", found) == ["n2", "n1"]
+    assert parse_down_nodes(" n2,n1,,n2 ", found) == ["n2", "n1"]
     with pytest.raises(UsageError, match=r"--down: 'n9' is no member; members are n1, n2, n3"):
-        members_named("n1,n9", found)
+        parse_down_nodes("n1,n9", found)
     with pytest.raises(UsageError, match=r"--down: ',' names no node"):
-        members_named(",", found)
+        parse_down_nodes(",", found)
 
 
 def test_a_loss_of_either_quorum_counts() -> None:
-    assert not outage.losses(state(3), {"n1"})[0].loses_a_quorum
-    assert loss(no_read=1).loses_a_quorum
-    assert loss(no_write=1).loses_a_quorum
+    assert not outage.compute_impacts(state(3), {"n1"})[0].loses_a_quorum
+    assert loss(no_read_quorum=1).loses_a_quorum
+    assert loss(no_write_quorum=1).loses_a_quorum
 
 
 @pytest.fixture

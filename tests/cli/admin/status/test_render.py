@@ -8,61 +8,67 @@ import pytest
 
 from dynakv.cli.admin.commands.main import app
 from dynakv.cli.admin.status import render
-from dynakv.cli.admin.status.cluster import State, Status
-from dynakv.cli.admin.status.render import Plan, repeat, with_interval
+from dynakv.cli.admin.status.cluster import ClusterStatus, Health
+from dynakv.cli.admin.status.render import StatusOptions, poll, with_interval
 from dynakv.cli.common import terminal
 from dynakv.errors import UsageError
 from tests.support.admin_nodes import cluster
 
 
-def status(state: State) -> Status:
-    return Status(state, f"{state.name} - as told", "", "", 1, [], [], [])
+def status(state: Health) -> ClusterStatus:
+    return ClusterStatus(state, f"{state.name} - as told", "", "", 1, [], [], [])
 
 
-def looked(plan: Plan, states: Sequence[State]) -> tuple[int, int]:
+def looked(plan: StatusOptions, states: Sequence[Health]) -> tuple[int, int]:
     """Return the exit code and how often was looked; the last state stays."""
     looks = 0
 
-    async def look() -> Status:
+    async def look() -> ClusterStatus:
         nonlocal looks
         looks += 1
         return status(states[min(looks, len(states)) - 1])
 
-    return asyncio.run(repeat(look, plan, color=False, clear=False)), looks
+    return asyncio.run(poll(look, plan, color=False, clear=False)), looks
 
 
 @pytest.fixture(autouse=True)
 def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(render, "AGAIN_MS", 1)
+    monkeypatch.setattr(render, "POLL_INTERVAL_MS", 1)
 
 
 @pytest.mark.parametrize(
     ("state", "code"),
-    [(State.HEALTHY, 0), (State.DEGRADED, 2), (State.UNAVAILABLE, 3), (State.UNKNOWN, 4)],
+    [(Health.HEALTHY, 0), (Health.DEGRADED, 2), (Health.UNAVAILABLE, 3), (Health.UNKNOWN, 4)],
 )
-def test_one_look_ends_with_the_code_of_what_it_saw(state: State, code: int) -> None:
-    assert looked(Plan(None, None, None, json=False), [state]) == (code, 1)
+def test_one_look_ends_with_the_code_of_what_it_saw(state: Health, code: int) -> None:
+    assert looked(StatusOptions(None, None, None, json=False), [state]) == (code, 1)
 
 
 def test_wait_for_looks_until_it_is_so_and_tells_changes_on_stderr(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    states = [State.UNKNOWN, State.UNKNOWN, State.DEGRADED, State.HEALTHY]
-    assert looked(Plan(None, State.HEALTHY, None, json=False), states) == (0, 4)
+    states = [Health.UNKNOWN, Health.UNKNOWN, Health.DEGRADED, Health.HEALTHY]
+    assert looked(StatusOptions(None, Health.HEALTHY, None, json=False), states) == (0, 4)
     output = capsys.readouterr()
     assert output.out == "HEALTHY - as told\n"
     assert output.err == "UNKNOWN - as told\nDEGRADED - as told\n"
 
 
 def test_better_than_what_was_waited_for_is_good_enough() -> None:
-    assert looked(Plan(None, State.DEGRADED, None, json=False), [State.HEALTHY]) == (0, 1)
-    assert looked(Plan(None, State.DEGRADED, None, json=False), [State.DEGRADED]) == (2, 1)
+    assert looked(StatusOptions(None, Health.DEGRADED, None, json=False), [Health.HEALTHY]) == (
+        0,
+        1,
+    )
+    assert looked(StatusOptions(None, Health.DEGRADED, None, json=False), [Health.DEGRADED]) == (
+        2,
+        1,
+    )
 
 
 def test_wait_for_ends_at_its_timeout_with_what_it_saw_last(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    code, looks = looked(Plan(None, State.HEALTHY, "20ms", json=False), [State.DEGRADED])
+    code, looks = looked(StatusOptions(None, Health.HEALTHY, "20ms", json=False), [Health.DEGRADED])
     assert code == 2
     assert looks > 1
     output = capsys.readouterr()
@@ -71,8 +77,8 @@ def test_wait_for_ends_at_its_timeout_with_what_it_saw_last(
 
 
 def test_watch_prints_every_look_and_json_a_line_each(capsys: pytest.CaptureFixture[str]) -> None:
-    states = [State.DEGRADED, State.DEGRADED, State.HEALTHY]
-    assert looked(Plan("1ms", State.HEALTHY, None, json=True), states) == (0, 3)
+    states = [Health.DEGRADED, Health.DEGRADED, Health.HEALTHY]
+    assert looked(StatusOptions("1ms", Health.HEALTHY, None, json=True), states) == (0, 3)
     lines = capsys.readouterr().out.splitlines()
     assert [json.loads(line)["state"] for line in lines] == ["degraded", "degraded", "healthy"]
 
@@ -81,10 +87,10 @@ def test_watch_takes_an_interval_or_none() -> None:
     assert with_interval(["--watch"]) == ["--watch", "2"]
     assert with_interval(["--watch", "-o", "json"]) == ["--watch", "2", "-o", "json"]
     assert with_interval(["-e", "h:1", "--watch", "0.5"]) == ["-e", "h:1", "--watch", "0.5"]
-    assert Plan("0.5", None, None, json=False).interval_ms == 500
-    assert Plan("250ms", None, None, json=False).interval_ms == 250
+    assert StatusOptions("0.5", None, None, json=False).interval_ms == 500
+    assert StatusOptions("250ms", None, None, json=False).interval_ms == 250
     with pytest.raises(UsageError, match=r"--watch = '0s': must be between 1ms and 1h"):
-        Plan("0", None, None, json=False)
+        StatusOptions("0", None, None, json=False)
 
 
 # --- from the command line -------------------------------------------------------------------
