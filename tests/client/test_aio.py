@@ -1,4 +1,4 @@
-"""AsyncClient against fake nodes: what arrives there, and what callers see of failures."""
+"""`AsyncClient` against fake nodes: the requests that it sends and the errors that it raises."""
 
 import asyncio
 from collections.abc import Callable
@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dynakv import AsyncClient
+from dynakv import AsyncClient, UnreachableError
 from dynakv.client import settings
 from dynakv.client.pipeline import AsyncPipeline
 from dynakv.client.results import BatchError, Entry, Stamp
@@ -18,23 +18,21 @@ from dynakv.v1 import ring_pb2
 from tests.support import fake_servers
 from tests.support.fake_servers import (
     CODES,
-    FakeNode,
+    STALE,
     World,
     aborts,
     answers,
     fails_entries,
-    favourite,
+    fails_if_large,
     is_silent,
+    keys_of,
+    preferred_node,
     run,
 )
 
 
-def keys_of(request: pb.PipelineRequest) -> list[bytes]:
-    return [k for step in request.steps for k in getattr(step, str(step.WhichOneof("kind"))).keys]
-
-
 def stamps_of(world: World) -> list[tuple[int, int]]:
-    """The stamps of all puts that arrived, anywhere."""
+    """Return the stamps of all puts that any node received."""
     return [
         (when, step.put.writers[0])
         for request in world.requests
@@ -65,7 +63,7 @@ def test_a_value_is_written_read_and_deleted() -> None:
     run(scenario)
 
 
-def test_previous_says_what_was_there_before() -> None:
+def test_previous_returns_the_entry_before_the_write() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             first = await client.put("k", "1", previous=True)
@@ -77,7 +75,7 @@ def test_previous_says_what_was_there_before() -> None:
     run(scenario)
 
 
-def test_an_entry_shows_its_deadline_in_utc() -> None:
+def test_an_entry_shows_its_expiry_in_utc() -> None:
     entry = Entry(b"k", b"v", Stamp(1, 2), 1_700_000_000_123)
     assert entry.expires_at == datetime(2023, 11, 14, 22, 13, 20, 123000, tzinfo=UTC)
     assert Entry(b"k", b"v", Stamp(1, 2)).expires_at is None
@@ -152,7 +150,7 @@ def test_reads_do_not_wait_for_writes() -> None:
     run(scenario, nodes=1)
 
 
-def test_calls_with_other_terms_travel_apart() -> None:
+def test_calls_with_different_options_use_separate_requests() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.get("warm")
@@ -164,7 +162,7 @@ def test_calls_with_other_terms_travel_apart() -> None:
     run(scenario, nodes=1)
 
 
-def test_writes_of_all_kinds_share_a_message_of_a_step_each() -> None:
+def test_different_writes_share_a_request_with_one_step_per_kind() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.get("warm")
@@ -184,7 +182,7 @@ def test_writes_of_all_kinds_share_a_message_of_a_step_each() -> None:
     run(scenario, nodes=1)
 
 
-def test_what_comes_while_a_message_is_under_way_leaves_together_when_it_returns() -> None:
+def test_calls_made_during_a_request_are_sent_together_after_its_response() -> None:
     async def scenario(world: World) -> None:
         done = asyncio.Event()
         async with AsyncClient(world.endpoints) as client:
@@ -203,7 +201,7 @@ def test_what_comes_while_a_message_is_under_way_leaves_together_when_it_returns
     run(scenario, nodes=1)
 
 
-def test_one_slow_message_holds_up_nothing_for_long() -> None:
+def test_a_slow_request_delays_other_calls_only_briefly() -> None:
     async def scenario(world: World) -> None:
         done = asyncio.Event()
         async with AsyncClient(world.endpoints) as client:
@@ -238,7 +236,9 @@ SAFE = (CODES.UNAVAILABLE, "safe")
         fails_entries(99, CODES.UNKNOWN),
     ],
 )
-def test_a_write_is_repeated_elsewhere_under_its_first_stamp(failure: fake_servers.Script) -> None:
+def test_a_write_is_retried_on_another_node_with_the_same_stamp(
+    failure: fake_servers.Script,
+) -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.get("warm")
@@ -290,7 +290,7 @@ def test_an_expire_that_may_have_happened_is_not_repeated() -> None:
     run(scenario)
 
 
-def test_innocent_calls_of_a_message_survive_a_wrong_one() -> None:
+def test_an_invalid_call_does_not_fail_the_others_in_its_batch() -> None:
     async def refuses_big(
         node: fake_servers.FakeNode, request: pb.PipelineRequest, _: object
     ) -> object:
@@ -312,29 +312,17 @@ def test_innocent_calls_of_a_message_survive_a_wrong_one() -> None:
     run(scenario, nodes=1)
 
 
-async def is_large(
-    node: fake_servers.FakeNode, request: pb.PipelineRequest, context: object
-) -> None:
-    """Do it, and answer only for up to three keys."""
-    if len(keys_of(request)) > 3:
-        text = "Received message larger than max (9 vs. 4)"
-        await aborts(CODES.RESOURCE_EXHAUSTED, None, text, done=True)(node, request, context)
-
-
-def test_an_answer_that_is_too_large_is_asked_for_in_parts() -> None:
+def test_reads_are_split_if_the_response_is_too_large() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.get("warm")
-            world.script(*[is_large] * 100)
+            world.script(*[fails_if_large] * 100)
             assert await get_all(client, 64) == [None] * 64
 
     run(scenario, nodes=1)
 
 
-STALE = fails_entries(pb.RETRY_NEVER, CODES.INVALID_ARGUMENT, "stamp is 70000 ms old: at most ...")
-
-
-def test_a_refused_stamp_is_renewed_once_after_asking_for_the_time() -> None:
+def test_a_rejected_stamp_is_renewed_once_after_a_clock_sync() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.get("warm")
@@ -354,7 +342,7 @@ def test_a_refused_stamp_is_renewed_once_after_asking_for_the_time() -> None:
     run(scenario, nodes=1)
 
 
-def test_a_write_that_may_have_happened_is_never_stamped_anew() -> None:
+def test_a_write_with_unknown_outcome_is_never_restamped() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.get("warm")
@@ -366,12 +354,12 @@ def test_a_write_that_may_have_happened_is_never_stamped_anew() -> None:
     run(scenario)
 
 
-def test_a_call_ends_with_its_deadline_and_says_what_is_known() -> None:
+def test_the_error_at_the_deadline_shows_if_a_write_may_have_happened() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints, timeout=0.2) as client:
             await client.get("warm", timeout=5)
             world.script(*[aborts(*SAFE)] * 50)
-            with pytest.raises(RefusedError, match="as told"):
+            with pytest.raises(RefusedError, match="injected failure"):
                 await client.put("k", "v")
             world.script(aborts(*LOST), *[aborts(*SAFE)] * 50)
             with pytest.raises(UnknownOutcomeError, match="the write may have happened"):
@@ -383,7 +371,7 @@ def test_a_call_ends_with_its_deadline_and_says_what_is_known() -> None:
     run(scenario)
 
 
-def test_a_silent_node_costs_one_attempt() -> None:
+def test_an_unresponsive_node_costs_one_attempt() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints, attempt_timeout=0.05) as client:
             await client.get("warm")
@@ -394,10 +382,10 @@ def test_a_silent_node_costs_one_attempt() -> None:
     run(scenario)
 
 
-def test_calls_that_wait_for_a_node_that_breaks_go_elsewhere() -> None:
+def test_calls_queued_for_a_failed_node_are_rerouted() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
-            served = await favourite(client._dispatcher, world)
+            served = await preferred_node(client._dispatcher, world)
             done = asyncio.Event()
             served.script.append(fake_servers.waits_for(done))
             calls = [asyncio.create_task(client.put(f"k{i}", "v")) for i in range(50)]
@@ -410,10 +398,10 @@ def test_calls_that_wait_for_a_node_that_breaks_go_elsewhere() -> None:
     run(scenario)
 
 
-def test_a_hung_node_gets_no_more_than_what_is_under_way() -> None:
+def test_a_hung_node_receives_no_more_than_the_in_flight_limit() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints, attempt_timeout=0.3) as client:
-            served = await favourite(client._dispatcher, world)
+            served = await preferred_node(client._dispatcher, world)
             served.script.extend([is_silent()] * 100)
             full = bytes(settings.BATCH_BYTES_MAX)  # a message of its own
             await client.put_many([(f"k{i}", full) for i in range(settings.IN_FLIGHT_MAX + 3)])
@@ -422,11 +410,39 @@ def test_a_hung_node_gets_no_more_than_what_is_under_way() -> None:
     run(scenario)
 
 
-def test_no_endpoint_is_a_refusal_that_names_them() -> None:
+def test_the_error_for_an_unreachable_cluster_lists_the_endpoints() -> None:
     async def scenario() -> None:
         async with AsyncClient("127.0.0.1:1,127.0.0.1:2", timeout=0.1) as client:
             with pytest.raises(RefusedError, match=r"tried 127\.0\.0\.1:1, 127\.0\.0\.1:2; "):
                 await client.get("k")
+
+    asyncio.run(scenario())
+
+
+def test_fail_fast_tries_each_endpoint_once_and_in_order() -> None:
+    async def scenario(world: World) -> None:
+        first, second, third = world.endpoints
+        async with AsyncClient(world.endpoints, fail_fast=True) as client:
+            world.script(aborts(*SAFE))
+            await client.put("k", "v")
+            assert [len(node.requests) for node in world.nodes] == [1, 1, 0]
+            assert client.endpoints == (second, third, first)
+            world.script(*[aborts(*SAFE)] * 10)
+            with pytest.raises(RefusedError) as raised:
+                await client.put("k", "v")
+            assert [len(node.requests) for node in world.nodes] == [2, 2, 1]
+            assert raised.value.node_message == "injected failure"
+
+    run(scenario)
+
+
+def test_fail_fast_does_not_wait_for_an_unreachable_cluster() -> None:
+    async def scenario() -> None:
+        client = AsyncClient("127.0.0.1:1", timeout=60, fail_fast=True)
+        async with asyncio.timeout(10), client:
+            for _ in range(2):
+                with pytest.raises(UnreachableError):
+                    await client.get("k")
 
     asyncio.run(scenario())
 
@@ -448,7 +464,7 @@ def test_endpoints_of_two_clusters_are_refused() -> None:
     run(scenario, nodes=2)
 
 
-# --- life ------------------------------------------------------------------------------------
+# --- closing ---------------------------------------------------------------------------------
 
 
 def test_closing_ends_calls_and_refuses_new_ones() -> None:
@@ -470,7 +486,7 @@ def test_closing_ends_calls_and_refuses_new_ones() -> None:
     run(scenario, nodes=1)
 
 
-def test_closing_ends_what_waits_for_its_next_attempt() -> None:
+def test_closing_fails_calls_that_wait_for_a_retry() -> None:
     async def scenario(world: World) -> None:
         client = AsyncClient(world.endpoints)
         await client.get("warm")
@@ -479,7 +495,7 @@ def test_closing_ends_what_waits_for_its_next_attempt() -> None:
         await world.until(lambda: len(world.requests) == 6)
         await client.close()
         await asyncio.sleep(0)
-        assert call.done()  # not only when its next attempt would have been due
+        assert call.done()  # It does not wait for the backoff.
         with pytest.raises(UnknownOutcomeError):
             await call
 
@@ -490,7 +506,7 @@ def test_closing_ends_what_waits_for_its_next_attempt() -> None:
     "begin",
     [
         lambda client: client.count(),
-        lambda client: filled(client.pipeline()).execute(),
+        lambda client: with_one_put(client.pipeline()).execute(),
         lambda client: client.get_many(["k"]),
     ],
 )
@@ -508,12 +524,12 @@ def test_closing_ends_calls_of_every_kind(begin: Callable[[AsyncClient], Any]) -
     run(scenario, nodes=1)
 
 
-def filled(pipe: AsyncPipeline) -> AsyncPipeline:
+def with_one_put(pipe: AsyncPipeline) -> AsyncPipeline:
     pipe.put("k", "v")
     return pipe
 
 
-def test_closing_refuses_calls_that_wait_for_the_first_answer() -> None:
+def test_closing_fails_calls_that_wait_for_the_first_handshake() -> None:
     async def scenario() -> None:
         client = AsyncClient("127.0.0.1:1")
         call = asyncio.create_task(client.get("k"))
@@ -526,7 +542,7 @@ def test_closing_refuses_calls_that_wait_for_the_first_answer() -> None:
     asyncio.run(scenario())
 
 
-def test_a_client_stays_in_its_loop() -> None:
+def test_a_client_cannot_be_used_in_a_second_event_loop() -> None:
     client = AsyncClient("127.0.0.1:1", timeout=0.01)
 
     async def use() -> None:
@@ -623,228 +639,6 @@ def test_a_batch_error_has_a_result_for_each_entry() -> None:
     run(scenario, nodes=1)
 
 
-# --- pipelines -------------------------------------------------------------------------------
-
-
-def test_a_pipeline_keeps_its_order() -> None:
-    async def scenario(world: World) -> None:
-        async with AsyncClient(world.endpoints) as client:
-            async with client.pipeline() as pipe:
-                first = pipe.put("k", "1")
-                one = pipe.get("k")
-                pipe.put("k", "2")
-                two = pipe.get_entry("k")
-                there = pipe.expire("k", timedelta(1))
-                pipe.delete("k")
-                none = pipe.get("k")
-                gone = pipe.persist("k")
-                with pytest.raises(UsageError, match="has not been run yet"):
-                    one.result()
-            assert one.result() == b"1"
-            assert two.result().value == b"2"
-            assert none.result() is None
-            assert first.result().stamp < two.result().stamp
-            assert (there.result(), gone.result()) == (True, False)
-            assert len(world.requests) == 1
-            assert await client.pipeline().execute() == []
-
-    run(scenario)
-
-
-def test_a_repeated_entry_of_a_pipeline_takes_the_later_ones_of_its_key_along() -> None:
-    async def put_fails(node: FakeNode, request: pb.PipelineRequest, _: Any) -> Any:
-        response = node.apply(request)
-        del node.world.values[b"a"]
-        for column in (response.results[1].get.found, response.results[1].get.values):
-            column[0] = type(column[0])()
-        response.results[0].errors.add(entries=[0], code=14, retry=pb.RETRY_SAFE)
-        return response
-
-    async def scenario(world: World) -> None:
-        async with AsyncClient(world.endpoints) as client:
-            world.script(put_fails)
-            async with client.pipeline() as pipe:
-                pipe.put("a", "1")
-                pipe.put("b", "1")
-                a, b = pipe.get("a"), pipe.get("b")
-            assert (a.result(), b.result()) == (b"1", b"1")
-        first, second = sorted(world.requests, key=lambda r: -len(r.steps[0].put.keys))
-        assert keys_of(first) == [b"a", b"b", b"a", b"b"]
-        assert keys_of(second) == [b"a", b"a"]
-        assert first.steps[0].put.times[0] == second.steps[0].put.times[0]
-
-    run(scenario)
-
-
-def test_a_read_of_a_pipeline_never_sees_what_the_pipeline_writes_after_it() -> None:
-    async def scenario(world: World) -> None:
-        async with AsyncClient(world.endpoints) as client:
-            await client.put_many([("k", "old"), ("other", "old")])
-            world.script(aborts(CODES.UNAVAILABLE, None, done=True))  # done, and the answer lost
-            pipe = client.pipeline()
-            early = pipe.get("k")
-            pipe.put("k", "new")
-            late, other = pipe.get("k"), pipe.get("other")
-            with pytest.raises(BatchError, match="1 of 4 entries failed"):
-                await pipe.execute()
-            with pytest.raises(RefusedError, match="a later write of the key in the pipeline"):
-                early.result()
-            assert (late.result(), other.result()) == (b"new", b"old")
-
-    run(scenario)
-
-
-def test_a_read_between_a_write_that_failed_and_one_that_is_done_ends_with_an_error() -> None:
-    async def first_fails(node: FakeNode, request: pb.PipelineRequest, _: Any) -> Any:
-        response = node.apply(request)
-        response.results[0].errors.add(entries=[0], code=14, retry=pb.RETRY_SAFE)
-        return response
-
-    async def scenario(world: World) -> None:
-        async with AsyncClient(world.endpoints) as client:
-            world.script(first_fails)
-            pipe = client.pipeline()
-            pipe.put("k", "1")
-            between = pipe.get("k")
-            pipe.put("k", "2")
-            with pytest.raises(BatchError, match="1 of 3 entries failed"):
-                await pipe.execute()
-            with pytest.raises(RefusedError, match="a later write of the key in the pipeline"):
-                between.result()
-
-    run(scenario)
-
-
-def test_a_pipeline_of_which_nothing_was_done_is_repeated_as_a_whole() -> None:
-    async def scenario(world: World) -> None:
-        async with AsyncClient(world.endpoints) as client:
-            await client.put("k", "old")
-            world.script(aborts(CODES.UNAVAILABLE, "safe"))
-            async with client.pipeline() as pipe:
-                early = pipe.get("k")
-                pipe.put("k", "new")
-            assert early.result() == b"old"
-
-    run(scenario)
-
-
-def test_a_pipeline_whose_answer_is_too_large_reads_again_in_parts() -> None:
-    async def scenario(world: World) -> None:
-        async with AsyncClient(world.endpoints) as client:
-            await client.put_many([(f"k{i}", str(i)) for i in range(20)])
-            world.script(*[is_large] * 100)
-            async with client.pipeline() as pipe:
-                pipe.put("k3", "new")
-                reads = [pipe.get(f"k{i}") for i in range(20)]
-            values = [str(i).encode() for i in range(20)]
-            values[3] = b"new"
-            assert [read.result() for read in reads] == values
-            pipe = client.pipeline()
-            early = pipe.get("k5")
-            pipe.put("k5", "later")
-            late = [pipe.get(f"k{i}") for i in range(5, 9)]
-            with pytest.raises(BatchError):
-                await pipe.execute()
-            assert [read.result() for read in late] == [b"later", b"6", b"7", b"8"]
-            with pytest.raises(UsageError, match=r"larger than max .* read fewer large values"):
-                early.result()
-
-    run(scenario)
-
-
-def test_a_pipeline_with_failures_raises_and_keeps_the_other_results() -> None:
-    async def scenario(world: World) -> None:
-        async with AsyncClient(world.endpoints, timeout=0.2) as client:
-            await client.get("warm", timeout=5)
-            world.script(*[fails_entries(99, CODES.UNKNOWN, which=lambda key: key == b"b")] * 50)
-            pipe = client.pipeline()
-            a, b = pipe.put("a", "1"), pipe.put("b", "1")
-            expired = pipe.expire("b", timedelta(1))
-            with pytest.raises(BatchError, match="2 of 3 entries failed"):
-                await pipe.execute()
-            assert a.result().stamp.time
-            for later in (b, expired):
-                with pytest.raises(UnknownOutcomeError):
-                    later.result()
-            with pytest.raises(UsageError, match="has been run; create a new one"):
-                pipe.get("a")
-
-    run(scenario)
-
-
-def test_a_write_of_a_pipeline_that_can_have_no_stamp_now_ends_alone() -> None:
-    ahead = "stamp is 9000 ms ahead"
-    refuses_b = fails_entries(
-        pb.RETRY_NEVER, CODES.INVALID_ARGUMENT, ahead, which=lambda key: key == b"b"
-    )
-
-    async def scenario(world: World) -> None:
-        async with AsyncClient(world.endpoints) as client:
-            world.ahead_ms = 9_000
-            await client.put("a", "1")
-            world.ahead_ms = 0
-            world.script(refuses_b)
-            pipe = client.pipeline()
-            there, put = pipe.expire("a", timedelta(1)), pipe.put("b", "1")
-            with pytest.raises(BatchError) as caught:
-                await pipe.execute()
-            assert list(caught.value.errors) == [1]
-            assert there.result()
-            with pytest.raises(RefusedError, match="nothing was changed, try again later"):
-                put.result()
-            assert len(world.requests) == 2
-
-    run(scenario, nodes=1)
-
-
-def test_what_a_cancelled_pipeline_came_to_is_unknown() -> None:
-    async def scenario(world: World) -> None:
-        async with AsyncClient(world.endpoints) as client:
-            await client.get("warm")
-            world.script(is_silent())
-            pipe = client.pipeline()
-            put = pipe.put("k", "v")
-            with pytest.raises(UsageError, match="has not been run yet"):
-                put.result()
-            running = asyncio.create_task(pipe.execute())
-            await world.until(lambda: len(world.requests) == 2)
-            running.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await running
-            with pytest.raises(UnknownOutcomeError, match="the pipeline did not finish"):
-                put.result()
-
-    run(scenario)
-
-
-def test_a_pipeline_whose_block_raised_does_not_run() -> None:
-    async def scenario(world: World) -> None:
-        async with AsyncClient(world.endpoints) as client:
-            with pytest.raises(ZeroDivisionError):
-                async with client.pipeline() as pipe:
-                    pipe.put("a", str(1 // 0))
-        assert not world.requests
-
-    run(scenario)
-
-
-def test_a_pipeline_is_bounded() -> None:
-    async def scenario() -> None:
-        async with AsyncClient("127.0.0.1:1") as client:
-            pipe = client.pipeline()
-            for i in range(1000):
-                pipe.get(f"k{i}")
-            with pytest.raises(UsageError, match="has 1000 requests: must have at most 1000"):
-                pipe.get("one too many")
-            pipe = client.pipeline()
-            pipe.put("a", b"x" * (8 << 20))
-            pipe.put("b", b"x" * (8 << 20))
-            with pytest.raises(UsageError, match="have 16777217 bytes: must have at most 16777216"):
-                pipe.put("c", "x")
-
-    asyncio.run(scenario())
-
-
 # --- ranges and the ring ---------------------------------------------------------------------
 
 
@@ -865,7 +659,21 @@ def test_a_listing_follows_its_cursors_through_failures() -> None:
     run(scenario)
 
 
-def test_a_wrong_listing_is_not_repeated() -> None:
+def test_a_listing_can_continue_after_a_page_failed() -> None:
+    async def scenario(world: World) -> None:
+        async with AsyncClient(world.endpoints, fail_fast=True) as client:
+            await client.put_many({"a": "1", "b": "2"})
+            world.script(answers(), aborts(*SAFE))
+            entries = client.list(page_keys=1)
+            assert (await anext(entries)).key == b"a"
+            with pytest.raises(RefusedError):
+                await anext(entries)
+            assert [entry.key async for entry in entries] == [b"b"]
+
+    run(scenario, nodes=1)
+
+
+def test_an_invalid_listing_is_not_retried() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             world.script(aborts(CODES.INVALID_ARGUMENT, "never", "keyspace 'x' does not exist"))
@@ -876,7 +684,7 @@ def test_a_wrong_listing_is_not_repeated() -> None:
     run(scenario)
 
 
-def test_the_ring_shows_where_each_node_is_reached() -> None:
+def test_the_ring_includes_the_endpoint_of_each_node() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints[:1]) as client:
             ring = await client.ring()

@@ -1,4 +1,4 @@
-"""What clients do with Raft keyspaces, against real doors and the real meaning of commands."""
+"""The clients in Raft keyspaces, against the real gRPC API and the real state machine."""
 
 import asyncio
 from collections.abc import Callable
@@ -28,10 +28,10 @@ from dynakv.node.messages.client import (
 from tests.support.fake_raft_servers import (
     RaftWorld,
     Script,
+    defers_response,
     is_silent,
-    keeps,
     raft_world,
-    raft_world_beside,
+    raft_world_in_thread,
     reads_of,
     refuses,
     refuses_first,
@@ -44,15 +44,15 @@ NO_RAFT = "conditions, appends, ... need a keyspace in Raft mode, default is lea
 
 
 @pytest.fixture
-def few_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Groups remember what four requests of a client came to."""
+def small_window(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shrink the request ID window to four requests."""
     monkeypatch.setattr("dynakv.client.request_ids.SEQUENCES_MAX", 4)
 
 
-# --- what they do ----------------------------------------------------------------------------
+# --- operations ------------------------------------------------------------------------------
 
 
-def test_plain_writes_go_without_a_stamp_and_with_a_request_id() -> None:
+def test_plain_writes_carry_a_request_id_instead_of_a_stamp() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         written = await client.put("k", "v", ttl=MINUTE)
         entry = await client.get_entry("k")
@@ -78,7 +78,7 @@ def test_plain_writes_go_without_a_stamp_and_with_a_request_id() -> None:
     run_raft(scenario)
 
 
-def test_many_keys_and_pipelines_work_as_elsewhere() -> None:
+def test_bulk_calls_and_pipelines_work_in_raft_keyspaces() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.put_many([(f"k{i}", str(i)) for i in range(20)])
         assert await client.get_many(["k3", "k19", "none"]) == [b"3", b"19", None]
@@ -95,7 +95,7 @@ def test_many_keys_and_pipelines_work_as_elsewhere() -> None:
     run_raft(scenario)
 
 
-def test_append_and_increment_answer_what_they_came_to() -> None:
+def test_append_and_increment_return_their_results() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         assert await client.append("a", "xy") == 2
         assert await client.append("a", b"z") == 3
@@ -109,7 +109,7 @@ def test_append_and_increment_answer_what_they_came_to() -> None:
     run_raft(scenario)
 
 
-def test_a_key_is_set_where_it_is_as_expected() -> None:
+def test_compare_and_set_writes_only_if_the_key_is_as_expected() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         first = await client.put_if_absent("k", "1", ttl=MINUTE)
         assert first
@@ -134,7 +134,7 @@ def test_a_key_is_set_where_it_is_as_expected() -> None:
     run_raft(scenario)
 
 
-def test_a_transaction_takes_place_as_a_whole_or_not_at_all() -> None:
+def test_a_transaction_is_atomic() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         async with client.transaction() as change:
             change.check("{a}paid", None)
@@ -176,7 +176,7 @@ def test_a_transaction_takes_place_as_a_whole_or_not_at_all() -> None:
     run_raft(scenario)
 
 
-def test_a_transaction_is_bounded_as_the_node_bounds_it() -> None:
+def test_a_transaction_has_the_same_limits_as_on_the_node() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         change = client.transaction()
         half = b"x" * (8 << 20)
@@ -195,7 +195,7 @@ def test_a_transaction_is_bounded_as_the_node_bounds_it() -> None:
     run_raft(scenario)
 
 
-def test_a_stale_read_names_its_age_and_goes_to_any_replica() -> None:
+def test_a_stale_read_sends_its_max_age() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.put("k", "v")
         assert await client.get("k", max_age=1.5) == b"v"
@@ -209,7 +209,7 @@ def test_a_stale_read_names_its_age_and_goes_to_any_replica() -> None:
     run_raft(scenario)
 
 
-def test_leaderless_keyspaces_refuse_them() -> None:
+def test_leaderless_keyspaces_reject_atomic_operations() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         with pytest.raises(UsageError, match="keyspace default is leaderless"):
             await client.append("k", "v", keyspace="default")
@@ -234,13 +234,13 @@ def test_an_increment_is_done_once_however_often_it_is_sent(kind: ErrorKind) -> 
         assert len(issued) == 1
         assert abs(issued.pop() - WALL_MS) < 60_000
         first = [m.first_attempt == [True] for _, m in world.asked if isinstance(m, ExecuteRequest)]
-        assert first == [True, *[not done] * 3]  # a refusal did nothing
+        assert first == [True, *[not done] * 3]  # A refusal has no effect.
         assert await client.get("n") == b"1"
 
     run_raft(scenario)
 
 
-def test_an_answer_that_was_lost_is_fetched_by_asking_again_elsewhere() -> None:
+def test_a_lost_result_is_recovered_by_a_retry_on_another_node() -> None:
     async def bounded() -> None:
         async with asyncio.timeout(10), raft_world() as world:
             client = AsyncClient(world.endpoints, keyspace="r", attempt_timeout=0.05)
@@ -257,8 +257,8 @@ def test_an_answer_that_was_lost_is_fetched_by_asking_again_elsewhere() -> None:
 
 
 @pytest.mark.parametrize(("count", "size"), [(40, VALUE_BYTES_MAX), (10, VALUE_BYTES_HARD_MAX)])
-def test_large_values_that_are_removed_together_all_arrive(count: int, size: int) -> None:
-    """More than fits into one answer, and more than a group remembers for another one."""
+def test_concurrent_deletes_return_all_of_their_large_values(count: int, size: int) -> None:
+    """The values exceed both one response and the results that a group stores for retries."""
 
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         value = bytes(size)
@@ -282,11 +282,11 @@ def test_large_values_that_are_removed_together_all_arrive(count: int, size: int
     run_raft(scenario)
 
 
-def test_writes_that_show_values_share_large_messages_only_after_small_answers() -> None:
-    """Removed values are nowhere else, and all messages leave before the first answer."""
+def test_batches_that_return_previous_values_grow_only_after_small_responses() -> None:
+    """Deleted values cannot be read again, and the first requests leave before any response."""
 
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
-        await client.get_many(["k"] * 100)  # how small these are says nothing of what is removed
+        await client.get_many(["k"] * 100)  # Small reads must not affect the estimate for writes.
         asked = len(world.asked)
         await asyncio.gather(*(client.get_and_delete(f"k{i}") for i in range(2_000)))
         sizes = [entry_count(message) for _, message in world.asked[asked:]]
@@ -297,7 +297,7 @@ def test_writes_that_show_values_share_large_messages_only_after_small_answers()
     run_raft(scenario)
 
 
-def test_an_answer_that_a_node_holds_is_fetched_there_and_an_error_names_no_other() -> None:
+def test_an_oversized_result_is_fetched_only_from_the_node_that_has_it() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.put("k", "v")
         world.asked.clear()
@@ -312,18 +312,18 @@ def test_an_answer_that_a_node_holds_is_fetched_there_and_an_error_names_no_othe
     run_raft(scenario)
 
 
-def test_expire_is_repeated_too_where_it_may_have_happened() -> None:
+def test_persist_is_retried_after_an_unknown_outcome() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.put("k", "v", ttl=MINUTE)
         world.script.append(refuses(ErrorKind.UNKNOWN, done=True))
-        assert await client.persist("k")  # asked anew it would say that there is no deadline
+        assert await client.persist("k")  # A second execution would return False.
 
     run_raft(scenario)
 
 
-def test_an_outcome_that_stays_unknown_is_said_to_be() -> None:
+def test_the_final_error_distinguishes_unknown_outcomes_from_refusals() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
-        await client.get("n")  # opens the client, for which a busy machine needs longer
+        await client.get("n")  # Connect first, which can be slow on a busy machine.
         world.script.extend([refuses(ErrorKind.UNKNOWN)] * 100)
         with pytest.raises(UnknownOutcomeError, match="may have happened"):
             await client.increment("n", timeout=0.5)
@@ -335,7 +335,7 @@ def test_an_outcome_that_stays_unknown_is_said_to_be() -> None:
     run_raft(scenario)
 
 
-def test_what_was_settled_is_said_with_the_next_request() -> None:
+def test_each_request_reports_the_finished_sequence_numbers() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         for _ in range(3):
             await client.increment("n")
@@ -345,12 +345,12 @@ def test_what_was_settled_is_said_with_the_next_request() -> None:
     run_raft(scenario)
 
 
-@pytest.mark.usefixtures("few_remembered")
-def test_no_more_is_under_way_to_a_group_than_it_remembers() -> None:
+@pytest.mark.usefixtures("small_window")
+def test_requests_in_flight_to_a_group_are_limited_by_the_window() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.get("n")
         answers: list[Callable[[], None]] = []
-        world.script.append(keeps(answers))
+        world.script.append(defers_response(answers))
         calls = [asyncio.ensure_future(client.increment("n")) for _ in range(11)]
         waiting = asyncio.ensure_future(client.increment("n", timeout=0.02))
         with pytest.raises(RefusedError, match="nothing was sent"):
@@ -364,8 +364,8 @@ def test_no_more_is_under_way_to_a_group_than_it_remembers() -> None:
     run_raft(scenario)
 
 
-@pytest.mark.usefixtures("few_remembered")
-def test_a_long_pipeline_is_sent_in_parts_that_a_group_remembers() -> None:
+@pytest.mark.usefixtures("small_window")
+def test_a_long_pipeline_is_split_to_fit_the_window() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         pipe = client.pipeline()
         for i in range(10):
@@ -379,16 +379,16 @@ def test_a_long_pipeline_is_sent_in_parts_that_a_group_remembers() -> None:
     run_raft(scenario)
 
 
-@pytest.mark.usefixtures("few_remembered")
-def test_a_pipeline_gets_its_turn_beside_more_writes_than_a_group_remembers() -> None:
+@pytest.mark.usefixtures("small_window")
+def test_a_pipeline_is_not_starved_by_writes_that_fill_the_window() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.get("n")
 
-        async def write_on() -> None:
+        async def write_forever() -> None:
             while True:
                 await client.increment("n")
 
-        writers = [asyncio.ensure_future(write_on()) for _ in range(12)]
+        writers = [asyncio.ensure_future(write_forever()) for _ in range(12)]
         pipe = client.pipeline(timeout=3)
         for i in range(10):
             pipe.put("{n}k", str(i))
@@ -402,14 +402,14 @@ def test_a_pipeline_gets_its_turn_beside_more_writes_than_a_group_remembers() ->
     run_raft(scenario)
 
 
-@pytest.mark.usefixtures("few_remembered")
-def test_a_pipeline_that_found_no_room_in_time_takes_none_later() -> None:
+@pytest.mark.usefixtures("small_window")
+def test_a_pipeline_that_timed_out_on_the_window_takes_no_ids_later() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.get("n")
         answers: list[Callable[[], None]] = []
-        world.script.append(keeps(answers))
+        world.script.append(defers_response(answers))
         calls = [asyncio.ensure_future(client.increment("n")) for _ in range(4)]
-        while not answers:  # noqa: ASYNC110 - no event says so
+        while not answers:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0)
         pipe = client.pipeline(timeout=0.02)
         pipe.put("{n}k", "1")
@@ -424,9 +424,7 @@ def test_a_pipeline_that_found_no_room_in_time_takes_none_later() -> None:
     run_raft(scenario)
 
 
-def test_the_later_value_of_a_key_in_a_batch_wins_though_the_earlier_one_was_refused_first() -> (
-    None
-):
+def test_the_last_value_in_put_many_wins_even_if_the_first_is_retried() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         world.script.append(refuses_first(ErrorKind.UNAVAILABLE))
         await client.put_many([("k", "1"), ("k", "2"), ("other", "3")])
@@ -450,7 +448,7 @@ def test_a_write_of_a_pipeline_does_not_overtake_a_later_one() -> None:
     run_raft(scenario)
 
 
-def test_the_last_write_of_a_pipeline_stays_though_an_earlier_one_was_refused_first() -> None:
+def test_the_last_pipeline_write_wins_even_if_an_earlier_one_is_retried() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         serves: Script = lambda world, message: world.groups.answer(message)  # noqa: E731
         world.script.extend(
@@ -465,8 +463,8 @@ def test_the_last_write_of_a_pipeline_stays_though_an_earlier_one_was_refused_fi
     run_raft(scenario)
 
 
-@pytest.mark.usefixtures("few_remembered")
-def test_calls_that_began_before_their_group_was_known_find_room_in_it() -> None:
+@pytest.mark.usefixtures("small_window")
+def test_calls_started_before_the_layout_was_known_move_to_their_groups_window() -> None:
     async def bounded() -> None:
         async with asyncio.timeout(10), raft_world() as world:
             for inbox in world.inboxes.values():
@@ -474,17 +472,17 @@ def test_calls_that_began_before_their_group_was_known_find_room_in_it() -> None
             async with AsyncClient(world.endpoints, keyspace="r") as client:
                 await client.get("n")
                 answers: list[Callable[[], None]] = []
-                world.script.extend([keeps(answers)] * 2)
+                world.script.extend([defers_response(answers)] * 2)
                 early = [asyncio.ensure_future(client.increment("n")) for _ in range(11)]
-                while len(world.ids) < 4:  # noqa: ASYNC110 - no event says so
+                while len(world.ids) < 4:  # noqa: ASYNC110 - there is no event to wait for
                     await asyncio.sleep(0)
                 for inbox in world.inboxes.values():
                     inbox.the_layout = world.layout
                 await client.ring()
                 late = [asyncio.ensure_future(client.increment("n")) for _ in range(11)]
-                while len(world.ids) < 8:  # noqa: ASYNC110 - no event says so
+                while len(world.ids) < 8:  # noqa: ASYNC110 - there is no event to wait for
                     await asyncio.sleep(0)
-                answers.pop(0)()  # those that wait behind these find the group's own window full
+                answers.pop(0)()  # The next waiters now find the group's own window full.
                 await asyncio.gather(*early[:4])
                 answers.pop()()
                 assert sorted(await asyncio.gather(*early, *late)) == list(range(1, 23))
@@ -492,14 +490,14 @@ def test_calls_that_began_before_their_group_was_known_find_room_in_it() -> None
     asyncio.run(bounded())
 
 
-def test_a_closed_client_leaves_nobody_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closing_fails_calls_that_wait_for_a_request_id(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dynakv.client.request_ids.SEQUENCES_MAX", 1)
 
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.get("n")
-        world.script.append(keeps([]))
+        world.script.append(defers_response([]))
         calls = [asyncio.ensure_future(client.increment("n")) for _ in range(3)]
-        while not world.ids:  # noqa: ASYNC110 - no event says so
+        while not world.ids:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0)
         await client.close()
         errors = await asyncio.gather(*calls, return_exceptions=True)
@@ -519,7 +517,7 @@ def test_requests_go_to_the_leader_of_their_group_once_it_is_known() -> None:
             await asyncio.sleep(0)
         for leader in ("n2", "n3", "n1"):
             world.groups.leader = leader
-            await client.put("k", "v")  # the former leader forwards it, and says who leads now
+            await client.put("k", "v")  # The old leader forwards it and names the new one.
             world.asked.clear()
             await client.put("k", "v")
             await client.get("k")
@@ -528,7 +526,7 @@ def test_requests_go_to_the_leader_of_their_group_once_it_is_known() -> None:
     run_raft(scenario)
 
 
-def test_a_refusal_names_the_leader_who_is_asked_next() -> None:
+def test_the_retry_goes_to_the_leader_named_in_a_refusal() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         router = client._dispatcher.cluster.router
         await client.get("k")
@@ -547,7 +545,7 @@ def test_a_refusal_names_the_leader_who_is_asked_next() -> None:
     run_raft(scenario)
 
 
-def test_a_keyspace_that_the_client_has_not_heard_of_is_looked_for_first() -> None:
+def test_an_unknown_keyspace_triggers_a_layout_fetch() -> None:
     async def bounded() -> None:
         async with asyncio.timeout(10), raft_world() as world:
             everything = world.layout
@@ -562,7 +560,7 @@ def test_a_keyspace_that_the_client_has_not_heard_of_is_looked_for_first() -> No
                 inbox.the_layout = without
             async with AsyncClient(world.endpoints) as client:
                 with pytest.raises(UsageError):
-                    await client.put("k", "v")  # default is leaderless, of which there is none here
+                    await client.put("k", "v")  # The fake serves no leaderless keyspace.
                 for inbox in world.inboxes.values():
                     inbox.the_layout = everything
                 assert (await client.put("k", "v", keyspace="r")).stamp.writer == 11
@@ -570,7 +568,7 @@ def test_a_keyspace_that_the_client_has_not_heard_of_is_looked_for_first() -> No
     asyncio.run(bounded())
 
 
-def test_a_keyspace_that_was_made_anew_in_raft_mode_takes_no_stamps_any_more() -> None:
+def test_writes_adapt_to_a_keyspace_recreated_in_raft_mode() -> None:
     async def bounded() -> None:
         async with asyncio.timeout(10), raft_world() as world:
             for inbox in world.inboxes.values():
@@ -594,7 +592,7 @@ def test_a_keyspace_that_was_made_anew_in_raft_mode_takes_no_stamps_any_more() -
     asyncio.run(bounded())
 
 
-def test_a_keyspace_that_was_made_anew_without_raft_takes_plain_writes_at_once() -> None:
+def test_writes_adapt_to_a_keyspace_recreated_in_leaderless_mode() -> None:
     def answer(message: ClientRequest) -> list[ClientResponse]:
         match message:
             case PutRequest():
@@ -612,7 +610,7 @@ def test_a_keyspace_that_was_made_anew_without_raft_takes_plain_writes_at_once()
 
     async def bounded() -> None:
         async with asyncio.timeout(10), raft_world() as world:
-            for use in (plainly, in_a_pipeline):
+            for use in (with_single_calls, in_a_pipeline):
                 world.renew(raft_layout("default"))
                 async with AsyncClient(world.endpoints) as client:
                     assert (await client.put("k", "v")).stamp.writer == WRITER
@@ -621,7 +619,7 @@ def test_a_keyspace_that_was_made_anew_without_raft_takes_plain_writes_at_once()
                         inbox.client_reply = answer
                     await use(client)
 
-    async def plainly(client: AsyncClient) -> None:
+    async def with_single_calls(client: AsyncClient) -> None:
         with pytest.raises(UsageError, match="need a keyspace in Raft mode"):
             await client.increment("n")
         assert (await client.put("k", "v", keep_ttl=True)).stamp.writer == 6
@@ -639,7 +637,7 @@ def test_a_keyspace_that_was_made_anew_without_raft_takes_plain_writes_at_once()
 
 
 def test_the_synchronous_client_does_the_same() -> None:
-    with raft_world_beside() as world, Client(world.endpoints, keyspace="r") as client:
+    with raft_world_in_thread() as world, Client(world.endpoints, keyspace="r") as client:
         assert client.append("a", "x") == 1
         assert client.increment("n", 4) == 4
         assert client.put_if_absent("k", "1").applied

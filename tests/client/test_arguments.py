@@ -1,5 +1,4 @@
-"""Bad input: refused with the name of the argument, its value and the limit, before anything is
-sent. The clients here have no node to send to."""
+"""Invalid arguments are rejected before anything is sent, with their name, value and limit."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -13,7 +12,7 @@ from dynakv.client import arguments
 from dynakv.client.settings import ENDPOINTS_MAX
 from dynakv.errors import UsageError
 
-NOBODY = "127.0.0.1:1"
+CLOSED_PORT = "127.0.0.1:1"
 DAY = timedelta(days=1)
 BIG = b"x" * ((8 << 20) + 1)
 Call = Callable[[Any], Awaitable[object]]
@@ -136,7 +135,7 @@ CALLS: list[tuple[Call, str]] = [
 @pytest.mark.parametrize(("call", "text"), CALLS)
 def test_a_call_with_bad_input_names_argument_value_and_limit(call: Call, text: str) -> None:
     async def scenario() -> None:
-        async with AsyncClient(NOBODY, timeout=0.05) as client:
+        async with AsyncClient(CLOSED_PORT, timeout=0.05) as client:
             with pytest.raises(UsageError) as caught:
                 await call(client)
             assert str(caught.value) == text
@@ -162,11 +161,11 @@ def test_a_call_with_bad_input_names_argument_value_and_limit(call: Call, text: 
         ),
     ],
 )
-def test_what_is_begun_with_bad_input_is_refused_at_once(
+def test_listings_and_pipelines_validate_their_arguments_immediately(
     begin: Callable[[AsyncClient], object], text: str
 ) -> None:
     with pytest.raises(UsageError) as caught:
-        begin(AsyncClient(NOBODY))
+        begin(AsyncClient(CLOSED_PORT))
     assert str(caught.value) == text
 
 
@@ -184,13 +183,13 @@ def test_what_is_begun_with_bad_input_is_refused_at_once(
         ({"attempt_timeout": 0}, "attempt_timeout = 0 s: must be between 0.001 and 60 seconds"),
     ],
 )
-def test_a_client_with_bad_options_is_not_made(options: dict[str, Any], text: str) -> None:
+def test_the_constructor_rejects_invalid_options(options: dict[str, Any], text: str) -> None:
     with pytest.raises(UsageError) as caught:
         AsyncClient(**options)
     assert str(caught.value) == text
 
 
-def test_endpoints_are_taken_from_text_or_a_list_each_once() -> None:
+def test_endpoints_are_parsed_from_a_string_or_list_without_duplicates() -> None:
     both = ("127.0.0.1:1", "[::1]:2")
     assert arguments.endpoints(" 127.0.0.1:1, [::1]:2,127.0.0.1:1") == both
     assert arguments.endpoints(both) == both

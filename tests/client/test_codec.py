@@ -1,4 +1,4 @@
-"""What is read out of a status: only what DynaKV itself said."""
+"""Decoding of the retry advice in a gRPC status."""
 
 import grpc
 import pytest
@@ -10,7 +10,7 @@ from dynakv.client import codec
 from dynakv.errors import UnknownOutcomeError
 
 
-def said_by(domain: str) -> bytes:
+def details_from(domain: str) -> bytes:
     detail = AnyMessage()
     detail.Pack(error_details_pb2.ErrorInfo(domain=domain, metadata={"retry": "safe"}))
     return status_pb2.Status(details=[detail]).SerializeToString()
@@ -18,15 +18,15 @@ def said_by(domain: str) -> bytes:
 
 def status(details: bytes) -> AioRpcError:
     trailing = Metadata(("grpc-status-details-bin", details))
-    return AioRpcError(grpc.StatusCode.UNAVAILABLE, Metadata(), trailing, "as told")
+    return AioRpcError(grpc.StatusCode.UNAVAILABLE, Metadata(), trailing, "injected failure")
 
 
-def test_a_node_says_whether_a_retry_is_safe() -> None:
-    assert codec.retry_advice(status(said_by("dynakv"))) == "safe"
+def test_the_retry_advice_of_a_node_is_decoded() -> None:
+    assert codec.retry_advice(status(details_from("dynakv"))) == "safe"
 
 
-@pytest.mark.parametrize("details", [said_by("proxy.example"), b"damaged"])
-def test_what_others_say_of_retries_counts_for_nothing(details: bytes) -> None:
+@pytest.mark.parametrize("details", [details_from("proxy.example"), b"damaged"])
+def test_retry_advice_from_other_servers_is_ignored(details: bytes) -> None:
     assert codec.retry_advice(status(details)) is None
     with pytest.raises(UnknownOutcomeError):
         codec.raise_for_status(status(details), "n1", writes=True)

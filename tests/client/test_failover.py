@@ -1,4 +1,4 @@
-"""Real nodes that are killed or paused, and come back, under a client with default settings."""
+"""A client with default settings, while real nodes are killed or paused and then restarted."""
 
 import asyncio
 import signal
@@ -17,7 +17,7 @@ from dynakv.cli.demo.cluster import DemoNode, DemoPlan
 pytestmark = pytest.mark.slow
 
 CALLERS = 16
-PUTS_PER_PHASE = 20  # each caller makes at least so many between two events
+PUTS_PER_PHASE = 20  # Minimum puts per caller between two faults.
 
 
 class Cluster:
@@ -48,60 +48,60 @@ class Cluster:
 
 @contextmanager
 def cluster(directory: Path) -> Iterator[Cluster]:
-    made = Cluster(directory)
+    started = Cluster(directory)
     try:
-        for node in made.plan.nodes:
-            made.start(node)
-        yield made
+        for node in started.plan.nodes:
+            started.start(node)
+        yield started
     finally:
-        for node in made.plan.nodes:
-            if node.node_id in made.running:
-                made.kill(node)
+        for node in started.plan.nodes:
+            if node.node_id in started.running:
+                started.kill(node)
 
 
 class Caller:
-    """Writes rising numbers to a key of its own and reads them back."""
+    """A task that writes increasing numbers to its own key and reads them back."""
 
     def __init__(self, client: AsyncClient, name: str) -> None:
         self.client = client
         self.key = name
         self.acknowledged = 0
         self.goal = 0
-        self.is_there = asyncio.Event()
+        self.goal_reached = asyncio.Event()
         self.errors: list[str] = []
-        self.is_over = False
+        self.is_stopped = False
 
     async def run(self) -> None:
-        while not self.is_over:
+        while not self.is_stopped:
             number = self.acknowledged + 1
             try:
                 await self.client.put(self.key, str(number))
                 self.acknowledged = number
                 found = await self.client.get(self.key)
-            except Exception as error:  # noqa: BLE001 - whatever it is, the test shows it
+            except Exception as error:  # noqa: BLE001 - the test reports any error
                 self._end(f"{type(error).__name__}: {error}")
                 return
             if found != str(number).encode():
                 self._end(f"{self.key}: read {found!r} after {number} was acknowledged")
                 return
             if self.acknowledged >= self.goal:
-                self.is_there.set()
+                self.goal_reached.set()
 
     def _end(self, error: str) -> None:
         self.errors.append(error)
-        self.is_over = True
-        self.is_there.set()
+        self.is_stopped = True
+        self.goal_reached.set()
 
     async def progress(self) -> None:
-        """Return when so many more puts are acknowledged, or it has failed."""
+        """Wait for PUTS_PER_PHASE more acknowledged puts, or for a failure."""
         self.goal = self.acknowledged + PUTS_PER_PHASE
-        if not self.is_over:
-            self.is_there.clear()
-        await self.is_there.wait()
+        if not self.is_stopped:
+            self.goal_reached.clear()
+        await self.goal_reached.wait()
 
 
-async def serves(node: DemoNode) -> None:
-    """Return once a node takes part again: it can coordinate, and all replicas save."""
+async def wait_until_serving(node: DemoNode) -> None:
+    """Wait until the node can coordinate a write that all replicas acknowledge."""
     async with AsyncClient(node.client, timeout=30) as client:
         await client.put(f"probe of {node.node_id}", "v", level="all")
 
@@ -118,7 +118,7 @@ def resume(nodes: Cluster, node: DemoNode) -> None:
 
 
 @pytest.mark.parametrize(
-    ("stop", "go_on", "coalesce"),
+    ("stop", "restart", "coalesce"),
     [
         (Cluster.kill, Cluster.start, True),
         (Cluster.kill, Cluster.start, False),
@@ -127,12 +127,12 @@ def resume(nodes: Cluster, node: DemoNode) -> None:
     ids=["kill -9", "kill -9, one by one", "pause"],
 )
 def test_losing_each_node_in_turn_shows_no_error_and_no_older_value(
-    tmp_path: Path, stop: Event, go_on: Event, coalesce: bool
+    tmp_path: Path, stop: Event, restart: Event, coalesce: bool
 ) -> None:
     async def scenario(nodes: Cluster) -> None:
         endpoints = nodes.plan.endpoints()
         for node in nodes.plan.nodes:
-            await serves(node)
+            await wait_until_serving(node)
         async with AsyncClient(endpoints, coalesce=coalesce) as client:
             callers = [Caller(client, f"caller {i}") for i in range(CALLERS)]
             tasks = [asyncio.create_task(caller.run()) for caller in callers]
@@ -144,11 +144,11 @@ def test_losing_each_node_in_turn_shows_no_error_and_no_older_value(
                 await progress()
                 await asyncio.to_thread(stop, nodes, node)
                 await progress()
-                go_on(nodes, node)
-                await serves(node)
+                restart(nodes, node)
+                await wait_until_serving(node)
             await progress()
             for caller in callers:
-                caller.is_over = True
+                caller.is_stopped = True
             await asyncio.gather(*tasks)
             assert not [error for caller in callers for error in caller.errors]
             for caller in callers:

@@ -1,4 +1,4 @@
-"""Keyspaces through the clients: a change is sent once, and what became of it is told exactly."""
+"""Keyspace administration through both clients, including its retry rules."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,7 +19,7 @@ def requests(world: World) -> list[Any]:
     return [request for _, request in world.changes]
 
 
-def test_changes_say_what_was_asked_for_and_leave_the_rest_to_the_cluster() -> None:
+def test_change_requests_contain_only_the_given_settings() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             assert await client.keyspaces.create("plain") == KeyspaceChanged(2, 9)
@@ -59,7 +59,7 @@ def test_changes_say_what_was_asked_for_and_leave_the_rest_to_the_cluster() -> N
     run(scenario)
 
 
-def test_who_made_a_keyspace_knows_it_even_if_it_was_missing_just_before() -> None:
+def test_a_new_keyspace_is_known_at_once_despite_a_cached_miss() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.get("x", keyspace="k")
@@ -71,7 +71,7 @@ def test_who_made_a_keyspace_knows_it_even_if_it_was_missing_just_before() -> No
     run(scenario)
 
 
-def test_the_list_is_what_one_node_sees() -> None:
+def test_list_returns_the_keyspaces_of_one_node() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             found = await client.keyspaces.list()
@@ -98,7 +98,7 @@ def test_the_list_is_what_one_node_sees() -> None:
         (CODES.INTERNAL, None, UnknownOutcomeError),
     ],
 )
-def test_a_change_is_sent_once_and_its_failure_says_whether_it_was_done(
+def test_a_change_that_is_invalid_or_has_an_unknown_outcome_is_not_retried(
     code: Any, retry: str | None, error: type[Exception]
 ) -> None:
     async def scenario(world: World) -> None:
@@ -123,8 +123,8 @@ def test_a_change_without_an_answer_in_time_may_have_happened() -> None:
     run(scenario)
 
 
-def test_what_one_node_refuses_is_asked_of_each_of_the_others_once() -> None:
-    """It may be cut off, or busy, where the others are not."""
+def test_a_refused_change_is_sent_once_to_each_other_node() -> None:
+    """A node may refuse because it alone is partitioned or overloaded."""
 
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
@@ -140,13 +140,13 @@ def test_what_one_node_refuses_is_asked_of_each_of_the_others_once() -> None:
     run(scenario)
 
 
-def test_another_node_is_asked_where_no_connection_could_be_made() -> None:
+def test_a_change_fails_over_if_a_node_is_unreachable() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.keyspaces.list()
             await world.nodes[0].stop()
             await world.nodes[1].stop()
-            await asyncio.sleep(0.2)  # what is sent before the ends are noticed may have arrived
+            await asyncio.sleep(0.2)  # Let the client notice the closed connections.
             changed = await client.keyspaces.create("k")
         assert changed.epoch == 2
         assert [node for node, _ in world.changes] == ["n3"]
@@ -154,7 +154,7 @@ def test_another_node_is_asked_where_no_connection_could_be_made() -> None:
     run(scenario)
 
 
-def test_where_no_node_is_reached_nothing_was_done() -> None:
+def test_a_change_is_refused_if_no_node_is_reachable() -> None:
     async def scenario(world: World) -> None:
         for node in world.nodes:
             await node.stop()
@@ -182,7 +182,7 @@ WRONG: list[tuple[Callable[[Client], object], str]] = [
 
 
 @pytest.mark.parametrize(("call", "words"), WRONG)
-def test_what_can_never_be_made_is_refused_before_anything_is_sent(
+def test_invalid_settings_are_rejected_before_anything_is_sent(
     call: Callable[[Client], object], words: str
 ) -> None:
     with Client("127.0.0.1:1") as client, pytest.raises(UsageError, match=words):
@@ -202,7 +202,7 @@ def test_the_synchronous_client_does_the_same(world: World) -> None:
     ]
 
 
-def test_calls_at_the_same_time_are_changes_of_their_own() -> None:
+def test_concurrent_changes_are_applied_separately() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             made = await asyncio.gather(*(client.keyspaces.create(f"k{i}") for i in range(5)))

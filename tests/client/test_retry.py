@@ -1,4 +1,4 @@
-"""The table of what may be repeated, without any I/O."""
+"""The retry policy, without I/O."""
 
 import asyncio
 from types import SimpleNamespace
@@ -28,7 +28,7 @@ def op_of(kind: OperationKind, *, time: int = 0) -> Operation:
     return op
 
 
-def taken(op: Operation, cause: FailureCause, batch_keys: int = 1) -> RetryDecision:
+def decision_for(op: Operation, cause: FailureCause, batch_keys: int = 1) -> RetryDecision:
     return retry.decide(op, AttemptFailure(cause, "text"), batch_keys)
 
 
@@ -45,12 +45,12 @@ def taken(op: Operation, cause: FailureCause, batch_keys: int = 1) -> RetryDecis
         (C.TOO_LARGE, N.FAIL, N.RETRY, N.FAIL),
     ],
 )
-def test_reads_and_stamped_writes_are_repeated_and_others_only_if_nothing_was_done(
+def test_the_retry_decision_depends_on_the_cause_and_the_operation(
     cause: FailureCause, of_get: RetryDecision, of_put: RetryDecision, of_expire: RetryDecision
 ) -> None:
-    assert taken(op_of(OperationKind.GET), cause) is of_get
-    assert taken(op_of(OperationKind.PUT, time=1), cause) is of_put
-    assert taken(op_of(OperationKind.EXPIRE), cause) is of_expire
+    assert decision_for(op_of(OperationKind.GET), cause) is of_get
+    assert decision_for(op_of(OperationKind.PUT, time=1), cause) is of_put
+    assert decision_for(op_of(OperationKind.EXPIRE), cause) is of_expire
 
 
 @pytest.mark.parametrize("cause", [C.SAME_STAMP, C.LOST, C.TOO_LARGE])
@@ -61,31 +61,31 @@ def test_only_writes_can_have_happened(cause: FailureCause) -> None:
         (OperationKind.PERSIST, True),
     ):
         op = op_of(kind, time=1)
-        taken(op, cause)
+        decision_for(op, cause)
         assert op.may_be_applied is maybe
 
 
-def test_a_refusal_leaves_no_doubt_behind() -> None:
+def test_a_refused_write_is_known_not_to_be_applied() -> None:
     op = op_of(OperationKind.PUT, time=1)
     for cause in (C.REFUSED, C.BUSY, C.UNREACHABLE, C.STAMP):
-        taken(op, cause)
+        decision_for(op, cause)
     assert not op.may_be_applied
 
 
-def test_a_stamp_is_renewed_once_and_never_after_doubt() -> None:
+def test_a_stamp_is_renewed_once_and_never_after_an_unknown_outcome() -> None:
     op = op_of(OperationKind.PUT, time=1)
-    assert taken(op, C.STAMP) is N.RESTAMP
-    assert taken(op, C.STAMP) is N.FAIL
-    doubtful = op_of(OperationKind.DELETE, time=1)
-    taken(doubtful, C.LOST)
-    assert taken(doubtful, C.STAMP) is N.FAIL
+    assert decision_for(op, C.STAMP) is N.RESTAMP
+    assert decision_for(op, C.STAMP) is N.FAIL
+    uncertain = op_of(OperationKind.DELETE, time=1)
+    decision_for(uncertain, C.LOST)
+    assert decision_for(uncertain, C.STAMP) is N.FAIL
 
 
-def test_a_message_with_a_wrong_entry_is_divided_until_it_stands_alone() -> None:
+def test_a_batch_is_split_until_the_invalid_operation_is_alone() -> None:
     op = op_of(OperationKind.GET)
     sizes = []
     keys = settings.BATCH_KEYS_MAX
-    while taken(op, C.USAGE, keys) is N.SPLIT:
+    while decision_for(op, C.USAGE, keys) is N.SPLIT:
         keys = op.batch_max
         sizes.append(keys)
     assert sizes == [64, 8, 1]
@@ -103,7 +103,7 @@ def test_a_message_with_a_wrong_entry_is_divided_until_it_stands_alone() -> None
         (C.USAGE, True, UnknownOutcomeError),
     ],
 )
-def test_the_final_error_says_what_the_caller_may_do(
+def test_the_class_of_the_final_error_shows_if_a_retry_is_safe(
     cause: FailureCause, maybe_done: bool, error: type[Exception]
 ) -> None:
     op = op_of(OperationKind.PUT, time=1)
@@ -114,7 +114,7 @@ def test_the_final_error_says_what_the_caller_may_do(
     assert str(found).startswith("n1: text (the last of 3 attempts, at n2, n1)")
 
 
-def test_the_first_retry_goes_at_once_to_a_fresh_node_and_later_ones_wait_longer() -> None:
+def test_the_first_retry_is_immediate_and_later_ones_back_off() -> None:
     waits = [retry.backoff_ms(i, C.LOST, has_untried=True) for i in range(1, 10)]
     assert waits[:4] == [(0, 0), (25, 50), (50, 100), (100, 200)]
     assert waits[-1] == (500, 1000)
@@ -123,7 +123,7 @@ def test_the_first_retry_goes_at_once_to_a_fresh_node_and_later_ones_wait_longer
     assert retry.backoff_ms(10**6, C.LOST, has_untried=False) == (500, 1000)
 
 
-def test_the_last_attempt_is_cut_to_what_is_left_in_whole_buckets() -> None:
+def test_the_last_attempt_gets_the_remaining_time_rounded_down() -> None:
     assert retry.attempt_timeout_ms(10_000, 2_000) == 2_000
     assert retry.attempt_timeout_ms(2_000, 2_000) == 2_000
     assert retry.attempt_timeout_ms(1_999, 2_000) == 1_900
@@ -131,13 +131,13 @@ def test_the_last_attempt_is_cut_to_what_is_left_in_whole_buckets() -> None:
     assert retry.attempt_timeout_ms(-1, 2_000) == 0
 
 
-# --- what the server really says -------------------------------------------------------------
+# --- the node's actual messages --------------------------------------------------------------
 
 NOW_MS = 1_700_000_000_000
 
 
-def servers_failure(message: PutRequest | ExecuteRequest) -> Failure:
-    """Return what the node's own check says of a write in a leaderless keyspace."""
+def node_failure(message: PutRequest | ExecuteRequest) -> Failure:
+    """Return the failure from the node's validation of a write in a leaderless keyspace."""
     keyspace = SimpleNamespace(n=3, settings=SimpleNamespace(mode=Mode.LEADERLESS))
     ctx: Any = SimpleNamespace(
         topology=SimpleNamespace(
@@ -164,16 +164,16 @@ def servers_failure(message: PutRequest | ExecuteRequest) -> Failure:
 
 
 def cause_of(message: PutRequest | ExecuteRequest) -> FailureCause:
-    errors = status.entry_errors([0], servers_failure(message))
-    (trouble,) = decode_step_failures(pb.StepResult(errors=[errors]), "n1").values()
-    return trouble.cause
+    errors = status.entry_errors([0], node_failure(message))
+    (failure,) = decode_step_failures(pb.StepResult(errors=[errors]), "n1").values()
+    return failure.cause
 
 
 @pytest.mark.parametrize("off_ms", [-70_000, 5_000])
-def test_the_nodes_complaints_about_stamps_are_recognised(off_ms: int) -> None:
+def test_the_nodes_stamp_errors_are_recognized(off_ms: int) -> None:
     times = [(NOW_MS + off_ms) << 16]
     assert cause_of(PutRequest("default", [b"k"], [b"v"], times=times, writers=[1])) is C.STAMP
 
 
-def test_the_nodes_complaint_about_a_batch_outside_of_raft_is_recognised() -> None:
+def test_the_nodes_error_for_an_atomic_batch_in_a_leaderless_keyspace_is_recognized() -> None:
     assert cause_of(ExecuteRequest("default", [])) is C.STAMP

@@ -1,3 +1,5 @@
+"""Parsing of endpoint lists, and the description of transport errors."""
+
 import pytest
 
 from dynakv.client.settings import (
@@ -14,7 +16,7 @@ def _clean(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(ENDPOINTS_VARIABLE, raising=False)
 
 
-def test_the_flag_beats_the_environment_which_beats_the_default(
+def test_the_flag_overrides_the_environment_and_the_default(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert endpoints(None) == [DEFAULT_ENDPOINT]
@@ -41,20 +43,20 @@ def test_order_is_kept_and_each_endpoint_is_tried_once() -> None:
         ("a:99999", "--endpoints: 'a:99999' must have a port between 0 and 65535, not '99999'"),
     ],
 )
-def test_what_is_no_list_of_endpoints_is_a_usage_error(given: str, sentence: str) -> None:
+def test_an_invalid_endpoint_list_is_a_usage_error(given: str, sentence: str) -> None:
     with pytest.raises(UsageError) as refusal:
         endpoints(given)
     assert str(refusal.value) == sentence
 
 
-def test_who_does_not_know_the_call_may_be_a_port_for_peers() -> None:
+def test_an_unimplemented_error_hints_at_the_peer_port() -> None:
     assert describe_transport_error("a:1", "INTERNAL", "oh") == "a:1: INTERNAL: oh"
     assert describe_transport_error("a:1", "UNIMPLEMENTED", "Method not found!").endswith(
         "use its client port)"
     )
 
 
-def test_a_wrong_list_of_the_environment_names_the_variable(
+def test_an_invalid_list_in_the_environment_names_the_variable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv(ENDPOINTS_VARIABLE, "a")

@@ -1,9 +1,7 @@
-"""Claims about `dynakv.client.sync`: nobody who calls waits for himself.
-
-The synchronous client: threads, its background loop, and what `import dynakv` costs.
-"""
+"""The synchronous client: its loop thread, closing, forks and the lazy exports of `dynakv`."""
 
 import asyncio
+import inspect
 import os
 import signal
 import subprocess
@@ -26,49 +24,49 @@ from tests.support.fake_servers import CODES, World, aborts
 
 
 async def nothing() -> None:
-    """End at once."""
+    """Return immediately."""
 
 
-def made() -> LoopThread:
+def make_loop_thread() -> LoopThread:
     return LoopThread(AsyncClient(["127.0.0.1:1"]))
 
 
-def test_a_signals_handler_may_close_the_client_that_its_thread_is_calling() -> None:
-    background = made()
-    background.wait(nothing())
-    before = signal.signal(signal.SIGUSR1, lambda *_: background.close())
+def test_a_signal_handler_can_close_the_client_during_a_call() -> None:
+    loop_thread = make_loop_thread()
+    loop_thread.wait(nothing())
+    before = signal.signal(signal.SIGUSR1, lambda *_: loop_thread.close())
     try:
-        with background._lock:  # as in the middle of a call
+        with loop_thread._lock:  # as in the middle of a call
             os.kill(os.getpid(), signal.SIGUSR1)
-            while not background._is_closed:
+            while not loop_thread._is_closed:
                 pass
     finally:
         signal.signal(signal.SIGUSR1, before)
     with pytest.raises(UsageError, match="this client is closed"):
-        background.wait(nothing())
+        loop_thread.wait(nothing())
 
 
-def test_what_runs_in_the_clients_own_thread_is_not_waited_for_there() -> None:
-    background = made()
-    background.wait(nothing())
-    assert background._loop is not None
+def test_a_call_from_the_loop_thread_fails_instead_of_deadlocking() -> None:
+    loop_thread = make_loop_thread()
+    loop_thread.wait(nothing())
+    assert loop_thread._loop is not None
     errors: list[BaseException] = []
     done = threading.Event()
 
-    def collected() -> None:  # what a __del__ does that is run here
+    def collected() -> None:  # Simulates a __del__ in the loop thread.
         try:
-            background.wait(nothing())
+            loop_thread.wait(nothing())
         except UsageError as error:
             errors.append(error)
-        background.close()
+        loop_thread.close()
         done.set()
 
-    background._loop.call_soon_threadsafe(collected)
+    loop_thread._loop.call_soon_threadsafe(collected)
     assert done.wait(10)
     assert len(errors) == 1
-    assert background._thread is not None
-    background._thread.join(10)
-    assert not background._thread.is_alive()
+    assert loop_thread._thread is not None
+    loop_thread._thread.join(10)
+    assert not loop_thread._thread.is_alive()
 
 
 def test_all_methods_do_what_those_of_the_asynchronous_client_do(world: World) -> None:
@@ -125,8 +123,8 @@ def test_a_closed_client_refuses_calls(
         call(client)
 
 
-def ended(call: Callable[[], object]) -> tuple[threading.Thread, list[object]]:
-    """Begin a call in a thread; its result or error will be in the list."""
+def start_in_thread(call: Callable[[], object]) -> tuple[threading.Thread, list[object]]:
+    """Start a call in a thread. Its result or error is appended to the returned list."""
     outcome: list[object] = []
 
     def run() -> None:
@@ -156,7 +154,7 @@ def test_closing_ends_the_calls_of_other_threads(world: World, name: str) -> Non
     client.get("k")
     # Refused until the waits between the attempts are long.
     world.script(*[aborts(CODES.UNAVAILABLE, "safe")] * 1_000)
-    thread, outcome = ended(lambda: calls[name](client))
+    thread, outcome = start_in_thread(lambda: calls[name](client))
     while len(world.nodes[0].script) > 994:
         time.sleep(0.01)
     client.close()
@@ -165,30 +163,33 @@ def test_closing_ends_the_calls_of_other_threads(world: World, name: str) -> Non
     assert isinstance(outcome[0], RefusedError | BatchError)
 
 
-def test_a_call_that_does_not_hear_of_the_end_is_cut_off(world: World) -> None:
+def test_closing_cancels_a_call_that_does_not_finish(world: World) -> None:
     client = Client(world.endpoints)
     client.get("k")
     begun = threading.Event()
 
-    async def deaf() -> None:
+    async def stuck() -> None:
         begun.set()
         await asyncio.Event().wait()
 
-    thread, outcome = ended(lambda: client._wait(deaf()))
+    thread, outcome = start_in_thread(lambda: client._wait(stuck()))
     assert begun.wait(5)
     client.close()
     thread.join(5)
     assert isinstance(outcome[0], UnknownOutcomeError)
 
 
-def printed(script: str) -> list[str]:
+def run_script(script: str) -> list[str]:
     """Run a program that forks and return its lines."""
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", script],
         capture_output=True,
         text=True,
         check=True,
-        env={**os.environ, "GRPC_ENABLE_FORK_SUPPORT": "0"},  # else gRPC crashes some children
+        env={
+            **os.environ,
+            "GRPC_ENABLE_FORK_SUPPORT": "0",
+        },  # Otherwise gRPC crashes some children.
     )
     return done.stdout.splitlines()
 
@@ -220,7 +221,7 @@ else:
     os._exit(0)
 """
     before = ["UnreachableError"] if is_used else []
-    assert printed(script) == [
+    assert run_script(script) == [
         *before,
         *["UsageError", "UsageError", "closed"],
         "UnreachableError",
@@ -255,7 +256,7 @@ print("parent", client.get("k"), flush=True)
 client.close()
 fork()
 """
-    assert printed(script) == ["parent None", "child True", "parent None", "child None"]
+    assert run_script(script) == ["parent None", "child True", "parent None", "child None"]
 
 
 def test_a_fork_waits_until_grpc_has_shut_down(world: World) -> None:
@@ -275,10 +276,10 @@ if child := os.fork():
 else:
     os._exit(0)
 """
-    assert printed(script) == ["[]"]
+    assert run_script(script) == ["[]"]
 
 
-def test_errors_come_through_and_no_thread_stays_behind() -> None:
+def test_errors_propagate_and_closing_stops_the_thread() -> None:
     before = threading.active_count()
     with Client("127.0.0.1:1", timeout=0.05) as client:
         with pytest.raises(UsageError, match="key has 0 bytes"):
@@ -292,7 +293,7 @@ def test_errors_come_through_and_no_thread_stays_behind() -> None:
     assert threading.active_count() == before
 
 
-def test_a_forgotten_client_leaves_no_thread_behind(world: World) -> None:
+def test_a_garbage_collected_client_stops_its_thread(world: World) -> None:
     before = set(threading.enumerate())
     client: Client | None = Client(world.endpoints)
     assert client is not None
@@ -311,7 +312,7 @@ def test_a_forgotten_client_leaves_no_thread_behind(world: World) -> None:
 
 def test_a_client_whose_thread_could_not_start_tries_again_with_the_next_call() -> None:
     with Client("127.0.0.1:1", timeout=0.05) as client:
-        before = threading.stack_size(1 << 46)  # more than there is
+        before = threading.stack_size(1 << 46)  # Too large to allocate.
         try:
             with pytest.raises(RuntimeError, match="can't start new thread"):
                 client.get("k")
@@ -337,3 +338,29 @@ def test_importing_the_package_imports_no_client() -> None:
 def test_the_package_has_no_other_names() -> None:
     with pytest.raises(AttributeError, match="module 'dynakv' has no attribute 'Klient'"):
         getattr(dynakv, "Klient")  # noqa: B009
+
+
+def test_every_exported_name_can_be_imported() -> None:
+    assert all(hasattr(dynakv, name) for name in dynakv.__all__)
+    assert set(dynakv.__all__) <= set(dir(dynakv))
+
+
+@pytest.mark.parametrize(
+    ("sync_class", "async_class"),
+    [(Client, AsyncClient), (dynakv.Keyspaces, dynakv.AsyncKeyspaces)],
+)
+def test_sync_and_async_methods_have_the_same_documented_arguments(
+    sync_class: type, async_class: type
+) -> None:
+    def public_methods(cls: type) -> dict[str, Callable[..., object]]:
+        methods = inspect.getmembers(cls, inspect.isfunction)
+        return {name: method for name, method in methods if not name.startswith("_")}
+
+    sync_methods, async_methods = public_methods(sync_class), public_methods(async_class)
+    assert sync_methods.keys() == async_methods.keys()
+    for name in sync_methods.keys() - {"close"}:
+        parameters = inspect.signature(sync_methods[name]).parameters
+        assert parameters == inspect.signature(async_methods[name]).parameters
+        labels = [*list(parameters)[1:], "Returns", "Raises"]
+        for method in (sync_methods[name], async_methods[name]):
+            assert all(f" {label}:" in str(method.__doc__) for label in labels), name

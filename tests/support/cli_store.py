@@ -99,9 +99,11 @@ class FakeStore(ClientPortServicer):
             info = error_details_pb2.ErrorInfo(domain="dynakv", metadata={"retry": retry})
             detail = AnyMessage()
             detail.Pack(info)
-            status = status_pb2.Status(code=code.value[0], message="as told", details=[detail])
+            status = status_pb2.Status(
+                code=code.value[0], message="injected failure", details=[detail]
+            )
             context.set_trailing_metadata([("grpc-status-details-bin", status.SerializeToString())])
-        context.abort(code, "as told")
+        context.abort(code, "injected failure")
 
     def run_step(self, step: pb.Step) -> pb.StepResult:
         kind = step.WhichOneof("kind")

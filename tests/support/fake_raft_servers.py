@@ -1,8 +1,8 @@
-"""A cluster with a Raft keyspace for the tests of the clients: real doors, no Raft.
+"""A fake cluster with a Raft keyspace for the client tests.
 
-Three nodes serve KVStore out of one set of `RaftGroups`, so commands and request ids mean what they
-mean. A test may let the next messages go differently: `script` holds what each node's inbox answers
-instead, whichever is asked first.
+Three real gRPC servers share one `RaftGroups`, which runs the real state machine without consensus,
+so commands and request IDs behave as in production. Each entry of `RaftWorld.script` replaces the
+response to one request, regardless of which node receives it.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ Script = Callable[["RaftWorld", ClientRequest], list[ClientResponse] | None]
 
 
 class RaftWorld:
-    """Three doors to the same groups."""
+    """Three gRPC servers that share one set of Raft state machines."""
 
     def __init__(self) -> None:
         self.layout = raft_layout("r")
@@ -63,7 +63,7 @@ class RaftWorld:
         ]
 
     def renew(self, layout: Layout) -> None:
-        """Let a layout come into force, and all groups begin anew."""
+        """Activate a new layout and reset all groups."""
         self._epoch += 1
         self.groups = RaftGroups(replace(layout, epoch=self._epoch))
         for node_id, inbox in self.inboxes.items():
@@ -83,23 +83,23 @@ class RaftWorld:
 
 
 def refuses(kind: ErrorKind, leader: str = "", *, done: bool = False) -> Script:
-    """Refuse all entries; with `done` they are done all the same."""
+    """Fail all entries. With `done`, apply them first."""
 
     def script(world: RaftWorld, message: ClientRequest) -> list[ClientResponse]:
         if done:
             world.groups.answer(message)
         entries = list(range(entry_count(message)))
-        return [ErrorResponse(entries, Failure(kind, "as told"), leader)]
+        return [ErrorResponse(entries, Failure(kind, "injected failure"), leader)]
 
     return script
 
 
 def refuses_first(kind: ErrorKind) -> Script:
-    """Refuse the first entry, which is not done, and serve the others."""
+    """Refuse the first entry and apply the others."""
 
     def script(world: RaftWorld, message: ClientRequest) -> list[ClientResponse]:
         assert isinstance(message, ExecuteRequest)
-        first = ErrorResponse([0], Failure(kind, "as told"))
+        first = ErrorResponse([0], Failure(kind, "injected failure"))
         rest = ExecuteRequest(message.keyspace, message.batches[1:])
         parts = world.groups.answer(rest)
         return [
@@ -111,7 +111,7 @@ def refuses_first(kind: ErrorKind) -> Script:
 
 
 def is_silent() -> Script:
-    """Do it and never answer."""
+    """Apply the request and never respond."""
 
     def script(world: RaftWorld, message: ClientRequest) -> None:
         world.groups.answer(message)
@@ -119,8 +119,8 @@ def is_silent() -> Script:
     return script
 
 
-def keeps(answers: list[Callable[[], None]]) -> Script:
-    """Do it, and answer when the test calls what is put into `answers`."""
+def defers_response(answers: list[Callable[[], None]]) -> Script:
+    """Apply the request, and append a function to `answers` that sends the response."""
 
     def script(world: RaftWorld, message: ClientRequest) -> None:
         parts = world.groups.answer(message)
@@ -136,7 +136,7 @@ def keeps(answers: list[Callable[[], None]]) -> Script:
 
 @asynccontextmanager
 async def raft_world() -> AsyncIterator[RaftWorld]:
-    """Yield three started doors."""
+    """Yield three running servers."""
     world = RaftWorld()
     for inbox in world.inboxes.values():
         server = await serve_clients(inbox, inbox, "127.0.0.1:0", wall_ms=lambda: WALL_MS)  # type: ignore[arg-type]
@@ -149,8 +149,8 @@ async def raft_world() -> AsyncIterator[RaftWorld]:
 
 
 @contextmanager
-def raft_world_beside() -> Iterator[RaftWorld]:
-    """Yield three doors that live in a loop of another thread."""
+def raft_world_in_thread() -> Iterator[RaftWorld]:
+    """Yield three servers whose event loop runs in another thread."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
@@ -165,7 +165,7 @@ def raft_world_beside() -> Iterator[RaftWorld]:
 
 
 def run_raft(scenario: Callable[[RaftWorld, AsyncClient], Coroutine[Any, Any, None]]) -> None:
-    """Run a scenario with a client of keyspace `r`; ten seconds mean that something never came."""
+    """Run a scenario with a client of the keyspace `r`, with a timeout of ten seconds."""
 
     async def bounded() -> None:
         async with (
@@ -179,5 +179,5 @@ def run_raft(scenario: Callable[[RaftWorld, AsyncClient], Coroutine[Any, Any, No
 
 
 def reads_of(world: RaftWorld) -> list[tuple[str, GetRequest]]:
-    """The reads that arrived."""
+    """Return the reads that the nodes received."""
     return [(node, message) for node, message in world.asked if isinstance(message, GetRequest)]

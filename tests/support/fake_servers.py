@@ -1,7 +1,8 @@
-"""Nodes of one process for the tests of the clients: they answer from a dict, or as they are told.
+"""In-process fake nodes for the client tests, which serve keys from a dict.
 
-A fake node follows its `script` first: each entry serves one Pipeline call and may answer, abort,
-or do nothing. All nodes of a `World` share its data, as replicas that always agree would.
+Each entry of a node's `script` handles one call, and may respond, abort or hang. When the script is
+empty, the node responds normally. All nodes of a `World` share one dict, like replicas that are
+always in sync.
 """
 
 import asyncio
@@ -31,14 +32,14 @@ class World:
 
     def __init__(self, nodes: int = 3) -> None:
         self.values: dict[bytes, tuple[int, int, bytes | None, int]] = {}
-        self.ahead_ms = 0  # of the cluster's clock against the real one
+        self.ahead_ms = 0  # Offset of the cluster's clock from the real time.
         self.epoch = 1
         self.nodes = [FakeNode(self, f"n{i}") for i in range(1, nodes + 1)]
-        self.members = list(self.nodes)  # those that the layout names
-        self.addresses: dict[str, str] = {}  # client addresses that it tells, by node id
+        self.members = list(self.nodes)  # The nodes in the layout.
+        self.addresses: dict[str, str] = {}  # Advertised client addresses by node ID.
         self._changed = asyncio.Event()
-        self.placement: list[Sequence[int]] = [range(nodes)] * 4  # replicas of each group
-        self.changes: list[tuple[str, Any]] = []  # of keyspaces: node id and request
+        self.placement: list[Sequence[int]] = [range(nodes)] * 4  # Replicas of each group.
+        self.changes: list[tuple[str, Any]] = []  # Keyspace changes as (node ID, request).
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000 + self.ahead_ms
@@ -49,17 +50,17 @@ class World:
 
     @property
     def requests(self) -> list[pb.PipelineRequest]:
-        """All pipelines that arrived, node by node."""
+        """All Pipeline requests received, grouped by node."""
         return [request for node in self.nodes for request in node.requests]
 
     def script(self, *steps: Script) -> None:
-        """Let the next calls go as told, whichever node they reach."""
+        """Script the next calls, regardless of which node receives them."""
         shared = deque(steps)
         for node in self.nodes:
             node.script = shared
 
     async def until(self, condition: Callable[[], object]) -> None:
-        """Wait for a condition on what has arrived at the nodes."""
+        """Wait for a condition, checking it whenever a node receives a request."""
         while not condition():
             self._changed.clear()
             await self._changed.wait()
@@ -69,19 +70,19 @@ class World:
 
 
 class FakeNode(ClientPortServicer):
-    """A node that remembers what it was asked."""
+    """A fake node that records its requests."""
 
     def __init__(self, world: World, node_id: str) -> None:
         self.world = world
         self.node_id = node_id
         self.cluster_id = 7
-        self.former: list[int] = []  # ids that the cluster had before
+        self.former: list[int] = []  # The cluster's IDs before unsafe recovery.
         self.endpoint = ""
         self.script: deque[Script] = deque()
         self.requests: list[pb.PipelineRequest] = []
         self.lists: list[pb.ListRequest] = []
         self.handshakes = 0
-        self.handshake_s = 0.0  # how long one takes
+        self.handshake_s = 0.0  # Duration of a handshake.
         self.server: grpc.aio.Server | None = None
 
     async def start(self) -> None:
@@ -111,7 +112,9 @@ class FakeNode(ClientPortServicer):
 
     async def _refuse_others(self, request: Any, context: Any) -> None:
         if request.cluster_id not in (0, self.cluster_id, *self.former):
-            await aborts(CODES.UNAVAILABLE, "safe", "meant for others")(self, request, context)
+            await aborts(CODES.UNAVAILABLE, "safe", "request is for another cluster")(
+                self, request, context
+            )
 
     async def GetRingState(self, request: Any, context: Any) -> ring_pb2.GetRingStateResponse:
         await self._refuse_others(request, context)
@@ -131,7 +134,7 @@ class FakeNode(ClientPortServicer):
             default_level=ring_pb2.LEVEL_QUORUM,
             groups=[ring_pb2.ShardGroup(replicas=group) for group in self.world.placement],
         )
-        made = [
+        created = [
             ring_pb2.Keyspace(name=change.name, mode=change.mode, groups=keyspace.groups)
             for _, change in self.world.changes
             if isinstance(change, keyspaces_pb2.CreateKeyspaceRequest)
@@ -142,7 +145,7 @@ class FakeNode(ClientPortServicer):
             cluster_id=self.cluster_id,
             epoch=self.world.epoch,
             members=members,
-            keyspaces=[keyspace, *made],
+            keyspaces=[keyspace, *created],
         )
 
     async def ListKeyspaces(
@@ -225,7 +228,7 @@ class FakeNode(ClientPortServicer):
         return self.apply(request)
 
     def apply(self, request: pb.PipelineRequest) -> pb.PipelineResponse:
-        """Do what the request says."""
+        """Apply the request to the shared data and return the response."""
         results = [self._step(step) for step in request.steps]
         return pb.PipelineResponse(hlc=self.world.wall_ms() << 16, results=results)
 
@@ -271,7 +274,7 @@ class FakeNode(ClientPortServicer):
         return pb.StepResult(put=stored)
 
 
-# --- what a node may be told -----------------------------------------------------------------
+# --- scripted behaviours ---------------------------------------------------------------------
 
 
 def answers() -> Script:
@@ -284,9 +287,9 @@ def answers() -> Script:
 
 
 def aborts(
-    code: grpc.StatusCode, retry: str | None, text: str = "as told", *, done: bool = False
+    code: grpc.StatusCode, retry: str | None, text: str = "injected failure", *, done: bool = False
 ) -> Script:
-    """End the call with a status; retry None: as the transport does, without an ErrorInfo."""
+    """Abort the call. If `retry` is None, omit the ErrorInfo, like a transport error."""
 
     async def serve(node: FakeNode, request: pb.PipelineRequest, context: Any) -> None:
         if done:
@@ -306,12 +309,12 @@ def aborts(
 def fails_entries(
     retry: Any,
     code: grpc.StatusCode,
-    text: str = "as told",
+    text: str = "injected failure",
     *,
     done: bool = False,
     which: Callable[[bytes], bool] = lambda key: True,
 ) -> Script:
-    """Answer, with an error for the entries of some keys."""
+    """Respond with an error for the keys that `which` selects."""
 
     async def serve(
         node: FakeNode, request: pb.PipelineRequest, context: Any
@@ -350,12 +353,26 @@ def waits_for(event: asyncio.Event) -> Script:
     return serve
 
 
-async def favourite(core: Dispatcher, world: World) -> FakeNode:
-    """Return the node that gets all calls, once it is known who answers where."""
-    router = core.cluster.router
-    core.attach()
-    await core.cluster.wait_open(mono_ms() + 5_000)
-    while len(router.endpoints_by_node()) < len(world.nodes):  # noqa: ASYNC110 - no event says so
+def keys_of(request: pb.PipelineRequest) -> list[bytes]:
+    return [k for step in request.steps for k in getattr(step, str(step.WhichOneof("kind"))).keys]
+
+
+async def fails_if_large(node: FakeNode, request: pb.PipelineRequest, context: object) -> None:
+    """Apply the request, but fail with an oversized response if it has more than three keys."""
+    if len(keys_of(request)) > 3:
+        text = "Received message larger than max (9 vs. 4)"
+        await aborts(CODES.RESOURCE_EXHAUSTED, None, text, done=True)(node, request, context)
+
+
+STALE = fails_entries(pb.RETRY_NEVER, CODES.INVALID_ARGUMENT, "stamp is 70000 ms old: at most ...")
+
+
+async def preferred_node(dispatcher: Dispatcher, world: World) -> FakeNode:
+    """Wait for all handshakes, and return the node that the client prefers."""
+    router = dispatcher.cluster.router
+    dispatcher.attach()
+    await dispatcher.cluster.wait_open(mono_ms() + 5_000)
+    while len(router.endpoints_by_node()) < len(world.nodes):  # noqa: ASYNC110 - there is no event to wait for
         await asyncio.sleep(0)
     chosen = router.choose("default", b"k", (), 0)
     return next(node for node in world.nodes if node.endpoint == chosen)
@@ -367,21 +384,21 @@ async def favourite(core: Dispatcher, world: World) -> FakeNode:
 @asynccontextmanager
 async def world(nodes: int = 3) -> AsyncIterator[World]:
     """Yield a started fake cluster."""
-    made = World(nodes)
-    for node in made.nodes:
+    created = World(nodes)
+    for node in created.nodes:
         await node.start()
     try:
-        yield made
+        yield created
     finally:
-        for node in made.nodes:
+        for node in created.nodes:
             await node.stop()
 
 
 def run(scenario: Callable[[World], Coroutine[Any, Any, None]], nodes: int = 3) -> None:
-    """Run a scenario against a fake cluster; ten seconds mean that something never came."""
+    """Run a scenario against a fake cluster, with a timeout of ten seconds."""
 
     async def bounded() -> None:
-        async with asyncio.timeout(10), world(nodes) as made:
-            await scenario(made)
+        async with asyncio.timeout(10), world(nodes) as created:
+            await scenario(created)
 
     asyncio.run(bounded())

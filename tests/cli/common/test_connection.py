@@ -1,3 +1,5 @@
+"""Failover and error mapping of `AdminConnection`."""
+
 import asyncio
 import socket
 import threading
@@ -20,7 +22,7 @@ from dynakv.v1 import keyspaces_pb2
 from tests.support.cli_store import FakeStore, serving
 
 T = TypeVar("T")
-NOBODY = "127.0.0.1:1"
+CLOSED_PORT = "127.0.0.1:1"
 
 
 def run(endpoints: list[str], use: Callable[[AdminConnection], Awaitable[T]]) -> T:
@@ -56,15 +58,15 @@ def test_endpoints_are_tried_in_order_until_one_connects(store: FakeStore) -> No
         await read(connection)
         return connection.endpoint
 
-    assert run([NOBODY, store.endpoint], use) == store.endpoint
+    assert run([CLOSED_PORT, store.endpoint], use) == store.endpoint
 
 
 def test_an_error_names_all_endpoints_that_were_tried() -> None:
     with pytest.raises(UnreachableError, match=r"tried 127\.0\.0\.1:1, 127\.0\.0\.1:2 "):
-        run([NOBODY, "127.0.0.1:2"], read)
+        run([CLOSED_PORT, "127.0.0.1:2"], read)
 
 
-def test_a_call_that_failed_is_never_repeated_at_another_endpoint(store: FakeStore) -> None:
+def test_a_write_with_unknown_outcome_is_not_retried_on_another_endpoint(store: FakeStore) -> None:
     store.failure = (grpc.StatusCode.UNAVAILABLE, None)
     with pytest.raises(UnknownOutcomeError):
         run([store.endpoint, store.endpoint], write)
@@ -81,7 +83,7 @@ CODES = grpc.StatusCode
         (CODES.UNAVAILABLE, "safe", RefusedError, RefusedError),
         (CODES.RESOURCE_EXHAUSTED, "safe", RefusedError, RefusedError),
         (CODES.UNKNOWN, "same-stamp", UnknownOutcomeError, UnknownOutcomeError),
-        # Without a word about retries only the kind of call tells what may have happened.
+        # Without retry advice, the error depends on whether the call is a write.
         (CODES.UNAVAILABLE, None, UnknownOutcomeError, RefusedError),
         (CODES.DEADLINE_EXCEEDED, None, UnknownOutcomeError, RefusedError),
         (CODES.INTERNAL, None, UnknownOutcomeError, RefusedError),
@@ -89,7 +91,7 @@ CODES = grpc.StatusCode
         (CODES.RESOURCE_EXHAUSTED, None, RefusedError, RefusedError),
     ],
 )
-def test_a_status_becomes_what_the_caller_may_do_next(
+def test_grpc_statuses_map_to_error_classes(
     store: FakeStore,
     code: grpc.StatusCode,
     retry: str | None,
@@ -97,17 +99,17 @@ def test_a_status_becomes_what_the_caller_may_do_next(
     read_error: type[DynaKVError],
 ) -> None:
     store.failure = (code, retry)
-    with pytest.raises(write_error, match="as told"):
+    with pytest.raises(write_error, match="injected failure"):
         run([store.endpoint], write)
-    with pytest.raises(read_error, match="as told"):
+    with pytest.raises(read_error, match="injected failure"):
         run([store.endpoint], read)
 
 
-def test_a_refused_connection_is_given_up_at_once() -> None:
+def test_a_refused_connection_fails_immediately() -> None:
     async def use() -> None:
         async with (
             asyncio.timeout(10),
-            AdminConnection([NOBODY], connect_ms=3_600_000) as connection,
+            AdminConnection([CLOSED_PORT], connect_ms=3_600_000) as connection,
         ):
             await read(connection)
 
@@ -115,7 +117,7 @@ def test_a_refused_connection_is_given_up_at_once() -> None:
         asyncio.run(use())
 
 
-def test_an_endpoint_that_never_answers_does_not_hide_the_next(store: FakeStore) -> None:
+def test_an_unresponsive_endpoint_is_skipped(store: FakeStore) -> None:
     async def use(silent: str) -> str:
         async with AdminConnection([silent, store.endpoint], connect_ms=50) as connection:
             await read(connection)
@@ -141,7 +143,7 @@ def test_after_a_lost_call_the_next_one_goes_to_another_endpoint(store: FakeStor
     assert run([store.endpoint, alias], use) == [store.endpoint, alias]
 
 
-def test_what_one_node_refuses_is_asked_of_the_others(store: FakeStore) -> None:
+def test_a_refused_call_is_sent_to_the_other_endpoints(store: FakeStore) -> None:
     async def use(connection: AdminConnection) -> list[object]:
         written = await write(connection)
         found = await read(connection)
@@ -150,21 +152,21 @@ def test_what_one_node_refuses_is_asked_of_the_others(store: FakeStore) -> None:
     cut_off = FakeStore()
     cut_off.failure = (CODES.UNAVAILABLE, "safe")
     with serving(cut_off) as first:
-        assert run([first, NOBODY, store.endpoint], use) == [2, "n1", store.endpoint]
-    assert len(cut_off.requests) == 1  # the next call went where the last one was answered
+        assert run([first, CLOSED_PORT, store.endpoint], use) == [2, "n1", store.endpoint]
+    assert len(cut_off.requests) == 1  # The second call went straight to the working node.
 
 
-def test_what_all_refuse_is_asked_of_each_once_and_names_the_last(store: FakeStore) -> None:
+def test_a_call_that_all_nodes_refuse_is_sent_once_to_each(store: FakeStore) -> None:
     store.failure = (CODES.UNAVAILABLE, "safe")
     alias = store.endpoint.replace("127.0.0.1", "localhost")
-    with pytest.raises(RefusedError, match=f"^{alias}: as told$"):
+    with pytest.raises(RefusedError, match=f"^{alias}: injected failure$"):
         run([store.endpoint, alias], write)
     assert len(store.requests) == 2
 
 
 @contextmanager
-def dialled() -> Iterator[tuple[str, Callable[[], int]]]:
-    """Yield an endpoint that ends each connection at once, and a count of them."""
+def counting_listener() -> Iterator[tuple[str, Callable[[], int]]]:
+    """Yield an endpoint that closes every connection, and a function that counts them."""
     dials: list[int] = []
 
     def accept(listener: socket.socket) -> None:
@@ -184,7 +186,7 @@ def dialled() -> Iterator[tuple[str, Callable[[], int]]]:
 
 def test_a_refusal_is_raised_once_each_endpoint_was_tried_once(store: FakeStore) -> None:
     store.failure = (CODES.UNAVAILABLE, "safe")
-    with dialled() as (off, dials), dialled() as (off_too, dials_too):
-        with pytest.raises(RefusedError, match=f"^{store.endpoint}: as told$"):
+    with counting_listener() as (off, dials), counting_listener() as (off_too, dials_too):
+        with pytest.raises(RefusedError, match=f"^{store.endpoint}: injected failure$"):
             run([store.endpoint, off, off_too], write)
         assert (len(store.requests), dials(), dials_too()) == (1, 1, 1)

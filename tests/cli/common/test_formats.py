@@ -23,7 +23,7 @@ def test_a_duration_is_a_number_and_a_unit(text: str, ms: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "30", "s", "30 s", "1e3s", "30S", "٣s", "1y", "9" * 21 + "s"])
-def test_what_is_no_duration_is_refused_with_the_units(text: str) -> None:
+def test_an_invalid_duration_error_lists_the_units(text: str) -> None:
     with pytest.raises(UsageError, match=r"must be a number and a unit \(ms, s, m, h, d, w\)"):
         formats.parse_ttl_ms(text)
 
@@ -40,7 +40,7 @@ def test_a_limit_is_written_in_its_largest_whole_unit() -> None:
         formats.parse_duration_ms("2m", "--timeout", 60_000)
 
 
-def test_a_stamp_shows_moment_counter_and_writer() -> None:
+def test_a_formatted_stamp_shows_time_counter_and_writer() -> None:
     text = formats.format_stamp(1_700_000_000_123 << 16 | 4, 0xFF)
     assert text == "2023-11-14T22:13:20.123Z+4@00000000000000ff"
 
@@ -55,7 +55,7 @@ def test_a_stamp_shows_moment_counter_and_writer() -> None:
         (2**48 - 1, "281474976710655ms"),
     ],
 )
-def test_every_moment_of_a_stamp_can_be_shown(wall_ms: int, text: str) -> None:
+def test_every_possible_stamp_time_can_be_formatted(wall_ms: int, text: str) -> None:
     assert formats.format_time(wall_ms) == text
 
 
@@ -69,11 +69,11 @@ def test_every_moment_of_a_stamp_can_be_shown(wall_ms: int, text: str) -> None:
         (b"\xff\xfe", "\\xff\\xfe"),
     ],
 )
-def test_bytes_are_shown_without_moving_the_cursor(raw: bytes, text: str) -> None:
+def test_control_characters_and_invalid_utf8_are_escaped(raw: bytes, text: str) -> None:
     assert formats.escape_bytes(raw) == text
 
 
-def test_long_bytes_are_cut_and_say_so() -> None:
+def test_long_values_are_truncated_with_an_ellipsis() -> None:
     assert formats.truncate_bytes(b"x" * 10, 10) == "x" * 10
     assert formats.truncate_bytes(b"x" * 11, 10) == "x" * 9 + "…"
     assert formats.truncate_bytes(b"x" * 10_000, 10) == "x" * 9 + "…"
@@ -119,7 +119,7 @@ def test_a_count_is_a_whole_number_above_0(text: str) -> None:
         formats.parse_count(text, "N")
 
 
-def test_a_stamp_is_read_as_it_was_written() -> None:
+def test_a_formatted_stamp_can_be_parsed_back() -> None:
     for time, writer in ((0, 0), ((1_700_000_000_123 << 16) | 4, 0xFF), (1 << 60, (1 << 64) - 1)):
         assert formats.parse_stamp(formats.format_stamp(time, writer), "--if-stamp") == (
             time,
@@ -128,6 +128,6 @@ def test_a_stamp_is_read_as_it_was_written() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "1@2", "2026-02-30T00:00:00.000Z+1@00000000000000ff"])
-def test_what_is_no_stamp_is_refused(text: str) -> None:
+def test_an_invalid_stamp_is_rejected(text: str) -> None:
     with pytest.raises(UsageError, match="must be a stamp as get --stamp shows it"):
         formats.parse_stamp(text, "--if-stamp")

@@ -1,4 +1,4 @@
-"""Who watches a cluster goes on watching while nobody answers."""
+"""Table layout, colors and the loop behind `--watch`."""
 
 import asyncio
 from collections.abc import Iterator
@@ -14,18 +14,18 @@ def test_columns_are_aligned_and_end_without_spaces() -> None:
     assert list(align_columns(rows, right={1})) == ["A       BB  C", "aaa      1  x", "a    22222"]
 
 
-def test_a_short_row_runs_on_and_widens_nothing() -> None:
+def test_a_short_row_does_not_affect_column_widths() -> None:
     rows = [["A", "B", "C"], ["a", "b", "c"], ["a", "a long reason"]]
     assert list(align_columns(rows, right={1})) == ["A  B  C", "a  b  c", "a  a long reason"]
 
 
-def test_paint_is_optional() -> None:
+def test_color_is_optional() -> None:
     assert colorize("x", GREEN) == "\x1b[32mx\x1b[0m"
     assert colorize("x", None) == "x"
 
 
-def looks(*errors: DynaKVError | None, interval_ms: int) -> int:
-    """Return the exit code of a command whose looks end like this."""
+def run_with_errors(*errors: DynaKVError | None, interval_ms: int) -> int:
+    """Run a command whose successive runs raise these errors, and return its exit code."""
     left: Iterator[DynaKVError | None] = iter(errors)
 
     async def look() -> int:
@@ -37,15 +37,17 @@ def looks(*errors: DynaKVError | None, interval_ms: int) -> int:
     return asyncio.run(run_repeatedly(look, interval_ms))
 
 
-def test_one_look_has_its_exit_code_or_fails() -> None:
-    assert looks(None, interval_ms=0) == 2
+def test_a_single_run_returns_its_exit_code_or_raises() -> None:
+    assert run_with_errors(None, interval_ms=0) == 2
     with pytest.raises(RefusedError):
-        looks(RefusedError("nobody"), interval_ms=0)
+        run_with_errors(RefusedError("unavailable"), interval_ms=0)
 
 
-def test_looks_go_on_after_one_that_failed_but_not_after_a_wrong_request(
+def test_watching_continues_after_a_failure_but_stops_on_a_usage_error(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with pytest.raises(UsageError):
-        looks(None, RefusedError("nobody answered"), None, UsageError("no such"), interval_ms=1)
-    assert capsys.readouterr().err == "dynakv-admin: nobody answered\n"
+        run_with_errors(
+            None, RefusedError("no node responded"), None, UsageError("no such"), interval_ms=1
+        )
+    assert capsys.readouterr().err == "dynakv-admin: no node responded\n"

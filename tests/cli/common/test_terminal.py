@@ -39,14 +39,14 @@ def test_success_is_zero() -> None:
         (["bogus"], "tool: No such command 'bogus'. (see 'tool --help')\n"),
     ],
 )
-def test_a_word_that_nobody_knows_is_a_usage_error_of_one_line(
+def test_an_unknown_option_or_command_is_a_one_line_usage_error(
     arguments: list[str], line: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert code_of(arguments) == 64
     assert capsys.readouterr() == ("", line)
 
 
-def test_a_word_of_the_wrong_type_is_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_argument_of_the_wrong_type_is_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert code_of(["act", "--count", "x"]) == 64
     assert capsys.readouterr().err.startswith("tool act: Invalid value for '--count'")
 
@@ -58,7 +58,7 @@ def test_a_bare_command_shows_its_help_as_a_usage_error(capsys: pytest.CaptureFi
     assert "Usage: tool" in output.err
 
 
-def test_help_and_version_are_data(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_and_version_go_to_stdout(capsys: pytest.CaptureFixture[str]) -> None:
     assert code_of(["--help"]) == 0
     assert code_of(["--version"]) == 0
     output = capsys.readouterr()
@@ -75,14 +75,14 @@ def test_help_and_version_are_data(capsys: pytest.CaptureFixture[str]) -> None:
         (StorageError("bad"), 1),
     ],
 )
-def test_an_error_is_one_line_and_its_own_code(
+def test_an_error_prints_one_line_and_maps_to_its_exit_code(
     error: Exception, code: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert code_of(["act"], error) == code
     assert capsys.readouterr() == ("", "tool: bad\n")
 
 
-def test_each_complaint_has_its_line_and_indented_lines_belong_to_it(
+def test_each_unindented_error_line_starts_with_the_program_name(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     code_of(["act"], UsageError("one:\n  more\ntwo"))
@@ -99,7 +99,7 @@ def test_an_unexpected_error_is_one_line_without_a_trace(
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
-def test_output_that_finds_no_room_is_no_internal_error(unbuffered: str) -> None:
+def test_a_full_output_disk_is_not_an_internal_error(unbuffered: str) -> None:
     with Path("/dev/full").open("w") as full:
         done = subprocess.run(
             [sys.executable, "-m", "dynakv", "--version"],
@@ -114,7 +114,7 @@ def test_output_that_finds_no_room_is_no_internal_error(unbuffered: str) -> None
 
 
 @pytest.mark.parametrize("words", ["--help", "--version"])
-def test_output_that_nobody_reads_ends_it_as_sigpipe_would(words: str) -> None:
+def test_a_broken_pipe_exits_with_141(words: str) -> None:
     read, write = os.pipe()
     os.close(read)
     command = [sys.executable, "-m", "dynakv", words]
@@ -131,7 +131,9 @@ def test_output_that_nobody_reads_ends_it_as_sigpipe_would(words: str) -> None:
         (">&- 2>&-", 1, "", ""),
     ],
 )
-def test_a_closed_stream_is_no_internal_error(closed: str, code: int, out: str, err: str) -> None:
+def test_a_closed_stream_is_not_an_internal_error(
+    closed: str, code: int, out: str, err: str
+) -> None:
     command = ["sh", "-c", f'"$0" -m dynakv --version {closed}', sys.executable]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (code, err)

@@ -37,19 +37,19 @@ def run(
     return totals, failed
 
 
-def test_messages_hold_a_few_hundred_lines_and_no_key_twice() -> None:
+def test_chunks_have_at_most_200_lines_and_no_repeated_key() -> None:
     lines = [put(i) for i in range(450)]
     assert [len(m) for m in batch.split_into_chunks(lines)] == [200, 200, 50]
     again = [put(1, "a"), put(2, "b"), put(3, "a"), put(4, "a")]
     assert [[e.line for e in m] for m in batch.split_into_chunks(again)] == [[1, 2], [3], [4]]
 
 
-def test_messages_are_bounded_in_bytes_and_one_large_line_goes_alone() -> None:
+def test_chunks_are_limited_in_bytes_and_a_large_line_is_sent_alone() -> None:
     lines = [put(1), put(2, value=bytes(2 << 20)), put(3), put(4, value=bytes(900_000)), put(5)]
     assert [[e.line for e in m] for m in batch.split_into_chunks(lines)] == [[1], [2], [3, 4, 5]]
 
 
-def test_all_kinds_of_lines_are_done_in_one_message(store: FakeStore) -> None:
+def test_all_operations_are_sent_in_one_request(store: FakeStore) -> None:
     store.values = {b"d": b"1", b"e": b"1", b"p": b"1"}
     lines = [
         BatchEntry(1, BatchOp.PUT, b"a", b"x", ttl_ms=5),
@@ -71,7 +71,7 @@ def test_all_kinds_of_lines_are_done_in_one_message(store: FakeStore) -> None:
     assert store.values == {b"a": b"x", b"b": b"y", b"e": b"1", b"p": b"1"}
 
 
-def test_wrong_lines_and_missing_keys_fail_alone(store: FakeStore) -> None:
+def test_invalid_lines_and_missing_keys_do_not_affect_other_lines(store: FakeStore) -> None:
     lines = [
         put(1),
         ParseError(2, "no JSON"),
@@ -88,7 +88,7 @@ def test_wrong_lines_and_missing_keys_fail_alone(store: FakeStore) -> None:
 
 
 def test_one_value_that_a_node_refuses_does_not_fail_its_neighbours(store: FakeStore) -> None:
-    # As a node does it: a step with one wrong value is refused with all of its entries.
+    # Like a real node, reject all entries of a step that contains one invalid value.
     original = store.run_step
 
     def step(step: pb.Step) -> pb.StepResult:
@@ -107,7 +107,7 @@ def test_one_value_that_a_node_refuses_does_not_fail_its_neighbours(store: FakeS
     assert len(store.pipelines()) < 50
 
 
-def test_what_was_refused_is_sent_again_and_nothing_else(store: FakeStore) -> None:
+def test_only_refused_lines_are_resent(store: FakeStore) -> None:
     refusals = {b"k2": 2}
 
     def write_error(key: bytes, value: bytes) -> tuple[int, str] | None:
@@ -131,7 +131,9 @@ def test_an_unknown_outcome_is_never_sent_again(store: FakeStore) -> None:
     assert len(store.pipelines()) == 1
 
 
-def test_a_message_whose_answer_was_lost_is_unknown_as_a_whole(store: FakeStore) -> None:
+def test_all_lines_of_a_request_without_a_response_have_an_unknown_outcome(
+    store: FakeStore,
+) -> None:
     store.failures = [(grpc.StatusCode.UNAVAILABLE, None)]
     totals, failed = run(store, [put(1), put(2)])
     assert [o.status for o in failed] == [LineStatus.UNKNOWN, LineStatus.UNKNOWN]
@@ -139,7 +141,7 @@ def test_a_message_whose_answer_was_lost_is_unknown_as_a_whole(store: FakeStore)
     assert totals.lines == 2
 
 
-def test_a_cluster_that_is_away_stops_the_batch(store: FakeStore) -> None:
+def test_an_unavailable_cluster_stops_the_batch(store: FakeStore) -> None:
     store.write_error = lambda key, value: (pb.RETRY_SAFE, "too few replicas")
     totals = Totals()
     failed: list[LineFailure] = []
@@ -154,7 +156,7 @@ def test_a_cluster_that_is_away_stops_the_batch(store: FakeStore) -> None:
     assert len(store.pipelines()) == batch.TRIES
 
 
-def test_what_one_node_refuses_is_sent_to_another(store: FakeStore) -> None:
+def test_lines_that_one_node_refuses_are_sent_to_another(store: FakeStore) -> None:
     store.write_error = lambda key, value: (pb.RETRY_SAFE, "too few replicas")
     with serving(FakeStore()) as other:
         totals, failed = run(store, [put(1), put(2)], other)

@@ -39,15 +39,15 @@ def test_each_kind_of_line_becomes_an_entry() -> None:
     ]
 
 
-def test_bytes_that_are_no_text_come_as_base64_or_raw() -> None:
+def test_binary_data_is_accepted_as_base64_or_raw_bytes() -> None:
     assert json_entries('{"key_base64": "/wA=", "value_base64": "AAE="}') == [
         BatchEntry(1, BatchOp.PUT, b"\xff\x00", b"\x00\x01")
     ]
-    raw = '{"key": "\udcff", "value": "\udc80"}'  # as surrogateescape reads them from a file
+    raw = '{"key": "\udcff", "value": "\udc80"}'  # As read from a file with surrogateescape.
     assert json_entries(raw) == [BatchEntry(1, BatchOp.PUT, b"\xff", b"\x80")]
 
 
-def test_a_stamp_is_passed_over_so_that_a_list_is_a_batch() -> None:
+def test_the_stamp_field_is_ignored_so_that_list_output_is_a_valid_batch() -> None:
     line = json.dumps({"key": "k", "value": "v", "stamp": "x", "expires_at_ms": 1_900_000_000_000})
     assert json_entries(line) == [
         BatchEntry(1, BatchOp.PUT, b"k", b"v", expires_at_ms=1_900_000_000_000)
@@ -88,13 +88,13 @@ def test_a_stamp_is_passed_over_so_that_a_list_is_a_batch() -> None:
         ),
     ],
 )
-def test_a_wrong_line_says_which_field_and_what_it_must_be(line: str, text: str) -> None:
+def test_an_invalid_line_error_names_the_field_and_the_rule(line: str, text: str) -> None:
     (wrong,) = json_entries(line)
     assert isinstance(wrong, ParseError)
     assert text in wrong.text
 
 
-def test_an_oversized_key_or_value_is_wrong_before_it_is_sent() -> None:
+def test_an_oversized_key_or_value_is_a_parse_error() -> None:
     key = json.dumps({"key": "k" * 4097, "value": ""})
     value = json.dumps({"key": "k", "value": "v" * (8_388_608 + 1)})
     texts = [line.text for line in json_entries(key, value) if isinstance(line, ParseError)]
@@ -113,7 +113,7 @@ def test_csv_has_the_same_fields_by_column() -> None:
     ]
 
 
-def test_csv_rows_are_wrong_alone() -> None:
+def test_an_invalid_csv_row_does_not_affect_other_rows() -> None:
     found = csv_entries('key,value,ttl_ms\na,b\nc,d,x\n"e"f,g,\nh,i,7\n')
     assert [line.line for line in found] == [2, 3, 4, 5]
     assert [isinstance(line, ParseError) for line in found] == [True, True, True, False]
@@ -122,12 +122,12 @@ def test_csv_rows_are_wrong_alone() -> None:
 
 
 @pytest.mark.parametrize("head", ["", "value\n", "key,key\n", "key,color\n", "k1,v1\n"])
-def test_csv_without_a_row_of_known_columns_is_refused_as_a_whole(head: str) -> None:
+def test_a_csv_file_without_a_valid_header_is_rejected(head: str) -> None:
     with pytest.raises(UsageError, match="line 1: the first row of CSV must name its columns"):
         csv_entries(head)
 
 
-def test_the_format_is_what_was_given_or_the_name_says() -> None:
+def test_the_format_comes_from_the_option_or_the_file_name() -> None:
     assert detect_format("x.CSV", None) is BatchFormat.CSV
     assert detect_format("x.jsonl", None) is BatchFormat.JSON
     assert detect_format("-", None) is BatchFormat.JSON

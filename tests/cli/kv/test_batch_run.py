@@ -42,7 +42,7 @@ def jsonl(path: Path, *lines: object) -> str:
     return str(path)
 
 
-def test_a_file_is_written_and_summed_up_on_stderr(
+def test_a_file_is_applied_and_summarized_on_stderr(
     store: FakeStore, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = jsonl(tmp_path / "b.jsonl", {"key": "a", "value": "1"}, {"key": "b", "value": "2"})
@@ -54,10 +54,8 @@ def test_a_file_is_written_and_summed_up_on_stderr(
     assert (store.pipelines()[0].keyspace, store.pipelines()[0].w) == ("ks", 2)
 
 
-def test_csv_comes_from_stdin_where_it_says_so(
-    store: FakeStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    raw = io.BytesIO(b"\xef\xbb\xbfkey,value\n\xff,x\n")  # a byte order mark, and no UTF-8
+def test_csv_can_be_read_from_stdin(store: FakeStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    raw = io.BytesIO(b"\xef\xbb\xbfkey,value\n\xff,x\n")  # A byte order mark and invalid UTF-8.
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(raw))
     assert run("-", "--format", "csv") == 0
     assert store.values == {b"\xff": b"x"}
@@ -70,16 +68,16 @@ def test_csv_comes_from_stdin_where_it_says_so(
 def test_the_exit_code_is_that_of_the_worst_line(
     store: FakeStore, tmp_path: Path, retry: int, code: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    store.write_error = lambda key, value: (retry, "as told") if key == b"b" else None
+    store.write_error = lambda key, value: (retry, "injected failure") if key == b"b" else None
     file = jsonl(tmp_path / "b", {"key": "a", "value": ""}, {"key": "b", "value": ""}, ["x"])
     assert run(file) == code
     error = capsys.readouterr().err
     assert "line 2: " in error
-    assert "as told\n" in error
+    assert "injected failure\n" in error
     assert "line 3: must be an object" in error
 
 
-def test_lines_that_fail_alike_are_told_together(
+def test_consecutive_lines_with_the_same_error_are_reported_together(
     store: FakeStore, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     store.write_error = lambda key, value: (pb.RETRY_SAFE, "too few replicas")
@@ -101,7 +99,7 @@ def test_lines_that_fail_alike_are_told_together(
         ([], "Missing argument 'FILE'"),
     ],
 )
-def test_bad_words_are_usage_errors(
+def test_invalid_arguments_are_usage_errors(
     words: list[str], text: str, store: FakeStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(*words) == 64
@@ -117,7 +115,7 @@ def test_bad_words_are_usage_errors(
         (["--w", "4"], "--w = 4: must be between 1 and 3, the replicas of keyspace default\n"),
     ],
 )
-def test_what_would_fail_every_line_is_refused_before_the_first(
+def test_an_invalid_keyspace_or_w_is_rejected_before_any_write(
     words: list[str],
     line: str,
     store: FakeStore,
@@ -129,13 +127,13 @@ def test_what_would_fail_every_line_is_refused_before_the_first(
     assert not store.pipelines()
 
 
-def test_an_interrupted_batch_says_how_far_it_came(
+def test_an_interrupted_batch_reports_its_progress(
     store: FakeStore, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     typed = [b'{"key": "k%d", "value": ""}\n' % i for i in range(batch.CHUNK_ENTRIES_MAX + 1)]
 
     class Keyboard(io.RawIOBase):
-        """A pipe on which somebody types a few lines and then Ctrl-C."""
+        """An input that yields some lines and then raises KeyboardInterrupt."""
 
         def readable(self) -> bool:
             return True

@@ -21,7 +21,7 @@ def run(*words: str) -> int:
 
 @pytest.fixture(autouse=True)
 def _endpoint(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Point the command at the fake where a test has one, else at nobody."""
+    """Point the command at the test's fake node, or else at a closed port."""
     fake: FakeStore | None = None
     if "store" in request.fixturenames:
         fake = request.getfixturevalue("store")
@@ -72,7 +72,7 @@ def test_a_refused_write_is_sent_to_each_endpoint_once(
     with serving(first) as endpoint:
         assert run("put", "k", "v", "-e", f"{endpoint},{store.endpoint}") == 2
     assert (len(first.requests), len(store.requests)) == (1, 1)
-    assert capsys.readouterr().err == f"dynakv-cli: {store.endpoint}: as told\n"
+    assert capsys.readouterr().err == f"dynakv-cli: {store.endpoint}: injected failure\n"
 
 
 def test_a_port_that_does_not_serve_clients_is_a_usage_error(
@@ -95,7 +95,7 @@ def test_raw_prints_the_bytes_alone(
     assert capsysbinary.readouterr().out == b"\x00\xff"
 
 
-def test_stamp_and_deadline_go_to_stderr(
+def test_stamp_and_expiry_go_to_stderr(
     store: FakeStore, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     store.values[b"k"] = b"v"
@@ -104,7 +104,7 @@ def test_stamp_and_deadline_go_to_stderr(
     assert capsysbinary.readouterr() == (b"v\n", expected)
 
 
-def test_put_reads_stdin_where_the_value_is_left_out(
+def test_put_reads_stdin_if_the_value_is_omitted(
     store: FakeStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\x00\nv")))
@@ -112,7 +112,7 @@ def test_put_reads_stdin_where_the_value_is_left_out(
     assert store.values == {b"k": b"\x00\nv"}
 
 
-def test_put_does_not_take_an_empty_stdin_for_an_empty_value(
+def test_put_rejects_an_empty_stdin(
     store: FakeStore, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO()))
@@ -130,7 +130,7 @@ def test_a_key_may_be_any_bytes(store: FakeStore) -> None:
     assert store.values == {b"\xff": b""}
 
 
-def test_a_negative_number_is_a_word_and_no_option(store: FakeStore) -> None:
+def test_a_negative_number_is_an_argument_and_not_an_option(store: FakeStore) -> None:
     assert run("put", "-5", "-.5e3", "--ttl", "30s", "-k", "ks") == 0
     assert run("put", "--w=2", "a", "-5", "--", "-k") == 64
     assert run("put", "--w=2", "-7k", "--", "--ttl") == 0
@@ -150,7 +150,7 @@ def test_delete_prints_a_stamp_for_each_key(
     assert store.values == {}
 
 
-def test_expire_and_persist_say_whether_there_was_a_value(
+def test_expire_and_persist_report_a_missing_key(
     store: FakeStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     store.values[b"k"] = b"v"
@@ -163,7 +163,7 @@ def test_expire_and_persist_say_whether_there_was_a_value(
     assert capsys.readouterr() == ("", f"{none}\n{none}, or no expiry\n")
 
 
-def test_a_missing_key_is_exit_code_1_and_says_so(
+def test_a_missing_key_exits_with_1_and_a_message(
     store: FakeStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("get", "x") == 1
@@ -193,7 +193,7 @@ def test_a_missing_key_is_exit_code_1_and_says_so(
         (["delete"], "Missing argument 'KEY...'"),
     ],
 )
-def test_bad_words_are_usage_errors_that_name_field_value_and_limit(
+def test_usage_errors_name_the_argument_its_value_and_the_limit(
     words: list[str], line: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(*words) == 64
@@ -212,7 +212,7 @@ def test_an_oversized_value_is_refused_before_it_is_sent(
     assert capsys.readouterr().err == line
 
 
-def test_nobody_there_is_exit_code_2(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unreachable_cluster_exits_with_2(capsys: pytest.CaptureFixture[str]) -> None:
     assert run("get", "k") == 2
     assert "no endpoint could be reached; tried 127.0.0.1:1 " in capsys.readouterr().err
 
@@ -220,7 +220,7 @@ def test_nobody_there_is_exit_code_2(capsys: pytest.CaptureFixture[str]) -> None
 @pytest.mark.parametrize(
     ("retry", "code"), [("never", 64), ("safe", 2), ("same-stamp", 3), (None, 3)]
 )
-def test_the_exit_code_of_a_failed_put_says_what_to_do_next(
+def test_the_exit_code_of_a_failed_put_follows_the_retry_advice(
     store: FakeStore, retry: str | None, code: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     store.failure = (grpc.StatusCode.UNKNOWN, retry)

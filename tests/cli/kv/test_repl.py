@@ -83,27 +83,27 @@ def test_the_commands_take_the_options_of_the_command_line(
     assert capfd.readouterr().out == f"OK {STAMP}\n--level\nall\nb\n3\n"
 
 
-def test_no_command_takes_the_lines_behind_it_for_its_value(
+def test_a_command_does_not_read_the_following_lines_as_its_value(
     store: FakeStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert run(monkeypatch, "put a\nput b 1\n") == 64
     assert store.values == {b"b": b"1"}
 
 
-def test_a_command_that_failed_stops_nothing_and_its_code_is_the_end_s(
+def test_a_failed_command_sets_the_exit_code_but_does_not_stop_the_prompt(
     store: FakeStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(monkeypatch, "bogus\nget nobody\nput a 1\n", "shell") == 64
+    assert run(monkeypatch, "bogus\nget missing\nput a 1\n", "shell") == 64
     output = capfd.readouterr()
     assert output.out == f"OK {STAMP}\n"
     assert output.err == (
         "dynakv-cli: no such command 'bogus'; help lists them all\n"
-        "dynakv-cli: 'nobody' has no value\n"
+        "dynakv-cli: 'missing' has no value\n"
     )
 
 
 @pytest.mark.parametrize("word", ["exit", "quit"])
-def test_exit_ends_it(store: FakeStore, monkeypatch: pytest.MonkeyPatch, word: str) -> None:
+def test_exit_ends_the_prompt(store: FakeStore, monkeypatch: pytest.MonkeyPatch, word: str) -> None:
     assert run(monkeypatch, f"{word}\nput a 1\n") == 0
     assert store.requests == []
 
@@ -124,7 +124,7 @@ def test_exit_ends_it(store: FakeStore, monkeypatch: pytest.MonkeyPatch, word: s
         ("use nowhere", "keyspace 'nowhere' does not exist; there are default, ks"),
     ],
 )
-def test_a_wrong_line_is_one_line_of_complaint(
+def test_an_invalid_line_prints_a_one_line_error(
     store: FakeStore,
     monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
@@ -156,7 +156,7 @@ class InterruptingStore(FakeStore):
         cancelled.wait(10)
 
 
-def test_an_interrupt_ends_one_command_and_only_a_write_may_have_happened(
+def test_an_interrupt_ends_one_command_and_warns_only_for_writes(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     with serving(InterruptingStore()) as endpoint:
@@ -175,7 +175,9 @@ def test_use_changes_the_keyspace(store: FakeStore, monkeypatch: pytest.MonkeyPa
     assert store.requests[-1].keyspace == "ks"
 
 
-def test_bytes_that_are_no_text_pass(store: FakeStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_and_values_may_be_invalid_utf8(
+    store: FakeStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert run(monkeypatch, b"put \xff \xfe\n") == 0
     assert store.values == {b"\xff": b"\xfe"}
 
@@ -190,7 +192,7 @@ def test_help_names_every_command(
     assert all(word in text for word in known if word != "quit")
 
 
-def test_a_read_goes_to_another_endpoint_when_a_node_went_away(
+def test_a_read_fails_over_to_another_endpoint(
     store: FakeStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     store.values[b"a"] = b"here"
@@ -201,7 +203,7 @@ def test_a_read_goes_to_another_endpoint_when_a_node_went_away(
     assert capfd.readouterr().out == "here\n"
 
 
-def test_the_endpoint_that_answered_last_is_the_first_of_the_next_command(
+def test_the_next_command_starts_with_the_endpoint_that_responded(
     store: FakeStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     refusing = FakeStore()
@@ -221,13 +223,13 @@ def test_ring_is_the_admin_command_at_the_same_endpoints(
     assert capfd.readouterr().err == line
 
 
-def test_commands_behind_ring_are_reached(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert run(monkeypatch, "ring plan\n", "shell", "-e", "127.0.0.1:1") == 4  # nobody answered
+def test_ring_subcommands_are_passed_to_dynakv_admin(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert run(monkeypatch, "ring plan\n", "shell", "-e", "127.0.0.1:1") == 4  # No node responded.
     names = {command.name or command.callback.__name__ for command in ring_app.registered_commands}
     assert names == repl._CLUSTER_WIDE_RING_COMMANDS
 
 
-def test_the_history_is_kept_for_its_owner_alone(
+def test_the_history_file_is_readable_only_by_its_owner(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))

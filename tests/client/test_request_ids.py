@@ -1,4 +1,4 @@
-"""Request ids: no more awaited than a group remembers."""
+"""The sequence windows that issue the request IDs of Raft writes."""
 
 from random import Random
 
@@ -6,11 +6,11 @@ from dynakv import limits
 from dynakv.client.request_ids import SEQUENCES_MAX, RequestIds, SequenceWindow
 
 
-def test_a_client_awaits_no_more_than_a_group_remembers() -> None:
+def test_the_window_size_equals_the_number_of_results_that_a_group_stores() -> None:
     assert SEQUENCES_MAX == limits.raft.SESSION_RESULTS_MAX
 
 
-def test_the_floor_follows_the_oldest_that_is_awaited() -> None:
+def test_oldest_pending_advances_past_finished_requests() -> None:
     window = SequenceWindow(7)
     first, second, third = window.issue(), window.issue(), window.issue()
     assert (first, second, third, window.oldest_pending) == (1, 2, 3, 1)
@@ -34,7 +34,7 @@ def test_a_slow_request_bounds_how_far_others_may_go_ahead() -> None:
     assert not window.is_full
 
 
-def test_who_waited_takes_several_before_those_behind_and_before_who_comes_then() -> None:
+def test_waiters_take_sequence_numbers_in_order_and_before_new_callers() -> None:
     window = SequenceWindow(7)
     given = [window.issue() for _ in range(SEQUENCES_MAX)]
     taken: list[tuple[str, int]] = []
@@ -65,7 +65,7 @@ def test_each_group_has_a_client_id_of_its_own() -> None:
     assert ids.window("r", 0) is ids.window("r", 0)
 
 
-def test_what_waits_is_handed_out_once() -> None:
+def test_take_waiting_returns_each_waiter_once() -> None:
     ids = RequestIds(Random(1))
     called: list[int] = []
     ids.window("r", 0).waiting.append(lambda: called.append(1))

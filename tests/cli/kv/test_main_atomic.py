@@ -1,4 +1,4 @@
-"""The commands for Raft keyspaces, against real doors and the real meaning of commands."""
+"""The commands for Raft keyspaces, against the real gRPC API and the real state machine."""
 
 import io
 import sys
@@ -12,14 +12,14 @@ from dynakv.cli.kv.main import EXIT_CODES, app
 from dynakv.core.statemachine.commands import SessionExpired
 from dynakv.errors import UnknownOutcomeError
 from dynakv.node.messages.client import ExecuteResponse, GetRequest
-from tests.support.fake_raft_servers import RaftWorld, raft_world_beside
+from tests.support.fake_raft_servers import RaftWorld, raft_world_in_thread
 
 
 @pytest.fixture
 def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[RaftWorld]:
-    with raft_world_beside() as made:
-        monkeypatch.setenv("DYNAKV_ENDPOINTS", made.endpoints[0])
-        yield made
+    with raft_world_in_thread() as started:
+        monkeypatch.setenv("DYNAKV_ENDPOINTS", started.endpoints[0])
+        yield started
 
 
 def run(*words: str) -> int:
@@ -33,7 +33,7 @@ def raft(*words: str) -> int:
 Captured = pytest.CaptureFixture[str]
 
 
-def test_append_and_incr_print_what_they_came_to(world: RaftWorld, capsys: Captured) -> None:
+def test_append_and_incr_print_their_results(world: RaftWorld, capsys: Captured) -> None:
     assert raft("append", "a", "xy") == 0
     assert raft("append", "a", "z") == 0
     assert raft("incr", "n") == 0
@@ -45,7 +45,7 @@ def test_append_and_incr_print_what_they_came_to(world: RaftWorld, capsys: Captu
     assert raft("incr", "n", "9223372036854775808") == terminal.EXIT_USAGE
 
 
-def test_append_reads_stdin_where_the_value_is_left_out(
+def test_append_reads_stdin_if_the_value_is_omitted(
     world: RaftWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\x00\n")))
@@ -53,9 +53,7 @@ def test_append_reads_stdin_where_the_value_is_left_out(
     assert world.groups.find("r", b"a").value == b"\x00\n"  # type: ignore[union-attr]
 
 
-def test_put_takes_a_condition_and_says_where_it_does_not_hold(
-    world: RaftWorld, capsys: Captured
-) -> None:
+def test_a_conditional_put_reports_a_failed_condition(world: RaftWorld, capsys: Captured) -> None:
     assert raft("put", "k", "1", "--if-present") == 1
     assert capsys.readouterr() == ("", "dynakv-cli: 'k' was not written: it has no value\n")
     assert raft("put", "k", "1", "--if-absent", "--ttl", "30s") == 0
@@ -69,7 +67,7 @@ def test_put_takes_a_condition_and_says_where_it_does_not_hold(
     assert world.groups.find("r", b"k").value == b"4"  # type: ignore[union-attr]
 
 
-def test_cas_writes_where_the_value_is_as_expected(world: RaftWorld, capsys: Captured) -> None:
+def test_cas_writes_only_if_the_value_matches(world: RaftWorld, capsys: Captured) -> None:
     assert raft("put", "k", "1") == 0
     assert raft("cas", "k", "0", "2") == 1
     assert raft("cas", "k", "1", "2") == 0
@@ -92,13 +90,15 @@ def test_getdel_prints_the_value_that_it_deleted(world: RaftWorld, capsys: Captu
     assert err == "dynakv-cli: 'k' has no value\n"
 
 
-def test_getdel_says_where_the_value_is_not_remembered(world: RaftWorld, capsys: Captured) -> None:
+def test_getdel_reports_an_unknown_outcome_if_the_raft_session_expired(
+    world: RaftWorld, capsys: Captured
+) -> None:
     world.script.append(lambda *_: [ExecuteResponse([0], [(SessionExpired(),)])])
     assert raft("getdel", "k") == EXIT_CODES[UnknownOutcomeError]
     assert "the key may have been deleted" in capsys.readouterr().err
 
 
-def test_get_may_take_an_older_answer(world: RaftWorld, capsys: Captured) -> None:
+def test_get_passes_max_age_to_the_node(world: RaftWorld, capsys: Captured) -> None:
     raft("put", "k", "v")
     capsys.readouterr()
     assert raft("get", "k", "--max-age", "1500ms") == 0
@@ -123,20 +123,20 @@ def test_get_may_take_an_older_answer(world: RaftWorld, capsys: Captured) -> Non
         ("incr", "k", "x"),
     ],
 )
-def test_what_contradicts_itself_is_refused_before_anything_is_sent(
+def test_invalid_options_are_rejected_before_anything_is_sent(
     monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]
 ) -> None:
     monkeypatch.setenv("DYNAKV_ENDPOINTS", "127.0.0.1:1")
     assert run(*words) == terminal.EXIT_USAGE
 
 
-def test_leaderless_keyspaces_refuse_them(world: RaftWorld, capsys: Captured) -> None:
+def test_leaderless_keyspaces_reject_atomic_operations(world: RaftWorld, capsys: Captured) -> None:
     for words in (("append", "k", "v"), ("incr", "k"), ("getdel", "k"), ("cas", "k", "a", "b")):
         assert run(*words) == terminal.EXIT_USAGE
         assert "keyspace default is leaderless" in capsys.readouterr().err
 
 
-def test_the_prompt_has_them_too(
+def test_the_prompt_supports_the_atomic_commands(
     world: RaftWorld, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lines = [
