@@ -5,10 +5,10 @@ import sys
 import time
 from collections.abc import Sequence
 
-from dynakv.sim.env.params import draw, draw_raft, draw_ring
-from dynakv.sim.scenarios.base import Result
+from dynakv.sim.env.params import draw, draw_raft, draw_raft_ring, draw_ring
+from dynakv.sim.scenarios.base import SimResult
 from dynakv.sim.scenarios.leaderless import simulate, simulate_ring
-from dynakv.sim.scenarios.raft import draw_raft_ring, simulate_raft, simulate_raft_ring
+from dynakv.sim.scenarios.raft import simulate_raft, simulate_raft_ring
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -23,21 +23,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--raft", action="store_true", help="a keyspace in Raft mode")
     parser.add_argument("--ring", action="store_true", help="members come and go")
     parser.add_argument("--quiet", action="store_true", help="one line a seed")
-    chosen = parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
     trace_hash = ""
-    for seed in range(chosen.seed, chosen.seed + chosen.seeds):
-        seconds = max(1, round(chosen.minutes * 60))
-        began = time.perf_counter()
-        if chosen.raft and chosen.ring:
-            result = simulate_raft_ring(draw_raft_ring(seed, seconds, chosen.nodes))
-        elif chosen.raft:
-            result = simulate_raft(draw_raft(seed, seconds, chosen.nodes))
-        elif chosen.ring:
-            result = simulate_ring(draw_ring(seed, seconds, chosen.nodes))
+    for seed in range(options.seed, options.seed + options.seeds):
+        seconds = max(1, round(options.minutes * 60))
+        start_s = time.perf_counter()
+        if options.raft and options.ring:
+            result = simulate_raft_ring(draw_raft_ring(seed, seconds, options.nodes))
+        elif options.raft:
+            result = simulate_raft(draw_raft(seed, seconds, options.nodes))
+        elif options.ring:
+            result = simulate_ring(draw_ring(seed, seconds, options.nodes))
         else:
-            result = simulate(draw(seed, seconds, chosen.nodes))
-        real_s = time.perf_counter() - began
-        say(result, real_s, quiet=chosen.quiet)
+            result = simulate(draw(seed, seconds, options.nodes))
+        real_s = time.perf_counter() - start_s
+        print_result(result, real_s, quiet=options.quiet)
         trace_hash = result.trace_hash
         if result.violation:
             print(trace_hash)
@@ -46,25 +46,25 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 0
 
 
-def say(result: Result, real_s: float, *, quiet: bool) -> None:
+def print_result(result: SimResult, real_s: float, *, quiet: bool) -> None:
     """Print what a run came to; all of it when it failed."""
-    knobs = result.knobs
-    verdict = "VIOLATION" if result.violation else "ok"
-    failed = sum(c for what, c in result.counts.items() if what.startswith("failed"))
+    params = result.params
+    status = "VIOLATION" if result.violation else "ok"
+    failed = sum(c for description, c in result.counts.items() if description.startswith("failed"))
     print(
-        f"seed {knobs.seed}: {verdict}, {knobs.nodes} nodes, {result.counts.get('ok', 0)} entries"
+        f"seed {params.seed}: {status}, {params.nodes} nodes, {result.counts.get('ok', 0)} entries"
         f" ok, {failed} failed, {sum(result.faults.values())} faults,"
         f" {result.virtual_s / real_s:.0f} virtual seconds per second"
     )
     if quiet and not result.violation:
         return
-    print("knobs:", *knobs.lines(), sep="\n")
-    for title in ("counts", "faults", "network", "notes"):
+    print("parameters:", *params.lines(), sep="\n")
+    for title in ("counts", "faults", "network", "log_events"):
         counts = getattr(result, title)
         print(f"{title}: " + ", ".join(f"{name} {counts[name]}" for name in sorted(counts)))
     if result.violation:
         print("last events:", *(f"  {line}" for line in result.last_lines), sep="\n")
-        print(f"seed {knobs.seed} broke {result.violation}")
+        print(f"seed {params.seed} broke {result.violation}")
 
 
 if __name__ == "__main__":

@@ -3,9 +3,9 @@
 import sys
 
 from dynakv.cli.server.main import main
-from tests.sim.raft_bugs import BUGS
+from tests.sim.mutants.raft import MUTANTS
 
 if __name__ == "__main__":
     bug = sys.argv.pop(1)
-    with BUGS[bug]():
+    with MUTANTS[bug]():
         main()

@@ -11,7 +11,7 @@ or cut off by the links' proxies.
     python -m tests.process.raft_histories --histories 200 --seed 1
     python -m tests.process.raft_histories --broken leads_without_quorum   # a build that must fail
 
-The second starts nodes with that planted bug of `tests/sim/raft_bugs.py`.
+The second starts nodes with that planted bug of `tests/sim/mutants/raft.py`.
 """
 
 import argparse
@@ -42,7 +42,7 @@ from dynakv.sim.linearizability.models import APPEND, CAS_REGISTER
 from dynakv.v1 import raft_pb2
 from tests.process.harness import Clients, Cluster, NodeProcess, planned
 from tests.process.raft_nodes import KEYSPACE, configured, links_of
-from tests.sim.raft_bugs import BUGS
+from tests.sim.mutants.raft import MUTANTS
 
 GROUPS: Final = 2
 REGISTERS, TEXTS = 4, 2  # keys of a history
@@ -309,7 +309,7 @@ def main() -> int:
     parser.add_argument("--histories", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--trouble", choices=TROUBLES, action="append", help="default: all of them")
-    parser.add_argument("--broken", choices=BUGS, help="a planted bug that all nodes have")
+    parser.add_argument("--broken", choices=MUTANTS, help="a planted bug that all nodes have")
     chosen = parser.parse_args()
     troubles = chosen.trouble or TROUBLES
     plan = Plan(chosen.histories, Random(chosen.seed), troubles, chosen.broken)

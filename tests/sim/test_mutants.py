@@ -6,8 +6,8 @@ import pytest
 
 from dynakv.core import record
 from tests.core.topology import test_transition
-from tests.sim import mutant_search
-from tests.sim.mutant_search import FOUND_ELSEWHERE, MUTANTS, SEARCHES, SEEDS, find_seed
+from tests.sim.mutants import search
+from tests.sim.mutants.search import FOUND_ELSEWHERE, MUTANTS, SEARCHES, SEEDS, find_seed
 
 
 @pytest.mark.nightly
@@ -17,9 +17,9 @@ def test_mutant_is_found(name: str) -> None:
     assert find_seed(name, seeds) is not None, f"{name} survived {len(seeds)} seeds"
 
 
-@pytest.mark.parametrize("name", ["registers_by_value_stamp", "answers_before_durable"])
+@pytest.mark.parametrize("name", ["expiry_merged_by_value_stamp", "responds_before_durable"])
 def test_obvious_mutant_is_found_with_the_first_seed(name: str) -> None:
-    result = mutant_search.run_mutant(name, SEARCHES[name].first_seed)
+    result = search.run_mutant(name, SEARCHES[name].first_seed)
     assert result.rule == SEARCHES[name].invariant
     assert result.last_lines
 
@@ -28,7 +28,10 @@ def test_model_of_replica_transitions_finds_a_missing_barrier(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(test_transition.Cluster, "waits", False)
-    with MUTANTS["step_without_barrier"](), pytest.raises(AssertionError, match="went backwards"):
+    with (
+        MUTANTS["step_without_barrier"](),
+        pytest.raises(AssertionError, match="went backwards"),
+    ):
         deque(test_transition.play("replace two", seed) for seed in (36, *range(500)))
 
 
@@ -44,11 +47,11 @@ def test_every_mutant_patches_attributes_that_exist() -> None:
 
 def test_patch_is_removed_when_its_context_ends() -> None:
     before = record.merge
-    with MUTANTS["registers_by_value_stamp"]():
+    with MUTANTS["expiry_merged_by_value_stamp"]():
         assert record.merge is not before
     assert record.merge is before
 
 
 def test_search_command_prints_a_row_for_the_table(capsys: pytest.CaptureFixture[str]) -> None:
-    assert mutant_search.main(["cache_filled_late"]) == 0
+    assert search.main(["cache_filled_with_stale_row"]) == 0
     assert '"cache_filled_late": Search(scenarios.SLOW_READS, ' in capsys.readouterr().out

@@ -14,8 +14,8 @@ import pytest
 
 from dynakv.sim.__main__ import main
 from dynakv.sim.env.params import FAULTS, draw, draw_raft
-from dynakv.sim.scenarios.leaderless import Cluster, simulate
-from dynakv.sim.scenarios.raft import RaftCluster
+from dynakv.sim.scenarios.leaderless import LeaderlessSimulation, simulate
+from dynakv.sim.scenarios.raft import RaftSimulation
 
 # The default test run uses the first two seeds. The slow tier uses the other eight.
 SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))]
@@ -41,24 +41,24 @@ def test_no_invariant_breaks_in_a_minute(seed: int) -> None:
 
 # What a run is to meet now and then, as its summary counts it.
 RARE = (
-    "away for 0.5 horizons",
-    "away for 1 horizons",
-    "away for 3 horizons",
+    "outage of 0.5 x maximum downtime",
+    "outage of 1 x maximum downtime",
+    "outage of 3 x maximum downtime",
     "recovering",
     "recovered",
-    "pause_in_turn",
-    "older_image",
-    "clients' stamps sent after a collection",
-    "records dropped",
-    "hints judged",
+    "pause_mid_iteration",
+    "disk_rollback",
+    "client retries below the GC watermark",
+    "records purged",
+    "hints checked",
     "retries",
     "under_replicated_version",
 )
 
 
 # What needs several things at a time: looked for where these are frequent.
-FREQUENT: dict[str, Any] = {
-    "faults": ("pause_in_turn",),
+FREQUENT_PAUSES: dict[str, Any] = {
+    "faults": ("pause_mid_iteration",),
     "faults_per_s": 0.5,
     "gc_grace_ms": 1_500,
     "gc_interval_ms": 500,
@@ -69,23 +69,25 @@ FREQUENT: dict[str, Any] = {
 
 @pytest.mark.nightly
 def test_a_coordinator_that_stood_still_sends_stamps_that_are_collected_already() -> None:
-    late = "coordinators' stamps sent after a collection"
-    runs = (simulate(replace(draw(seed, 60), **FREQUENT)) for seed in (1, *LONG_SEEDS))
+    late = "delayed writes below the GC watermark"
+    runs = (simulate(replace(draw(seed, 60), **FREQUENT_PAUSES)) for seed in (1, *LONG_SEEDS))
     assert any(result.counts.get(late) for result in runs)
 
 
 # Times away of each length: rarest of all where every fault is drawn.
-AWAY: dict[str, Any] = {"faults": ("away",), "faults_per_s": 0.2}
+OUTAGES: dict[str, Any] = {"faults": ("long_outage",), "faults_per_s": 0.2}
 
 
 @pytest.mark.nightly
 def test_what_is_rare_happens_within_forty_runs() -> None:
     missing = dict.fromkeys(RARE)
-    away = [replace(draw(seed, 60), **AWAY) for seed in (101, 108, 110)]
-    for knobs in (*away, *(draw(seed, 60) for seed in LONG_SEEDS)):
-        result = simulate(knobs)
+    outages = [replace(draw(seed, 60), **OUTAGES) for seed in (101, 108, 110)]
+    for params in (*outages, *(draw(seed, 60) for seed in LONG_SEEDS)):
+        result = simulate(params)
         for name in list(missing):
-            if any(counts.get(name) for counts in (result.counts, result.faults, result.notes)):
+            if any(
+                counts.get(name) for counts in (result.counts, result.faults, result.log_events)
+            ):
                 del missing[name]
         if not missing:
             return
@@ -94,12 +96,14 @@ def test_what_is_rare_happens_within_forty_runs() -> None:
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_every_size_of_cluster_serves_without_faults(nodes: int) -> None:
-    knobs = replace(draw(1, 5, nodes), faults=(), loss_share=0.0, answer_loss_share=0.0)
-    knobs = replace(knobs, tail_share=0.0, overload_share=0.0, corrupt_share=0.0, hurry_share=0.0)
-    result = simulate(knobs)
+    params = replace(draw(1, 5, nodes), faults=(), loss_share=0.0, response_loss_share=0.0)
+    params = replace(
+        params, tail_share=0.0, overload_share=0.0, corrupt_share=0.0, short_deadline_share=0.0
+    )
+    result = simulate(params)
     assert result.violation == ""
     assert result.counts["ok"] > 400
-    failed = {what for what in result.counts if what.startswith("failed")}
+    failed = {description for description in result.counts if description.startswith("failed")}
     # Stamps beyond the bound are invalid, and a node that was just started trusts no clock yet.
     assert failed <= {"failed invalid", "failed unavailable"}
 
@@ -133,8 +137,12 @@ def test_seeds_use_every_kind_of_fault() -> None:
 @pytest.mark.parametrize("raft", [False, True])
 def test_nodes_gossip_and_have_a_meta_group_as_in_production(raft: bool) -> None:
     for seed in range(1, 9):
-        cluster = RaftCluster(draw_raft(seed, 1, 3)) if raft else Cluster(draw(seed, 1, 3))
-        for process in cluster.processes:
+        simulation = (
+            RaftSimulation(draw_raft(seed, 1, 3))
+            if raft
+            else LeaderlessSimulation(draw(seed, 1, 3))
+        )
+        for process in simulation.processes:
             process.start()
             assert process.node is not None
             assert process.node.layout.meta is not None
@@ -142,16 +150,16 @@ def test_nodes_gossip_and_have_a_meta_group_as_in_production(raft: bool) -> None
 
 
 def test_silence_is_no_success() -> None:
-    idle = replace(draw(3, 30), calls_per_s=1, keys_per_call_max=1, story_share=0.0)
+    idle = replace(draw(3, 30), calls_per_s=1, keys_per_call_max=1, script_share=0.0)
     result = simulate(idle)
     assert result.rule == "load"
     assert "too little load" in result.violation
 
 
 def test_clients_meet_in_one_turn() -> None:
-    knobs = replace(draw(1, 5, 3), faults=())
-    met = [simulate(replace(knobs, turn_ms=turn_ms)).counts for turn_ms in (0, 15)]
-    assert [counts["turns with many clients"] > 20 for counts in met] == [False, True]
+    params = replace(draw(1, 5, 3), faults=())
+    met = [simulate(replace(params, iteration_ms=iteration_ms)).counts for iteration_ms in (0, 15)]
+    assert [counts["iterations with several clients"] > 20 for counts in met] == [False, True]
 
 
 def test_the_command_says_what_it_ran_and_exits_0(capsys: pytest.CaptureFixture[str]) -> None:
@@ -164,8 +172,8 @@ def test_the_command_says_what_it_ran_and_exits_0(capsys: pytest.CaptureFixture[
 
 
 def test_keyspaces_come_and_go_during_a_run() -> None:
-    knobs = replace(draw(1, 20, 3), faults=(), loss_share=0.0, answer_loss_share=0.0)
-    result = simulate(replace(knobs, changes_per_s=2.0))
+    params = replace(draw(1, 20, 3), faults=(), loss_share=0.0, response_loss_share=0.0)
+    result = simulate(replace(params, keyspace_changes_per_s=2.0))
     assert result.violation == ""
     assert result.counts["keyspace changes applied"] > 10
     assert result.counts["layouts"] > 10

@@ -27,7 +27,7 @@ class Write:
     key: bytes
     value: bytes | None = None  # None: a delete, or a change of expiry only
     changes: str = "put"  # or "expire"
-    keeps: bool = False  # a put that keeps the expiry
+    keep_expiry: bool = False  # a put that keeps the expiry
     ttl_ms: int = 0
     expiry_ms: int = 0
     stamp: Stamp | None = None  # as soon as it is known
@@ -37,13 +37,13 @@ class Write:
     possible: bool = False  # an attempt was acknowledged or its outcome is unknown
     acknowledged: bool = False
     refused: bool = False  # certainly not done
-    surfaced: bool = False  # somebody read it, or it lay on a disk
+    observed: bool = False  # somebody read it, or it lay on a disk
 
     def __str__(self) -> str:
         """Describe the write on one line."""
         state = "refused" if self.refused else "open" if self.open_attempts else "possible"
         return (
-            f"{self.changes} key={self.key!r} value={_short(self.value)} keeps={self.keeps}"
+            f"{self.changes} key={self.key!r} value={_short(self.value)} keeps={self.keep_expiry}"
             f" ttl_ms={self.ttl_ms} expiry_ms={self.expiry_ms} stamp={stamp_text(self.stamp)}"
             f" [{self.started_us}..{self.ended_us}] {state}"
         )
@@ -55,25 +55,25 @@ class Read:
 
     key: bytes
     started_us: int
-    value_floor: Stamp
-    expiry_floor: Stamp
+    value_min: Stamp
+    expiry_min: Stamp
     strong: bool  # must see what was acknowledged at a quorum before
-    raises: bool  # promises that no later strong read sees less
+    monotonic: bool  # promises that no later strong read sees less
 
 
 class KeyState:
     """What is known of one key."""
 
-    __slots__ = ("expiry_floor", "value_floor", "writes")
+    __slots__ = ("expiry_min", "value_min", "writes")
 
     def __init__(self) -> None:
         """Begin with a key that nobody wrote."""
-        self.value_floor = NEVER
-        self.expiry_floor = NEVER
+        self.value_min = NEVER
+        self.expiry_min = NEVER
         self.writes: list[Write] = []
 
 
-def may_kill(write: Write, *, newer: bool) -> bool:
+def may_remove_value(write: Write, *, newer: bool) -> bool:
     """Say whether a write can have made its key's value vanish; `newer`: than that value."""
     if write.ttl_ms or write.expiry_ms:
         return True  # a deadline counts also for values that keep it

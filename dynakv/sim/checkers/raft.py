@@ -31,10 +31,10 @@ from dynakv.sim.env.process import Process
 
 
 @dataclass(slots=True)
-class _Seen:
+class _Observation:
     """A member at its last look; `life` tells lives of its process apart."""
 
-    life: int = 0
+    run_id: int = 0
     member: int = 0  # another one when it came back after it had forgotten
     term: int = 0
     commit: int = 0
@@ -43,7 +43,7 @@ class _Seen:
     matches: tuple[int, dict[int, int]] = (0, {})
 
 
-class RaftChecks:
+class RaftChecker:
     """The history of all groups of one keyspace."""
 
     def __init__(self, keyspace: int, processes: list[Process]) -> None:
@@ -57,48 +57,48 @@ class RaftChecks:
         # applied index -> what the rows sum up to
         self._states: dict[tuple[GroupId, int], int] = {}
         self._sums: dict[tuple[str, GroupId, int], int] = {}  # process, group, generation's parity
-        self._seen: dict[tuple[str, GroupId], _Seen] = {}
+        self._seen: dict[tuple[str, GroupId], _Observation] = {}
         self.elections = 0
         self.states_compared = 0
-        self.messages_judged = 0
+        self.messages_checked = 0
         for process in processes:
-            process.on_turn = self.turn
-            process.disk.on_sync = self._syncs(process)
+            process.on_iteration = self.check_process
+            process.disk.on_sync = self._make_sync_callback(process)
 
     # --- turns -------------------------------------------------------------------------------
 
-    def turn(self, process: Process) -> None:
+    def check_process(self, process: Process) -> None:
         """Look at the members of a process after a turn."""
         if process.node is None:
             return
-        misspoke = process.notes.get("raft_invalid_message")
-        _require(not misspoke, "members say what is possible", process.name)
-        for where, group in process.node.raft.host.groups.items():
+        invalid_messages = process.log_events.get("raft_invalid_message")
+        _require(not invalid_messages, "valid messages", process.name)
+        for group_id, group in process.node.raft.host.groups.items():
             for member, node in group.nodes.items():
-                self._names.setdefault((where, member), node)
-            self._member(process, where, group)
+                self._names.setdefault((group_id, member), node)
+            self._check_member(process, group_id, group)
 
-    def _member(self, process: Process, where: GroupId, group: RaftGroup) -> None:
+    def _check_member(self, process: Process, group_id: GroupId, group: RaftGroup) -> None:
         m = group.raft.member
-        seen = self._seen.setdefault((process.name, where), _Seen())
-        if (seen.life, seen.member) != (process.life, m.id):
-            fresh = _Seen(process.life, m.id, m.term, m.log.committed)
-            seen = self._seen[process.name, where] = fresh
+        seen = self._seen.setdefault((process.name, group_id), _Observation())
+        if (seen.run_id, seen.member) != (process.run_id, m.id):
+            fresh = _Observation(process.run_id, m.id, m.term, m.log.committed)
+            seen = self._seen[process.name, group_id] = fresh
         log = m.log
         mark = (m.term, log.committed, m.role, log.last, log.last_term, log.offset)
         if mark == (seen.term, seen.commit, seen.role, *seen.log):
             if m.role is Role.LEADER:
-                self._matches(where, m, seen)
+                self._check_match_indexes(group_id, m, seen)
             return
-        _require(m.term >= seen.term, "monotonic term", process.name, where, seen.term, m.term)
+        _require(m.term >= seen.term, "monotonic term", process.name, group_id, seen.term, m.term)
         _require(log.committed >= seen.commit, "monotonic commit", process.name, log.describe())
-        self._log(where, m, seen)
+        self._check_log(group_id, m, seen)
         if m.role is Role.LEADER:
-            self._leader(where, m, seen)
-        self._commits(where, m, seen)
+            self._check_leader(group_id, m, seen)
+        self._check_commits(group_id, m, seen)
         seen.term, seen.commit, seen.role = m.term, log.committed, m.role
 
-    def _log(self, where: GroupId, m: RaftState, seen: _Seen) -> None:
+    def _check_log(self, group_id: GroupId, m: RaftState, seen: _Observation) -> None:
         log = m.log
         mark = (log.last, log.last_term, log.offset)
         if mark == seen.log:
@@ -113,38 +113,38 @@ class RaftChecks:
         before = log.term(start - 1) or 0
         changes = 0
         for entry in log.slice(start, log.last + 1, 1 << 40):
-            known = self._entries.setdefault((where, entry.index, entry.term), (before, entry))
+            known = self._entries.setdefault((group_id, entry.index, entry.term), (before, entry))
             _require(known == (before, entry), "log matching", m.id, known, (before, entry))
-            _require(entry.term >= before, "terms rise in a log", m.id, entry)
+            _require(entry.term >= before, "terms increase within a log", m.id, entry)
             before = entry.term
             changes += entry.kind is not EntryType.NORMAL and entry.index > log.committed
         _require(changes <= 1, "one pending change", m.id, log.describe())
         seen.log = mark
 
-    def _leader(self, where: GroupId, m: RaftState, seen: _Seen) -> None:
-        first = self._leaders.setdefault((where, m.term), m.id)
-        _require(first == m.id, "election safety", where, m.term, first, m.id)
-        committed = self._committed.setdefault(where, {})
+    def _check_leader(self, group_id: GroupId, m: RaftState, seen: _Observation) -> None:
+        first = self._leaders.setdefault((group_id, m.term), m.id)
+        _require(first == m.id, "election safety", group_id, m.term, first, m.id)
+        committed = self._committed.setdefault(group_id, {})
         if seen.role is not Role.LEADER or seen.term != m.term:
             self.elections += 1
             for index, (term, entry) in committed.items():
                 if term < m.term and index > m.log.offset:
                     holds = m.log.term(index) == entry.term
-                    _require(holds, "leader completeness", where, m.id, entry)
+                    _require(holds, "leader completeness", group_id, m.id, entry)
         elif m.log.committed > seen.commit:
             own = m.log.term(m.log.committed) == m.term
             _require(own, "commit of an own-term entry", m.id, m.log.describe())
-            self._majority(where, m)
-        self._matches(where, m, seen)
+            self._check_majority(group_id, m)
+        self._check_match_indexes(group_id, m, seen)
 
-    def _majority(self, where: GroupId, m: RaftState) -> None:
+    def _check_majority(self, group_id: GroupId, m: RaftState) -> None:
         """A risen commit index is held durably by both majorities."""
         index = m.log.committed
         for half in (m.tracker.membership.voters, m.tracker.membership.voters_outgoing):
-            holders = sum(self._holds(where, voter, index, m.term) for voter in half)
-            _require(holders > len(half) // 2 or not half, "held by a majority", where, index)
+            holders = sum(self._holds(group_id, voter, index, m.term) for voter in half)
+            _require(holders > len(half) // 2 or not half, "held by a majority", group_id, index)
 
-    def _matches(self, where: GroupId, m: RaftState, seen: _Seen) -> None:
+    def _check_match_indexes(self, group_id: GroupId, m: RaftState, seen: _Observation) -> None:
         term, matches = seen.matches
         if term != m.term:
             matches = {}
@@ -154,46 +154,50 @@ class RaftChecks:
             _require(progress.match < progress.next, "match below next", m.id, peer)
             if progress.match > before and peer != m.id:
                 entry_term = m.log.term(progress.match)
-                true = entry_term is None or self._holds(where, peer, progress.match, entry_term)
-                _require(true, "match is true", m.id, peer, progress.match)
+                durable = entry_term is None or self._holds(
+                    group_id, peer, progress.match, entry_term
+                )
+                _require(durable, "match index is durable", m.id, peer, progress.match)
             matches[peer] = progress.match
         seen.matches = (m.term, matches)
 
-    def _commits(self, where: GroupId, m: RaftState, seen: _Seen) -> None:
+    def _check_commits(self, group_id: GroupId, m: RaftState, seen: _Observation) -> None:
         log: RaftLog = m.log
-        committed = self._committed.setdefault(where, {})
+        committed = self._committed.setdefault(group_id, {})
         for index in range(max(seen.commit, log.offset) + 1, log.committed + 1):
             entry = log.slice(index, index + 1, 1)[0]
             _, known = committed.setdefault(index, (m.term, entry))
-            _require(known == entry, "committed entries stay", where, m.id, known, entry)
+            _require(known == entry, "committed entries stay", group_id, m.id, known, entry)
 
     # --- disks -------------------------------------------------------------------------------
 
-    def _state(self, process: Process, where: GroupId) -> GroupState | None:
-        row = process.disk.rows.get((state_keyspace(where[0]), where[1], STATE_KEY))
+    def _state(self, process: Process, group_id: GroupId) -> GroupState | None:
+        row = process.disk.rows.get((state_keyspace(group_id[0]), group_id[1], STATE_KEY))
         return None if row is None else state_from_row(row)
 
-    def _holds(self, where: GroupId, member: int, index: int, term: int) -> bool:
+    def _holds(self, group_id: GroupId, member: int, index: int, term: int) -> bool:
         """Say whether a member's disk holds the entry of that index and term.
 
         What a member held that is no more is not to be judged: it counts as it was told.
         """
-        process = self._by_name[self._names[where, member]]
-        state = self._state(process, where)
+        process = self._by_name[self._names[group_id, member]]
+        state = self._state(process, group_id)
         if state is None:
-            return process.disk.set_back_times > 0
+            return process.disk.rollback_count > 0
         if state.member_id != member:
             return True
         if index <= state.offset:
             return True
-        row = process.disk.rows.get((log_keyspace(where[0]), where[1], number_key(index)))
+        row = process.disk.rows.get((log_keyspace(group_id[0]), group_id[1], number_key(index)))
         return (
             row is not None
             and row.value is not None
             and int.from_bytes(row.value[:8], "big") == term
         )
 
-    def _syncs(self, process: Process) -> Callable[[dict[RowKey, Record | None]], None]:
+    def _make_sync_callback(
+        self, process: Process
+    ) -> Callable[[dict[RowKey, Record | None]], None]:
         places = {
             place(self._keyspace, parity): parity
             for place in (data_keyspace, session_keyspace)
@@ -205,71 +209,71 @@ class RaftChecks:
             applied: list[tuple[GroupId, GroupState]] = []
             for key, row in writes.items():
                 place, group, name = key
-                where = (self._keyspace, group)
+                group_id = (self._keyspace, group)
                 if place in places:
-                    known = (process.name, where, places[place])
+                    known = (process.name, group_id, places[place])
                     old = process.disk.rows.get(key)
                     for one in (old, row):
                         if one is not None:
-                            mixed = one.checksum ^ hash_of(place, self._keyspace, name)
+                            mixed = one.checksum ^ row_identity(place, self._keyspace, name)
                             self._sums[known] = self._sums.get(known, 0) ^ mixed
                 elif place == states and row is not None:
-                    applied.append((where, state_from_row(row)))
-            for where, state in applied:
+                    applied.append((group_id, state_from_row(row)))
+            for group_id, state in applied:
                 if not state.uninitialized:
-                    self._applied(process, where, state)
+                    self._check_applied_state(process, group_id, state)
 
         return synced
 
-    def _applied(self, process: Process, where: GroupId, state: GroupState) -> None:
+    def _check_applied_state(self, process: Process, group_id: GroupId, state: GroupState) -> None:
         """Equal states: whoever applied up to an index has the same rows."""
         parity = state.generation % 2
-        total = self._sums.get((process.name, where, parity), 0) ^ state.time
-        known = self._states.setdefault((where, state.applied), total)
+        total = self._sums.get((process.name, group_id, parity), 0) ^ state.time
+        known = self._states.setdefault((group_id, state.applied), total)
         self.states_compared += known == total
-        _require(known == total, "equal states", process.name, where, state.applied)
+        _require(known == total, "equal states", process.name, group_id, state.applied)
 
     # --- frames ------------------------------------------------------------------------------
 
-    def sent(self, envelope: Envelope) -> None:
+    def check_frame(self, envelope: Envelope) -> None:
         """Persisted before sent: judge a frame by the disk of its sender."""
         process = self._by_name[envelope.sender]
-        for _, message in envelope.asks:
+        for _, message in envelope.requests:
             if not isinstance(message, RaftBatchRequest):
                 continue
             columns = zip(message.keyspaces, message.groups, message.messages, strict=True)
             for keyspace, group, one in columns:
-                self._judge(process, (keyspace, group), one)
+                self._check_message(process, (keyspace, group), one)
 
-    def _judge(self, process: Process, where: GroupId, message: Message) -> None:
+    def _check_message(self, process: Process, group_id: GroupId, message: Message) -> None:
         if message.reject or message.kind not in (
             MessageType.VOTE,
             MessageType.VOTE_RESPONSE,
             MessageType.APPEND_RESPONSE,
         ):
             return
-        self.messages_judged += 1
-        state = self._state(process, where)
+        self.messages_checked += 1
+        state = self._state(process, group_id)
         _require(state is not None, "persisted before sent", process.name, message)
         assert state is not None
-        told = (process.name, state, message)
-        _require(state.term >= message.term, "persisted before sent", *told)
+        details = (process.name, state, message)
+        _require(state.term >= message.term, "persisted before sent", *details)
         if state.term > message.term:
             return  # an old answer that waited for a later write
         if message.kind is MessageType.VOTE:
-            _require(state.vote == message.sender, "persisted before sent", *told)
+            _require(state.vote == message.sender, "persisted before sent", *details)
         elif message.kind is MessageType.VOTE_RESPONSE:
-            _require(state.vote == message.to, "persisted before sent", *told)
+            _require(state.vote == message.to, "persisted before sent", *details)
         else:
-            _require(state.last >= message.index, "persisted before sent", *told)
+            _require(state.last >= message.index, "persisted before sent", *details)
 
 
-def hash_of(place: int, keyspace: int, name: bytes) -> int:
+def row_identity(place: int, keyspace: int, name: bytes) -> int:
     """Return a number for a row's place that is equal for both generations."""
     kind = place in (session_keyspace(keyspace, 0), session_keyspace(keyspace, 1))
     return int.from_bytes(name[-8:], "big") * 2 + kind
 
 
-def _require(fact: bool, rule: str, *what: object) -> None:
-    if not fact:
-        raise Violation(f"raft {rule}", ", ".join(map(str, what)))
+def _require(condition: bool, rule: str, *details: object) -> None:
+    if not condition:
+        raise Violation(f"raft {rule}", ", ".join(map(str, details)))

@@ -13,62 +13,62 @@ from dynakv.node.multiraft.group import RaftGroup
 from dynakv.sim.env.process import Process
 
 
-def whole(process: Process, keyspace_id: int, processes: Sequence[Process]) -> bool:
+def is_full_member(process: Process, keyspace_id: int, processes: Sequence[Process]) -> bool:
     """Say whether a process takes part in all of its groups, and everybody knows it."""
     if process.node is None:
         return False
-    ctx, consensus = process.node.context, process.node.raft.host
-    loaded = sum(where[0] == keyspace_id for where in consensus.groups)
-    if consensus.stopped or loaded < len(ctx.topology.by_id[keyspace_id].raft_groups):
+    ctx, host = process.node.context, process.node.raft.host
+    loaded = sum(group_id[0] == keyspace_id for group_id in host.groups)
+    if host.stopped or loaded < len(ctx.topology.by_id[keyspace_id].raft_groups):
         return False
     others = [other for other in processes if other is not process]
     epoch = process.node.layout.epoch
     if any(other.node is not None and other.node.layout.epoch > epoch for other in others):
         return False  # it may not know yet which groups it had
-    return all(_counts(process, other) for other in others) and all(
+    return all(_knows_incarnation(process, other) for other in others) and all(
         group.raft.member.id in group.state.membership.voters
         and not group.state.membership.joint
         and not group.state.membership.learners
-        for group in consensus.groups.values()
+        for group in host.groups.values()
     )
 
 
-def _counts(process: Process, other: Process) -> bool:
+def _knows_incarnation(process: Process, other: Process) -> bool:
     """Say whether another process takes this one's incarnation for that of its members."""
     if process.node is None or other.node is None:
         return False
-    for where, group in process.node.raft.host.groups.items():
-        theirs = other.node.raft.host.groups.get(where)
+    for group_id, group in process.node.raft.host.groups.items():
+        theirs = other.node.raft.host.groups.get(group_id)
         if theirs is not None:
-            fact = other.disk.facts.get(f"{RAFT_PEER}/{where[0]:016x}/{process.name}", b"")
-            bound = theirs.incarnations.get(group.raft.member.id, int.from_bytes(fact, "big"))
+            entry = other.disk.metadata.get(f"{RAFT_PEER}/{group_id[0]:016x}/{process.name}", b"")
+            bound = theirs.incarnations.get(group.raft.member.id, int.from_bytes(entry, "big"))
             if bound != process.disk.incarnation:
                 return False
     return True
 
 
-_FORGETTING_MIN = 3  # members: of fewer none can be spared
+_MEMBERS_TO_LOSE_ONE_MIN = 3  # members: of fewer none can be spared
 
 
-def maker_of_layouts(processes: Sequence[Process]) -> Process:
+def find_meta_leader(processes: Sequence[Process]) -> Process:
     """Return the process that makes layouts, as far as anybody can tell."""
-    led = {}
+    leaders_by_term = {}
     for process in processes:
         group = _member(process)
         if group is not None and group.is_leader:
-            led[group.raft.member.term] = process
-    return led[max(led)] if led else processes[0]
+            leaders_by_term[group.raft.member.term] = process
+    return leaders_by_term[max(leaders_by_term)] if leaders_by_term else processes[0]
 
 
-def deciders_are_whole(processes: Sequence[Process]) -> bool:
+def meta_group_can_lose_member(processes: Sequence[Process]) -> bool:
     """Say whether every member of the meta group knows all that it ever did."""
     metas = [_meta_of(process.node.layout) for process in processes if process.node is not None]
     if not metas:
         return True
-    if len(metas[0].placement[0]) < _FORGETTING_MIN:
+    if len(metas[0].placement[0]) < _MEMBERS_TO_LOSE_ONE_MIN:
         return False
     keyspace_id = int(metas[0].keyspace_id)
-    return all(whole(process, keyspace_id, processes) for process in processes)
+    return all(is_full_member(process, keyspace_id, processes) for process in processes)
 
 
 def ids_with_rows(layout: Layout) -> dict[int, None]:

@@ -28,33 +28,33 @@ FAULTS = (
     "flapping",
     "clog",
     "crash",
-    "crash_in_turn",
+    "crash_mid_iteration",
     "crash_all",
     "restart_all",
-    "restart_behind",
+    "restart_clock_behind",
     "pause",
-    "pause_in_turn",
-    "away",
-    "clock_leap",
+    "pause_mid_iteration",
+    "long_outage",
+    "clock_jump",
     "clock_offset",
     "write_error",
     "sync_error",
     "slow_disk",
     "full_disk",
     "bit_flip",
-    "fresh_flip",
-    "older_image",
+    "corrupt_new_rows",
+    "disk_rollback",
 )
-DAMAGES = ("bit_flip", "fresh_flip")
-HORIZON_MS = 12_000  # how long a member may be away before it has to rebuild, scaled down ...
+CORRUPTION_FAULTS = ("bit_flip", "corrupt_new_rows")
+DOWNTIME_MS_MAX = 12_000  # how long a member may be away before it has to rebuild, scaled down ...
 SHORT_S = 60  # ... for runs up to this length; in longer ones it and all that goes with it is ...
 LONG_SCALE = 5  # ... so many times as long
 COMMIT_MS_MAX = 20  # of a disk that is not slow; the time of a read has the same bound
-SLOWNESSES = (5, 20, 100)  # of a slow disk, as factors
+SLOWDOWN_FACTORS = (5, 20, 100)  # of a slow disk, as factors
 
 
 @dataclass(frozen=True, slots=True)
-class Knobs:
+class SimParams:
     """One universe. Times in milliseconds."""
 
     seed: int
@@ -71,7 +71,7 @@ class Knobs:
     hint_bytes_max: int  # per target
     hint_age_ms: int
     hint_pause_ms: int
-    turn_ms: int  # a turn waits up to this long for more; 0: each message is a turn of its own
+    iteration_ms: int  # a turn waits up to this long for more; 0: each message is a turn of its own
     # --- network
     delay_ms: int  # mean of a frame's way, one way
     tail_share: float  # of frames that take up to 5 s
@@ -79,7 +79,7 @@ class Knobs:
     duplicate_share: float
     corrupt_share: float  # of frames with a record that does not fit its checksum
     overload_share: float  # of frames that the receiver's door refuses
-    loud: bool  # broken links and dead processes are reported to the sender
+    reports_failures: bool  # broken links and dead processes are reported to the sender
     # --- disk
     commit_ms: int  # mean
     read_ms: int  # mean
@@ -94,10 +94,12 @@ class Knobs:
     keys: int
     keys_per_call_max: int
     value_bytes_max: int
-    answer_loss_share: float  # of replies that never reach the client
-    story_share: float  # of calls that begin a story (`sim/workloads/edge_cases.py`)
-    follow_share: float  # of finished operations that are read again at once
-    hurry_share: float  # of calls that name a deadline of their own, shorter than the node's
+    response_loss_share: float  # of replies that never reach the client
+    script_share: float  # of calls that begin a story (`sim/workloads/edge_cases.py`)
+    reread_share: float  # of finished operations that are read again at once
+    short_deadline_share: (
+        float  # of calls that name a deadline of their own, shorter than the node's
+    )
     weak_share: float  # of operations below the quorum level
     put_weight: int
     get_weight: int
@@ -113,7 +115,7 @@ class Knobs:
     repair_pause_ms: int
     merkle_checkpoint_delay_ms: int
     scrub_interval_ms: int
-    changes_per_s: float  # of keyspaces, created and dropped beside the one under load
+    keyspace_changes_per_s: float  # of keyspaces, created and dropped beside the one under load
     # --- Raft mode, drawn apart (`sim/env/params.py`)
     raft_tick_ms: int = 100
     raft_request_timeout_ms: int = 1_000
@@ -126,16 +128,16 @@ class Knobs:
     repair_duty_cycle_percent: int = 100
     repair_recheck_ms: int = 1_000
     digest_threshold_bytes: int = 8 << 10  # larger values are read once, and compared by digest
-    stories: tuple[str, ...] = ()  # which are told; none named: all but the rare ones
+    scripts: tuple[str, ...] = ()  # which are told; none named: all but the rare ones
     # --- of universes whose members change, drawn apart (`sim/env/params.py`)
     spares: int = 0  # machines that are no members at first
     ring_changes_per_s: float = 0.0
     old_directories: bool = False  # who was removed while it was away comes back with what it held
 
     @property
-    def away_ms(self) -> int:
+    def outage_ms(self) -> int:
         """Return the absence of which nodes are away a half, the whole and three times."""
-        return HORIZON_MS * _scale(self.seconds)
+        return DOWNTIME_MS_MAX * _scale(self.seconds)
 
     @property
     def downtime_ms_max(self) -> int:
@@ -144,8 +146,8 @@ class Knobs:
         In runs that damage rows no absence is that long: a replica that rebuilds and a damaged row
         on another one are two that lost the same key, which is beyond the fault budget.
         """
-        damages = any(fault in self.faults for fault in DAMAGES)
-        return 10 * self.away_ms if damages else self.away_ms
+        corrupts = any(fault in self.faults for fault in CORRUPTION_FAULTS)
+        return 10 * self.outage_ms if corrupts else self.outage_ms
 
     @property
     def clock_error_ms(self) -> int:
@@ -223,12 +225,12 @@ def chance(seed: int, name: str, probability: float) -> bool:
     return random_stream(seed, name).random() < probability
 
 
-def draw(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
+def draw(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
     """Return the universe of a seed; `nodes` overrides the size of its cluster."""
     if nodes is None:
         nodes = choose(seed, "nodes", (1, 3, 3, 3, 3, 4, 5, 5, 5, 7))
     scale = _scale(seconds)
-    return Knobs(
+    return SimParams(
         seed=seed,
         seconds=seconds,
         nodes=nodes,
@@ -239,14 +241,14 @@ def draw(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
         hedge_delay_ms=choose(seed, "hedge_delay_ms", (5, 20, 50, 200)),
         heartbeat_interval_ms=choose(seed, "heartbeat_interval_ms", (300, 1_000)),
         suspect_timeout_ms=choose(seed, "suspect_timeout_ms", (1_500, 5_000)),
-        turn_ms=choose(seed, "turn_ms", (0, 0, 4, 15)),
+        iteration_ms=choose(seed, "iteration_ms", (0, 0, 4, 15)),
         delay_ms=choose(seed, "delay_ms", (2, 5, 10, 25)),
         tail_share=choose(seed, "tail_share", (0.0, 0.001, 0.01)),
         loss_share=choose(seed, "loss_share", (0.0, 0.0, 0.01, 0.05, 0.15)),
         duplicate_share=choose(seed, "duplicate_share", (0.0, 0.01, 0.05)),
         corrupt_share=choose(seed, "corrupt_share", (0.0, 0.0, 0.01)),
         overload_share=choose(seed, "overload_share", (0.0, 0.0, 0.005)),
-        loud=chance(seed, "loud", 0.6),
+        reports_failures=chance(seed, "reports_failures", 0.6),
         commit_ms=choose(seed, "commit_ms", (1, 2, 5)),
         read_ms=choose(seed, "read_ms", (1, 1, 5, 20)),
         offset_ms=choose(seed, "offset_ms", (0, 10, 50, 100, 200)),
@@ -257,10 +259,10 @@ def draw(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
         keys=choose(seed, "keys", (3, 10, 40, 200)),
         keys_per_call_max=choose(seed, "keys_per_call_max", (1, 3, 10)),
         value_bytes_max=choose(seed, "value_bytes_max", (20, 100, 2_000)),
-        answer_loss_share=choose(seed, "answer_loss_share", (0.0, 0.01, 0.05)),
-        story_share=choose(seed, "story_share", (0.1, 0.2, 0.3)),
-        follow_share=choose(seed, "follow_share", (0.1, 0.4)),
-        hurry_share=choose(seed, "hurry_share", (0.0, 0.1)),
+        response_loss_share=choose(seed, "response_loss_share", (0.0, 0.01, 0.05)),
+        script_share=choose(seed, "script_share", (0.1, 0.2, 0.3)),
+        reread_share=choose(seed, "reread_share", (0.1, 0.4)),
+        short_deadline_share=choose(seed, "short_deadline_share", (0.0, 0.1)),
         weak_share=choose(seed, "weak_share", (0.0, 0.1, 0.3)),
         put_weight=choose(seed, "put_weight", (2, 5)),
         get_weight=choose(seed, "get_weight", (2, 5)),
@@ -277,7 +279,7 @@ def draw(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
         repair_pause_ms=choose(seed, "repair_pause_ms", (0, 10, 50)),
         merkle_checkpoint_delay_ms=choose(seed, "merkle_checkpoint_delay_ms", (100, 500, 3_000)),
         scrub_interval_ms=choose(seed, "scrub_interval_ms", (5_000, 8_000)),
-        changes_per_s=choose(seed, "changes_per_s", (0.0, 0.5, 1.0, 2.0)),
+        keyspace_changes_per_s=choose(seed, "keyspace_changes_per_s", (0.0, 0.5, 1.0, 2.0)),
         repair_page_rows=choose(seed, "repair_page_rows", (8, 1_024, 1_024)),
         repair_duty_cycle_percent=choose(seed, "repair_duty_cycle_percent", (10, 10, 10, 100)),
         repair_recheck_ms=choose(seed, "repair_recheck_ms", (0, 100, 1_000)),
@@ -291,7 +293,7 @@ def _draw_faults(seed: int) -> tuple[str, ...]:
     # No node exceeds the maximum downtime in a simulation that corrupts rows. Half of all
     # simulations therefore corrupt nothing, so that long outages are tested often enough.
     if chance(seed, "no_corruption", 0.5):
-        faults = [fault for fault in faults if fault not in DAMAGES]
+        faults = [fault for fault in faults if fault not in CORRUPTION_FAULTS]
     return tuple(faults)
 
 
@@ -302,20 +304,20 @@ def _scale(seconds: int) -> int:
 # Disks damage no rows and are not set back: where two members of a group would doubt what they know
 # at the same time, the group has no majority, and the budget of these faults does not count that.
 # What a member does that has forgotten is shown by `wipe`, one at a time.
-FAULTS_LEFT_OUT = ("bit_flip", "fresh_flip", "away", "older_image")
+FAULTS_EXCLUDED_IN_RAFT = ("bit_flip", "corrupt_new_rows", "long_outage", "disk_rollback")
 
 
-def draw_raft(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
+def draw_raft(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
     """Return the universe of a seed; `nodes` overrides the size of its cluster."""
     if nodes is None:
         nodes = choose(seed, "raft/nodes", (1, 3, 3, 3, 3, 4, 5, 5))
-    knobs = draw(seed, seconds, nodes)
-    faults = tuple(fault for fault in knobs.faults if fault not in FAULTS_LEFT_OUT)
+    params = draw(seed, seconds, nodes)
+    faults = tuple(fault for fault in params.faults if fault not in FAULTS_EXCLUDED_IN_RAFT)
     if chance(seed, "faults/wipe", 0.6):
         faults = (*faults, "wipe")
     entries_max = choose(seed, "raft_log_entries_max", (10, 60, 4_096))
     return replace(
-        knobs,
+        params,
         replicas=choose(seed, "raft/replicas", (3, 3, 3, 5)),
         groups=choose(seed, "raft/groups", (1, 2)),
         faults=faults,
@@ -331,22 +333,33 @@ def draw_raft(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
 SPARES = 3
 # Where groups have two replicas, one disk holds the only copy of some writes for a while as they
 # move (docs/ring.md): whatever makes a disk forget is beyond the fault budget there.
-FORGETTING = (*DAMAGES, "older_image")
+DATA_LOSS_FAULTS = (*CORRUPTION_FAULTS, "disk_rollback")
 
 
-def draw_ring(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
+def draw_ring(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
     """Return the universe of a seed; `nodes` overrides the size of its cluster at first."""
     if nodes is None:
         nodes = choose(seed, "ring/nodes", (1, 3, 3, 3, 4, 5))
-    knobs = draw(seed, seconds, nodes)
-    two = knobs.replicas == 2 or nodes < 3  # who grows from one member has two on the way
+    params = draw(seed, seconds, nodes)
+    has_two_replicas = (
+        params.replicas == 2 or nodes < 3
+    )  # who grows from one member has two on the way
     return replace(
-        knobs,
-        faults=tuple(f for f in knobs.faults if not (two and f in FORGETTING)),
+        params,
+        faults=tuple(f for f in params.faults if not (has_two_replicas and f in DATA_LOSS_FAULTS)),
         groups=choose(seed, "ring/groups", (4, 16, 16, 64)),
         # More machines talk, and a change takes its time: fewer calls leave more of them.
         calls_per_s=choose(seed, "ring/calls_per_s", (30, 50, 80)),
         keys_per_call_max=choose(seed, "ring/keys_per_call_max", (1, 3)),
         spares=SPARES,
         ring_changes_per_s=choose(seed, "ring_changes_per_s", (0.2, 0.5, 1.0)),
+    )
+
+
+def draw_raft_ring(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
+    """Return the universe of a seed; `nodes` overrides the size of its cluster at first."""
+    return replace(
+        draw_raft(seed, seconds, nodes),
+        spares=SPARES,
+        ring_changes_per_s=choose(seed, "raft/ring_changes_per_s", (0.1, 0.2, 0.5)),
     )

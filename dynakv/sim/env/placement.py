@@ -14,11 +14,11 @@ from dynakv.sim.env.process import Process
 
 def ids_with_hints(keyspace_id: int, processes: Sequence[Process]) -> dict[int, None]:
     """Return the id of a keyspace and those of the hidden ones that hold hints of it."""
-    hidden = [hint_keyspace_id(NodeId(process.name), keyspace_id) for process in processes]
-    return dict.fromkeys([keyspace_id, *hidden])
+    hint_ids = [hint_keyspace_id(NodeId(process.name), keyspace_id) for process in processes]
+    return dict.fromkeys([keyspace_id, *hint_ids])
 
 
-class Placing:
+class PlacementView:
     """The present placement, for those who stand outside the cluster."""
 
     def __init__(self, machines: Sequence[Process], keyspace: Keyspace) -> None:
@@ -27,7 +27,7 @@ class Placing:
         self.keyspace_id = int(keyspace.keyspace_id)
         self._decoded: dict[bytes, Layout] = {}
         # Replicas (node, group) that came to their group after it had begun to hold records.
-        self.came: dict[tuple[str, int], None] = {}
+        self.joined_replicas: dict[tuple[str, int], None] = {}
 
     def layout_of(self, process: Process) -> Layout:
         """Return the layout on the disk of a machine."""
@@ -38,17 +38,17 @@ class Placing:
         found = self._decoded.get(raw)
         if found is None:
             found = self._decoded[raw] = layout.decode(raw)
-            self._note_who_comes(found)
+            self._record_joining_replicas(found)
         return found
 
-    def _note_who_comes(self, layout: Layout) -> None:
+    def _record_joining_replicas(self, layout: Layout) -> None:
         for keyspace in layout.keyspaces:
             if keyspace.keyspace_id == self.keyspace_id:
                 for move in keyspace.transitions:
                     new = [
                         n for n in keyspace.placement[move.group] if n not in move.previous_replicas
                     ]
-                    self.came.update(((node, move.group), None) for node in new)
+                    self.joined_replicas.update(((node, move.group), None) for node in new)
 
     @property
     def layout(self) -> Layout:
@@ -65,7 +65,7 @@ class Placing:
         """Return who holds a group."""
         return self.keyspace.placement[group]
 
-    def takes_part(self, process: Process, group: int) -> bool:
+    def is_established_replica(self, process: Process, group: int) -> bool:
         """Say whether a process is a replica, and knows it, and was one before the present step.
 
         Who comes merges the others anyway.
@@ -75,23 +75,25 @@ class Placing:
             k for k in self.layout_of(process).keyspaces if k.keyspace_id == self.keyspace_id
         )
         move = next((move for move in keyspace.transitions if move.group == group), None)
-        comes = move is not None and process.name not in move.previous_replicas
-        here = process.name in keyspace.placement[group] and process.name in mine.placement[group]
-        return here and not comes
+        is_joining = move is not None and process.name not in move.previous_replicas
+        is_replica = (
+            process.name in keyspace.placement[group] and process.name in mine.placement[group]
+        )
+        return is_replica and not is_joining
 
-    def damages_max(self, group: int) -> int:
+    def corrupt_replicas_max(self, group: int) -> int:
         """Return on how many replicas a key may be lost at a time: fewer than Wq, and healable."""
-        own = self._quorums(group)
-        return min(own.w - 1, own.n - own.repair_sources)
+        quorums = self._quorums(group)
+        return min(quorums.w - 1, quorums.n - quorums.repair_sources)
 
-    def recoverable(self, name: str) -> bool:
+    def is_recoverable(self, name: str) -> bool:
         """Say whether the groups on the move of a process have enough others to recover from.
 
         Those with two replicas have not.
         """
         keyspace = self.keyspace
         mine = [m.group for m in keyspace.transitions if name in keyspace.placement[m.group]]
-        return all(own.n > own.repair_sources for own in map(self._quorums, mine))
+        return all(quorums.n > quorums.repair_sources for quorums in map(self._quorums, mine))
 
     def _quorums(self, group: int) -> transition.Quorums:
         keyspace = self.keyspace

@@ -15,12 +15,12 @@ peer is one frame. In part of the runs a turn waits for a few milliseconds, so t
 together; in the others each message is a turn of its own.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from functools import cache
 from operator import itemgetter
 from random import Random
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from dynakv.core.record import Record
 from dynakv.core.statemachine.schema import system_keyspaces
@@ -30,58 +30,30 @@ from dynakv.node.messages.effects import STORE, Effect, Halt, LogEvent, SendRequ
 from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerRequest, PeerResponse
 from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.node import Node
-from dynakv.sim.env.disk import Disk, Store
+from dynakv.sim.env.disk import Disk
 from dynakv.sim.env.network import Envelope, Network, through_codec
-from dynakv.sim.env.params import Knobs
-from dynakv.sim.env.time import MS, MachineClock, Timeline
+from dynakv.sim.env.params import SimParams
+from dynakv.sim.env.pause import MidIterationPause, client_writes_in, count_effects_before_pause
+from dynakv.sim.env.store import Store
+from dynakv.sim.env.time import MS, EventQueue, MachineClock
 from dynakv.sim.env.trace import Trace
 
 
 class Caller(Protocol):
     """A client's call at the door of a process."""
 
-    def answered(self, reply: object) -> bool:
+    def handle_response(self, response: object) -> bool:
         """Take a part of the answer; True when every entry has been answered."""
 
-    def broken(self) -> None:
+    def handle_disconnect(self) -> None:
         """Learn that the process died with the call unanswered."""
 
 
-class Hold(NamedTuple):
-    """What a pause waits for, and how long it lasts."""
-
-    saves: int  # of clients' records that still leave, of those in the turn
-    span_us: int
-    stranger: bool  # only in a turn in which this node saves nothing itself
-
-
-def left_of(effects: Sequence[Effect], hold: Hold) -> int | None:
-    """Return how many effects of a turn leave before the pause; None: it waits for another turn."""
-    fresh = [i for i, effect in enumerate(effects) if _fresh(effect) is not None]
-    own = any(isinstance(e, SendRequest) and isinstance(e.message, MergeRecords) for e in effects)
-    if not fresh or (own and hold.stranger):
-        return None
-    return fresh[min(hold.saves, len(fresh) - 1)]
-
-
-def saves_in(effects: Sequence[Effect]) -> Iterator[ReplicaWriteRequest]:
-    """Yield what clients wrote, of what is left of a turn."""
-    return (save for save in map(_fresh, effects) if save is not None)
-
-
-def _fresh(effect: Effect) -> ReplicaWriteRequest | None:
-    """Return the Save that an effect sends, unless it vouches for what it read from a replica."""
-    message = effect.message if isinstance(effect, SendRequest) else None
-    return (
-        message if isinstance(message, ReplicaWriteRequest) and message.watermarks is None else None
-    )
-
-
 Watch = Callable[[str, list[Record]], None]  # (node, records that it sends out to be saved)
-_Act = tuple["Rank", Callable[..., None], tuple[object, ...]]
+_Action = tuple["InputPriority", Callable[..., None], tuple[object, ...]]
 
 
-class Rank(IntEnum):
+class InputPriority(IntEnum):
     """In which order a turn takes what came in."""
 
     STORE = 0
@@ -95,10 +67,10 @@ class Process:
     def __init__(
         self,
         name: str,
-        timeline: Timeline,
+        events: EventQueue,
         random: Random,
         trace: Trace,
-        knobs: Knobs,
+        params: SimParams,
         disk: Disk,
         clock: MachineClock,
         watch: Watch,
@@ -106,36 +78,42 @@ class Process:
         """Begin switched off. `watch` sees every batch of records that leaves to be saved."""
         self.name = name
         self.disk = disk
-        self.store = Store(timeline, random, knobs, disk, self._stored, self.crash)
+        self.store = Store(events, random, params, disk, self._on_store_results, self.crash)
         self.clock = clock
         self.network: Network | None = None
         self.node: Node | None = None
-        self.life = 0
+        self.run_id = 0
         self.off = False  # it is no part of the cluster, or lost for good: nobody starts it
         self.paused = False
         self.pauses = 0
         self.crash_after: int | None = None  # effects of a coming turn that still happen
-        self.hold: Hold | None = None  # a pause in the middle of a coming turn
+        self.planned_pause: MidIterationPause | None = (
+            None  # a pause in the middle of a coming turn
+        )
         # of a client, held up by a pause
-        self.on_late: Callable[[ReplicaWriteRequest], None] = lambda _: None
-        self.on_death: Callable[[Process], None] = lambda _: None
+        self.on_delayed_write: Callable[[ReplicaWriteRequest], None] = lambda _: None
+        self.on_crash: Callable[[Process], None] = lambda _: None
         self.on_start: Callable[[Process], None] = lambda _: None
-        self.on_turn: Callable[[Process], None] = lambda _: None  # after what it sent is on its way
-        self.notes: dict[str, int] = {}
-        self.gathered = 0  # turns in which several clients' messages came together
-        self._timeline = timeline
+        self.on_iteration: Callable[[Process], None] = lambda _: (
+            None
+        )  # after what it sent is on its way
+        self.log_events: dict[str, int] = {}
+        self.multi_client_iterations = 0  # turns in which several clients' messages came together
+        self._events = events
         self._random = random
         self._trace = trace
-        self._knobs = knobs
+        self._params = params
         self._watch = watch
-        self._begin_life()
+        self._begin_run()
 
-    def _begin_life(self) -> None:
-        self.store.begin_life()
-        self._inbox: list[_Act] = []
-        self._undone: list[Effect] = []  # of the turn in whose middle the process was paused
-        self._turn_planned = False
-        self._asks: dict[int, None] = {}  # of this node to peers, unanswered
+    def _begin_run(self) -> None:
+        self.store.begin_run()
+        self._inbox: list[_Action] = []
+        self._deferred_effects: list[
+            Effect
+        ] = []  # of the turn in whose middle the process was paused
+        self._iteration_scheduled = False
+        self._pending_requests: dict[int, None] = {}  # of this node to peers, unanswered
         self._deadlines: dict[int, list[int]] = {}
         self._callers: dict[int, Caller | tuple[str, int]] = {}
         self._calls = 0
@@ -146,31 +124,31 @@ class Process:
     def start(self) -> None:
         """Start the node on what the disk remembers."""
         assert self.node is None
-        self.life += 1
-        self._begin_life()
-        self._trace.add(f"{self.name} start {self.life}")
+        self.run_id += 1
+        self._begin_run()
+        self._trace.add(f"{self.name} start {self.run_id}")
         random = Random(self._random.getrandbits(64))  # noqa: S311 - a seed decides
-        config = self._knobs.config(self.name)
+        config = self._params.config(self.name)
         self.node = Node(self.disk.start(), config, random, self.clock.now())
         self.on_start(self)
         self._flush()
 
-    def crash(self, why: str) -> None:
+    def crash(self, reason: str) -> None:
         """Die now: everything but the disk is gone, and of that what was not durable."""
         if self.node is None:
             return
-        self._trace.add(f"{self.name} crash {why}")
+        self._trace.add(f"{self.name} crash {reason}")
         self.node = None
         self.paused = False
-        self.crash_after = self.hold = None
+        self.crash_after = self.planned_pause = None
         self.disk.crash(survives=self._random.random() < 0.5)
         callers = list(self._callers.values())
-        callers += [act[2][1] for act in self._inbox if act[0] is Rank.CLIENT]  # type: ignore[misc]
-        self._begin_life()
+        callers += [action[2][1] for action in self._inbox if action[0] is InputPriority.CLIENT]  # type: ignore[misc]
+        self._begin_run()
         for caller in callers:
             if not isinstance(caller, tuple):
-                caller.broken()
-        self.on_death(self)
+                caller.handle_disconnect()
+        self.on_crash(self)
 
     def pause(self) -> None:
         """Stop the process without its noticing; what arrives waits."""
@@ -185,80 +163,84 @@ class Process:
             return
         self._trace.add(f"{self.name} resume")
         self.paused = False
-        effects, self._undone = self._undone, []
-        for save in saves_in(effects):
-            self.on_late(save)
-        self._do(effects, fatal=False)
-        self._turns(self.life)
+        effects, self._deferred_effects = self._deferred_effects, []
+        for write in client_writes_in(effects):
+            self.on_delayed_write(write)
+        self._execute_effects(effects, fatal=False)
+        self._process_inbox(self.run_id)
 
     # --- what comes in -----------------------------------------------------------------------
 
     def client(self, message: ClientRequest, caller: Caller) -> None:
         """Take a client's message; a dead process breaks the call."""
         if self.node is None:
-            caller.broken()
+            caller.handle_disconnect()
         else:
-            self._soon(Rank.CLIENT, self._client, message, caller)
+            self._enqueue(InputPriority.CLIENT, self._handle_client_request, message, caller)
 
     def receive(self, envelope: Envelope) -> bool:
         """Take a frame; False where nobody listens."""
         if self.node is None:
             return False
-        self._soon(Rank.FRAME, self._receive, envelope)
+        self._enqueue(InputPriority.FRAME, self._receive, envelope)
         return True
 
     def fail(self, calls: list[int], reason: FailureReason) -> None:
         """Learn from the transport that asks failed."""
         if self.node is not None:
-            self._soon(Rank.FRAME, self._failed, calls, reason)
+            self._enqueue(InputPriority.FRAME, self._handle_failure, calls, reason)
 
-    def _soon(self, rank: Rank, act: Callable[..., None], *arguments: object) -> None:
+    def _enqueue(
+        self, priority: InputPriority, action: Callable[..., None], *arguments: object
+    ) -> None:
         """Leave something for the coming turn."""
-        self._inbox.append((rank, act, arguments))
-        self._plan_turn()
+        self._inbox.append((priority, action, arguments))
+        self._schedule_iteration()
 
-    def _plan_turn(self) -> None:
-        if self.paused or self._turn_planned:
+    def _schedule_iteration(self) -> None:
+        if self.paused or self._iteration_scheduled:
             return
-        if not self._knobs.turn_ms:
-            self._turns(self.life)
+        if not self._params.iteration_ms:
+            self._process_inbox(self.run_id)
             return
-        self._turn_planned = True
-        delay_us = int(self._random.random() * self._knobs.turn_ms * MS)
-        self._timeline.after(delay_us, self._turns, self.life)
+        self._iteration_scheduled = True
+        delay_us = int(self._random.random() * self._params.iteration_ms * MS)
+        self._events.after(delay_us, self._process_inbox, self.run_id)
 
-    def _turns(self, life: int) -> None:
+    def _process_inbox(self, run_id: int) -> None:
         """Take what came in: all in one turn, or each in a turn of its own."""
-        if life != self.life or self.node is None or self.paused:
+        if run_id != self.run_id or self.node is None or self.paused:
             return
-        self._turn_planned = False
+        self._iteration_scheduled = False
         inbox, self._inbox = self._inbox, []
-        if self._knobs.turn_ms or not inbox:
-            self._turn(inbox)
+        if self._params.iteration_ms or not inbox:
+            self._run_iteration(inbox)
             return
         pauses = self.pauses
-        for i, act in enumerate(inbox):
+        for i, action in enumerate(inbox):
             if self.pauses != pauses:
                 self._inbox = inbox[i:] + self._inbox
                 return
-            if life == self.life and self.node is not None:
-                self._turn([act])
-            elif act[0] is Rank.CLIENT:  # it had arrived when the process died
-                act[2][1].broken()  # type: ignore[attr-defined]
+            if run_id == self.run_id and self.node is not None:
+                self._run_iteration([action])
+            elif action[0] is InputPriority.CLIENT:  # it had arrived when the process died
+                action[2][1].handle_disconnect()  # type: ignore[attr-defined]
 
-    def _turn(self, acts: list[_Act]) -> None:
+    def _run_iteration(self, actions: list[_Action]) -> None:
         node, now = self._node, self.clock.now()
-        node.set_disk_usage(self.store.fullness)
+        node.set_disk_usage(self.store.disk_usage)
         wake_ms = node.wake_at()
         if wake_ms is not None and wake_ms <= now.mono_ms:
             node.tick(now)
-        acts.sort(key=itemgetter(0))
-        for _, act, arguments in acts:
-            act(*arguments)
-        self.gathered += sum(act[0] is Rank.CLIENT for act in acts) > 1
+        actions.sort(key=itemgetter(0))
+        for _, action, arguments in actions:
+            action(*arguments)
+        self.multi_client_iterations += (
+            sum(action[0] is InputPriority.CLIENT for action in actions) > 1
+        )
         self._flush()
 
-    def _client(self, message: ClientRequest, caller: Caller) -> None:
+    def _handle_client_request(self, message: ClientRequest, caller: Caller) -> None:
         self._calls += 1
         self._callers[self._calls] = caller
         self._node.handle_request(self._calls, message, self.clock.now(), None)
@@ -269,55 +251,55 @@ class Process:
         if not node.handle_header(envelope.header, now):
             self._trace.add(f"{self.name} foreign {envelope.sender}")
             return
-        for call, reply in envelope.replies:
-            if call in self._asks:
-                del self._asks[call]
-                node.handle_response(call, reply, now)
-        for call, message in envelope.asks:
+        for call, response in envelope.responses:
+            if call in self._pending_requests:
+                del self._pending_requests[call]
+                node.handle_response(call, response, now)
+        for call, message in envelope.requests:
             self._calls += 1
             self._callers[self._calls] = (envelope.sender, call)
             until_ms = node.context.runtime.deadline(0)  # by then its sender has given it up
             node.handle_request(self._calls, message, now, envelope.sender, until_ms)
 
-    def _failed(self, calls: list[int], reason: FailureReason) -> None:
+    def _handle_failure(self, calls: list[int], reason: FailureReason) -> None:
         now = self.clock.now()
         for call in calls:
-            if call in self._asks:
-                del self._asks[call]
+            if call in self._pending_requests:
+                del self._pending_requests[call]
                 self._node.handle_response(call, PeerFailure(reason), now)
 
-    def _expire(self, life: int, deadline_ms: int) -> None:
-        if life == self.life and self.node is not None:
+    def _expire(self, run_id: int, deadline_ms: int) -> None:
+        if run_id == self.run_id and self.node is not None:
             self.fail(self._deadlines.pop(deadline_ms), FailureReason.CONNECTION_LOST)
 
-    def _wake(self, life: int, wake_ms: int) -> None:
-        if life == self.life and self.node is not None and wake_ms == self._wake_ms:
+    def _wake(self, run_id: int, wake_ms: int) -> None:
+        if run_id == self.run_id and self.node is not None and wake_ms == self._wake_ms:
             self._wake_ms = None
-            self._plan_turn()
+            self._schedule_iteration()
 
-    def _stored(
+    def _on_store_results(
         self,
         calls: list[int],
-        replies: Sequence[WriteOperationResult | ReadOperationResult | PeerFailure],
+        responses: Sequence[WriteOperationResult | ReadOperationResult | PeerFailure],
         sequence: int | None,
     ) -> None:
         """Hear from STORE; a commit sequence comes with the replies of a transaction."""
         if sequence is not None:
             self._trace.add(f"{self.name} commit {sequence} {len(calls)}")
-        self._soon(Rank.STORE, self._take_stored, calls, replies, sequence)
+        self._enqueue(InputPriority.STORE, self._handle_store_results, calls, responses, sequence)
 
-    def _take_stored(
+    def _handle_store_results(
         self,
         calls: list[int],
-        replies: Sequence[WriteOperationResult | ReadOperationResult | PeerFailure],
+        responses: Sequence[WriteOperationResult | ReadOperationResult | PeerFailure],
         sequence: int | None,
     ) -> None:
         node, now = self._node, self.clock.now()
         if sequence is not None:
-            self.store.committed()
+            self.store.finish_commit()
             node.set_commit_sequence(sequence)
-        for call, reply in zip(calls, replies, strict=True):
-            node.handle_response(call, reply, now)
+        for call, response in zip(calls, responses, strict=True):
+            node.handle_response(call, response, now)
 
     @property
     def _node(self) -> Node:
@@ -332,45 +314,49 @@ class Process:
         fatal = self.crash_after is not None and len(effects) > self.crash_after
         if fatal:
             effects = effects[: self.crash_after]
-        left = None if fatal or self.hold is None else left_of(effects, self.hold)
-        if left is not None and self.hold is not None:
+        count = (
+            None
+            if fatal or self.planned_pause is None
+            else count_effects_before_pause(effects, self.planned_pause)
+        )
+        if count is not None and self.planned_pause is not None:
             self._watch(self.name, self._records(effects))  # its halves are one turn all the same
-            effects, self._undone = effects[:left], effects[left:]
-            self._timeline.after(self.hold.span_us, self.resume)
-            self.hold = None
+            effects, self._deferred_effects = effects[:count], effects[count:]
+            self._events.after(self.planned_pause.span_us, self.resume)
+            self.planned_pause = None
             self.pause()
-        self._do(effects, fatal=fatal)
+        self._execute_effects(effects, fatal=fatal)
 
-    def _do(self, effects: list[Effect], *, fatal: bool) -> None:
-        asks: dict[str, list[tuple[int, PeerRequest]]] = {}
-        replies: dict[str, list[tuple[int, PeerResponse]]] = {}
-        halted = self._sort(effects, asks, replies)
-        self._send(asks, replies)
+    def _execute_effects(self, effects: list[Effect], *, fatal: bool) -> None:
+        requests: dict[str, list[tuple[int, PeerRequest]]] = {}
+        responses: dict[str, list[tuple[int, PeerResponse]]] = {}
+        halted = self._route_effects(effects, requests, responses)
+        self._send(requests, responses)
         if fatal or halted is not None:
             self.crash(f"in turn {halted}")
         else:
             self.store.commit(self.clock.now().mono_ms)
-            self._plan_wake()
-            self.on_turn(self)
+            self._schedule_wake()
+            self.on_iteration(self)
 
-    def _sort(
+    def _route_effects(
         self,
         effects: list[Effect],
-        asks: dict[str, list[tuple[int, PeerRequest]]],
-        replies: dict[str, list[tuple[int, PeerResponse]]],
+        requests: dict[str, list[tuple[int, PeerRequest]]],
+        responses: dict[str, list[tuple[int, PeerResponse]]],
     ) -> str | None:
         """Hand effects to disk and clients, gather those for peers; the reason of a Halt."""
         for effect in effects:
             if isinstance(effect, SendRequest):
                 if effect.to == STORE:
-                    self.store.ask(effect.call_id, effect.message, effect.deadline_ms)
+                    self.store.submit(effect.call_id, effect.message, effect.deadline_ms)
                 else:
-                    asks.setdefault(effect.to, []).append((effect.call_id, effect.message))  # type: ignore[arg-type]
-                    self._await(effect)
+                    requests.setdefault(effect.to, []).append((effect.call_id, effect.message))  # type: ignore[arg-type]
+                    self._track_request(effect)
             elif isinstance(effect, SendResponse):
-                self._answer(effect, replies)
+                self._route_response(effect, responses)
             elif isinstance(effect, LogEvent):
-                self.notes[effect.event] = self.notes.get(effect.event, 0) + 1
+                self.log_events[effect.event] = self.log_events.get(effect.event, 0) + 1
                 self._trace.add(f"{self.name} note {effect.event} {effect.fields}")
             elif isinstance(effect, Halt):
                 return effect.reason
@@ -382,64 +368,64 @@ class Process:
         """Return what is to be saved under stamps of this store; Raft groups have their own."""
         meta = self._node.layout.meta
         assert meta is not None, "every simulated cluster has a meta group"
-        others = _places(int(meta.keyspace_id))
+        raft_keyspaces = _raft_keyspace_ids(int(meta.keyspace_id))
         return [
             record
             for effect in effects
             if isinstance(effect, SendRequest)
             and isinstance(effect.message, ReplicaWriteRequest | MergeRecords)
-            if effect.message.keyspace not in others
+            if effect.message.keyspace not in raft_keyspaces
             for record in effect.message.records
         ]
 
-    def _await(self, ask: SendRequest) -> None:
-        self._asks[ask.call_id] = None
-        calls = self._deadlines.get(ask.deadline_ms)
+    def _track_request(self, request: SendRequest) -> None:
+        self._pending_requests[request.call_id] = None
+        calls = self._deadlines.get(request.deadline_ms)
         if calls is not None:
-            calls.append(ask.call_id)
+            calls.append(request.call_id)
             return
-        self._deadlines[ask.deadline_ms] = [ask.call_id]
-        delay_us = self.clock.delay_until_us(ask.deadline_ms)
-        self._timeline.after(delay_us, self._expire, self.life, ask.deadline_ms)
+        self._deadlines[request.deadline_ms] = [request.call_id]
+        delay_us = self.clock.delay_until_us(request.deadline_ms)
+        self._events.after(delay_us, self._expire, self.run_id, request.deadline_ms)
 
-    def _answer(
-        self, answer: SendResponse, replies: dict[str, list[tuple[int, PeerResponse]]]
+    def _route_response(
+        self, effect: SendResponse, responses: dict[str, list[tuple[int, PeerResponse]]]
     ) -> None:
-        caller = self._callers.get(answer.call_id)
-        assert caller is not None, f"{self.name} answers call {answer.call_id} once too often"
+        caller = self._callers.get(effect.call_id)
+        assert caller is not None, f"{self.name} answers call {effect.call_id} once too often"
         if isinstance(caller, tuple):
-            del self._callers[answer.call_id]
+            del self._callers[effect.call_id]
             sender, call = caller
-            replies.setdefault(sender, []).append((call, answer.response))  # type: ignore[arg-type]
-        elif caller.answered(answer.response):
-            del self._callers[answer.call_id]
+            responses.setdefault(sender, []).append((call, effect.response))  # type: ignore[arg-type]
+        elif caller.handle_response(effect.response):
+            del self._callers[effect.call_id]
 
     def _send(
         self,
-        asks: dict[str, list[tuple[int, PeerRequest]]],
-        replies: dict[str, list[tuple[int, PeerResponse]]],
+        requests: dict[str, list[tuple[int, PeerRequest]]],
+        responses: dict[str, list[tuple[int, PeerResponse]]],
     ) -> None:
-        if not asks and not replies:
+        if not requests and not responses:
             return
         header = self._node.header()
         assert self.network is not None
-        for peer in asks | replies:
-            mine, answers = asks.get(peer, []), replies.get(peer, [])
+        for peer in requests | responses:
+            peer_requests, peer_responses = requests.get(peer, []), responses.get(peer, [])
             self._trace.add(
-                f"{self.name} > {peer} {[(c, type(m).__name__) for c, m in mine]}"
-                f" {[(c, type(r).__name__) for c, r in answers]}"
+                f"{self.name} > {peer} {[(c, type(m).__name__) for c, m in peer_requests]}"
+                f" {[(c, type(r).__name__) for c, r in peer_responses]}"
             )
-            self.network.send(Envelope(self.name, peer, header, mine, answers))
+            self.network.send(Envelope(self.name, peer, header, peer_requests, peer_responses))
 
-    def _plan_wake(self) -> None:
+    def _schedule_wake(self) -> None:
         wake_ms = self._node.wake_at()
         if wake_ms is not None and (self._wake_ms is None or wake_ms < self._wake_ms):
             self._wake_ms = wake_ms
             delay_us = self.clock.delay_until_us(wake_ms)
-            self._timeline.after(delay_us, self._wake, self.life, wake_ms)
+            self._events.after(delay_us, self._wake, self.run_id, wake_ms)
 
 
 @cache
-def _places(keyspace: int) -> frozenset[int]:
+def _raft_keyspace_ids(keyspace: int) -> frozenset[int]:
     """Return where the rows of a Raft keyspace lie."""
     return frozenset((keyspace, *system_keyspaces(keyspace)))

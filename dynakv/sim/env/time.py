@@ -20,7 +20,7 @@ MS = 1_000
 SECOND = 1_000_000
 
 
-class Timeline:
+class EventQueue:
     """The only clock of a simulation, and the only loop."""
 
     __slots__ = ("_events", "_sequence", "now_us")
@@ -31,18 +31,18 @@ class Timeline:
         self._events: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._sequence = 0
 
-    def after(self, delay_us: int, act: Callable[..., None], *arguments: object) -> None:
+    def after(self, delay_us: int, action: Callable[..., None], *arguments: object) -> None:
         """Plan `act(*arguments)` for `delay_us` from now. O(log events)."""
         assert delay_us >= 0
         self._sequence += 1
-        heappush(self._events, (self.now_us + delay_us, self._sequence, act, arguments))
+        heappush(self._events, (self.now_us + delay_us, self._sequence, action, arguments))
 
     def run_until(self, end_us: int) -> None:
         """Run every event planned for a moment before `end_us`, then stand at `end_us`."""
         events = self._events
         while events and events[0][0] < end_us:
-            self.now_us, _, act, arguments = heappop(events)
-            act(*arguments)
+            self.now_us, _, action, arguments = heappop(events)
+            action(*arguments)
         self.now_us = end_us
 
 
@@ -59,20 +59,20 @@ def true_wall_ms(now_us: int) -> int:
 class MachineClock:
     """Wall and monotonic clock with their errors; `drift_ppm` in parts per million."""
 
-    __slots__ = ("_timeline", "drift_ppm", "leap_ms", "offset_ms")
+    __slots__ = ("_events", "drift_ppm", "jump_ms", "offset_ms")
 
-    def __init__(self, timeline: Timeline, offset_ms: int = 0, drift_ppm: int = 0) -> None:
+    def __init__(self, events: EventQueue, offset_ms: int = 0, drift_ppm: int = 0) -> None:
         """Stand `offset_ms` ahead of true time and run `drift_ppm` too fast."""
-        self._timeline = timeline
+        self._events = events
         self.offset_ms = offset_ms
         self.drift_ppm = drift_ppm
-        self.leap_ms = 0
+        self.jump_ms = 0
 
     def now(self) -> Now:
         """Read both clocks."""
         elapsed_ms = self._elapsed_us() // MS
         return Now(
-            EPOCH_MS + elapsed_ms + self.offset_ms + self.leap_ms, _MONO_START_MS + elapsed_ms
+            EPOCH_MS + elapsed_ms + self.offset_ms + self.jump_ms, _MONO_START_MS + elapsed_ms
         )
 
     def delay_until_us(self, mono_ms: int) -> int:
@@ -82,11 +82,11 @@ class MachineClock:
             return 0
         return missing_us * _MILLION // (_MILLION + self.drift_ppm) + 1
 
-    def set_right(self) -> None:
+    def correct(self) -> None:
         """End every error of the wall clock that exists by now, as an operator would."""
-        self.leap_ms = 0
-        self.offset_ms = (self._timeline.now_us - self._elapsed_us()) // MS
+        self.jump_ms = 0
+        self.offset_ms = (self._events.now_us - self._elapsed_us()) // MS
 
     def _elapsed_us(self) -> int:
-        now_us = self._timeline.now_us
+        now_us = self._events.now_us
         return now_us + now_us * self.drift_ppm // _MILLION

@@ -7,7 +7,7 @@ from collections import deque
 
 from xxhash import xxh3_64
 
-from dynakv.sim.env.time import Timeline
+from dynakv.sim.env.time import EventQueue
 
 LINES_KEPT = 50
 
@@ -15,17 +15,17 @@ LINES_KEPT = 50
 class Trace:
     """The events of one run."""
 
-    __slots__ = ("_hash", "_timeline", "last")
+    __slots__ = ("_events", "_hash", "last")
 
-    def __init__(self, timeline: Timeline, lines_kept: int = LINES_KEPT) -> None:
+    def __init__(self, events: EventQueue, lines_kept: int = LINES_KEPT) -> None:
         """Begin with no event."""
         self._hash = xxh3_64()
-        self._timeline = timeline
+        self._events = events
         self.last: deque[str] = deque(maxlen=lines_kept)
 
-    def add(self, what: str) -> None:
+    def add(self, description: str) -> None:
         """Note an event that happens now."""
-        line = f"{self._timeline.now_us} {what}"
+        line = f"{self._events.now_us} {description}"
         self._hash.update(line.encode())
         self.last.append(line)
 

@@ -9,21 +9,21 @@ from random import Random
 
 from dynakv.core.topology.layout import Keyspace
 from dynakv.sim.env.network import Network
-from dynakv.sim.env.placement import Placing
+from dynakv.sim.env.placement import PlacementView
 from dynakv.sim.env.process import Process
-from dynakv.sim.env.time import MS, SECOND, Timeline
+from dynakv.sim.env.time import MS, SECOND, EventQueue
 
-_LOOK_US = 10 * MS
-_LONG_US = 3 * SECOND  # at most
-_LATE_MS = 300  # at most, after the step: to two of the others
-_LATER_US = SECOND  # after that: to the rest
+_POLL_US = 10 * MS
+_STALL_US_MAX = 3 * SECOND  # at most
+_FIRST_RELEASE_MS_MAX = 300  # at most, after the step: to two of the others
+_SECOND_RELEASE_US = SECOND  # after that: to the rest
 
 
 def stall(
     processes: Sequence[Process],
     network: Network,
-    placing: Placing,
-    timeline: Timeline,
+    placement: PlacementView,
+    events: EventQueue,
     random: Random,
 ) -> bool:
     """Hold what one process stores on others until a group has got another replica, or until
@@ -31,23 +31,23 @@ def stall(
     names = [process.name for process in processes]
     sender = random.choice(names)
     links = [network.links[sender, target] for target in names if target != sender]
-    if not links or any(link.held is not None for link in links):
+    if not links or any(link.held_writes is not None for link in links):
         return False
     random.shuffle(links)
     for link in links:
-        link.held = []
-    epoch, end_us = placing.layout.epoch, timeline.now_us + _LONG_US
-    until = random.choice((_has_grown, _refuses))
+        link.held_writes = []
+    epoch, end_us = placement.layout.epoch, events.now_us + _STALL_US_MAX
+    until = random.choice((_has_grown, _rejects_epoch))
 
-    def look() -> None:
-        if not until(placing.keyspace, epoch) and timeline.now_us < end_us:
-            timeline.after(_LOOK_US, look)
+    def poll() -> None:
+        if not until(placement.keyspace, epoch) and events.now_us < end_us:
+            events.after(_POLL_US, poll)
             return
-        late_us = random.randrange(_LATE_MS) * MS
+        late_us = random.randrange(_FIRST_RELEASE_MS_MAX) * MS
         for nth, link in enumerate(links):
-            timeline.after(late_us + (nth > 1) * _LATER_US, network.release, link)
+            events.after(late_us + (nth > 1) * _SECOND_RELEASE_US, network.release, link)
 
-    look()
+    poll()
     return True
 
 
@@ -60,6 +60,6 @@ def _has_grown(keyspace: Keyspace, epoch: int) -> bool:
     )
 
 
-def _refuses(keyspace: Keyspace, epoch: int) -> bool:
+def _rejects_epoch(keyspace: Keyspace, epoch: int) -> bool:
     """Say whether replicas refuse who knows nothing newer than that epoch."""
     return keyspace.oldest_accepted_epoch > epoch

@@ -54,11 +54,13 @@ class Verdict:
     key: str
     outcome: Outcome
     steps: int
-    why: str = ""
+    reason: str = ""
 
     def __str__(self) -> str:
         """Describe the verdict on one line."""
-        return f"key {self.key!r}: {self.outcome.value}" + (f" ({self.why})" if self.why else "")
+        return f"key {self.key!r}: {self.outcome.value}" + (
+            f" ({self.reason})" if self.reason else ""
+        )
 
 
 def check(
@@ -68,7 +70,9 @@ def check(
     by_key: dict[str, list[Operation]] = {}
     for operation in operations:
         by_key.setdefault(operation.key, []).append(operation)
-    return [_of_key(key, some, model, steps_max) for key, some in by_key.items()]
+    return [
+        _check_key(key, key_operations, model, steps_max) for key, key_operations in by_key.items()
+    ]
 
 
 def overall(verdicts: Sequence[Verdict]) -> Outcome:
@@ -85,15 +89,15 @@ def passes(verdicts: Sequence[Verdict]) -> bool:
     return overall(verdicts) is Outcome.LINEARIZABLE
 
 
-def _of_key(key: str, operations: list[Operation], model: Model, steps_max: int) -> Verdict:
+def _check_key(key: str, operations: list[Operation], model: Model, steps_max: int) -> Verdict:
     search = _Search(operations, narrowed(model, operations))
     outcome = search.run(steps_max)
-    why = ""
+    reason = ""
     if outcome is Outcome.UNKNOWN:
-        why = f"not decided within {steps_max:,} steps"
+        reason = f"not decided within {steps_max:,} steps"
     elif outcome is Outcome.NOT:
-        why = f"no order explains {search.stuck_at()}"
-    return Verdict(key, outcome, search.steps, why)
+        reason = f"no order explains {search.stuck_at()}"
+    return Verdict(key, outcome, search.steps, reason)
 
 
 class _Search:
@@ -109,21 +113,21 @@ class _Search:
         self._step = model.step
         self._initial = model.initial
         in_time = sorted(operations, key=lambda o: (o.started, o.order))
-        self._answered = [o for o in in_time if o.ended is not None]
-        self._open = [o for o in in_time if o.ended is None]
-        self._elder = _elders(self._open)
+        self._completed = [o for o in in_time if o.ended is not None]
+        self._unknown = [o for o in in_time if o.ended is None]
+        self._previous_equal = _find_previous_equal(self._unknown)
         events = sorted(
-            [(o.started, 0, place) for place, o in enumerate(self._answered)]
-            + [(o.ended or 0, 1, place) for place, o in enumerate(self._answered)]
+            [(o.started, 0, index) for index, o in enumerate(self._completed)]
+            + [(o.ended or 0, 1, index) for index, o in enumerate(self._completed)]
         )
         # Event 0 is the head of the list, the last is its end.
-        self._place = [-1, *(place for _, _, place in events), -1]
+        self._place = [-1, *(index for _, _, index in events), -1]
         self._at = [0, *(at for at, _, _ in events), 0]
         self._ends = [True, *(ends == 1 for _, ends, _ in events), True]
         self._end = len(events) + 1
         self._next = [*range(1, self._end + 1), self._end]
         self._previous = [0, *range(self._end)]
-        self._call, self._return = [0] * len(self._answered), [0] * len(self._answered)
+        self._call, self._return = [0] * len(self._completed), [0] * len(self._completed)
         for event in range(1, self._end):
             side = self._return if self._ends[event] else self._call
             side[self._place[event]] = event
@@ -135,7 +139,7 @@ class _Search:
 
     def run(self, steps_max: int) -> Outcome:
         """Return the outcome; UNKNOWN after `steps_max` questions to the model."""
-        complete = (1 << len(self._answered)) - 1
+        complete = (1 << len(self._completed)) - 1
         path = [_Node(0, 0, self._initial, _NOTHING)]
         while path[-1].placed != complete:
             if self.steps >= steps_max:
@@ -145,14 +149,14 @@ class _Search:
                 node.candidates = self._candidates(node)
             child = next(node.candidates, None)
             if child is not None:
-                self._take_out(child.answered)
+                self._take_out(child.completed)
                 path.append(child)
                 continue
-            self._note(len(path))
+            self._record_dead_end(len(path))
             path.pop()
             if not path:
                 return Outcome.NOT
-            self._put_back(node.answered)
+            self._put_back(node.completed)
         return Outcome.LINEARIZABLE
 
     def stuck_at(self) -> str:
@@ -163,23 +167,25 @@ class _Search:
         """Yield what may come next. The list may change meanwhile, as long as it is restored."""
         event = self._next[0]
         while not self._ends[event]:
-            place = self._place[event]
-            after = self._after(node, self._answered[place])
+            index = self._place[event]
+            after = self._after(node, self._completed[index])
             if after is not IMPOSSIBLE:
-                child = _Node(node.placed | 1 << place, node.spent, after, _NOTHING, place)
+                child = _Node(node.placed | 1 << index, node.used_unknown, after, _NOTHING, index)
                 if self._is_new(child):
                     yield child
             event = self._next[event]
         until = self._at[event]
-        for place, operation in enumerate(self._open):
-            elder = self._elder[place]
+        for index, operation in enumerate(self._unknown):
+            earlier = self._previous_equal[index]
             if operation.started > until:
                 break
-            if node.spent >> place & 1 or (elder >= 0 and not node.spent >> elder & 1):
+            if node.used_unknown >> index & 1 or (
+                earlier >= 0 and not node.used_unknown >> earlier & 1
+            ):
                 continue
             after = self._after(node, operation)
             if after is not IMPOSSIBLE and after != node.state:
-                child = _Node(node.placed, node.spent | 1 << place, after, node.state)
+                child = _Node(node.placed, node.used_unknown | 1 << index, after, node.state)
                 if self._is_new(child):
                     yield child
 
@@ -196,30 +202,32 @@ class _Search:
 
     def _is_new(self, node: "_Node") -> bool:
         """Remember a node; False where it was reached before with no more open ones spent."""
-        spent = self._seen.setdefault((node.placed, node.state, node.before), [])
-        if any(known & node.spent == known for known in spent):
+        used_unknown = self._seen.setdefault((node.placed, node.state, node.before), [])
+        if any(known & node.used_unknown == known for known in used_unknown):
             return False
-        spent[:] = [known for known in spent if known & node.spent != node.spent]
-        spent.append(node.spent)
+        used_unknown[:] = [
+            known for known in used_unknown if known & node.used_unknown != node.used_unknown
+        ]
+        used_unknown.append(node.used_unknown)
         return True
 
-    def _note(self, count: int) -> None:
+    def _record_dead_end(self, count: int) -> None:
         event = self._next[0]
         while not self._ends[event]:
             event = self._next[event]
         if count > self._best and event != self._end:
             self._best = count
-            self._stuck = self._answered[self._place[event]]
+            self._stuck = self._completed[self._place[event]]
 
-    def _take_out(self, answered: int) -> None:
-        if answered >= 0:
-            for event in (self._call[answered], self._return[answered]):
+    def _take_out(self, completed: int) -> None:
+        if completed >= 0:
+            for event in (self._call[completed], self._return[completed]):
                 before, after = self._previous[event], self._next[event]
                 self._next[before], self._previous[after] = after, before
 
-    def _put_back(self, answered: int) -> None:
-        if answered >= 0:
-            for event in (self._return[answered], self._call[answered]):
+    def _put_back(self, completed: int) -> None:
+        if completed >= 0:
+            for event in (self._return[completed], self._call[completed]):
                 before, after = self._previous[event], self._next[event]
                 self._next[before] = self._previous[after] = event
 
@@ -232,26 +240,26 @@ class _Node:
     """An order of some operations: which, and where it led."""
 
     placed: int  # answered operations, as bits
-    spent: int  # open ones
+    used_unknown: int  # open ones
     state: State
     before: State  # the state before the last one if that is an open one, else _NOTHING
-    answered: int = -1  # the last one if it is an answered one
+    completed: int = -1  # the last one if it is an answered one
     candidates: "Iterator[_Node] | None" = None
 
 
-def _elders(operations: Sequence[Operation]) -> list[int]:
+def _find_previous_equal(operations: Sequence[Operation]) -> list[int]:
     """Return, per operation of unknown outcome, the place of the one before that asks the same.
 
     -1: there is none. Whatever order places the younger first, or only the younger, is as good with
     the two exchanged: the elder was asked for even earlier, and neither has an end.
     """
     last: dict[tuple[str, State], int] = {}
-    elders = []
-    for place, operation in enumerate(operations):
-        asked = operation.f, operation.value
-        elders.append(last.get(asked, -1))
-        last[asked] = place
-    return elders
+    indexes = []
+    for index, operation in enumerate(operations):
+        request = operation.f, operation.value
+        indexes.append(last.get(request, -1))
+        last[request] = index
+    return indexes
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

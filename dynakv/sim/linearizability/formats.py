@@ -34,8 +34,8 @@ def read(path: Path) -> tuple[list[Operation], Model]:
     """Return a file's operations and the model that they are of. Raises UsageError, OSError."""
     with path.open(encoding="utf-8") as lines:
         try:
-            if path.suffix in _FORMS:
-                parse, model = _FORMS[path.suffix]
+            if path.suffix in _FORMATS:
+                parse, model = _FORMATS[path.suffix]
                 return operations(parse(lines)), model
             found = operations(parsed(lines))
         except UsageError as error:
@@ -91,7 +91,7 @@ def _model_of(found: Sequence[Operation]) -> Model:
     return CAS_REGISTER if "cas" in kinds else REGISTER
 
 
-_FORMS: Final[dict[str, tuple[Callable[[Iterable[str]], Iterator[Event]], Model]]] = {
+_FORMATS: Final[dict[str, tuple[Callable[[Iterable[str]], Iterator[Event]], Model]]] = {
     ".log": (jepsen, CAS_REGISTER),
     ".txt": (maps, APPEND),
 }

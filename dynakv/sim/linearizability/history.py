@@ -61,12 +61,12 @@ class Operation:
 
     def __str__(self) -> str:
         """Describe the operation on one line."""
-        what = f"{self.f} {self.result!r}" if self.f in ("read", "get") else self.f
+        description = f"{self.f} {self.result!r}" if self.f in ("read", "get") else self.f
         if self.value is not None:
-            what += f" {self.value!r}"
+            description += f" {self.value!r}"
         if self.mismatch:
-            what += " (mismatch)"
-        return f"{what} by process {self.process} at {self.started}..{self.ended}"
+            description += " (mismatch)"
+        return f"{description} by process {self.process} at {self.started}..{self.ended}"
 
 
 def operations(events: Iterable[Event]) -> list[Operation]:
@@ -74,29 +74,31 @@ def operations(events: Iterable[Event]) -> list[Operation]:
 
     Events of one process must come in its order. Raises UsageError where they are at odds.
     """
-    asked: dict[int, tuple[int, Event]] = {}
+    pending: dict[int, tuple[int, Event]] = {}
     found: list[Operation] = []
     for order, event in enumerate(events):
         if event.type == "invoke":
-            if event.process in asked:
+            if event.process in pending:
                 raise UsageError(f"event {order + 1}: process {event.process} asks twice at once")
-            asked[event.process] = order, event
+            pending[event.process] = order, event
             continue
-        if event.process not in asked:
+        if event.process not in pending:
             raise UsageError(f"event {order + 1}: process {event.process} had asked for nothing")
-        place, invoke = asked.pop(event.process)
+        order_index, invoke = pending.pop(event.process)
         if (event.f, event.key) != (invoke.f, invoke.key) or event.at < invoke.at:
             raise UsageError(f"event {order + 1}: {event} is no answer to {invoke}")
         mismatch = event.type == "fail" and event.f == "cas" and event.error == MISMATCH
         if event.type != "fail" or mismatch:
             ended = None if event.type == "info" else event.at
-            found.append(_operation(invoke, place, ended, event.value, mismatch=mismatch))
-    found += [_operation(invoke, place, None, None) for place, invoke in asked.values()]
+            found.append(_operation(invoke, order_index, ended, event.value, mismatch=mismatch))
+    found += [
+        _operation(invoke, order_index, None, None) for order_index, invoke in pending.values()
+    ]
     return sorted(found, key=lambda operation: operation.order)
 
 
 def _operation(
-    invoke: Event, place: int, ended: int | None, result: Hashable, *, mismatch: bool = False
+    invoke: Event, order_index: int, ended: int | None, result: Hashable, *, mismatch: bool = False
 ) -> Operation:
     return Operation(
         invoke.process,
@@ -107,7 +109,7 @@ def _operation(
         ended,
         result if invoke.f in ("read", "get") else None,
         mismatch,
-        place,
+        order_index,
         invoke.node,
     )
 
@@ -119,8 +121,8 @@ def parsed(lines: Iterable[str]) -> Iterator[Event]:
             try:
                 yield _event(json.loads(line))
             except (ValueError, KeyError, TypeError, AttributeError) as error:
-                said = f"no {error}" if isinstance(error, KeyError) else error
-                raise UsageError(f"line {number} is not an event: {said}") from None
+                problem = f"no {error}" if isinstance(error, KeyError) else error
+                raise UsageError(f"line {number} is not an event: {problem}") from None
 
 
 def _event(fields: dict[str, Any]) -> Event:
@@ -154,7 +156,7 @@ class Recorder:
         """`clock` returns monotonic ns, the same for all that write to one history."""
         self._out = out
         self._clock = clock
-        self._asked: dict[int, tuple[str, str, str]] = {}
+        self._pending: dict[int, tuple[str, str, str]] = {}
         self._written: set[tuple[str, Hashable]] = set()
         self._clients: dict[str, set[int]] = {}
 
@@ -163,7 +165,7 @@ class Recorder:
 
         Raises ValueError for a value that was written to the key before, and for too many clients.
         """
-        if process in self._asked:
+        if process in self._pending:
             raise ValueError(f"process {process} asks twice at once")
         clients = self._clients.setdefault(key, set())
         clients.add(process)
@@ -174,26 +176,26 @@ class Recorder:
             if written in self._written:
                 raise ValueError(f"{value!r:.40} was written to {key!r} before")
             self._written.add(written)
-        self._asked[process] = f, key, node
+        self._pending[process] = f, key, node
         self._write(process, "invoke", value, None, None)
 
     def ok(self, process: int, value: Any = None, stamp: Any = None) -> None:
         """Call right after the answer; `value` is what was read."""
         self._write(process, "ok", value, stamp, None)
-        del self._asked[process]
+        del self._pending[process]
 
     def fail(self, process: int, error: str) -> None:
         """Certainly nothing was done."""
         self._write(process, "fail", None, None, error)
-        del self._asked[process]
+        del self._pending[process]
 
     def info(self, process: int, error: str) -> None:
         """Nobody knows: a timeout, or an error after sending."""
         self._write(process, "info", None, None, error)
-        del self._asked[process]
+        del self._pending[process]
 
     def _write(self, process: int, kind: str, value: Any, stamp: Any, error: str | None) -> None:
-        f, key, node = self._asked[process]
+        f, key, node = self._pending[process]
         event = {
             "process": process,
             "type": kind,

@@ -124,8 +124,8 @@ def _counter(state: State, operation: Operation) -> State:
         case "incr":
             assert isinstance(operation.value, int)
             number = (state or 0) + operation.value
-            answered = operation.ended is not None
-            return IMPOSSIBLE if answered and operation.result != number else number
+            completed = operation.ended is not None
+            return IMPOSSIBLE if completed and operation.result != number else number
         case "read" | "get":
             return state if operation.ended is None or operation.result == state else IMPOSSIBLE
         case other:

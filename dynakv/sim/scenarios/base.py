@@ -15,21 +15,21 @@ from dynakv.node.messages.peer import FailureReason
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.disk import Disk
 from dynakv.sim.env.network import Envelope, Network
-from dynakv.sim.env.params import Knobs, random_stream
-from dynakv.sim.env.placement import Placing
+from dynakv.sim.env.params import SimParams, random_stream
+from dynakv.sim.env.placement import PlacementView
 from dynakv.sim.env.process import Process
-from dynakv.sim.env.time import SECOND, MachineClock, Timeline
+from dynakv.sim.env.time import SECOND, EventQueue, MachineClock
 from dynakv.sim.env.trace import Trace
-from dynakv.sim.faults.injector import Faults
+from dynakv.sim.faults.injector import FaultInjector
 
 OK_SHARE_MIN = 0.15  # of entries: below this a run says nothing
 
 
 @dataclass
-class Result:
+class SimResult:
     """What a run came to. Empty `violation`: every invariant held under enough load."""
 
-    knobs: Knobs
+    params: SimParams
     trace_hash: str
     violation: str
     rule: str
@@ -38,66 +38,66 @@ class Result:
     faults: dict[str, int]
     network: dict[str, int]
     virtual_s: float
-    notes: dict[str, int] = field(default_factory=dict)
+    log_events: dict[str, int] = field(default_factory=dict)
 
 
-class Universe:
+class Simulation:
     """Processes with one keyspace, `default`, and their faults; subclasses run and judge."""
 
-    def __init__(self, knobs: Knobs, mode: Mode) -> None:
+    def __init__(self, params: SimParams, mode: Mode) -> None:
         """Build the machines of these knobs; nothing runs yet."""
-        self.knobs = knobs
-        self.timeline = Timeline()
-        self.trace = Trace(self.timeline)
-        names = [f"n{i + 1}" for i in range(knobs.nodes + knobs.spares)]
-        members = [Member(NodeId(name), f"{name}:1") for name in names[: knobs.nodes]]
+        self.params = params
+        self.events = EventQueue()
+        self.trace = Trace(self.events)
+        names = [f"n{i + 1}" for i in range(params.nodes + params.spares)]
+        members = [Member(NodeId(name), f"{name}:1") for name in names[: params.nodes]]
         settings = KeyspaceSettings(
-            "default", mode=mode, replicas=knobs.replicas, groups=knobs.groups
+            "default", mode=mode, replicas=params.replicas, groups=params.groups
         )
         layout = first_layout(members, [settings])
         self.keyspace = layout.keyspaces[0]
         raw = encode(layout)
         self.machines = [self._process(name, raw) for name in names]
         # Those that are part of the cluster, in order of their names; a list that may change.
-        self.processes = self.machines[: knobs.nodes]
+        self.processes = self.machines[: params.nodes]
         self.members = list(self.processes)  # those that the layout names; others may go on a while
-        for spare in self.machines[knobs.nodes :]:
+        for spare in self.machines[params.nodes :]:
             spare.off = True
         self._by_name = {process.name: process for process in self.machines}
-        self.placing = Placing(self.machines, self.keyspace)
-        random = random_stream(knobs.seed, "network")
+        self.placement = PlacementView(self.machines, self.keyspace)
+        random = random_stream(params.seed, "network")
         self.network = Network(
-            self.timeline, random, knobs, names, self._deliver, self._report_failed
+            self.events, random, params, names, self._deliver, self._report_failed
         )
         for process in self.machines:
             process.network = self.network
-        self.faults = Faults(
-            self.timeline, self.trace, knobs, self.processes, self.network, self.placing
+        self.faults = FaultInjector(
+            self.events, self.trace, params, self.processes, self.network, self.placement
         )
 
     def run(self) -> None:
         """Run to the end; raises Violation."""
         raise NotImplementedError
 
-    def result(self, violation: Violation | None) -> Result:
+    def result(self, violation: Violation | None) -> SimResult:
         """Return what the run came to so far."""
         raise NotImplementedError
 
     def _watch(self, disk: Disk) -> Callable[[str, list[Record]], None]:
         """Return what is shown the records that the process on this disk sends to be saved."""
         del disk
-        return _unwatched
+        return _ignore_records
 
     def _process(self, name: str, layout: bytes) -> Process:
-        knobs = self.knobs
-        random = random_stream(knobs.seed, f"machine/{name}")
-        offset_ms = random.randint(-knobs.offset_ms, knobs.offset_ms)
-        drift_ppm = random.randint(-knobs.drift_ppm, knobs.drift_ppm)
-        clock = MachineClock(self.timeline, offset_ms, drift_ppm)
+        params = self.params
+        random = random_stream(params.seed, f"machine/{name}")
+        offset_ms = random.randint(-params.offset_ms, params.offset_ms)
+        drift_ppm = random.randint(-params.drift_ppm, params.drift_ppm)
+        clock = MachineClock(self.events, offset_ms, drift_ppm)
         incarnation = random.getrandbits(64) | 1 << 63  # above every client's writer
         disk = Disk(name, incarnation, layout)
         watch = self._watch(disk)
-        return Process(name, self.timeline, random, self.trace, knobs, disk, clock, watch)
+        return Process(name, self.events, random, self.trace, params, disk, clock, watch)
 
     def _deliver(self, envelope: Envelope) -> bool:
         return self._by_name[envelope.target].receive(envelope)
@@ -106,14 +106,14 @@ class Universe:
         self._by_name[sender].fail(calls, reason)
 
     def _run_for(self, span_us: int) -> None:
-        self.timeline.run_until(self.timeline.now_us + span_us)
+        self.events.run_until(self.events.now_us + span_us)
 
     def _begin(self) -> int:
         """Start every process, give them a second; return when the faults end, in us."""
         for process in self.processes:
             process.start()
         self._run_for(SECOND)
-        return self.timeline.now_us + self.knobs.seconds * SECOND
+        return self.events.now_us + self.params.seconds * SECOND
 
     def _restart_all(self) -> None:
         """Start every process anew: what is read next comes from the disks."""
@@ -121,22 +121,22 @@ class Universe:
             process.crash("restart")
             process.start()
 
-    def _demand_load(self, counts: dict[str, int], ok_per_s_min: int) -> None:
+    def _require_load(self, counts: dict[str, int], ok_per_s_min: int) -> None:
         """A run with too little load proves nothing, and says so."""
         ok = counts.get("ok", 0)
-        failed = sum(count for what, count in counts.items() if what.startswith("failed"))
-        if ok < ok_per_s_min * self.knobs.seconds or ok < OK_SHARE_MIN * (ok + failed):
+        failed = sum(count for name, count in counts.items() if name.startswith("failed"))
+        if ok < ok_per_s_min * self.params.seconds or ok < OK_SHARE_MIN * (ok + failed):
             raise Violation("load", f"too little load: {ok} entries ok, {failed} failed")
 
     def _result(
         self, violation: Violation | None, counts: dict[str, int], faults: dict[str, int]
-    ) -> Result:
-        notes: dict[str, int] = {}
+    ) -> SimResult:
+        log_events: dict[str, int] = {}
         for process in self.machines:
-            for name, count in process.notes.items():
-                notes[name] = notes.get(name, 0) + count
-        return Result(
-            knobs=self.knobs,
+            for name, count in process.log_events.items():
+                log_events[name] = log_events.get(name, 0) + count
+        return SimResult(
+            params=self.params,
             trace_hash=self.trace.hexdigest(),
             violation=str(violation or ""),
             rule=violation.rule if violation else "",
@@ -144,22 +144,22 @@ class Universe:
             counts=dict(counts),
             faults=faults,
             network=dict(self.network.counts),
-            virtual_s=self.timeline.now_us / SECOND,
-            notes=notes,
+            virtual_s=self.events.now_us / SECOND,
+            log_events=log_events,
         )
 
 
-def outcome_of(universe: Universe) -> Result:
+def run_simulation(simulation: Simulation) -> SimResult:
     """Run a universe and return what it came to; never raises Violation."""
     try:
-        universe.run()
+        simulation.run()
     except Violation as violation:
-        return universe.result(violation)
+        return simulation.result(violation)
     except PeerError as error:
         # The codec rejected a frame. All nodes run the same code, so the sender has a bug.
-        return universe.result(Violation("valid frames", str(error)))
-    return universe.result(None)
+        return simulation.result(Violation("valid frames", str(error)))
+    return simulation.result(None)
 
 
-def _unwatched(_: str, records: list[Record]) -> None:
+def _ignore_records(_: str, records: list[Record]) -> None:
     del records

@@ -29,14 +29,14 @@ _ENCODER: Final = msgspec.msgpack.Encoder()
 Event = Callable[[], None]
 
 
-class Verdict(Struct, frozen=True):
+class StateChange(Struct, frozen=True):
     """A change of mind: who, when, of whom, to what, and whether that one was up and reachable."""
 
     at_ms: int
-    by: str
-    of: str
+    observer: str
+    subject: str
     state: Liveness
-    wrong: bool
+    false_positive: bool
 
 
 class _Process:
@@ -44,7 +44,7 @@ class _Process:
 
     def __init__(self, gossip: Swim) -> None:
         self.gossip = gossip
-        self.life = 0  # rises with every start
+        self.run_id = 0  # rises with every start
         self.up = True
         self.paused_until_ms = 0
         self.woken_ms = -1  # when its next tick is scheduled
@@ -53,7 +53,7 @@ class _Process:
         self.sync_bytes = 0
 
 
-class World:
+class GossipSimulation:
     """Members `m0`, `m1`, ... and the network between them."""
 
     def __init__(
@@ -65,7 +65,7 @@ class World:
     ) -> None:
         """Start them all at 0 ms."""
         self.now_ms = 0
-        self.verdicts: list[Verdict] = []
+        self.state_changes: list[StateChange] = []
         self.random = Random(seed)  # noqa: S311  not a secret: a universe that can be repeated
         self.loss_percent = loss_percent
         self.names = [f"m{i}" for i in range(count)]
@@ -94,7 +94,7 @@ class World:
         process = self.processes[name]
         self._cluster[name] = cluster_id
         process.gossip = self._gossip(name)
-        process.life += 1
+        process.run_id += 1
         process.up, process.woken_ms = True, -1
         self._wake(name)
 
@@ -104,9 +104,9 @@ class World:
 
     def split(self, names: Iterable[str]) -> None:
         """Cut these members off from the others; none: heal."""
-        chosen = frozenset(names)
+        options = frozenset(names)
         for name, process in self.processes.items():
-            process.side = int(name in chosen)
+            process.side = int(name in options)
 
     def states_of(self, name: str) -> list[Liveness]:
         """Return what the running members believe of one of them."""
@@ -123,7 +123,9 @@ class World:
             self._cluster[name],
             self._times,
             self.random,
-            lambda to, question, timeout_ms, then: self._ask(name, to, question, timeout_ms, then),
+            lambda to, request, timeout_ms, callback: self._send_request(
+                name, to, request, timeout_ms, callback
+            ),
             self.now_ms,
         )
         gossip.set_meta(NodeMeta(version="0.1.0", load=100, disk_used_bytes=1 << 30))
@@ -132,14 +134,14 @@ class World:
     def _at(self, at_ms: int, name: str, event: Event) -> None:
         """Run an event in a member, unless it was stopped; later if it is paused then."""
         process = self.processes[name]
-        life = process.life
+        run_id = process.run_id
 
         def happen() -> None:
             if process.paused_until_ms > self.now_ms:
                 self._at(process.paused_until_ms, name, event)
-            elif process.up and process.life == life:
+            elif process.up and process.run_id == run_id:
                 event()
-                self._judge(name)
+                self._record_changes(name)
                 self._wake(name)
 
         heapq.heappush(self._events, (at_ms, self._sequence, happen))
@@ -159,36 +161,40 @@ class World:
 
         self._at(due_ms, name, tick)
 
-    def _judge(self, name: str) -> None:
-        for of, state in self.processes[name].gossip.take_changes():
-            other = self.processes[of]
+    def _record_changes(self, name: str) -> None:
+        for subject, state in self.processes[name].gossip.take_changes():
+            other = self.processes[subject]
             reachable = other.up and other.side == self.processes[name].side
-            wrong = reachable and other.paused_until_ms + self._times.probe_ms < self.now_ms
-            self.verdicts.append(Verdict(self.now_ms, name, of, state, wrong))
+            false_positive = (
+                reachable and other.paused_until_ms + self._times.probe_ms < self.now_ms
+            )
+            self.state_changes.append(
+                StateChange(self.now_ms, name, subject, state, false_positive)
+            )
 
-    def _ask(
+    def _send_request(
         self,
         name: str,
         to: str,
-        question: GossipRequest,
+        request: GossipRequest,
         timeout_ms: int,
-        then: Callable[[GossipResponse | None, int], None],
+        callback: Callable[[GossipResponse | None, int], None],
     ) -> None:
         ended = False
 
-        def end(reply: GossipResponse | None) -> None:
+        def end(response: GossipResponse | None) -> None:
             nonlocal ended
             if not ended:
                 ended = True
-                then(reply, self.now_ms)
+                callback(response, self.now_ms)
 
-        def answer(reply: GossipResponse) -> None:
-            self._send(to, name, reply, lambda: end(reply))
+        def respond(response: GossipResponse) -> None:
+            self._send(to, name, response, lambda: end(response))
 
         def arrive() -> None:
-            self.processes[to].gossip.handle_request(name, question, self.now_ms, answer)
+            self.processes[to].gossip.handle_request(name, request, self.now_ms, respond)
 
-        self._send(name, to, question, arrive)
+        self._send(name, to, request, arrive)
         self._at(self.now_ms + timeout_ms, name, lambda: end(None))
 
     def _send(
@@ -205,7 +211,7 @@ class World:
             self._at(self.now_ms + self.random.randint(1, DELAY_MS_MAX), to, arrive)
 
 
-class Figures(Struct, frozen=True):
+class GossipStats(Struct, frozen=True):
     """What was seen of one size. Times from the death to the verdict, in milliseconds."""
 
     members: int
@@ -218,34 +224,36 @@ class Figures(Struct, frozen=True):
     sync_bytes_s: float
 
 
-def measure(count: int, seed: int, quiet_s: int, deaths: int) -> Figures:
+def measure(count: int, seed: int, quiet_s: int, deaths: int) -> GossipStats:
     """Return the figures of one size: a quiet time with loss only, then some deaths."""
-    world = World(count, seed)
-    world.run(10_000)
-    for process in world.processes.values():
+    simulation = GossipSimulation(count, seed)
+    simulation.run(10_000)
+    for process in simulation.processes.values():
         process.sent_bytes = process.sync_bytes = 0
-    world.run(quiet_s * 1000)
-    sent_bytes = sum(process.sent_bytes for process in world.processes.values())
-    sync_bytes = sum(process.sync_bytes for process in world.processes.values())
-    suspected = sum(v.wrong and v.state is Liveness.SUSPECT for v in world.verdicts)
-    declared = sum(v.wrong and v.state is Liveness.DEAD for v in world.verdicts)
+    simulation.run(quiet_s * 1000)
+    sent_bytes = sum(process.sent_bytes for process in simulation.processes.values())
+    sync_bytes = sum(process.sync_bytes for process in simulation.processes.values())
+    suspected = sum(
+        v.false_positive and v.state is Liveness.SUSPECT for v in simulation.state_changes
+    )
+    declared = sum(v.false_positive and v.state is Liveness.DEAD for v in simulation.state_changes)
     first_ms, all_ms = [], []
     for i in range(deaths):
-        name = world.names[i % count]
-        died_ms = world.now_ms
-        world.kill(name)
-        world.run(60_000)
+        name = simulation.names[i % count]
+        died_ms = simulation.now_ms
+        simulation.kill(name)
+        simulation.run(60_000)
         seen = [
             v.at_ms - died_ms
-            for v in world.verdicts
-            if v.at_ms > died_ms and v.of == name and v.state is Liveness.DEAD
+            for v in simulation.state_changes
+            if v.at_ms > died_ms and v.subject == name and v.state is Liveness.DEAD
         ]
         if len(seen) >= count - 1:
             first_ms.append(min(seen))
             all_ms.append(max(seen))
-        world.start(name)
-        world.run(20_000)
-    return Figures(
+        simulation.start(name)
+        simulation.run(20_000)
+    return GossipStats(
         count,
         first_ms,
         all_ms,
@@ -257,7 +265,7 @@ def measure(count: int, seed: int, quiet_s: int, deaths: int) -> Figures:
     )
 
 
-def lines(found: Sequence[Figures]) -> list[str]:
+def format_table(found: Sequence[GossipStats]) -> list[str]:
     """Return the figures as a table in Markdown."""
     head = (
         "members | deaths seen by all | first verdict, median (max) s | all, median (max) s"
@@ -287,9 +295,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--quiet-s", type=int, default=120, help="virtual seconds before any death")
     parser.add_argument("--deaths", type=int, default=3)
-    chosen = parser.parse_args(arguments)
-    found = [measure(n, chosen.seed, chosen.quiet_s, chosen.deaths) for n in chosen.members]
-    print(*lines(found), sep="\n")
+    options = parser.parse_args(arguments)
+    found = [measure(n, options.seed, options.quiet_s, options.deaths) for n in options.members]
+    print(*format_table(found), sep="\n")
 
 
 if __name__ == "__main__":

@@ -15,8 +15,6 @@ then the members of every group must be exactly the replicas of that moment, and
 anything of it.
 """
 
-from dataclasses import replace
-
 from dynakv.core.statemachine.commands import Put
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
@@ -28,35 +26,36 @@ from dynakv.core.topology.layout import Mode
 from dynakv.node.messages.client import ExecuteRequest, ExecuteResponse, GetRequest
 from dynakv.node.multiraft.group import RaftGroup
 from dynakv.sim.checkers.history import Violation
-from dynakv.sim.checkers.raft import RaftChecks
-from dynakv.sim.checkers.topology import RingJudge
-from dynakv.sim.env.meta_group import whole
-from dynakv.sim.env.params import SPARES, Knobs, choose, draw_raft, random_stream
+from dynakv.sim.checkers.raft import RaftChecker
+from dynakv.sim.checkers.topology import TopologyChecker
+from dynakv.sim.env.meta_group import is_full_member
+from dynakv.sim.env.params import SimParams, random_stream
 from dynakv.sim.env.process import Process
 from dynakv.sim.env.time import MS, SECOND
 from dynakv.sim.linearizability.checker import Outcome, check
 from dynakv.sim.linearizability.models import APPEND, CAS_REGISTER, COUNTER
-from dynakv.sim.scenarios.base import Result, Universe, outcome_of
-from dynakv.sim.workloads.raft import Attempt, RaftWorkload, Stale
+from dynakv.sim.scenarios.base import SimResult, Simulation, run_simulation
+from dynakv.sim.workloads.raft import Attempt, RaftWorkload, StaleRead
 from dynakv.sim.workloads.topology import RingOperator
 
 MODELS = {"r": CAS_REGISTER, "a": APPEND, "c": COUNTER}
 ELECTION_TIMEOUTS = 10  # after healing, each of up to 2 * RAFT_ELECTION_TICKS ticks
-SETTLE_S = 8
-HEALED_S_MAX = 30
+DRAIN_S = 8
+RECOVERY_S_MAX = 30
+RING_CHANGE_S_MAX = 60  # time after healing in which all ring changes must finish
 OK_PER_S_MIN = 5  # clients wait for each answer: fewer than in the other modes
 
 
-class RaftCluster(Universe):
+class RaftSimulation(Simulation):
     """Everything of one run."""
 
-    def __init__(self, knobs: Knobs) -> None:
+    def __init__(self, params: SimParams) -> None:
         """Build the universe of these knobs."""
-        super().__init__(knobs, Mode.RAFT)
-        self.checks = RaftChecks(int(self.keyspace.keyspace_id), self.machines)
-        self.network.on_send = self.checks.sent
-        random = random_stream(knobs.seed, "workload")
-        self.workload = RaftWorkload(self.timeline, random, self.trace, knobs, self.processes)
+        super().__init__(params, Mode.RAFT)
+        self.checker = RaftChecker(int(self.keyspace.keyspace_id), self.machines)
+        self.network.on_send = self.checker.check_frame
+        random = random_stream(params.seed, "workload")
+        self.workload = RaftWorkload(self.events, random, self.trace, params, self.processes)
 
     # --- the run -----------------------------------------------------------------------------
 
@@ -65,46 +64,46 @@ class RaftCluster(Universe):
         end_us = self._begin()
         self.workload.run()
         self.faults.run()
-        self.timeline.run_until(end_us)
+        self.events.run_until(end_us)
         self._heal()
         self._serve_everywhere("warm")
-        self._judge_histories()
-        self._equal()
+        self._check_histories()
+        self._wait_until_equal()
         self._restart_all()
         self._serve_everywhere("cold")
-        self._equal()
-        self._demand_load(self.workload.counts, OK_PER_S_MIN)
+        self._wait_until_equal()
+        self._require_load(self.workload.counts, OK_PER_S_MIN)
 
     def _heal(self) -> None:
-        self.workload.calm = True
+        self.workload.healed = True
         self.faults.heal()
-        began_us = self.timeline.now_us
+        began_us = self.events.now_us
         # The trust in clocks and the last slow commits first: they are no matter of elections.
         ticks = 2 * 10 * ELECTION_TIMEOUTS
-        within_us = ticks * self.knobs.raft_tick_ms * MS + SECOND
-        while missing := self._leaderless():
-            if self.timeline.now_us - began_us > within_us:
+        within_us = ticks * self.params.raft_tick_ms * MS + SECOND
+        while missing := self._groups_without_leader():
+            if self.events.now_us - began_us > within_us:
                 raise Violation("raft leader", f"no leader of groups {missing} after healing")
             self._run_for(SECOND // 10)
-        self.workload.count_by("ms to a leader", (self.timeline.now_us - began_us) // 1000)
-        self.workload.over = True
-        self._run_for(SETTLE_S * SECOND)
+        self.workload.count_by("ms to elect leaders", (self.events.now_us - began_us) // 1000)
+        self.workload.stopped = True
+        self._run_for(DRAIN_S * SECOND)
 
-    def _leaderless(self) -> list[int]:
+    def _groups_without_leader(self) -> list[int]:
         groups = [group for process in self.processes for group in _groups_of(process)]
         led = {group.id for group in groups if group.is_leader}
         keyspace_id = int(self.keyspace.keyspace_id)
-        return [group for group in range(self.knobs.groups) if (keyspace_id, group) not in led]
+        return [group for group in range(self.params.groups) if (keyspace_id, group) not in led]
 
     def _serve_everywhere(self, round_name: str) -> None:
         """Every node takes a write and reads it back, in every group that it meets."""
         left = dict.fromkeys(
             (node, probe) for node in range(len(self.processes)) for probe in (0, 1)
         )
-        end_us = self.timeline.now_us + HEALED_S_MAX * SECOND
+        end_us = self.events.now_us + RECOVERY_S_MAX * SECOND
         while left:
-            if self.timeline.now_us >= end_us:
-                raise Violation("raft serves", f"{round_name}: not served: {list(left)}")
+            if self.events.now_us >= end_us:
+                raise Violation("raft availability", f"{round_name}: not served: {list(left)}")
             for node, probe in left:
                 self._probe(node, probe, left)
             self._run_for(SECOND)
@@ -112,12 +111,12 @@ class RaftCluster(Universe):
     def _probe(self, node: int, probe: int, left: dict[tuple[int, int], None]) -> None:
         key = b"probe-%d-%d" % (node, probe)
 
-        def written(reply: object) -> None:
-            if isinstance(reply, ExecuteResponse):
+        def written(response: object) -> None:
+            if isinstance(response, ExecuteResponse):
                 self.workload.send(GetRequest("default", [key]), Attempt(read), node)
 
-        def read(reply: object) -> None:
-            records = getattr(reply, "records", None)
+        def read(response: object) -> None:
+            records = getattr(response, "records", None)
             if records and records[0] is not None:
                 left.pop((node, probe), None)
 
@@ -126,23 +125,25 @@ class RaftCluster(Universe):
 
     # --- the end -----------------------------------------------------------------------------
 
-    def _judge_histories(self) -> None:
+    def _check_histories(self) -> None:
         for kind, model in MODELS.items():
             seen = [operation for operation in self.workload.seen if operation.key[0] == kind]
             for verdict in check(seen, model):
                 if verdict.outcome is not Outcome.LINEARIZABLE:
-                    told = "\n    ".join(
+                    history = "\n    ".join(
                         str(operation) for operation in seen if operation.key == verdict.key
                     )
-                    raise Violation(f"raft {verdict.outcome.value}", f"{verdict}\n    {told}")
+                    undecided = verdict.outcome is Outcome.UNKNOWN
+                    rule = "raft search limit" if undecided else "raft linearizability"
+                    raise Violation(rule, f"{verdict}\n    {history}")
         for stale in self.workload.stale:
-            self._judge_stale(stale)
+            self._check_stale_read(stale)
 
-    def _judge_stale(self, stale: Stale) -> None:
+    def _check_stale_read(self, stale: StaleRead) -> None:
         """Nobody overwrote what was shown longer ago than the read accepted."""
         if stale.key[0] != "r":
             return
-        slack_ms = 2 * self.knobs.clock_error_ms
+        slack_ms = 2 * self.params.clock_error_ms
         since_us = stale.started_us - (stale.max_age_ms + slack_ms) * MS
         of_key = [operation for operation in self.workload.seen if operation.key == stale.key]
         writes = [operation for operation in of_key if operation.ended is not None]
@@ -150,21 +151,23 @@ class RaftCluster(Universe):
             deleted = any(operation.f == "delete" for operation in of_key)
             early = [w for w in writes if w.f == "write" and (w.ended or 0) < since_us]
             if early and not deleted:
-                raise Violation("raft stale", f"{stale.key} shows nothing, after {early[0]}")
+                raise Violation("raft staleness", f"{stale.key} shows nothing, after {early[0]}")
             return
-        shown = [w for w in writes if w.f in ("write", "cas") and _writes(w.value) == stale.value]
+        shown = [
+            w for w in writes if w.f in ("write", "cas") and _written_value(w.value) == stale.value
+        ]
         for write in shown:
             assert write.ended is not None
             for later in writes:
                 over = later.f in ("write", "delete") and later.started > write.ended
                 assert later.ended is not None
                 if over and later.ended < since_us:
-                    raise Violation("raft stale", f"{stale.key} shows {write}, after {later}")
+                    raise Violation("raft staleness", f"{stale.key} shows {write}, after {later}")
 
-    def _equal(self) -> None:
+    def _wait_until_equal(self) -> None:
         """All replicas of a group become equal: the same index, the same rows."""
-        for _ in range(HEALED_S_MAX):
-            unequal = [g for g in range(self.knobs.groups) if len(self._applied(g)) > 1]
+        for _ in range(RECOVERY_S_MAX):
+            unequal = [g for g in range(self.params.groups) if len(self._applied(g)) > 1]
             if not unequal:
                 return
             self._run_for(SECOND)
@@ -173,49 +176,48 @@ class RaftCluster(Universe):
     def _applied(self, group: int) -> set[int]:
         keyspace = int(self.keyspace.keyspace_id)
         applied: set[int] = set()
-        for node in self.placing.replicas(group):
+        for node in self.placement.replicas(group):
             row = self._by_name[node].disk.rows.get((state_keyspace(keyspace), group, STATE_KEY))
             applied.add(0 if row is None else state_from_row(row).applied)
         return applied
 
-    def result(self, violation: Violation | None) -> Result:
+    def result(self, violation: Violation | None) -> SimResult:
         """Return what the run came to so far."""
-        checks, counts = self.checks, self.workload.counts
-        counts["elections"] = checks.elections
-        counts["equal states"] = checks.states_compared
-        counts["messages judged"] = checks.messages_judged
+        checker, counts = self.checker, self.workload.counts
+        counts["elections"] = checker.elections
+        counts["equal states"] = checker.states_compared
+        counts["messages checked"] = checker.messages_checked
         return self._result(violation, counts, dict(self.faults.counts))
 
 
-def simulate_raft(knobs: Knobs) -> Result:
+def simulate_raft(params: SimParams) -> SimResult:
     """Run one universe and return what it came to; never raises Violation."""
-    return outcome_of(RaftCluster(knobs))
+    return run_simulation(RaftSimulation(params))
 
 
 def _groups_of(process: Process) -> list[RaftGroup]:
     return [] if process.node is None else list(process.node.raft.host.groups.values())
 
 
-def _writes(value: object) -> object:
+def _written_value(value: object) -> object:
     return value[1] if isinstance(value, tuple) else value
 
 
-CHANGED_S_MAX = 60  # after healing no change is under way any more
-
-
-class RaftRingCluster(RaftCluster):
+class RaftRingSimulation(RaftSimulation):
     """Everything of one run."""
 
-    def __init__(self, knobs: Knobs) -> None:
+    def __init__(self, params: SimParams) -> None:
         """Build the universe of these knobs."""
-        super().__init__(knobs)
-        self.ring_judge = RingJudge(self.placing)
-        self.operator = RingOperator(self.workload, self.placing, self.members, self._may_burn)
+        super().__init__(params)
+        self.topology_checker = TopologyChecker(self.placement)
+        self.operator = RingOperator(self.workload, self.placement, self.members, self._may_destroy)
 
-    def _may_burn(self, _: Process) -> bool:
+    def _may_destroy(self, _: Process) -> bool:
         """Say whether a machine may be lost: while every member of every group knows all."""
         keyspace_id = int(self.keyspace.keyspace_id)
-        return all(whole(process, keyspace_id, self.processes) for process in self.processes)
+        return all(
+            is_full_member(process, keyspace_id, self.processes) for process in self.processes
+        )
 
     def _begin(self) -> int:
         end_us = super()._begin()
@@ -224,18 +226,18 @@ class RaftRingCluster(RaftCluster):
 
     def _heal(self) -> None:
         super()._heal()
-        began_us = self.timeline.now_us
-        while why := self._unfinished():
-            if self.timeline.now_us - began_us >= CHANGED_S_MAX * SECOND:
-                raise Violation("L11", f"{CHANGED_S_MAX} s after healing: {why}")
+        began_us = self.events.now_us
+        while reason := self._unfinished():
+            if self.events.now_us - began_us >= RING_CHANGE_S_MAX * SECOND:
+                raise Violation("L11", f"{RING_CHANGE_S_MAX} s after healing: {reason}")
             self._run_for(SECOND // 2)
-        self.workload.count_by("ms to end changes", (self.timeline.now_us - began_us) // 1000)
-        self.ring_judge.judge_the_end()
+        self.workload.count_by("ms to finish ring changes", (self.events.now_us - began_us) // 1000)
+        self.topology_checker.check_final_state()
 
     def _unfinished(self) -> str:
         """Return what of the changes is not done yet, empty if nothing."""
-        layout, keyspace = self.placing.layout, self.placing.keyspace
-        if not self.operator.over():
+        layout, keyspace = self.placement.layout, self.placement.keyspace
+        if not self.operator.is_done():
             running = [process.name for process in self.processes]
             return f"epoch {layout.epoch}, {running} are on, the change is {layout.change}"
         groups = [
@@ -257,22 +259,13 @@ class RaftRingCluster(RaftCluster):
                     return f"{machine.name} still has {key!r} of group {number}"
         return ""
 
-    def result(self, violation: Violation | None) -> Result:
+    def result(self, violation: Violation | None) -> SimResult:
         """Return what the run came to so far."""
-        for what, count in self.ring_judge.counts.items():
-            self.workload.count_by(what, count)
+        for name, count in self.topology_checker.counts.items():
+            self.workload.count_by(name, count)
         return super().result(violation)
 
 
-def draw_raft_ring(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
-    """Return the universe of a seed; `nodes` overrides the size of its cluster at first."""
-    return replace(
-        draw_raft(seed, seconds, nodes),
-        spares=SPARES,
-        ring_changes_per_s=choose(seed, "raft/ring_changes_per_s", (0.1, 0.2, 0.5)),
-    )
-
-
-def simulate_raft_ring(knobs: Knobs) -> Result:
+def simulate_raft_ring(params: SimParams) -> SimResult:
     """Run one universe and return what it came to; never raises Violation."""
-    return outcome_of(RaftRingCluster(knobs))
+    return run_simulation(RaftRingSimulation(params))

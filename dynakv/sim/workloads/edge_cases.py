@@ -5,100 +5,144 @@ with that call when it is over. The checker needs no hint what a story is about:
 writes touch, it can decide what a busy key leaves open.
 """
 
-from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Generator, Sequence
+from typing import Protocol
 
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.sim.checkers.history import Write
+from dynakv.sim.env.process import Process
 from dynakv.sim.env.time import MS
-from dynakv.sim.workloads.calls import Call
+from dynakv.sim.workloads.calls import Call, CallOwner
 
-if TYPE_CHECKING:
-    from dynakv.sim.workloads.leaderless import Workload
-
-Then = Callable[[Call], None]
-Step = Callable[[Then], None]
-Story = Generator["Step | int", Call | None, None]
+Callback = Callable[[Call], None]
+Step = Callable[[Callback], None]
+Script = Generator[Step | int, Call | None, None]
 
 
-def tell(story: Story, workload: "Workload") -> None:
+class ScriptClient(CallOwner, Protocol):
+    """The part of `LeaderlessWorkload` that scripts use. The methods are documented there."""
+
+    processes: Sequence[Process]
+    is_below_gc_watermark: Callable[[bytes, int], bool]
+
+    def wall_ms(self) -> int:
+        """Return the true wall-clock time."""
+
+    def value(self) -> bytes:
+        """Return a value that has never been written."""
+
+    def stamp(self, writes: Sequence[Write], *, in_future: bool = False) -> None:
+        """Assign client-chosen stamps to writes."""
+
+    def get(
+        self,
+        keys: list[bytes],
+        level: ConsistencyLevel | None = None,
+        r: int = 0,
+        node: int | None = None,
+        callback: Callback | None = None,
+    ) -> None:
+        """Send a read."""
+
+    def put(
+        self,
+        writes: list[Write],
+        level: ConsistencyLevel | None = None,
+        w: int = 0,
+        node: int | None = None,
+        callback: Callback | None = None,
+    ) -> None:
+        """Send puts and deletes."""
+
+    def expire(
+        self,
+        writes: list[Write],
+        level: ConsistencyLevel | None = None,
+        w: int = 0,
+        node: int | None = None,
+        callback: Callback | None = None,
+    ) -> None:
+        """Send expiry changes."""
+
+
+def run_script(script: Script, workload: ScriptClient) -> None:
     """Run a story to its end, beginning now; what is left of it when everything heals is not told.
 
     Else its last write may be under way when the replicas are compared at the end of the run.
     """
 
-    def go_on(call: Call | None) -> None:
-        if workload.calm:
+    def resume(call: Call | None) -> None:
+        if workload.healed:
             return
         try:
-            step = story.send(call)
+            step = script.send(call)
         except StopIteration:
             return
         if isinstance(step, int):
-            workload.timeline.after(step * MS, go_on, None)
+            workload.events.after(step * MS, resume, None)
         else:
-            step(go_on)
+            step(resume)
 
-    go_on(None)
-
-
-def _put(workload: "Workload", *writes: Write, **how: ConsistencyLevel | int) -> Step:
-    return lambda then: workload.put(list(writes), then=then, **how)  # type: ignore[arg-type]
+    resume(None)
 
 
-def _expire(workload: "Workload", write: Write, **how: ConsistencyLevel | int) -> Step:
-    return lambda then: workload.expire([write], then=then, **how)  # type: ignore[arg-type]
+def _put(workload: ScriptClient, *writes: Write, **options: ConsistencyLevel | int) -> Step:
+    return lambda callback: workload.put(list(writes), callback=callback, **options)  # type: ignore[arg-type]
 
 
-def _get(workload: "Workload", key: bytes, **how: ConsistencyLevel | int) -> Step:
-    return lambda then: workload.get([key], then=then, **how)  # type: ignore[arg-type]
+def _expire(workload: ScriptClient, write: Write, **options: ConsistencyLevel | int) -> Step:
+    return lambda callback: workload.expire([write], callback=callback, **options)  # type: ignore[arg-type]
 
 
-def _reads(workload: "Workload", key: bytes, count: int) -> Story:
+def _get(workload: ScriptClient, key: bytes, **options: ConsistencyLevel | int) -> Step:
+    return lambda callback: workload.get([key], callback=callback, **options)  # type: ignore[arg-type]
+
+
+def _reads(workload: ScriptClient, key: bytes, count: int) -> Script:
     """Read at different nodes, one after the other."""
     first = workload.random.randrange(len(workload.processes))
     for i in range(count):
         yield _get(workload, key, node=first + i)
 
 
-def _past(workload: "Workload", ttl_ms: int) -> int:
+def _expiry_wait_ms(workload: ScriptClient, ttl_ms: int) -> int:
     """Return a pause after which nobody may still think that a TTL runs."""
-    return ttl_ms + 2 * workload.knobs.clock_error_ms + 600
+    return ttl_ms + 2 * workload.params.clock_error_ms + 600
 
 
-def revival(workload: "Workload", key: bytes) -> Story:
+def expire_after_expiry(workload: ScriptClient, key: bytes) -> Script:
     """Persist or extend a value that has expired: it must stay gone."""
     ttl_ms = 100 + workload.random.randrange(400)
     yield _put(workload, Write(key, workload.value(), ttl_ms=ttl_ms))
-    yield _past(workload, ttl_ms)
+    yield _expiry_wait_ms(workload, ttl_ms)
     later_ms = workload.random.choice((0, 60_000))
     yield _expire(workload, Write(key, changes="expire", ttl_ms=later_ms))
     yield from _reads(workload, key, 2)
 
 
-def spent_deadline(workload: "Workload", key: bytes) -> Story:
+def keep_past_expiry(workload: ScriptClient, key: bytes) -> Script:
     """Write with a kept expiry after it has passed: the new value has no deadline."""
     ttl_ms = 50 + workload.random.randrange(200)
     yield _put(workload, Write(key, workload.value(), ttl_ms=ttl_ms))
-    yield _past(workload, ttl_ms)
-    yield _put(workload, Write(key, workload.value(), keeps=True))
+    yield _expiry_wait_ms(workload, ttl_ms)
+    yield _put(workload, Write(key, workload.value(), keep_expiry=True))
     yield from _reads(workload, key, 2)
 
 
-def sliding(workload: "Workload", key: bytes) -> Story:
+def sliding_expiry(workload: ScriptClient, key: bytes) -> Script:
     """Move the expiry between writes that keep it."""
     yield _put(workload, Write(key, workload.value(), ttl_ms=60_000))
     for _ in range(2):
         moved = Write(key, changes="expire", ttl_ms=workload.random.choice((0, 30_000, 90_000)))
         yield _expire(workload, moved)
-        yield 2 * workload.knobs.clock_error_ms + 50
+        yield 2 * workload.params.clock_error_ms + 50
         yield _get(workload, key)
-        yield _put(workload, Write(key, workload.value(), keeps=True))
+        yield _put(workload, Write(key, workload.value(), keep_expiry=True))
     yield from _reads(workload, key, 2)
 
 
-def around_expiry(workload: "Workload", key: bytes) -> Story:
+def reads_around_expiry(workload: ScriptClient, key: bytes) -> Script:
     """Read a short-lived value everywhere, before and after its end."""
     ttl_ms = 100 + workload.random.randrange(300)
     yield _put(workload, Write(key, workload.value(), ttl_ms=ttl_ms))
@@ -109,11 +153,11 @@ def around_expiry(workload: "Workload", key: bytes) -> Story:
             key,
             level=workload.random.choice((ConsistencyLevel.ONE, ConsistencyLevel.QUORUM)),
         )
-    yield _past(workload, 0)
+    yield _expiry_wait_ms(workload, 0)
     yield _get(workload, key, level=ConsistencyLevel.ONE)
 
 
-def tie(workload: "Workload", key: bytes) -> Story:
+def timestamp_tie(workload: ScriptClient, key: bytes) -> Script:
     """Two clients stamp with one reading; their writers decide, everywhere alike."""
     random = workload.random
     writers = random.sample(range(1 << 20, 1 << 21), 2)
@@ -124,7 +168,7 @@ def tie(workload: "Workload", key: bytes) -> Story:
     yield from _reads(workload, key, 2)
 
 
-def late_stamp(workload: "Workload", key: bytes) -> Story:
+def out_of_order_stamps(workload: ScriptClient, key: bytes) -> Script:
     """A write arrives after one that is stamped later, by its counter only."""
     random = workload.random
     writer = random.randrange(1 << 20, 1 << 21)
@@ -135,7 +179,7 @@ def late_stamp(workload: "Workload", key: bytes) -> Story:
     yield from _reads(workload, key, 2)
 
 
-def partial(workload: "Workload", key: bytes) -> Story:
+def partial_write(workload: ScriptClient, key: bytes) -> Script:
     """A write that reaches few replicas, read again and again: no read may take it back."""
     random = workload.random
     yield _put(workload, Write(key, workload.value()))
@@ -148,19 +192,19 @@ def partial(workload: "Workload", key: bytes) -> Story:
             yield _get(workload, key, node=first + i)
 
 
-def crossing(workload: "Workload", key: bytes) -> Story:
+def concurrent_writes_and_reads(workload: ScriptClient, key: bytes) -> Script:
     """Writes and reads of one key cross each other on their ways: replicas differ all the time."""
     random, nodes = workload.random, len(workload.processes)
     yield _put(workload, Write(key, workload.value()))
     for _ in range(4):
         workload.put([Write(key, workload.value())], w=1, node=random.randrange(nodes))
         for _ in range(3):
-            yield 1 + random.randrange(2 * workload.knobs.delay_ms)
+            yield 1 + random.randrange(2 * workload.params.delay_ms)
             workload.get([key], node=random.randrange(nodes))
     yield from _reads(workload, key, 2)
 
 
-def twice(workload: "Workload", key: bytes) -> Story:
+def repeated_key(workload: ScriptClient, key: bytes) -> Script:
     """One key several times in one message: entries apply in order."""
     values = [Write(key, workload.value()) for _ in range(3)]
     if workload.random.random() < 0.5:
@@ -169,7 +213,7 @@ def twice(workload: "Workload", key: bytes) -> Story:
     yield from _reads(workload, key, 2)
 
 
-def overtaken(workload: "Workload", key: bytes) -> Story:
+def reads_during_writes(workload: ScriptClient, key: bytes) -> Script:
     """Reads of all kinds while writes of the same key are under way at the same node."""
     random = workload.random
     node = random.randrange(len(workload.processes))
@@ -180,7 +224,7 @@ def overtaken(workload: "Workload", key: bytes) -> Story:
         yield _get(workload, key, node=node)
 
 
-def together(workload: "Workload", key: bytes) -> Story:
+def simultaneous_clients(workload: ScriptClient, key: bytes) -> Script:
     """Several clients turn to one node at one moment, for the same key and others."""
     random = workload.random
     node = random.randrange(len(workload.processes))
@@ -195,7 +239,7 @@ def together(workload: "Workload", key: bytes) -> Story:
     yield from _reads(workload, key, 2)
 
 
-def under_way(workload: "Workload", key: bytes) -> Story:
+def reads_during_quorum_writes(workload: ScriptClient, key: bytes) -> Script:
     """Quorum writes; reads while each is under way, and everywhere when it is acknowledged."""
     random, nodes = workload.random, len(workload.processes)
 
@@ -206,14 +250,14 @@ def under_way(workload: "Workload", key: bytes) -> Story:
     yield _put(workload, Write(key, workload.value()))
     for _ in range(3):
         write = Write(key, workload.value())
-        workload.put([write], node=random.randrange(nodes), then=read_everywhere)
+        workload.put([write], node=random.randrange(nodes), callback=read_everywhere)
         for node in random.sample(range(nodes), min(nodes, 3)):
-            yield 1 + random.randrange(4 * workload.knobs.delay_ms)
+            yield 1 + random.randrange(4 * workload.params.delay_ms)
             workload.get([key], node=node)
     yield from _reads(workload, key, 2)
 
 
-def gone(workload: "Workload", key: bytes) -> Story:
+def delete_then_expire(workload: ScriptClient, key: bytes) -> Script:
     """A deleted key stays deleted, and comes back only by a new write."""
     yield _put(workload, Write(key, workload.value()))
     yield _put(workload, Write(key))
@@ -222,13 +266,13 @@ def gone(workload: "Workload", key: bytes) -> Story:
     yield _get(workload, key)
 
 
-def _collected(workload: "Workload") -> int:
+def _gc_wait_ms(workload: ScriptClient) -> int:
     """Return a pause after which what was written before it may have been collected."""
-    knobs = workload.knobs
-    return knobs.gc_grace_ms + knobs.clock_error_ms + 3 * knobs.gc_interval_ms
+    params = workload.params
+    return params.gc_grace_ms + params.clock_error_ms + 3 * params.gc_interval_ms
 
 
-def forgotten(workload: "Workload", key: bytes) -> Story:
+def retry_after_gc(workload: ScriptClient, key: bytes) -> Script:
     """A client whose write was deleted and collected meanwhile sends it once more, late."""
     random = workload.random
     write = Write(key, workload.value())
@@ -237,17 +281,17 @@ def forgotten(workload: "Workload", key: bytes) -> Story:
     if write.refused:  # it was certainly not done, and is not sent again
         return
     yield _put(workload, Write(key))
-    yield _collected(workload)
+    yield _gc_wait_ms(workload)
     yield from _reads(workload, key, 2)
-    if write.stamp is not None and workload.collected(key, write.stamp[0]):
-        workload.count("clients' stamps sent after a collection")
+    if write.stamp is not None and workload.is_below_gc_watermark(key, write.stamp[0]):
+        workload.count("client retries below the GC watermark")
     yield _put(workload, write, w=random.choice((0, 1)))
     yield from _reads(workload, key, 3)
     yield _put(workload, Write(key, workload.value()))
     yield from _reads(workload, key, 2)
 
 
-def half_deleted(workload: "Workload", key: bytes) -> Story:
+def partial_write_then_delete(workload: ScriptClient, key: bytes) -> Script:
     """A value lies on few replicas, its deletion on others, and nobody reads it for long."""
     random = workload.random
     nodes = len(workload.processes)
@@ -257,66 +301,66 @@ def half_deleted(workload: "Workload", key: bytes) -> Story:
         yield random.randrange(12)
     yield _put(workload, Write(key), node=random.randrange(nodes))
     for _ in range(3):
-        yield _collected(workload) // 2
+        yield _gc_wait_ms(workload) // 2
         yield from _reads(workload, key, 2)
     yield _expire(workload, Write(key, changes="expire", ttl_ms=60_000))
     yield from _reads(workload, key, 2)
 
 
-def around_collection(workload: "Workload", key: bytes) -> Story:
+def access_during_gc(workload: ScriptClient, key: bytes) -> Script:
     """A deleted key is read, listed and written again while its tombstone is being collected."""
     random, nodes = workload.random, len(workload.processes)
     yield _put(workload, Write(key, workload.value()))
     yield _put(workload, Write(key))
-    yield workload.knobs.gc_grace_ms
+    yield workload.params.gc_grace_ms
     for _ in range(12):
         yield random.randrange(300)
         workload.get([key], node=random.randrange(nodes))
     if random.random() < 0.5:
-        yield _put(workload, Write(key, workload.value(), keeps=True))
+        yield _put(workload, Write(key, workload.value(), keep_expiry=True))
     else:
         yield _put(workload, Write(key, workload.value(), ttl_ms=300))
     yield from _reads(workload, key, 2)
-    yield _collected(workload)
+    yield _gc_wait_ms(workload)
     yield from _reads(workload, key, 2)
 
 
-def ahead(workload: "Workload", key: bytes) -> Story:
+def future_stamp(workload: ScriptClient, key: bytes) -> Script:
     """A stamp beyond the clock bound is refused, and a proper write still wins."""
     early = Write(key, workload.value())
-    workload.stamp([early], beyond=True)
+    workload.stamp([early], in_future=True)
     yield _put(workload, early)
     yield _get(workload, key)
     yield _put(workload, Write(key, workload.value()))
     yield _get(workload, key)
 
 
-def unread(workload: "Workload", key: bytes) -> Story:
+def idle_key(workload: ScriptClient, key: bytes) -> Script:
     """A value that nobody reads or writes for long, while its group may move."""
     yield _put(workload, Write(key, workload.value()))
     yield workload.random.randrange(4_000)
     yield from _reads(workload, key, 6)
 
 
-STORIES: tuple[Callable[["Workload", bytes], Story], ...] = (
-    revival,
-    spent_deadline,
-    sliding,
-    around_expiry,
-    tie,
-    late_stamp,
-    partial,
-    partial,
-    crossing,
-    twice,
-    overtaken,
-    together,
-    under_way,
-    gone,
-    forgotten,
-    half_deleted,
-    around_collection,
-    ahead,
+SCRIPTS: tuple[Callable[[ScriptClient, bytes], Script], ...] = (
+    expire_after_expiry,
+    keep_past_expiry,
+    sliding_expiry,
+    reads_around_expiry,
+    timestamp_tie,
+    out_of_order_stamps,
+    partial_write,
+    partial_write,
+    concurrent_writes_and_reads,
+    repeated_key,
+    reads_during_writes,
+    simultaneous_clients,
+    reads_during_quorum_writes,
+    delete_then_expire,
+    retry_after_gc,
+    partial_write_then_delete,
+    access_during_gc,
+    future_stamp,
 )
 # Told only where they are named: more in the list would change the universes of all seeds.
-RARE = (unread,)
+OPTIONAL_SCRIPTS = (idle_key,)

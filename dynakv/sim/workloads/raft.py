@@ -33,21 +33,21 @@ from dynakv.node.messages.client import (
 )
 from dynakv.node.messages.client import PutRequest as PutMessage
 from dynakv.sim.checkers.history import Violation
-from dynakv.sim.env.params import Knobs
+from dynakv.sim.env.params import SimParams
 from dynakv.sim.env.process import Process
-from dynakv.sim.env.time import MS, SECOND, Timeline, true_wall_ms
+from dynakv.sim.env.time import MS, SECOND, EventQueue, true_wall_ms
 from dynakv.sim.env.trace import Trace
-from dynakv.sim.linearizability.history import Operation as Seen
+from dynakv.sim.linearizability.history import Operation as HistoryOperation
 
 CLIENTS = 8
 KEY_SECONDS = 4  # then other keys are used
 UNKNOWNS_MAX = 6  # outcomes of a key, then another is used: the search is exponential in them
 ATTEMPTS_MAX = 5
-NOTHING_DONE = (ErrorKind.UNAVAILABLE, ErrorKind.EXHAUSTED, ErrorKind.TIMEOUT)
+REFUSAL_KINDS = (ErrorKind.UNAVAILABLE, ErrorKind.EXHAUSTED, ErrorKind.TIMEOUT)
 STALE_MS = (300, 1_000, 5_000)
 
 
-class Stale:
+class StaleRead:
     """A stale read, with what it saw."""
 
     __slots__ = ("ended_us", "key", "max_age_ms", "started_us", "value")
@@ -71,20 +71,20 @@ class Attempt:
         self._ended = ended
         self._over = False
 
-    def answered(self, reply: object) -> bool:
+    def handle_response(self, response: object) -> bool:
         """Take the one part of the answer."""
-        self.end(reply)
+        self.end(response)
         return True
 
-    def broken(self) -> None:
+    def handle_disconnect(self) -> None:
         """The process died."""
         self.end(None)
 
-    def end(self, reply: object | None) -> None:
+    def end(self, response: object | None) -> None:
         """End, if that did not happen yet."""
         if not self._over:
             self._over = True
-            self._ended(reply)
+            self._ended(response)
 
 
 class Client:
@@ -98,18 +98,18 @@ class Client:
         self._sequence = 0
         self._known: dict[str, object] = {}
 
-    def ask(self) -> None:
+    def start_operation(self) -> None:
         """Begin the next operation, unless the workload is over."""
         workload = self._workload
-        if workload.over:
+        if workload.stopped:
             return
         random = workload.random
         kind = random.choice(("r", "r", "a", "c"))
-        key = f"{kind}{workload.timeline.now_us // (KEY_SECONDS * SECOND)}-{random.randrange(2)}"
+        key = f"{kind}{workload.events.now_us // (KEY_SECONDS * SECOND)}-{random.randrange(2)}"
         key += "+" * (workload.unknowns.get(key, 0) // UNKNOWNS_MAX)
         if random.random() < 0.4:
             if random.random() < 0.2:
-                self._stale(key)
+                self._read_stale(key)
             else:
                 self._do(key, "read", None, GetRequest("default", [key.encode()]))
         elif kind == "r":
@@ -152,8 +152,8 @@ class Client:
         self._do(key, f, value, message)
 
     def _do(self, key: str, f: str, value: object, message: ClientRequest) -> None:
-        started_us = self._workload.timeline.now_us
-        self._attempt(1, key, f, value, message, started_us, perhaps=False)
+        started_us = self._workload.events.now_us
+        self._attempt(1, key, f, value, message, started_us, maybe_applied=False)
 
     def _attempt(
         self,
@@ -164,63 +164,65 @@ class Client:
         message: ClientRequest,
         started_us: int,
         *,
-        perhaps: bool,
+        maybe_applied: bool,
     ) -> None:
         workload = self._workload
 
-        def ended(reply: object | None) -> None:
-            unheard = reply is None or (
-                isinstance(reply, ErrorResponse) and reply.failure.kind is ErrorKind.UNKNOWN
+        def ended(response: object | None) -> None:
+            unknown = response is None or (
+                isinstance(response, ErrorResponse) and response.failure.kind is ErrorKind.UNKNOWN
             )
-            refused = isinstance(reply, ErrorResponse) and not unheard
-            again = perhaps or unheard
-            if (unheard or refused) and self._tries_again(attempt, message, refused=refused):
+            refused = isinstance(response, ErrorResponse) and not unknown
+            again = maybe_applied or unknown
+            if (unknown or refused) and self._should_retry(attempt, message, refused=refused):
                 workload.count("retries")
-                workload.timeline.after(
+                workload.events.after(
                     workload.random.randrange(200 * MS),
                     lambda: self._attempt(
-                        attempt + 1, key, f, value, message, started_us, perhaps=again
+                        attempt + 1, key, f, value, message, started_us, maybe_applied=again
                     ),
                 )
                 return
-            if refused and not perhaps:
-                assert isinstance(reply, ErrorResponse)
-                if reply.failure.kind not in NOTHING_DONE:
-                    raise Violation("answers", f"{f} {key} was refused: {reply.failure}")
-                workload.count(f"failed {reply.failure.kind.value}")
-            elif unheard or refused:
-                self._unknown(key, f, value, started_us)
+            if refused and not maybe_applied:
+                assert isinstance(response, ErrorResponse)
+                if response.failure.kind not in REFUSAL_KINDS:
+                    raise Violation("responses", f"{f} {key} was refused: {response.failure}")
+                workload.count(f"failed {response.failure.kind.value}")
+            elif unknown or refused:
+                self._record_unknown(key, f, value, started_us)
             else:
-                self._heard(key, f, value, started_us, reply)
-            workload.later(self.ask)
+                self._record_success(key, f, value, started_us, response)
+            workload.after_think_time(self.start_operation)
 
         workload.send(message, Attempt(ended))
 
-    def _tries_again(self, attempt: int, message: ClientRequest, *, refused: bool) -> bool:
+    def _should_retry(self, attempt: int, message: ClientRequest, *, refused: bool) -> bool:
         if (
             attempt >= ATTEMPTS_MAX
             or not isinstance(message, ExecuteRequest)
-            or self._workload.over
+            or self._workload.stopped
         ):
             return False
         return self._workload.random.random() < (0.3 if refused else 0.8)
 
-    def _unknown(self, key: str, f: str, value: object, started_us: int) -> None:
+    def _record_unknown(self, key: str, f: str, value: object, started_us: int) -> None:
         workload = self._workload
         workload.count("unknown")
         if f != "read":
             plain = key.rstrip("+")
             workload.unknowns[plain] = workload.unknowns.get(plain, 0) + 1
-            workload.saw(self._process, f, key, value, started_us, ended=False)
+            workload.record_operation(self._process, f, key, value, started_us, ended=False)
             self._process += CLIENTS  # it never asks for anything any more
 
-    def _heard(self, key: str, f: str, value: object, started_us: int, reply: object) -> None:
+    def _record_success(
+        self, key: str, f: str, value: object, started_us: int, response: object
+    ) -> None:
         workload = self._workload
         result: object = None
         mismatch = False
-        match reply:
+        match response:
             case GetResponse():
-                record = reply.records[0]
+                record = response.records[0]
                 result = None if record is None else (record.value or b"").decode()
                 if key[0] == "c" and isinstance(result, str):
                     result = int(result)
@@ -228,36 +230,36 @@ class Client:
             case PutResponse():
                 self._known[key] = value
             case ExecuteResponse():
-                one = reply.results[0][0]
+                one = response.results[0][0]
                 if isinstance(one, SessionExpired):
-                    self._unknown(key, f, value, started_us)
+                    self._record_unknown(key, f, value, started_us)
                     return
                 mismatch = isinstance(one, ConditionFailed)
                 if not isinstance(one, Applied) and not (mismatch and f == "cas"):
-                    raise Violation("answers", f"{f} {key} came to {one}")
+                    raise Violation("responses", f"{f} {key} came to {one}")
                 result = one.number if isinstance(one, Applied) and f == "incr" else None
                 if f in ("write", "cas") and not mismatch:
                     self._known[key] = value[1] if isinstance(value, tuple) else value
             case _:
-                raise Violation("answers", f"{f} {key} was answered by {reply}")
+                raise Violation("responses", f"{f} {key} was answered by {response}")
         workload.count("ok")
-        workload.saw(
+        workload.record_operation(
             self._process, f, key, value, started_us, ended=True, result=result, mismatch=mismatch
         )
 
-    def _stale(self, key: str) -> None:
+    def _read_stale(self, key: str) -> None:
         workload = self._workload
         max_age_ms = workload.random.choice(STALE_MS)
-        stale = Stale(key, max_age_ms, workload.timeline.now_us)
+        stale = StaleRead(key, max_age_ms, workload.events.now_us)
 
-        def ended(reply: object | None) -> None:
-            if isinstance(reply, GetResponse):
-                record = reply.records[0]
+        def ended(response: object | None) -> None:
+            if isinstance(response, GetResponse):
+                record = response.records[0]
                 stale.value = None if record is None else (record.value or b"").decode()
-                stale.ended_us = workload.timeline.now_us
+                stale.ended_us = workload.events.now_us
                 workload.stale.append(stale)
                 workload.count("ok")
-            workload.later(self.ask)
+            workload.after_think_time(self.start_operation)
 
         workload.send(GetRequest("default", [key.encode()], max_age_ms=max_age_ms), Attempt(ended))
 
@@ -267,23 +269,23 @@ class RaftWorkload:
 
     def __init__(
         self,
-        timeline: Timeline,
+        events: EventQueue,
         random: Random,
         trace: Trace,
-        knobs: Knobs,
+        params: SimParams,
         processes: Sequence[Process],
     ) -> None:
         """Prepare; `run` begins."""
-        self.timeline = timeline
+        self.events = events
         self.random = random
-        self.over = False
-        self.calm = False
-        self.seen: list[Seen] = []
-        self.stale: list[Stale] = []
+        self.stopped = False
+        self.healed = False
+        self.seen: list[HistoryOperation] = []
+        self.stale: list[StaleRead] = []
         self.counts: dict[str, int] = {}
         self.unknowns: dict[str, int] = {}  # of writes, by key
         self.trace = trace
-        self.knobs = knobs
+        self.params = params
         self.processes = processes
         self._values = 0
         self._orders = 0
@@ -291,12 +293,12 @@ class RaftWorkload:
     def run(self) -> None:
         """Let every client ask."""
         for number in range(CLIENTS):
-            self.later(Client(self, number).ask)
+            self.after_think_time(Client(self, number).start_operation)
 
-    def later(self, act: Callable[[], None]) -> None:
+    def after_think_time(self, action: Callable[[], None]) -> None:
         """Let a client think."""
-        mean_us = CLIENTS * SECOND // self.knobs.calls_per_s
-        self.timeline.after(int(self.random.expovariate(1 / mean_us)), act)
+        mean_us = CLIENTS * SECOND // self.params.calls_per_s
+        self.events.after(int(self.random.expovariate(1 / mean_us)), action)
 
     def value(self) -> str:
         """Return a value that nobody has written yet."""
@@ -305,15 +307,15 @@ class RaftWorkload:
 
     def wall_ms(self) -> int:
         """Return what the clients' clocks say."""
-        return true_wall_ms(self.timeline.now_us)
+        return true_wall_ms(self.events.now_us)
 
-    def count(self, what: str) -> None:
+    def count(self, name: str) -> None:
         """Count something for the summary."""
-        self.count_by(what, 1)
+        self.count_by(name, 1)
 
-    def count_by(self, what: str, number: int) -> None:
+    def count_by(self, name: str, number: int) -> None:
         """Add a number to the summary."""
-        self.counts[what] = self.counts.get(what, 0) + number
+        self.counts[name] = self.counts.get(name, 0) + number
 
     def send(self, message: ClientRequest, attempt: Attempt, node: int | None = None) -> None:
         """Hand a message to some process; at last the attempt ends with nothing heard."""
@@ -321,12 +323,14 @@ class RaftWorkload:
         if node is not None:
             process = self.processes[node]
         elif isinstance(message, GetRequest) and self.random.random() < 0.4:
-            process = self._eldest_leader() or process
-        self.timeline.after(self.way_us(), process.client, message, _Door(self, attempt))
-        patience_us = (self.knobs.request_timeout_ms + 500) * MS + SECOND
-        self.timeline.after(patience_us, attempt.end, None)
+            process = self._oldest_leader() or process
+        self.events.after(
+            self.client_delay_us(), process.client, message, _ResponseChannel(self, attempt)
+        )
+        timeout_us = (self.params.request_timeout_ms + 500) * MS + SECOND
+        self.events.after(timeout_us, attempt.end, None)
 
-    def _eldest_leader(self) -> Process | None:
+    def _oldest_leader(self) -> Process | None:
         """Return the process that believes that it leads, and of several the one with least right.
 
         A read there shows whether a leader makes sure of itself before it answers.
@@ -340,11 +344,11 @@ class RaftWorkload:
         ]
         return min(claims)[2] if claims else None
 
-    def way_us(self) -> int:
+    def client_delay_us(self) -> int:
         """Return how long a message of a client takes."""
         return 100 + self.random.randrange(2 * MS)
 
-    def saw(
+    def record_operation(
         self,
         process: int,
         f: str,
@@ -358,8 +362,8 @@ class RaftWorkload:
     ) -> None:
         """Add an operation to the history."""
         self._orders += 1
-        now_us = self.timeline.now_us
-        seen = Seen(
+        now_us = self.events.now_us
+        seen = HistoryOperation(
             process,
             f,
             key,
@@ -373,12 +377,12 @@ class RaftWorkload:
         self.seen.append(seen)
         self.trace.add(f"client {seen}")
 
-    def hears(self) -> bool:
+    def delivers_response(self) -> bool:
         """Say whether an answer reaches its client."""
-        return self.calm or self.random.random() >= self.knobs.answer_loss_share
+        return self.healed or self.random.random() >= self.params.response_loss_share
 
 
-class _Door:
+class _ResponseChannel:
     """Takes the answer at the process; the client hears of it a little later, or never."""
 
     __slots__ = ("_attempt", "_workload")
@@ -387,13 +391,13 @@ class _Door:
         self._workload = workload
         self._attempt = attempt
 
-    def answered(self, reply: object) -> bool:
+    def handle_response(self, response: object) -> bool:
         """Take the one part of the answer."""
-        if self._workload.hears():
+        if self._workload.delivers_response():
             delay_us = 100 + self._workload.random.randrange(2 * MS)
-            self._workload.timeline.after(delay_us, self._attempt.end, reply)
+            self._workload.events.after(delay_us, self._attempt.end, response)
         return True
 
-    def broken(self) -> None:
+    def handle_disconnect(self) -> None:
         """The process died."""
-        self._attempt.broken()
+        self._attempt.handle_disconnect()

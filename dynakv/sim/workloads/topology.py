@@ -30,32 +30,32 @@ from dynakv.core.topology.layout import (
     SetWeight,
 )
 from dynakv.node.messages.client import ChangeResponse, ErrorResponse
-from dynakv.sim.env.params import Knobs, random_stream
-from dynakv.sim.env.placement import Placing
+from dynakv.sim.env.params import SimParams, random_stream
+from dynakv.sim.env.placement import PlacementView
 from dynakv.sim.env.process import Process
-from dynakv.sim.env.time import MS, SECOND, Timeline
+from dynakv.sim.env.time import MS, SECOND, EventQueue
 from dynakv.sim.env.trace import Trace
 
-_TEND_US = 100 * MS
+_RECONCILE_US = 100 * MS
 _MEMBERS_MIN = 3  # fewer hold fewer replicas, and serve less under faults
 _TIMEOUT_MS = 2_500
-_LINGER_US = 5 * SECOND  # at most, of who has left
-_LATE_US = 2 * SECOND  # at most, until a new member is started
-_BURN_SHARE = 0.15  # of changes
+_STOP_DELAY_US_MAX = 5 * SECOND  # at most, of who has left
+_START_DELAY_US_MAX = 2 * SECOND  # at most, until a new member is started
+_DESTROY_SHARE = 0.15  # of changes
 
 
 class Clients(Protocol):
     """Those who use the cluster meanwhile, as far as the operator needs them."""
 
-    timeline: Timeline
+    events: EventQueue
     trace: Trace
-    knobs: Knobs
+    params: SimParams
     processes: Sequence[Process]
 
-    def count(self, what: str) -> None:
+    def count(self, name: str) -> None:
         """Count something for the summary."""
 
-    def way_us(self) -> int:
+    def client_delay_us(self) -> int:
         """Return how long a message of a client takes."""
 
 
@@ -65,64 +65,68 @@ class RingOperator:
     def __init__(
         self,
         workload: Clients,
-        placing: Placing,
+        placement: PlacementView,
         members: list[Process],
-        may_forget: Callable[[Process], bool],
+        may_lose_data: Callable[[Process], bool],
     ) -> None:
         """`members` is kept up to date, and `workload.processes`, which has all that are on."""
         self._workload = workload
-        self._timeline = workload.timeline
-        self._placing = placing
+        self._events = workload.events
+        self._placement = placement
         self._members = members
         self._running: list[Process] = workload.processes  # type: ignore[assignment]
-        self._may_forget = may_forget
-        self._random = random_stream(workload.knobs.seed, "ring_operator")
-        self._burnt: Process | None = None
-        self._unaware: dict[str, None] = {}  # machines that are off and believe to be members
+        self._may_lose_data = may_lose_data
+        self._random = random_stream(workload.params.seed, "ring_operator")
+        self._destroyed: Process | None = None
+        self._old_directories: dict[
+            str, None
+        ] = {}  # machines that are off and believe to be members
         self._due_us: dict[str, int] = {}  # when a machine is switched on or off
         self._until_us = 0
 
     def run(self, until_us: int) -> None:
         """Change the ring until that moment, and go on to tend the machines."""
         self._until_us = until_us
-        self._tend()
-        self._change_some()
+        self._reconcile_machines()
+        self._random_change()
 
-    def over(self) -> bool:
+    def is_done(self) -> bool:
         """Say whether no change is under way and every machine is as the layout says."""
-        layout = self._placing.layout
+        layout = self._placement.layout
         names = [str(member.node_id) for member in layout.members]
         running = [process.name for process in self._running]
-        return layout.change is None and self._burnt is None and names == running
+        return layout.change is None and self._destroyed is None and names == running
 
     # --- machines ----------------------------------------------------------------------------
 
-    def _tend(self) -> None:
+    def _reconcile_machines(self) -> None:
         """Switch machines on and off, as the newest layout says, a little late."""
-        self._timeline.after(_TEND_US, self._tend)
-        layout = self._placing.layout
+        self._events.after(_RECONCILE_US, self._reconcile_machines)
+        layout = self._placement.layout
         names = {str(member.node_id) for member in layout.members}
-        for machine in self._placing.machines:
+        for machine in self._placement.machines:
             member, here = machine.name in names, machine in self._running
             if member == here:
                 self._due_us.pop(machine.name, None)
                 continue
-            calm = self._timeline.now_us >= self._until_us
-            late_us = int(self._random.random() * (_LATE_US if member else _LINGER_US))
-            due_us = self._due_us.setdefault(machine.name, self._timeline.now_us + late_us)
-            if self._timeline.now_us >= due_us or calm:
+            healed = self._events.now_us >= self._until_us
+            late_us = int(
+                self._random.random() * (_START_DELAY_US_MAX if member else _STOP_DELAY_US_MAX)
+            )
+            due_us = self._due_us.setdefault(machine.name, self._events.now_us + late_us)
+            if self._events.now_us >= due_us or healed:
                 if member:
                     self._admit(machine, layout)
-                elif self._others_know(machine):
+                elif self._removal_is_known(machine):
                     self._switch_off(machine)
         self._members[:] = [machine for machine in self._running if machine.name in names]
-        if self._burnt is not None and self._timeline.now_us >= self._until_us:
-            self._replace_burnt(layout)
+        if self._destroyed is not None and self._events.now_us >= self._until_us:
+            self._replace_destroyed(layout)
 
     def _admit(self, machine: Process, layout: Layout) -> None:
         """Start a new member on an empty disk with the layout that has made it one."""
-        if machine.name in self._unaware:
-            del self._unaware[machine.name]
+        if machine.name in self._old_directories:
+            del self._old_directories[machine.name]
             self._workload.count("machines back with old directories")
         else:
             machine.disk.wipe(
@@ -134,80 +138,82 @@ class RingOperator:
         self._workload.count("machines admitted")
         machine.start()
 
-    def _others_know(self, machine: Process) -> bool:
+    def _removal_is_known(self, machine: Process) -> bool:
         """Say whether another machine's disk has a layout without this one."""
-        others = (self._placing.layout_of(m) for m in self._members if m is not machine)
+        others = (self._placement.layout_of(m) for m in self._members if m is not machine)
         return any(all(m.node_id != machine.name for m in layout.members) for layout in others)
 
     def _switch_off(self, machine: Process) -> None:
         machine.off = True
         machine.crash("removed")
-        known = self._placing.layout_of(machine).members
-        if self._workload.knobs.old_directories and any(m.node_id == machine.name for m in known):
-            self._unaware[machine.name] = None
+        known = self._placement.layout_of(machine).members
+        if self._workload.params.old_directories and any(m.node_id == machine.name for m in known):
+            self._old_directories[machine.name] = None
         else:
             machine.disk.wipe(0)
         self._running.remove(machine)
         self._workload.count("machines switched off")
-        if machine is self._burnt:
-            self._burnt = None
+        if machine is self._destroyed:
+            self._destroyed = None
 
-    def _burn(self) -> None:
+    def _destroy_machine(self) -> None:
         """Lose a machine for good."""
         machine = self._random.choice(self._members)
-        safe = self._replicas_min(self._placing.layout) >= 3
-        if self._burnt is None and safe and self._may_forget(machine):
-            self._workload.count("machines burnt")
-            self._burnt = machine
+        safe = self._replicas_min(self._placement.layout) >= 3
+        if self._destroyed is None and safe and self._may_lose_data(machine):
+            self._workload.count("machines destroyed")
+            self._destroyed = machine
             machine.off = True
-            machine.crash("burnt")
+            machine.crash("destroyed")
 
     def _replicas_min(self, layout: Layout) -> int:
         """Return how many replicas a group has at least, now or where a change leads it."""
-        ways = () if layout.change is None else layout.change.destinations
-        here = self._placing.keyspace_id
-        led = [way.n for way in ways if way.keyspace_id == here]
-        return min([*map(len, self._placing.keyspace.placement), *led])
+        destinations = () if layout.change is None else layout.change.destinations
+        here = self._placement.keyspace_id
+        targets = [destination.n for destination in destinations if destination.keyspace_id == here]
+        return min([*map(len, self._placement.keyspace.placement), *targets])
 
     # --- changes -----------------------------------------------------------------------------
 
-    def _change_some(self) -> None:
-        if self._timeline.now_us >= self._until_us:
+    def _random_change(self) -> None:
+        if self._events.now_us >= self._until_us:
             return
-        per_s = self._workload.knobs.ring_changes_per_s
-        self._timeline.after(int(self._random.expovariate(per_s / SECOND)), self._change_some)
-        layout, random = self._placing.layout, self._random
-        if self._workload.knobs.faults and random.random() < _BURN_SHARE:
-            self._burn()
-        if self._burnt is not None and random.random() < 0.7:
-            self._replace_burnt(layout)
+        per_s = self._workload.params.ring_changes_per_s
+        self._events.after(int(self._random.expovariate(per_s / SECOND)), self._random_change)
+        layout, random = self._placement.layout, self._random
+        if self._workload.params.faults and random.random() < _DESTROY_SHARE:
+            self._destroy_machine()
+        if self._destroyed is not None and random.random() < 0.7:
+            self._replace_destroyed(layout)
         elif layout.change is not None and random.random() < 0.25:
-            self._ask(RevertRing(timeout_ms=_TIMEOUT_MS))
+            self._request_change(RevertRing(timeout_ms=_TIMEOUT_MS))
         else:
-            changes = self._some_changes(layout)
+            changes = self._random_member_changes(layout)
             if_epoch = layout.epoch if random.random() < 0.3 else 0
             apply = random.random() < 0.9
             if changes:
-                self._ask(ChangeRing(changes, apply, if_epoch=if_epoch, timeout_ms=_TIMEOUT_MS))
+                self._request_change(
+                    ChangeRing(changes, apply, if_epoch=if_epoch, timeout_ms=_TIMEOUT_MS)
+                )
 
-    def _some_changes(self, layout: Layout) -> tuple[MemberChange, ...]:
+    def _random_member_changes(self, layout: Layout) -> tuple[MemberChange, ...]:
         """Return one to three changes that fit together and to what the ring will be."""
         random = self._random
         after = layout.members if layout.change is None else layout.change.target_members
-        there = [member.node_id for member in after]
+        remaining = [member.node_id for member in after]
         free = self._free(layout)
         changes: list[MemberChange] = []
         for _ in range(random.choice((1, 1, 2, 3))):
             kind = random.choice((Join, Join, Leave, Leave, Replace, SetWeight))
             if kind is Join and free:
                 changes.append(Join(self._new(free)))
-            elif kind is Leave and len(there) > _MEMBERS_MIN:
-                changes.append(Leave(there.pop(random.randrange(len(there)))))
-            elif kind is Replace and free and len(there) >= _MEMBERS_MIN:
-                gone = there.pop(random.randrange(len(there)))
+            elif kind is Leave and len(remaining) > _MEMBERS_MIN:
+                changes.append(Leave(remaining.pop(random.randrange(len(remaining)))))
+            elif kind is Replace and free and len(remaining) >= _MEMBERS_MIN:
+                gone = remaining.pop(random.randrange(len(remaining)))
                 changes.append(Replace(gone, self._new(free)))
-            elif kind is SetWeight and there:
-                node_id = there.pop(random.randrange(len(there)))
+            elif kind is SetWeight and remaining:
+                node_id = remaining.pop(random.randrange(len(remaining)))
                 changes.append(SetWeight(node_id, random.choice((1, 2, 3))))
         return tuple(changes)
 
@@ -215,52 +221,56 @@ class RingOperator:
         """Return the machines that no layout knows."""
         known = {str(member.node_id) for member in layout.members}
         on = {process.name for process in self._running}
-        return [m.name for m in self._placing.machines if m.name not in known | on]
+        return [m.name for m in self._placement.machines if m.name not in known | on]
 
     def _new(self, free: list[str]) -> Member:
         name = free.pop(self._random.randrange(len(free)))
         return Member(NodeId(name), f"{name}:1", weight=self._random.choice((1, 1, 2)))
 
-    def _replace_burnt(self, layout: Layout) -> None:
+    def _replace_destroyed(self, layout: Layout) -> None:
         """Have a new member take the place of the lost machine; there may be none, or no need."""
-        assert self._burnt is not None
-        lost = NodeId(self._burnt.name)
+        assert self._destroyed is not None
+        lost = NodeId(self._destroyed.name)
         after = layout.members if layout.change is None else layout.change.target_members
         if all(member.node_id != lost for member in after):
             return
         if layout.staged:  # it may be about the same machines
-            self._ask(RevertRing(layout.epoch, _TIMEOUT_MS))
+            self._request_change(RevertRing(layout.epoch, _TIMEOUT_MS))
             return
         free = self._free(layout)
-        calm = self._timeline.now_us >= self._until_us
-        if not free and len(after) <= _MEMBERS_MIN and not calm:
+        healed = self._events.now_us >= self._until_us
+        if not free and len(after) <= _MEMBERS_MIN and not healed:
             return  # until another machine has been switched off
         replaced = Replace(lost, self._new(free)) if free else Leave(lost)
-        self._ask(ChangeRing((replaced,), True, if_epoch=layout.epoch, timeout_ms=_TIMEOUT_MS))
+        self._request_change(
+            ChangeRing((replaced,), True, if_epoch=layout.epoch, timeout_ms=_TIMEOUT_MS)
+        )
 
-    def _ask(self, change: ChangeRing | RevertRing) -> None:
+    def _request_change(self, change: ChangeRing | RevertRing) -> None:
         workload, kind = self._workload, type(change).__name__
         process = self._random.choice(self._members)
         workload.trace.add(f"operator asks {process.name} {change}")
-        self._timeline.after(workload.way_us(), process.client, change, _Asked(workload, kind))
+        self._events.after(
+            workload.client_delay_us(), process.client, change, _ChangeCall(workload, kind)
+        )
 
 
-class _Asked:
+class _ChangeCall:
     """One change on its way; the layouts show what became of it."""
 
     def __init__(self, workload: Clients, kind: str) -> None:
         self._workload = workload
         self._kind = kind
 
-    def answered(self, reply: object) -> bool:
+    def handle_response(self, response: object) -> bool:
         """Count what the operator was told."""
-        what = type(reply).__name__.lower()
-        if isinstance(reply, ErrorResponse):
-            what = reply.failure.kind.value
-            self._workload.trace.add(f"operator refused: {reply.failure.reason}")
-        assert isinstance(reply, ChangeResponse | ErrorResponse)
-        self._workload.count(f"{self._kind} {what}")
+        description = type(response).__name__.lower()
+        if isinstance(response, ErrorResponse):
+            description = response.failure.kind.value
+            self._workload.trace.add(f"operator refused: {response.failure.reason}")
+        assert isinstance(response, ChangeResponse | ErrorResponse)
+        self._workload.count(f"{self._kind} {description}")
         return True
 
-    def broken(self) -> None:
+    def handle_disconnect(self) -> None:
         """The process died: nobody says so."""

@@ -83,24 +83,25 @@ def cases(path: Path) -> Iterator[Case]:
         yield Case(first, command, arguments, "\n".join(input_lines), "\n".join(expected))
 
 
-def etcd_testdata_dir() -> Path:
-    """Return the directory that holds the scenarios of etcd-io/raft."""
-    default = Path(__file__).resolve().parents[4] / "shared" / "raft-testdata"
-    return Path(os.environ.get("DYNAKV_RAFT_TESTDATA") or default)
+def etcd_testdata_dir() -> Path | None:
+    """Return the directory with the scenarios of etcd-io/raft, or None if none is configured."""
+    directory = os.environ.get("DYNAKV_RAFT_TESTDATA")
+    return Path(directory) if directory else None
 
 
 def scenarios(kind: str) -> list[object]:
     """Return our own and etcd's scenario files of one kind, as pytest parameters."""
-    found = [
-        p for root in (OWN_SCENARIOS, etcd_testdata_dir()) for p in (root / kind).glob("*.txt")
-    ]
-    if any(etcd_testdata_dir().glob("*.txt")):  # in a flat directory, classify files by content
-        found += [p for p in etcd_testdata_dir().glob("*.txt") if kind_of(p) == kind]
+    found = list((OWN_SCENARIOS / kind).glob("*.txt"))
+    etcd_dir = etcd_testdata_dir()
+    if etcd_dir is not None:
+        found += (etcd_dir / kind).glob("*.txt")
+        # In a flat directory, the files are classified by their content.
+        found += [p for p in etcd_dir.glob("*.txt") if kind_of(p) == kind]
     parameters: list[object] = [
         pytest.param(p, id=f"{p.parent.parent.name}-{p.stem}") for p in sorted(found)
     ]
-    if not any(etcd_testdata_dir().rglob("*.txt")):
-        reason = f"no scenarios of etcd-io/raft in {etcd_testdata_dir()}"
+    if etcd_dir is None or not any(etcd_dir.rglob("*.txt")):
+        reason = "set DYNAKV_RAFT_TESTDATA to a directory with the test data of etcd-io/raft"
         parameters.append(pytest.param(None, marks=pytest.mark.skip(reason=reason)))
     return parameters
 

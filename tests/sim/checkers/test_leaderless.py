@@ -5,7 +5,7 @@ import pytest
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
 from dynakv.sim.checkers.history import Read, Stamp, Violation, Write
-from dynakv.sim.checkers.leaderless import Checker
+from dynakv.sim.checkers.leaderless import LeaderlessChecker
 from dynakv.sim.env.time import EPOCH_MS, MS, SECOND
 
 ERROR_MS = 50
@@ -21,7 +21,12 @@ def stamp(second: float, counter: int = 0, writer: int = 1) -> Stamp:
 
 
 def put(
-    checker: Checker, value: bytes | None, second: float, *, strong: bool = True, ttl_ms: int = 0
+    checker: LeaderlessChecker,
+    value: bytes | None,
+    second: float,
+    *,
+    strong: bool = True,
+    ttl_ms: int = 0,
 ) -> Write:
     """Write under b"k" at that second, acknowledged 10 ms later under that second's stamp."""
     write = Write(b"k", value, ttl_ms=ttl_ms)
@@ -34,23 +39,25 @@ def record(value: bytes | None, second: float, expiry_ms: int = 0) -> Record:
     return make_record(b"k", value, expiry_ms, *stamp(second))
 
 
-def begin(checker: Checker, second: float, *, strong: bool = True) -> Read:
-    return checker.begin_read(b"k", at(second), strong=strong, raises=strong)
+def begin(checker: LeaderlessChecker, second: float, *, strong: bool = True) -> Read:
+    return checker.begin_read(b"k", at(second), strong=strong, monotonic=strong)
 
 
-def read(checker: Checker, second: float, found: Record | None, *, strong: bool = True) -> None:
+def read(
+    checker: LeaderlessChecker, second: float, found: Record | None, *, strong: bool = True
+) -> None:
     checker.found(begin(checker, second, strong=strong), found, at(second) + 10 * MS)
 
 
-def expire(checker: Checker, second: float, *, applied: bool) -> None:
+def expire(checker: LeaderlessChecker, second: float, *, applied: bool) -> None:
     write = Write(b"k", changes="expire")
     checker.attempt(write, at(second))
-    floors = begin(checker, second)
-    checker.expired(write, floors, at(second) + 10 * MS, applied=applied)
+    pending_read = begin(checker, second)
+    checker.expired(write, pending_read, at(second) + 10 * MS, applied=applied)
 
 
 def test_a_history_without_fault_passes() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     read(checker, 1, None)
     put(checker, b"a", 2)
     read(checker, 3, record(b"a", 2))
@@ -66,7 +73,7 @@ def test_a_history_without_fault_passes() -> None:
 
 
 def test_l1_a_refused_write_that_surfaces_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"a")
     checker.attempt(write, at(1))
     checker.refused(write, at(1))
@@ -75,7 +82,7 @@ def test_l1_a_refused_write_that_surfaces_is_found() -> None:
 
 
 def test_l1_a_write_refused_after_it_surfaced_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"a")
     checker.attempt(write, at(1))
     read(checker, 1, record(b"a", 1), strong=False)
@@ -84,13 +91,13 @@ def test_l1_a_write_refused_after_it_surfaced_is_found() -> None:
 
 
 def test_l1_a_refused_write_that_lies_on_a_disk_is_found_whichever_comes_first() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"v")
     checker.attempt(write, at(1))
     checker.refused(write, at(2))
     with pytest.raises(Violation, match="L1: a refused write lies on the disk of n2"):
         checker.stored(b"v", "n2")
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"v")
     checker.attempt(write, at(1))
     checker.stored(b"v", "n2")
@@ -99,7 +106,7 @@ def test_l1_a_refused_write_that_lies_on_a_disk_is_found_whichever_comes_first()
 
 
 def test_what_lies_on_a_disk_and_was_not_refused_is_lawful() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"v")
     checker.attempt(write, at(1))
     for value in (b"v", b"damaged beyond recognition", None):
@@ -108,7 +115,7 @@ def test_what_lies_on_a_disk_and_was_not_refused_is_lawful() -> None:
 
 
 def test_l1_one_refused_attempt_of_several_proves_nothing() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"a", stamp=stamp(1))
     checker.attempt(write, at(1))
     checker.unknown(write, at(2))
@@ -119,12 +126,12 @@ def test_l1_one_refused_attempt_of_several_proves_nothing() -> None:
 
 def test_l1_a_value_that_nobody_wrote_is_found() -> None:
     with pytest.raises(Violation, match=r"L1: nobody wrote"):
-        read(Checker(ERROR_MS), 1, record(b"made up", 1), strong=False)
+        read(LeaderlessChecker(ERROR_MS), 1, record(b"made up", 1), strong=False)
 
 
 @pytest.mark.parametrize("found", [None, record(b"a", 2)], ids=["absent", "older"])
 def test_l7_a_quorum_read_below_an_acknowledged_write_is_found(found: Record | None) -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     put(checker, b"b", 3)
     with pytest.raises(Violation, match="L7"):
@@ -132,7 +139,7 @@ def test_l7_a_quorum_read_below_an_acknowledged_write_is_found(found: Record | N
 
 
 def test_l7_a_quorum_read_below_an_earlier_one_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     put(checker, b"b", 3, strong=False)
     read(checker, 4, record(b"b", 3))
@@ -141,7 +148,7 @@ def test_l7_a_quorum_read_below_an_earlier_one_is_found() -> None:
 
 
 def test_l7_an_expiry_that_went_back_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     moved = make_expiry_record(b"k", EPOCH_MS + 90_000, *stamp(3, writer=NODE))
     read(checker, 4, merge(record(b"a", 2), moved))
@@ -150,7 +157,7 @@ def test_l7_an_expiry_that_went_back_is_found() -> None:
 
 
 def test_l7_an_acknowledged_expire_that_is_lost_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     expire(checker, 5, applied=True)
     with pytest.raises(Violation, match="L7"):
@@ -158,7 +165,7 @@ def test_l7_an_acknowledged_expire_that_is_lost_is_found() -> None:
 
 
 def test_l7_concurrent_and_weak_reads_may_see_less() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     early = begin(checker, 1)
     put(checker, b"a", 2)
     checker.found(early, None, at(3))
@@ -166,7 +173,7 @@ def test_l7_concurrent_and_weak_reads_may_see_less() -> None:
 
 
 def test_l5_a_value_returned_past_its_expiry_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2, ttl_ms=100)
     expiring = record(b"a", 2, EPOCH_MS + 2_100)
     read(checker, 2.1 + ERROR_MS / 1_000 - 0.01, expiring, strong=False)
@@ -175,9 +182,9 @@ def test_l5_a_value_returned_past_its_expiry_is_found() -> None:
 
 
 def test_l5_a_value_hidden_by_a_spent_deadline_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2, ttl_ms=100)
-    write = Write(b"k", b"b", keeps=True)
+    write = Write(b"k", b"b", keep_expiry=True)
     checker.attempt(write, at(4))
     checker.acknowledged(write, stamp(4), at(4), strong=True)
     kept = merge(record(b"a", 2, EPOCH_MS + 2_100), make_value_record(b"k", b"b", *stamp(4)))
@@ -188,14 +195,14 @@ def test_l5_a_value_hidden_by_a_spent_deadline_is_found() -> None:
 
 
 def test_l5_a_ttl_counted_from_elsewhere_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2, ttl_ms=10_000)
     with pytest.raises(Violation, match=r"L5: expires at"):
         read(checker, 3, record(b"a", 2, EPOCH_MS + 14_000))
 
 
 def test_l5_reviving_an_expired_value_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2, ttl_ms=100)
     read(checker, 2.01, record(b"a", 2, EPOCH_MS + 2_100))
     with pytest.raises(Violation, match=r"L5: applied to a value that was gone"):
@@ -203,7 +210,7 @@ def test_l5_reviving_an_expired_value_is_found() -> None:
 
 
 def test_l5_denying_a_live_value_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     read(checker, 2.5, record(b"a", 2))
     with pytest.raises(Violation, match=r"L5: denied a value that lives"):
@@ -211,7 +218,7 @@ def test_l5_denying_a_live_value_is_found() -> None:
 
 
 def test_l5_an_expire_beside_an_undecided_write_is_not_judged() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     read(checker, 2.5, record(b"a", 2))
     checker.attempt(Write(b"k"), at(3))
@@ -220,7 +227,7 @@ def test_l5_an_expire_beside_an_undecided_write_is_not_judged() -> None:
 
 
 def test_l8_a_stamp_below_an_earlier_one_of_the_node_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     checker.sent(NODE, [make_record(b"k", b"a", 0, *stamp(2, writer=NODE))], at(2))
     checker.sent(NODE, [make_record(b"k", b"a", 0, *stamp(2, writer=NODE))], at(3))  # sent again
     with pytest.raises(Violation, match="L8"):
@@ -228,7 +235,7 @@ def test_l8_a_stamp_below_an_earlier_one_of_the_node_is_found() -> None:
 
 
 def test_l9_an_acknowledged_stamp_beyond_the_bound_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"a", stamp=stamp(2.6))
     checker.attempt(write, at(2))
     with pytest.raises(Violation, match="L9"):
@@ -237,11 +244,11 @@ def test_l9_an_acknowledged_stamp_beyond_the_bound_is_found() -> None:
 
 def test_l9_a_stamp_beyond_the_bound_on_its_way_to_disks_is_found() -> None:
     with pytest.raises(Violation, match="L9"):
-        Checker(ERROR_MS).sent(NODE, [make_record(b"k", b"a", 0, *stamp(2.6))], at(2))
+        LeaderlessChecker(ERROR_MS).sent(NODE, [make_record(b"k", b"a", 0, *stamp(2.6))], at(2))
 
 
 def test_stamps_one_stamp_for_two_values_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     checker.sent(NODE, [make_record(b"k", b"a", 0, *stamp(2))], at(2))
     for other in (make_record(b"k", b"b", 0, *stamp(2)), make_record(b"l", b"a", 0, *stamp(2))):
         with pytest.raises(Violation, match="stamps"):
@@ -249,32 +256,32 @@ def test_stamps_one_stamp_for_two_values_is_found() -> None:
 
 
 def test_stamps_one_stamp_for_two_expiries_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     checker.observe(make_expiry_record(b"k", EPOCH_MS + 1, *stamp(2)), at(2))
     with pytest.raises(Violation, match="stamps"):
         checker.observe(make_expiry_record(b"k", EPOCH_MS + 2, *stamp(2)), at(2))
 
 
 def test_stamps_one_write_under_two_stamps_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     with pytest.raises(Violation, match="stamps"):
         read(checker, 3, record(b"a", 2.5), strong=False)
 
 
 def test_a_list_that_leaves_out_a_live_key_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     read(checker, 2.5, record(b"a", 2))
-    floors = [begin(checker, 3)]
-    checker.listed(floors, [record(b"a", 2)], None, at(3))
-    checker.listed(floors, [], b"j", at(3))  # the page ends before the key
+    pending_read = [begin(checker, 3)]
+    checker.listed(pending_read, [record(b"a", 2)], None, at(3))
+    checker.listed(pending_read, [], b"j", at(3))  # the page ends before the key
     with pytest.raises(Violation, match="left out"):
-        checker.listed(floors, [], b"k", at(3))
+        checker.listed(pending_read, [], b"k", at(3))
 
 
 def test_a_list_that_shows_something_old_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     put(checker, b"b", 3)
     with pytest.raises(Violation, match="L7"):
@@ -284,11 +291,11 @@ def test_a_list_that_shows_something_old_is_found() -> None:
 def test_a_list_out_of_order_is_found() -> None:
     first, second = make_record(b"a", b"1", 0, *stamp(1)), make_record(b"b", b"2", 0, *stamp(1, 1))
     with pytest.raises(Violation, match="out of order"):
-        Checker(ERROR_MS).listed([], [second, first], None, at(2))
+        LeaderlessChecker(ERROR_MS).listed([], [second, first], None, at(2))
 
 
 def test_l8_a_stamp_older_than_its_request_is_found() -> None:
-    checker = Checker(ERROR_MS)
+    checker = LeaderlessChecker(ERROR_MS)
     for second, early in ((2.0, 0.04), (3.0, 0.06)):
         write = Write(b"k", b"v%d" % int(second))
         checker.attempt(write, at(second))
@@ -299,15 +306,15 @@ def test_l8_a_stamp_older_than_its_request_is_found() -> None:
             checker.acknowledged(write, stamp(second - early), at(second + 1), strong=True)
 
 
-CUT_AGE_MS = 2_000
+GC_GRACE_MS = 2_000
 
 
-def forgetting() -> Checker:
-    return Checker(ERROR_MS, CUT_AGE_MS)
+def checker_with_gc() -> LeaderlessChecker:
+    return LeaderlessChecker(ERROR_MS, GC_GRACE_MS)
 
 
 def test_a_deleted_key_may_be_forgotten_when_it_is_old_and_not_before() -> None:
-    checker = forgetting()
+    checker = checker_with_gc()
     put(checker, b"a", 1)
     put(checker, None, 2)
     with pytest.raises(Violation, match=r"L7: read of b'k'"):
@@ -317,7 +324,7 @@ def test_a_deleted_key_may_be_forgotten_when_it_is_old_and_not_before() -> None:
 
 
 def test_a_living_value_is_never_forgotten() -> None:
-    checker = forgetting()
+    checker = checker_with_gc()
     put(checker, b"a", 1)
     with pytest.raises(Violation, match=r"L7"):
         read(checker, 9, None)
@@ -326,7 +333,7 @@ def test_a_living_value_is_never_forgotten() -> None:
 
 
 def test_l3_a_deleted_value_that_is_back_is_found() -> None:
-    checker = forgetting()
+    checker = checker_with_gc()
     put(checker, b"a", 1)
     put(checker, None, 2)
     read(checker, 5, None)
@@ -337,7 +344,7 @@ def test_l3_a_deleted_value_that_is_back_is_found() -> None:
 
 
 def test_a_value_that_an_unknown_delete_made_vanish_does_not_come_back() -> None:
-    checker = forgetting()
+    checker = checker_with_gc()
     put(checker, b"a", 1)
     delete = Write(b"k")
     checker.attempt(delete, at(2))
@@ -348,26 +355,26 @@ def test_a_value_that_an_unknown_delete_made_vanish_does_not_come_back() -> None
 
 
 def test_an_expired_value_may_be_forgotten() -> None:
-    checker = forgetting()
+    checker = checker_with_gc()
     put(checker, b"a", 1, ttl_ms=100)
     read(checker, 5, None)
 
 
 def test_the_spent_expiry_of_a_forgotten_value_may_be_missing_from_a_newer_one() -> None:
-    checker = forgetting()
+    checker = checker_with_gc()
     put(checker, b"a", 1, ttl_ms=100)
     read(checker, 1.01, record(b"a", 1, EPOCH_MS + 1_100))
-    kept = Write(b"k", b"b", keeps=True)
+    kept = Write(b"k", b"b", keep_expiry=True)
     checker.attempt(kept, at(5))
     checker.acknowledged(kept, stamp(5), at(5) + 10 * MS, strong=True)
     read(checker, 6, make_value_record(b"k", b"b", *stamp(5)))
 
 
 def test_an_expiry_that_still_counts_is_not_forgotten() -> None:
-    checker = forgetting()
+    checker = checker_with_gc()
     put(checker, b"a", 1, ttl_ms=60_000)
     read(checker, 1.01, record(b"a", 1, EPOCH_MS + 61_000))
-    kept = Write(b"k", b"b", keeps=True)
+    kept = Write(b"k", b"b", keep_expiry=True)
     checker.attempt(kept, at(5))
     checker.acknowledged(kept, stamp(5), at(5) + 10 * MS, strong=True)
     with pytest.raises(Violation, match=r"L7"):

@@ -51,7 +51,7 @@ def read(disk: Disk, key: bytes) -> Row:
     return rows.rows[0]
 
 
-def some_record(random: Random) -> Record:
+def random_record(random: Random) -> Record:
     key = b"k%d" % random.randrange(6)
     time, writer = random.randrange(1, 1_000), random.randrange(3)
     make_one = random.choice((0, 1, 2))
@@ -64,16 +64,16 @@ def some_record(random: Random) -> Record:
 
 def test_it_does_to_rows_what_the_storage_rule_says() -> None:
     random = Random(5)
-    disk, twin = make(), dict[RowKey, Record]()
+    disk, reference = make(), dict[RowKey, Record]()
     for _ in range(300):
         batch: list[WriteOperation] = [
-            merging(*[some_record(random) for _ in range(random.randrange(1, 4))])
+            merging(*[random_record(random) for _ in range(random.randrange(1, 4))])
             for _ in range(random.randrange(1, 4))
         ]
-        writes, replies = operations.apply(batch, twin)
-        assert commit(disk, *batch) == replies
-        twin.update(writes)
-        assert disk.rows == twin
+        writes, responses = operations.apply(batch, reference)
+        assert commit(disk, *batch) == responses
+        reference.update(writes)
+        assert disk.rows == reference
 
 
 def test_a_crash_loses_what_was_not_synced() -> None:
@@ -114,12 +114,12 @@ def test_it_counts_starts_and_remembers_the_highest_ceiling() -> None:
 
 def test_a_flipped_bit_makes_a_row_damaged_until_it_is_healed() -> None:
     disk = make()
-    where = (KEYSPACE, 0, b"k")
+    row_key = (KEYSPACE, 0, b"k")
     for value in (b"v", None):
         commit(disk, merging(make_record(b"k", value, 0, 2, 1)))
-        disk.damage(where, 12_345)
-        assert not is_intact(disk.rows[where])
-        assert disk.damaged(where)
+        disk.corrupt_row(row_key, 12_345)
+        assert not is_intact(disk.rows[row_key])
+        assert disk.is_corrupt(row_key)
         assert read(disk, b"k") is CORRUPT
         commit(disk, merging(make_record(b"k", b"newer", 0, 3, 1)))
         assert read(disk, b"k") is CORRUPT
@@ -148,9 +148,9 @@ def test_a_scan_of_what_is_to_be_dropped_is_bounded_by_the_values() -> None:
     for key in (b"a", b"b", b"c"):
         commit(disk, merging(make_record(key, bytes(1_000), 0, 1, 1)))
     keys = []
-    for drops in (False, True):
+    for for_purge in (False, True):
         scan = ScanRecords(
-            KEYSPACE, [0], b"", None, None, 9, 2_500, keys_only=True, for_purge=drops
+            KEYSPACE, [0], b"", None, None, 9, 2_500, keys_only=True, for_purge=for_purge
         )
         page = disk.read(scan)
         assert isinstance(page, operations.ScanRecordsResult)
@@ -175,8 +175,8 @@ def test_removed_rows_and_facts_are_durable_with_their_transaction() -> None:
     disk.begin(todo)
     disk.crash(survives=True)
     assert disk.rows == {}
-    remembered = disk.start()
-    assert (remembered.metadata, remembered.empty) == ({"merkle_checkpoint/2": b"b"}, False)
+    state = disk.start()
+    assert (state.metadata, state.empty) == ({"merkle_checkpoint/2": b"b"}, False)
 
 
 def test_a_disk_that_is_set_back_has_rows_and_facts_of_the_image_and_a_new_incarnation() -> None:
@@ -191,12 +191,12 @@ def test_a_disk_that_is_set_back_has_rows_and_facts_of_the_image_and_a_new_incar
     commit(disk, both, new, RaiseClockBound(99))
     before = disk.start()
     mark = {metadata.group_key(metadata.RECOVERING, KEYSPACE, 0): b"restored"}
-    disk.set_back(image, 8, mark)
+    disk.restore(image, 8, mark)
     after = disk.start()
     assert {key for _, _, key in disk.rows} == {b"k"}
     assert after.metadata == {"gc_state/1/0": b"old", **mark}
-    assert disk.recovers(KEYSPACE, 0)
-    assert not disk.recovers(KEYSPACE, 1)
+    assert disk.is_recovering(KEYSPACE, 0)
+    assert not disk.is_recovering(KEYSPACE, 1)
     assert (after.incarnation, after.commit_sequence) == (8, 1)
     assert (after.hlc_upper_bound_ms, after.starts) == (99, before.starts + 1)
     commit(disk, merging(make_record(b"later", b"3", 0, 3, 7)))

@@ -2,20 +2,20 @@
 
 from dataclasses import replace
 
-from dynakv.sim.env.meta_group import deciders_are_whole, ids_with_rows, maker_of_layouts
+from dynakv.sim.env.meta_group import find_meta_leader, ids_with_rows, meta_group_can_lose_member
 from dynakv.sim.env.params import draw
-from dynakv.sim.scenarios.leaderless import Cluster
+from dynakv.sim.scenarios.leaderless import LeaderlessSimulation
 
 
 def test_the_one_who_leads_makes_layouts_and_all_members_are_whole_after_a_while() -> None:
-    cluster = Cluster(replace(draw(1, 30, 3), faults=()))
-    assert maker_of_layouts(cluster.processes) is cluster.processes[0]
-    end_us = cluster._begin()
-    cluster.timeline.run_until(end_us)
-    maker = maker_of_layouts(cluster.processes)
-    assert maker.node is not None
-    assert maker.node.layout.meta is not None
-    assert deciders_are_whole(cluster.processes)
-    assert len(ids_with_rows(maker.node.layout)) == 7
-    maker.crash("test")
-    assert not deciders_are_whole(cluster.processes)
+    simulation = LeaderlessSimulation(replace(draw(1, 30, 3), faults=()))
+    assert find_meta_leader(simulation.processes) is simulation.processes[0]
+    end_us = simulation._begin()
+    simulation.events.run_until(end_us)
+    leader = find_meta_leader(simulation.processes)
+    assert leader.node is not None
+    assert leader.node.layout.meta is not None
+    assert meta_group_can_lose_member(simulation.processes)
+    assert len(ids_with_rows(leader.node.layout)) == 7
+    leader.crash("test")
+    assert not meta_group_can_lose_member(simulation.processes)

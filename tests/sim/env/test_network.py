@@ -6,8 +6,6 @@ Claims about `dynakv.sim.env.network`: who still hears whom.
 from dataclasses import replace
 from random import Random
 
-import pytest
-
 from dynakv.core.record import is_intact, make_expiry_record, make_record
 from dynakv.node.messages.membership import PeerHeartbeatRequest
 from dynakv.node.messages.peer import (
@@ -25,10 +23,9 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from dynakv.sim.env import network
-from dynakv.sim.env.network import Envelope, Network, Pairs, through_codec
-from dynakv.sim.env.params import Knobs, draw
-from dynakv.sim.env.time import SECOND, Timeline
+from dynakv.sim.env.network import Envelope, Network, through_codec
+from dynakv.sim.env.params import SimParams, draw
+from dynakv.sim.env.time import SECOND, EventQueue
 
 HEADER = Header(PROTOCOL_VERSION, "a", 2, 3, 4, 5, 6)
 QUIET = replace(
@@ -38,20 +35,20 @@ QUIET = replace(
     duplicate_share=0.0,
     corrupt_share=0.0,
     overload_share=0.0,
-    loud=True,
+    reports_failures=True,
 )
 
 
 class Pair:
     """Two processes that write down what reaches them."""
 
-    def __init__(self, knobs: Knobs, *, listening: bool = True) -> None:
-        self.timeline = Timeline()
+    def __init__(self, params: SimParams, *, listening: bool = True) -> None:
+        self.events = EventQueue()
         self.listening = listening
         self.delivered: list[Envelope] = []
         self.failed: list[tuple[str, list[int], FailureReason]] = []
         self.network = Network(
-            self.timeline, Random(3), knobs, ["a", "b"], self._deliver, self._fail
+            self.events, Random(3), params, ["a", "b"], self._deliver, self._fail
         )
 
     def _deliver(self, envelope: Envelope) -> bool:
@@ -62,12 +59,12 @@ class Pair:
     def _fail(self, sender: str, calls: list[int], reason: FailureReason) -> None:
         self.failed.append((sender, calls, reason))
 
-    def send(self, *messages: PeerRequest, replies: tuple[PeerResponse, ...] = ()) -> None:
-        asks = list(enumerate(messages, 1))
-        self.network.send(Envelope("a", "b", HEADER, asks, list(enumerate(replies, 50))))
+    def send(self, *messages: PeerRequest, responses: tuple[PeerResponse, ...] = ()) -> None:
+        requests = list(enumerate(messages, 1))
+        self.network.send(Envelope("a", "b", HEADER, requests, list(enumerate(responses, 50))))
 
     def run(self) -> None:
-        self.timeline.run_until(self.timeline.now_us + 10 * SECOND)
+        self.events.run_until(self.events.now_us + 10 * SECOND)
 
 
 def test_a_whole_link_delivers_once() -> None:
@@ -89,7 +86,7 @@ def test_a_cut_is_one_way_and_its_sender_learns_that_nothing_was_handed_over() -
 
 
 def test_a_silent_network_tells_nobody() -> None:
-    pair = Pair(replace(QUIET, loud=False), listening=False)
+    pair = Pair(replace(QUIET, reports_failures=False), listening=False)
     pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.network.cut("a", "b")
     pair.send(ReplicaReadRequest(1, 1, [b"k"]))
@@ -101,11 +98,11 @@ def test_cuts_add_up_and_are_mended_one_by_one() -> None:
     pair = Pair(QUIET)
     pair.network.cut("a", "b")
     pair.network.cut("a", "b")
-    pair.network.mend("a", "b")
+    pair.network.reconnect("a", "b")
     pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.run()
     assert pair.delivered == []
-    pair.network.mend("a", "b")
+    pair.network.reconnect("a", "b")
     pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.run()
     assert len(pair.delivered) == 1
@@ -138,7 +135,7 @@ def test_frames_overtake_each_other() -> None:
     for i in range(40):
         pair.send(ReplicaReadRequest(1, i, [b"k"]))
     pair.run()
-    order = [envelope.asks[0][1].epoch for envelope in pair.delivered]  # type: ignore[union-attr]
+    order = [envelope.requests[0][1].epoch for envelope in pair.delivered]  # type: ignore[union-attr]
     assert sorted(order) == list(range(40))
     assert order != sorted(order)
 
@@ -147,7 +144,7 @@ def test_a_clogged_link_delivers_late() -> None:
     pair = Pair(QUIET)
     pair.network.links["a", "b"].clogged_until_us = 2 * SECOND
     pair.send(ReplicaReadRequest(1, 1, [b"k"]))
-    pair.timeline.run_until(2 * SECOND)
+    pair.events.run_until(2 * SECOND)
     assert pair.delivered == []
     pair.run()
     assert len(pair.delivered) == 1
@@ -155,9 +152,9 @@ def test_a_clogged_link_delivers_late() -> None:
 
 def test_a_refusing_door_takes_no_ask_but_every_reply() -> None:
     pair = Pair(replace(QUIET, overload_share=1.0))
-    pair.send(ReplicaReadRequest(1, 1, [b"k"]), replies=(ReplicaWriteResponse(None, None),))
+    pair.send(ReplicaReadRequest(1, 1, [b"k"]), responses=(ReplicaWriteResponse(None, None),))
     pair.run()
-    assert [(e.asks, len(e.replies)) for e in pair.delivered] == [([], 1)]
+    assert [(e.requests, len(e.responses)) for e in pair.delivered] == [([], 1)]
     assert pair.failed == [("a", [1], FailureReason.OVERLOADED)]
 
 
@@ -168,12 +165,12 @@ def test_corruption_breaks_a_checksum() -> None:
             1, 1, [make_record(b"k", None, 0, 1, 1), make_record(b"k", b"v", 0, 2, 1)]
         )
     )
-    pair.send(replies=(ReplicaReadResponse(None, [None, make_record(b"k", b"v", 0, 2, 1)]),))
+    pair.send(responses=(ReplicaReadResponse(None, [None, make_record(b"k", b"v", 0, 2, 1)]),))
     pair.run()
     records = [
         record
         for envelope in pair.delivered
-        for _, message in [*envelope.asks, *envelope.replies]
+        for _, message in [*envelope.requests, *envelope.responses]
         for record in message.records  # type: ignore[union-attr]
         if record is not None and record.value
     ]
@@ -191,50 +188,16 @@ def test_healing_ends_every_cut_and_every_loss() -> None:
 
 def test_the_codec_changes_nothing() -> None:
     record = make_record(b"k", b"v", 9, 2, 1)
-    asks: list[tuple[int, PeerRequest]] = [
+    requests: list[tuple[int, PeerRequest]] = [
         (1, ReplicaWriteRequest(1, 1, [record, make_expiry_record(b"l", 4, 3, 2)], previous=True)),
         (2, ReplicaWriteRequest(1, 1, [record], repairs_corruption=True)),
         (3, ReplicaReadRequest(1, 1, [b"k"])),
         (4, PeerHeartbeatRequest(1, 2, 3)),
     ]
-    replies: list[tuple[int, PeerResponse]] = [
+    responses: list[tuple[int, PeerResponse]] = [
         (5, ReplicaWriteResponse([KeyStatus.OK, KeyStatus.TIMESTAMP_IN_FUTURE], None)),
         (6, ReplicaReadResponse(None, [None, record])),
         (7, PeerFailure(FailureReason.CONNECTION_LOST)),
     ]
-    after = through_codec(Envelope("a", "b", HEADER, asks, replies))
-    assert (after.header, after.asks, after.replies) == (HEADER, asks, replies)
-
-
-def heard_by(pairs: Pairs, count: int) -> list[set[int]]:
-    """Return, for each process, whom it still exchanges messages with, itself included."""
-    cut = set(pairs)
-    assert all((b, a) in cut for a, b in cut), "both directions"
-    names = [str(i) for i in range(count)]
-    return [{j for j in range(count) if (names[i], names[j]) not in cut} for i in range(count)]
-
-
-def names(count: int) -> list[str]:
-    return [str(i) for i in range(count)]
-
-
-def test_two_halves_hear_only_themselves() -> None:
-    assert heard_by(network.halves(names(5)), 5) == [{0, 1}, {0, 1}, *[{2, 3, 4}] * 3]
-
-
-def test_one_that_is_isolated_hears_nobody() -> None:
-    assert heard_by(network.isolate(names(3)), 3) == [{0}, {1, 2}, {1, 2}]
-
-
-@pytest.mark.parametrize("count", [5, 7])
-def test_in_a_ring_of_majorities_no_two_see_the_same(count: int) -> None:
-    heard = heard_by(network.majorities_ring(names(count)), count)
-    assert all(2 * len(seen) > count for seen in heard)
-    assert len({tuple(sorted(seen)) for seen in heard}) == count
-
-
-def test_the_bridge_alone_hears_both_halves() -> None:
-    heard = heard_by(network.bridge(names(5)), 5)
-    assert heard[0] == {0, 1, 2, 3, 4}
-    assert heard[1] == {0, 1, 2}
-    assert heard[4] == {0, 3, 4}
+    after = through_codec(Envelope("a", "b", HEADER, requests, responses))
+    assert (after.header, after.requests, after.responses) == (HEADER, requests, responses)

@@ -7,11 +7,11 @@ Claims about `dynakv.sim.env.params`.
 """
 
 from dynakv.sim.env.params import (
-    DAMAGES,
+    CORRUPTION_FAULTS,
+    DATA_LOSS_FAULTS,
+    DOWNTIME_MS_MAX,
     FAULTS,
-    FAULTS_LEFT_OUT,
-    FORGETTING,
-    HORIZON_MS,
+    FAULTS_EXCLUDED_IN_RAFT,
     draw,
     draw_raft,
     draw_ring,
@@ -21,17 +21,17 @@ SEEDS = range(1, 60)
 
 
 def test_in_long_runs_the_horizon_and_what_goes_with_it_are_five_times_as_long() -> None:
-    assert HORIZON_MS == 12_000
+    assert DOWNTIME_MS_MAX == 12_000
     for seed in SEEDS:
         short, long = draw(seed, 60), draw(seed, 300)
-        assert (short.away_ms, long.away_ms) == (12_000, 60_000)
+        assert (short.outage_ms, long.outage_ms) == (12_000, 60_000)
         for name in ("downtime_ms_max", "gc_grace_ms", "hint_age_ms", "stamp_age_ms"):
             assert getattr(long, name) == 5 * getattr(short, name)
         assert long.heartbeat_interval_ms == short.heartbeat_interval_ms
 
 
 def test_half_of_the_runs_damage_nothing_and_have_a_horizon_that_nodes_are_away_for() -> None:
-    damaging = [set(DAMAGES) & set(draw(seed, 60).faults) != set() for seed in SEEDS]
+    damaging = [set(CORRUPTION_FAULTS) & set(draw(seed, 60).faults) != set() for seed in SEEDS]
     assert 0.3 < sum(damaging) / len(damaging) < 0.6
     for seed, damages in zip(SEEDS, damaging, strict=True):
         assert draw(seed, 60).downtime_ms_max == (120_000 if damages else 12_000)
@@ -44,9 +44,9 @@ def test_every_kind_of_fault_is_drawn_by_some_seed() -> None:
 def test_a_seed_draws_the_same_and_seeds_differ() -> None:
     assert draw_raft(5, 60) == draw_raft(5, 60)
     drawn = [draw_raft(seed, 60) for seed in range(60)]
-    assert {knobs.nodes for knobs in drawn} == {1, 3, 4, 5}
-    assert {knobs.groups for knobs in drawn} == {1, 2}
-    assert not any(fault in knobs.faults for knobs in drawn for fault in FAULTS_LEFT_OUT)
+    assert {params.nodes for params in drawn} == {1, 3, 4, 5}
+    assert {params.groups for params in drawn} == {1, 2}
+    assert not any(fault in params.faults for params in drawn for fault in FAULTS_EXCLUDED_IN_RAFT)
     assert draw_raft(5, 60, 3).nodes == 3
 
 
@@ -57,8 +57,8 @@ def test_only_universes_of_their_own_have_members_that_come_and_go() -> None:
 
 
 def test_no_disk_forgets_where_one_may_hold_the_only_copy() -> None:
-    universes = [draw_ring(seed, 60) for seed in range(60)]
-    two = [knobs for knobs in universes if knobs.replicas == 2 or knobs.nodes == 1]
+    simulations = [draw_ring(seed, 60) for seed in range(60)]
+    two = [params for params in simulations if params.replicas == 2 or params.nodes == 1]
     assert two
-    assert not {fault for knobs in two for fault in knobs.faults}.intersection(FORGETTING)
-    assert {fault for knobs in universes for fault in knobs.faults}.issuperset(FORGETTING)
+    assert not {fault for params in two for fault in params.faults}.intersection(DATA_LOSS_FAULTS)
+    assert {fault for params in simulations for fault in params.faults}.issuperset(DATA_LOSS_FAULTS)

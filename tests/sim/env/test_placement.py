@@ -3,52 +3,55 @@
 from msgspec.structs import replace
 
 from dynakv.core.topology.layout import NodeId, ReplicaTransition
-from tests.sim.ring import keep, machines
+from tests.sim.layouts import machines, store_layout
 
 
 def test_the_newest_layout_on_any_disk_counts_but_not_on_one_that_is_lost() -> None:
-    layout, placing = machines()
-    assert placing.layout == layout
-    keep(placing.machines[1], replace(layout, epoch=5))
-    assert placing.layout.epoch == 5
-    placing.machines[1].off = True
-    assert placing.layout.epoch == 1
+    layout, placement = machines()
+    assert placement.layout == layout
+    store_layout(placement.machines[1], replace(layout, epoch=5))
+    assert placement.layout.epoch == 5
+    placement.machines[1].off = True
+    assert placement.layout.epoch == 1
 
 
 def test_three_replicas_spare_one_and_two_on_the_move_none() -> None:
-    _, placing = machines()
-    assert placing.damages_max(0) == 1
-    assert placing.recoverable("n1")
-    layout, placing = machines("n1 n2")
+    _, placement = machines()
+    assert placement.corrupt_replicas_max(0) == 1
+    assert placement.is_recoverable("n1")
+    layout, placement = machines("n1 n2")
     (keyspace,) = layout.keyspaces
     move = ReplicaTransition(0, 2, keyspace.placement[0], 1)
-    keep(
-        placing.machines[0],
+    store_layout(
+        placement.machines[0],
         replace(layout, epoch=2, keyspaces=(replace(keyspace, transitions=(move,)),)),
     )
-    assert placing.damages_max(0) == 0
-    assert not placing.recoverable("n1")
+    assert placement.corrupt_replicas_max(0) == 0
+    assert not placement.is_recoverable("n1")
 
 
 def test_who_does_not_know_yet_that_it_comes_to_a_group_takes_no_part() -> None:
-    layout, placing = machines("n1 n2 n3 n4")
-    first, second = placing.machines[0], placing.machines[1]
+    layout, placement = machines("n1 n2 n3 n4")
+    first, second = placement.machines[0], placement.machines[1]
     (keyspace,) = layout.keyspaces
     alone = replace(keyspace, placement=((NodeId("n1"),),) * 4)
     both = replace(keyspace, placement=((NodeId("n1"), NodeId("n2")),) * 4)
-    keep(second, replace(layout, epoch=2, keyspaces=(alone,)))
-    keep(first, replace(layout, epoch=3, keyspaces=(both,)))
-    assert placing.takes_part(first, 0)
-    assert not placing.takes_part(second, 0)
+    store_layout(second, replace(layout, epoch=2, keyspaces=(alone,)))
+    store_layout(first, replace(layout, epoch=3, keyspaces=(both,)))
+    assert placement.is_established_replica(first, 0)
+    assert not placement.is_established_replica(second, 0)
 
 
 def test_who_came_to_a_group_by_the_present_step_takes_no_part_yet() -> None:
-    layout, placing = machines("n1 n2 n3 n4")
+    layout, placement = machines("n1 n2 n3 n4")
     (keyspace,) = layout.keyspaces
     both = (NodeId("n1"), NodeId("n2"))
     move = ReplicaTransition(0, 2, both[:1], 1)
     coming = replace(keyspace, placement=(both,) * 4, transitions=(move,))
-    for machine in placing.machines[:2]:
-        keep(machine, replace(layout, epoch=2, keyspaces=(coming,)))
-    assert [placing.takes_part(machine, 0) for machine in placing.machines[:2]] == [True, False]
-    assert placing.takes_part(placing.machines[1], 1)
+    for machine in placement.machines[:2]:
+        store_layout(machine, replace(layout, epoch=2, keyspaces=(coming,)))
+    assert [placement.is_established_replica(machine, 0) for machine in placement.machines[:2]] == [
+        True,
+        False,
+    ]
+    assert placement.is_established_replica(placement.machines[1], 1)

@@ -18,250 +18,273 @@ from dynakv.node.messages.membership import PeerHeartbeatRequest
 from dynakv.node.messages.replica import ReplicaWriteRequest, ReplicaWriteResponse
 from dynakv.sim.checkers.history import Violation, Write
 from dynakv.sim.env.params import draw
-from dynakv.sim.env.process import Hold, Rank, left_of, saves_in
+from dynakv.sim.env.pause import MidIterationPause, client_writes_in, count_effects_before_pause
+from dynakv.sim.env.process import InputPriority
 from dynakv.sim.env.time import MS, SECOND
-from dynakv.sim.scenarios.leaderless import Cluster
+from dynakv.sim.scenarios.leaderless import LeaderlessSimulation
 from dynakv.sim.workloads.calls import Call
 
 RECORD = make_record(b"k", b"v", 0, 1, 1)
-BEAT = SendRequest(1, "n2", PeerHeartbeatRequest(1, 1, 1), 0)
-FRESH = [SendRequest(2 + i, f"n{i}", ReplicaWriteRequest(1, 1, [RECORD]), 0) for i in range(3)]
-VOUCHED = SendRequest(8, "n2", ReplicaWriteRequest(1, 1, [RECORD], watermarks=[5]), 0)
-OWN = SendRequest(9, STORE, MergeRecords(1, [0], [RECORD]), 0)
+HEARTBEAT = SendRequest(1, "n2", PeerHeartbeatRequest(1, 1, 1), 0)
+CLIENT_WRITES = [
+    SendRequest(2 + i, f"n{i}", ReplicaWriteRequest(1, 1, [RECORD]), 0) for i in range(3)
+]
+REPAIR = SendRequest(8, "n2", ReplicaWriteRequest(1, 1, [RECORD], watermarks=[5]), 0)
+LOCAL_WRITE = SendRequest(9, STORE, MergeRecords(1, [0], [RECORD]), 0)
 
 
 def test_the_pause_comes_before_the_chosen_save() -> None:
     effects: list[Effect] = [
-        BEAT,
-        FRESH[0],
+        HEARTBEAT,
+        CLIENT_WRITES[0],
         SendResponse(1, ReplicaWriteResponse(None, None)),
-        FRESH[1],
-        FRESH[2],
+        CLIENT_WRITES[1],
+        CLIENT_WRITES[2],
     ]
-    assert [left_of(effects, Hold(n, 0, False)) for n in range(4)] == [1, 3, 4, 4]
+    assert [
+        count_effects_before_pause(effects, MidIterationPause(n, 0, False)) for n in range(4)
+    ] == [1, 3, 4, 4]
 
 
 def test_a_turn_in_which_nothing_of_a_client_leaves_is_let_go() -> None:
-    assert left_of([BEAT, VOUCHED, OWN], Hold(0, 0, False)) is None
+    assert (
+        count_effects_before_pause([HEARTBEAT, REPAIR, LOCAL_WRITE], MidIterationPause(0, 0, False))
+        is None
+    )
 
 
 def test_a_stranger_pauses_only_where_it_saves_nothing_itself() -> None:
-    assert left_of([FRESH[0], OWN], Hold(0, 0, True)) is None
-    assert left_of([FRESH[0], OWN], Hold(0, 0, False)) == 0
-    assert left_of([FRESH[0]], Hold(0, 0, True)) == 0
+    assert (
+        count_effects_before_pause([CLIENT_WRITES[0], LOCAL_WRITE], MidIterationPause(0, 0, True))
+        is None
+    )
+    assert (
+        count_effects_before_pause([CLIENT_WRITES[0], LOCAL_WRITE], MidIterationPause(0, 0, False))
+        == 0
+    )
+    assert count_effects_before_pause([CLIENT_WRITES[0]], MidIterationPause(0, 0, True)) == 0
 
 
 def test_what_is_left_of_clients_writes_is_known() -> None:
-    assert list(saves_in([BEAT, FRESH[1], VOUCHED, OWN])) == [FRESH[1].message]
-
-
-def quiet(nodes: int = 3, turn_ms: int = 0) -> Cluster:
-    """A running cluster without faults whose clients lose nothing."""
-    knobs = replace(draw(5, 10, nodes), faults=(), replicas=3, offset_ms=0, drift_ppm=0)
-    knobs = replace(knobs, turn_ms=turn_ms, request_timeout_ms=1_000)
-    cluster = Cluster(knobs)
-    cluster.network.calm = cluster.workload.calm = True
-    for process in cluster.processes:
-        process.start()
-    cluster.timeline.run_until(2 * SECOND)
-    return cluster
-
-
-def put(cluster: Cluster, value: bytes, node: int = 0) -> list[Call]:
-    over: list[Call] = []
-    cluster.workload.put([Write(b"k", value)], ConsistencyLevel.QUORUM, node=node, then=over.append)
-    return over
-
-
-def put_and_run(cluster: Cluster, value: bytes) -> list[Call]:
-    over = put(cluster, value)
-    run(cluster, SECOND)
-    return over
-
-
-def held(cluster: Cluster) -> list[list[bytes]]:
-    """Return what the disk of each process has of the keyspace under load."""
-    keyspace = int(cluster.keyspace.keyspace_id)
-    return [
-        [row.value for where, row in process.disk.rows.items() if where[0] == keyspace]
-        for process in cluster.processes
+    assert list(client_writes_in([HEARTBEAT, CLIENT_WRITES[1], REPAIR, LOCAL_WRITE])) == [
+        CLIENT_WRITES[1].message
     ]
 
 
-def run(cluster: Cluster, span_us: int) -> None:
-    cluster.timeline.run_until(cluster.timeline.now_us + span_us)
+def start_cluster(nodes: int = 3, iteration_ms: int = 0) -> LeaderlessSimulation:
+    """A running cluster without faults whose clients lose nothing."""
+    params = replace(draw(5, 10, nodes), faults=(), replicas=3, offset_ms=0, drift_ppm=0)
+    params = replace(params, iteration_ms=iteration_ms, request_timeout_ms=1_000)
+    simulation = LeaderlessSimulation(params)
+    simulation.network.healed = simulation.workload.healed = True
+    for process in simulation.processes:
+        process.start()
+    simulation.events.run_until(2 * SECOND)
+    return simulation
+
+
+def put(simulation: LeaderlessSimulation, value: bytes, node: int = 0) -> list[Call]:
+    finished: list[Call] = []
+    simulation.workload.put(
+        [Write(b"k", value)], ConsistencyLevel.QUORUM, node=node, callback=finished.append
+    )
+    return finished
+
+
+def put_and_run(simulation: LeaderlessSimulation, value: bytes) -> list[Call]:
+    finished = put(simulation, value)
+    run(simulation, SECOND)
+    return finished
+
+
+def stored_values(simulation: LeaderlessSimulation) -> list[list[bytes]]:
+    """Return what the disk of each process has of the keyspace under load."""
+    keyspace = int(simulation.keyspace.keyspace_id)
+    return [
+        [row.value for row_key, row in process.disk.rows.items() if row_key[0] == keyspace]
+        for process in simulation.processes
+    ]
+
+
+def run(simulation: LeaderlessSimulation, span_us: int) -> None:
+    simulation.events.run_until(simulation.events.now_us + span_us)
 
 
 def test_a_write_is_on_disks_when_it_is_acknowledged() -> None:
-    cluster = quiet()
-    over = put(cluster, b"v")
-    while not over:
-        run(cluster, MS)
-    assert over[0].ok
-    copies = sum(map(bool, held(cluster)))
-    assert copies >= cluster.keyspace.write_quorum
+    simulation = start_cluster()
+    finished = put(simulation, b"v")
+    while not finished:
+        run(simulation, MS)
+    assert finished[0].ok
+    copies = sum(map(bool, stored_values(simulation)))
+    assert copies >= simulation.keyspace.write_quorum
 
 
 def test_a_crash_breaks_the_calls_and_the_disk_remembers() -> None:
-    cluster = quiet()
-    process = cluster.processes[0]
-    put(cluster, b"first")
-    run(cluster, SECOND)
-    over = put(cluster, b"second")
-    run(cluster, 5 * MS)
-    starts = process.life
+    simulation = start_cluster()
+    process = simulation.processes[0]
+    put(simulation, b"first")
+    run(simulation, SECOND)
+    finished = put(simulation, b"second")
+    run(simulation, 5 * MS)
+    starts = process.run_id
     process.crash("test")
-    run(cluster, SECOND // 10)
-    assert [call.ok for call in over] == [False]
-    assert held(cluster)[0]
+    run(simulation, SECOND // 10)
+    assert [call.ok for call in finished] == [False]
+    assert stored_values(simulation)[0]
     process.start()
-    assert process.life == starts + 1
+    assert process.run_id == starts + 1
 
 
 def test_a_crash_in_a_turn_lets_some_effects_happen_and_others_not() -> None:
-    cluster = quiet()
-    process = cluster.processes[0]
+    simulation = start_cluster()
+    process = simulation.processes[0]
     process.crash_after = 1
-    sent = cluster.network.counts["sent"]
-    put(cluster, b"v")
+    sent = simulation.network.counts["sent"]
+    put(simulation, b"v")
     while process.node is not None:
-        run(cluster, MS)
-    assert cluster.network.counts["sent"] <= sent + 40
+        run(simulation, MS)
+    assert simulation.network.counts["sent"] <= sent + 40
     assert process.crash_after is None
 
 
-@pytest.mark.parametrize("what", ["writes_to_fail", "syncs_to_fail"])
-def test_a_disk_error_ends_the_process(what: str) -> None:
-    cluster = quiet()
-    process = cluster.processes[0]
-    setattr(process.store, what, 1)
-    put(cluster, b"v")
-    run(cluster, 61 * SECOND)  # the longest that a dead process stays away
-    assert [p.life for p in cluster.processes] == [2, 1, 1]
+@pytest.mark.parametrize("attribute", ["writes_to_fail", "syncs_to_fail"])
+def test_a_disk_error_ends_the_process(attribute: str) -> None:
+    simulation = start_cluster()
+    process = simulation.processes[0]
+    setattr(process.store, attribute, 1)
+    put(simulation, b"v")
+    run(simulation, 61 * SECOND)  # the longest that a dead process stays away
+    assert [p.run_id for p in simulation.processes] == [2, 1, 1]
     assert process.node is not None
 
 
 def test_a_paused_process_takes_everything_later() -> None:
-    cluster = quiet()
-    process = cluster.processes[0]
+    simulation = start_cluster()
+    process = simulation.processes[0]
     process.pause()
-    over = put(cluster, b"v")
-    run(cluster, 300 * MS)
-    assert over == []
+    finished = put(simulation, b"v")
+    run(simulation, 300 * MS)
+    assert finished == []
     process.resume()
-    run(cluster, SECOND)
-    assert [call.ok for call in over] == [True]
+    run(simulation, SECOND)
+    assert [call.ok for call in finished] == [True]
 
 
 def test_after_a_pause_timers_run_before_what_arrived_meanwhile() -> None:
-    cluster = quiet(turn_ms=20)
-    process = cluster.processes[0]
-    put(cluster, b"v")
-    run(cluster, SECOND // 10)
-    over = put(cluster, b"w")
+    simulation = start_cluster(iteration_ms=20)
+    process = simulation.processes[0]
+    put(simulation, b"v")
+    run(simulation, SECOND // 10)
+    finished = put(simulation, b"w")
     while not process.store._committing:
-        run(cluster, 100)
+        run(simulation, 100)
     process.pause()  # disk and peers confirm the write while it stands still
-    run(cluster, 3 * SECOND)
+    run(simulation, 3 * SECOND)
     process.resume()
-    run(cluster, SECOND // 10)
-    assert [call.ok for call in over] == [False]
-    assert cluster.workload.counts["failed unknown"] == 1
+    run(simulation, SECOND // 10)
+    assert [call.ok for call in finished] == [False]
+    assert simulation.workload.counts["failed unknown"] == 1
 
 
 def test_a_turn_takes_the_disk_before_frames_before_clients() -> None:
-    cluster = quiet(turn_ms=20)
-    process = cluster.processes[0]
+    simulation = start_cluster(iteration_ms=20)
+    process = simulation.processes[0]
     process.pause()
     taken: list[str] = []
-    for rank in (Rank.CLIENT, Rank.STORE, Rank.FRAME, Rank.STORE):
-        process._soon(rank, taken.append, rank.name)
+    for priority in (
+        InputPriority.CLIENT,
+        InputPriority.STORE,
+        InputPriority.FRAME,
+        InputPriority.STORE,
+    ):
+        process._enqueue(priority, taken.append, priority.name)
     process.resume()
     assert taken == ["STORE", "STORE", "FRAME", "CLIENT"]
 
 
 def test_a_crash_breaks_calls_that_wait_for_the_turn() -> None:
-    cluster = quiet(turn_ms=20)
-    process = cluster.processes[0]
-    over = put(cluster, b"v")
-    while not any(act[0] is Rank.CLIENT for act in process._inbox):
-        run(cluster, 100)
+    simulation = start_cluster(iteration_ms=20)
+    process = simulation.processes[0]
+    finished = put(simulation, b"v")
+    while not any(action[0] is InputPriority.CLIENT for action in process._inbox):
+        run(simulation, 100)
     process.crash("test")
-    run(cluster, SECOND // 10)
-    assert [call.ok for call in over] == [False]
+    run(simulation, SECOND // 10)
+    assert [call.ok for call in finished] == [False]
 
 
 def test_below_its_reserve_a_disk_takes_nothing_and_still_reads() -> None:
-    cluster = quiet()
-    put(cluster, b"v")
-    run(cluster, SECOND)
-    for process in cluster.processes[:2]:
-        process.store.fullness = DiskUsage.ALMOST_FULL
-    run(cluster, SECOND)
-    rows = dict(cluster.processes[0].disk.rows)
-    failed = put(cluster, b"w")
-    run(cluster, SECOND)
+    simulation = start_cluster()
+    put(simulation, b"v")
+    run(simulation, SECOND)
+    for process in simulation.processes[:2]:
+        process.store.disk_usage = DiskUsage.ALMOST_FULL
+    run(simulation, SECOND)
+    rows = dict(simulation.processes[0].disk.rows)
+    failed = put(simulation, b"w")
+    run(simulation, SECOND)
     assert [call.ok for call in failed] == [False]
-    assert cluster.processes[0].disk.rows == rows
-    for process in cluster.processes:
-        process.store.fullness = DiskUsage.NORMAL
-    run(cluster, SECOND)
-    assert [call.ok for call in put_and_run(cluster, b"x")] == [True]
+    assert simulation.processes[0].disk.rows == rows
+    for process in simulation.processes:
+        process.store.disk_usage = DiskUsage.NORMAL
+    run(simulation, SECOND)
+    assert [call.ok for call in put_and_run(simulation, b"x")] == [True]
 
 
 def test_an_entry_answered_twice_is_a_violation() -> None:
-    cluster = quiet()
-    over = put(cluster, b"v")
-    run(cluster, SECOND)
+    simulation = start_cluster()
+    finished = put(simulation, b"v")
+    run(simulation, SECOND)
     with pytest.raises(Violation, match="twice"):
-        over[0].answered(ErrorResponse([0], Failure(ErrorKind.UNAVAILABLE, "again")))
+        finished[0].handle_response(ErrorResponse([0], Failure(ErrorKind.UNAVAILABLE, "again")))
 
 
 def test_an_entry_never_answered_is_a_violation() -> None:
-    cluster = quiet()
-    process = cluster.processes[0]
-    over = put(cluster, b"v")
-    run(cluster, 6 * MS)
+    simulation = start_cluster()
+    process = simulation.processes[0]
+    finished = put(simulation, b"v")
+    run(simulation, 6 * MS)
     process._flush = lambda: None  # type: ignore[method-assign]  # whatever the node wants done
-    assert over == []
+    assert finished == []
     with pytest.raises(Violation, match="never answered"):
-        run(cluster, 20 * SECOND)
+        run(simulation, 20 * SECOND)
 
 
 def test_a_pause_in_a_turn_lets_part_of_a_write_leave_before_it_and_the_rest_after_it() -> None:
-    cluster = quiet()
-    process = cluster.processes[0]
+    simulation = start_cluster()
+    process = simulation.processes[0]
     late: list[ReplicaWriteRequest] = []
-    process.on_late = late.append
-    process.hold = Hold(1, 3 * SECOND, False)
-    put(cluster, b"v")
-    run(cluster, SECOND)
-    assert (process.paused, sorted(held(cluster))) == (True, [[], [], [b"v"]])
-    run(cluster, 3 * SECOND)
+    process.on_delayed_write = late.append
+    process.planned_pause = MidIterationPause(1, 3 * SECOND, False)
+    put(simulation, b"v")
+    run(simulation, SECOND)
+    assert (process.paused, sorted(stored_values(simulation))) == (True, [[], [], [b"v"]])
+    run(simulation, 3 * SECOND)
     assert not process.paused
-    assert held(cluster) == [[b"v"]] * 3
+    assert stored_values(simulation) == [[b"v"]] * 3
     assert [[r.value for r in save.records] for save in late] == [[b"v"]]
 
 
 def test_both_halves_of_a_paused_turn_are_judged_as_one() -> None:
-    cluster = quiet()
-    process = cluster.processes[0]
-    judged: list[int] = []
-    process._watch = lambda _, records: judged.append(len(records))
-    process.hold = Hold(1, 3 * SECOND, False)
-    put(cluster, b"v")
-    run(cluster, SECOND)
+    simulation = start_cluster()
+    process = simulation.processes[0]
+    checked: list[int] = []
+    process._watch = lambda _, records: checked.append(len(records))
+    process.planned_pause = MidIterationPause(1, 3 * SECOND, False)
+    put(simulation, b"v")
+    run(simulation, SECOND)
     assert process.paused
-    assert judged[0] == 3  # what is for its own disk and for two others
+    assert checked[0] == 3  # what is for its own disk and for two others
 
 
 def test_what_a_pause_held_back_dies_with_the_process() -> None:
-    cluster = quiet()
-    process = cluster.processes[0]
-    process.hold = Hold(0, 3 * SECOND, False)
-    put(cluster, b"v")
-    run(cluster, SECOND)
+    simulation = start_cluster()
+    process = simulation.processes[0]
+    process.planned_pause = MidIterationPause(0, 3 * SECOND, False)
+    put(simulation, b"v")
+    run(simulation, SECOND)
     process.crash("test")
     process.start()
-    run(cluster, 4 * SECOND)
-    assert not any(held(cluster))
+    run(simulation, 4 * SECOND)
+    assert not any(stored_values(simulation))

@@ -5,24 +5,24 @@ Claims about `dynakv.sim.env.time` and `dynakv.sim.env.trace`.
 
 import pytest
 
-from dynakv.sim.env.time import SECOND, MachineClock, Timeline, true_wall_ms
+from dynakv.sim.env.time import SECOND, EventQueue, MachineClock, true_wall_ms
 from dynakv.sim.env.trace import Trace
 
 
 def test_a_leap_moves_the_wall_clock_only() -> None:
-    clock = MachineClock(Timeline(), offset_ms=40)
+    clock = MachineClock(EventQueue(), offset_ms=40)
     before = clock.now()
-    clock.leap_ms = -3_600_000
+    clock.jump_ms = -3_600_000
     after = clock.now()
     assert after.mono_ms == before.mono_ms
     assert after.wall_ms == before.wall_ms - 3_600_000
 
 
 def test_drift_shows_in_both_clocks() -> None:
-    timeline = Timeline()
-    clock = MachineClock(timeline, drift_ppm=500)
+    events = EventQueue()
+    clock = MachineClock(events, drift_ppm=500)
     before = clock.now()
-    timeline.run_until(100 * SECOND)
+    events.run_until(100 * SECOND)
     after = clock.now()
     assert after.mono_ms - before.mono_ms == 100_050
     assert after.wall_ms - before.wall_ms == 100_050
@@ -30,54 +30,54 @@ def test_drift_shows_in_both_clocks() -> None:
 
 @pytest.mark.parametrize("drift_ppm", [-500, 0, 333, 500])
 def test_a_wait_until_a_monotonic_moment_ends_there(drift_ppm: int) -> None:
-    timeline = Timeline()
-    clock = MachineClock(timeline, drift_ppm=drift_ppm)
-    timeline.run_until(12_345_678)
+    events = EventQueue()
+    clock = MachineClock(events, drift_ppm=drift_ppm)
+    events.run_until(12_345_678)
     wanted_ms = clock.now().mono_ms + 777
-    timeline.run_until(timeline.now_us + clock.delay_until_us(wanted_ms))
+    events.run_until(events.now_us + clock.delay_until_us(wanted_ms))
     assert wanted_ms <= clock.now().mono_ms <= wanted_ms + 1
     assert clock.delay_until_us(wanted_ms) == 0
 
 
 def test_setting_a_clock_right_ends_every_error() -> None:
-    timeline = Timeline()
-    clock = MachineClock(timeline, offset_ms=200, drift_ppm=500)
-    clock.leap_ms = 10_000
-    timeline.run_until(60 * SECOND)
-    clock.set_right()
-    assert abs(clock.now().wall_ms - true_wall_ms(timeline.now_us)) <= 1
+    events = EventQueue()
+    clock = MachineClock(events, offset_ms=200, drift_ppm=500)
+    clock.jump_ms = 10_000
+    events.run_until(60 * SECOND)
+    clock.correct()
+    assert abs(clock.now().wall_ms - true_wall_ms(events.now_us)) <= 1
 
 
 def test_events_run_by_moment_and_then_in_the_order_of_planning() -> None:
-    timeline = Timeline()
+    events = EventQueue()
     seen: list[tuple[int, str]] = []
 
-    def note(what: str) -> None:
-        seen.append((timeline.now_us, what))
+    def note(description: str) -> None:
+        seen.append((events.now_us, description))
 
-    timeline.after(20, note, "late")
-    timeline.after(10, note, "first")
-    timeline.after(10, note, "second")
-    timeline.after(30, note, "beyond the end")
-    timeline.run_until(30)
+    events.after(20, note, "late")
+    events.after(10, note, "first")
+    events.after(10, note, "second")
+    events.after(30, note, "beyond the end")
+    events.run_until(30)
     assert seen == [(10, "first"), (10, "second"), (20, "late")]
-    assert timeline.now_us == 30
+    assert events.now_us == 30
 
 
 def test_an_event_may_plan_another_of_the_same_moment() -> None:
-    timeline = Timeline()
+    events = EventQueue()
     seen: list[int] = []
-    timeline.after(5, lambda: timeline.after(0, lambda: seen.append(timeline.now_us)))
-    timeline.run_until(6)
+    events.after(5, lambda: events.after(0, lambda: seen.append(events.now_us)))
+    events.run_until(6)
     assert seen == [5]
 
 
 def test_a_trace_hash_tells_any_difference_and_keeps_the_last_lines() -> None:
-    timeline = Timeline()
-    traces = [Trace(timeline, 2) for _ in range(3)]
+    events = EventQueue()
+    traces = [Trace(events, 2) for _ in range(3)]
     for trace, last in zip(traces, "xxy", strict=True):
-        for what in ("a", "b", last):
-            trace.add(what)
+        for description in ("a", "b", last):
+            trace.add(description)
     hashes = [trace.hexdigest() for trace in traces]
     assert hashes[0] == hashes[1] != hashes[2]
     assert list(traces[0].last) == ["0 b", "0 x"]

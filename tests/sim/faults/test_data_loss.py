@@ -3,21 +3,21 @@
 from dataclasses import replace
 
 from dynakv.sim.env.params import draw_raft
-from dynakv.sim.scenarios.base import outcome_of
-from dynakv.sim.scenarios.raft import RaftCluster
+from dynakv.sim.scenarios.base import run_simulation
+from dynakv.sim.scenarios.raft import RaftSimulation
 
 
-def run(seconds: int) -> RaftCluster:
-    knobs = replace(draw_raft(1, seconds, 3), replicas=3, faults=("wipe",), faults_per_s=2.0)
-    cluster = RaftCluster(knobs)
-    assert outcome_of(cluster).violation == ""
-    return cluster
+def run(seconds: int) -> RaftSimulation:
+    params = replace(draw_raft(1, seconds, 3), replicas=3, faults=("wipe",), faults_per_s=2.0)
+    simulation = RaftSimulation(params)
+    assert run_simulation(simulation).violation == ""
+    return simulation
 
 
 def test_members_of_wiped_directories_are_replaced_and_nothing_is_broken() -> None:
-    cluster = run(40)
-    assert cluster.faults.counts["wipe"] > 1
-    for process in cluster.processes:
+    simulation = run(40)
+    assert simulation.faults.counts["wipe"] > 1
+    for process in simulation.processes:
         assert process.node is not None
         consensus = process.node.raft.host
         assert not consensus.stopped

@@ -5,12 +5,12 @@ from dataclasses import replace
 from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.sim.env.network import Envelope
 from dynakv.sim.env.params import draw_ring
-from dynakv.sim.scenarios.base import outcome_of
-from dynakv.sim.scenarios.leaderless import RingCluster
+from dynakv.sim.scenarios.base import run_simulation
+from dynakv.sim.scenarios.leaderless import RingSimulation
 
 
 def test_writes_arrive_by_a_layout_that_is_no_longer_served() -> None:
-    knobs = replace(
+    params = replace(
         draw_ring(1, 15, 4),
         replicas=3,
         groups=4,
@@ -23,19 +23,21 @@ def test_writes_arrive_by_a_layout_that_is_no_longer_served() -> None:
         tail_share=0.0,
         repair_duty_cycle_percent=100,
     )
-    cluster = RingCluster(knobs)
-    arrive, late = cluster.network._deliver, 0
+    simulation = RingSimulation(params)
+    arrive, late = simulation.network._deliver, 0
 
     def watched(envelope: Envelope) -> bool:
         nonlocal late
         saves = [
-            message for _, message in envelope.asks if isinstance(message, ReplicaWriteRequest)
+            message for _, message in envelope.requests if isinstance(message, ReplicaWriteRequest)
         ]
-        late += sum(save.epoch < cluster.placing.keyspace.oldest_accepted_epoch for save in saves)
+        late += sum(
+            save.epoch < simulation.placement.keyspace.oldest_accepted_epoch for save in saves
+        )
         return arrive(envelope)
 
-    cluster.network._deliver = watched
-    assert outcome_of(cluster).violation == ""
-    assert cluster.faults.counts["stall"] > 3
-    assert all(link.held is None for link in cluster.network.links.values())
+    simulation.network._deliver = watched
+    assert run_simulation(simulation).violation == ""
+    assert simulation.faults.counts["stall"] > 3
+    assert all(link.held_writes is None for link in simulation.network.links.values())
     assert late > 40  # a dozen without the fault

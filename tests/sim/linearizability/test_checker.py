@@ -254,9 +254,9 @@ def run_of_a_register(random: Random, clients: int, count: int) -> list[Operatio
     for number in range(count):
         client = number % clients
         started = busy_until[client] + random.randint(1, 5)
-        acts = started + random.randint(0, 20)
-        busy_until[client] = acts + random.randint(0, 20)
-        plan.append((acts, number, client, started, busy_until[client]))
+        effect_time = started + random.randint(0, 20)
+        busy_until[client] = effect_time + random.randint(0, 20)
+        plan.append((effect_time, number, client, started, busy_until[client]))
     for _, number, client, started, ended in sorted(plan):
         f = random.choice(("read", "write", "cas"))
         unknown = random.random() < 0.1
@@ -271,9 +271,9 @@ def run_of_a_register(random: Random, clients: int, count: int) -> list[Operatio
             old = value if random.random() < 0.7 else -1
             mismatch = old != value
             happens = not mismatch and (not unknown or random.random() < 0.5)
-            asked = (old, number)
+            arguments = (old, number)
             made.append(
-                Operation(client, f, "k", asked, started, end, None, mismatch, order=number)
+                Operation(client, f, "k", arguments, started, end, None, mismatch, order=number)
             )
             value = number if happens else value
     return made
@@ -298,11 +298,11 @@ def test_ten_clients_of_a_key_are_judged_in_few_steps(seed: int) -> None:
 # --- a twin that tries every order -----------------------------------------------------------
 
 
-def orders(some: Sequence[Operation]) -> Iterator[tuple[Operation, ...]]:
+def orders(candidates: Sequence[Operation]) -> Iterator[tuple[Operation, ...]]:
     """Yield every order of all answered and any of the other operations, kept in real time."""
-    for length in range(len(some) + 1):
-        for order in permutations(some, length):
-            left_out = [o for o in some if o not in order]
+    for length in range(len(candidates) + 1):
+        for order in permutations(candidates, length):
+            left_out = [o for o in candidates if o not in order]
             if any(o.ended is not None for o in left_out):
                 continue
             if all(
@@ -434,7 +434,7 @@ EVENT = {"process": 1, "type": "invoke", "f": "read", "key": "a", "value": None,
 
 
 @pytest.mark.parametrize(
-    ("change", "said"),
+    ("change", "message"),
     [
         ({"type": "okay"}, "none of invoke, ok, fail, info"),
         ({"process": "1"}, "must be integers"),
@@ -443,9 +443,9 @@ EVENT = {"process": 1, "type": "invoke", "f": "read", "key": "a", "value": None,
         ({"value": 1.5}, "must be a text"),
     ],
 )
-def test_a_line_that_is_no_event_is_refused(change: dict[str, object], said: str) -> None:
+def test_a_line_that_is_no_event_is_refused(change: dict[str, object], message: str) -> None:
     lines = ["", json.dumps({**EVENT, **change})]
-    with pytest.raises(UsageError, match=rf"line 2 is not an event.*{said}"):
+    with pytest.raises(UsageError, match=rf"line 2 is not an event.*{message}"):
         list(parsed(lines))
 
 
@@ -456,7 +456,7 @@ def test_what_is_not_even_a_line_is_refused(line: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("events", "said"),
+    ("events", "message"),
     [
         ([{}, {}], "asks twice"),
         ([{"type": "ok"}], "had asked for nothing"),
@@ -465,9 +465,9 @@ def test_what_is_not_even_a_line_is_refused(line: str) -> None:
     ],
 )
 def test_events_that_contradict_each_other_are_refused(
-    events: list[dict[str, object]], said: str
+    events: list[dict[str, object]], message: str
 ) -> None:
-    with pytest.raises(UsageError, match=said):
+    with pytest.raises(UsageError, match=message):
         operations(parsed(json.dumps({**EVENT, **event}) for event in events))
 
 
@@ -553,6 +553,6 @@ def test_the_command_names_each_file_and_fails_for_a_bad_one(
     assert capsys.readouterr().out == f"{good}\tlinearizable\n"
     with pytest.raises(SystemExit, match="1"):
         main([str(good), str(bad)])
-    said = capsys.readouterr().out
-    assert f"{bad}\tnot" in said
-    assert "read 'y'" in said
+    message = capsys.readouterr().out
+    assert f"{bad}\tnot" in message
+    assert "read 'y'" in message

@@ -1,7 +1,10 @@
-"""Recorded histories of other stores, with the verdicts of others, get the same verdict here.
+"""The checker agrees with the published verdicts on histories recorded from other systems.
 
-The files stay where they are: `DYNAKV_HISTORIES` names their folder (default
-`../shared/histories`), `verdicts.tsv` beside them has `name<tab>linearizable|not`.
+The histories are not part of the repository. The tests are skipped unless the environment variable
+`DYNAKV_HISTORIES` names a folder with these files:
+
+* One file per history, in a format that `sim/linearizability/formats.py` reads.
+* `verdicts.tsv`, with one line per history: the file name, a tab, and `linearizable` or `not`.
 """
 
 import os
@@ -12,28 +15,32 @@ import pytest
 from dynakv.sim.linearizability import formats
 from dynakv.sim.linearizability.checker import STEPS_MAX, check, overall
 
-ROOT = Path(__file__).resolve().parents[3]
-FOLDER = Path(os.environ.get("DYNAKV_HISTORIES") or ROOT.parent / "shared" / "histories")
-VERDICTS = FOLDER / "verdicts.tsv"
+FOLDER = os.environ.get("DYNAKV_HISTORIES")
+
+pytestmark = pytest.mark.skipif(
+    not FOLDER, reason="set DYNAKV_HISTORIES to a folder with recorded histories and verdicts.tsv"
+)
 
 
-def expected() -> list[tuple[str, str]]:
-    if not VERDICTS.exists():
+def published_verdicts() -> list[tuple[Path, str]]:
+    """Return the path and the expected verdict of each history."""
+    if not FOLDER or not Path(FOLDER, "verdicts.tsv").exists():
         return []
-    lines = VERDICTS.read_text(encoding="utf-8").splitlines()
-    return [(name, verdict) for name, verdict in (line.split("\t") for line in lines if line)]
+    lines = Path(FOLDER, "verdicts.tsv").read_text(encoding="utf-8").splitlines()
+    rows = (line.split("\t") for line in lines if line)
+    return [(Path(FOLDER, name), verdict) for name, verdict in rows]
 
 
-def test_there_are_histories_to_judge() -> None:
-    if not VERDICTS.exists():
-        pytest.skip(f"no {VERDICTS}: set DYNAKV_HISTORIES to the folder that holds it")
-    assert expected()
+def test_folder_lists_at_least_one_history() -> None:
+    assert published_verdicts(), f"{FOLDER}/verdicts.tsv is missing or empty"
 
 
-@pytest.mark.parametrize(("name", "verdict"), expected())
-def test_the_verdict_is_that_of_others(name: str, verdict: str) -> None:
-    operations, model = formats.read(FOLDER / name)
+@pytest.mark.parametrize(
+    ("path", "verdict"), published_verdicts(), ids=lambda value: getattr(value, "name", value)
+)
+def test_verdict_matches_the_published_one(path: Path, verdict: str) -> None:
+    operations, model = formats.read(path)
     assert operations
     verdicts = check(operations, model)
     assert overall(verdicts).value == verdict, "\n".join(map(str, verdicts))
-    assert sum(v.steps for v in verdicts) < STEPS_MAX / 4  # far from the bound, on any machine
+    assert sum(v.steps for v in verdicts) < STEPS_MAX / 4  # stays well below the search limit

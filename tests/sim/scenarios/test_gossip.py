@@ -5,67 +5,73 @@ import pytest
 from dynakv import limits
 from dynakv.core.gossip.suspicion import Liveness
 from dynakv.sim.scenarios import gossip
-from dynakv.sim.scenarios.gossip import World
+from dynakv.sim.scenarios.gossip import GossipSimulation
 
 DETECTED_MS = limits.membership.SUSPICION_MS_MAX + 10_000
 
 
-def dead(world: World) -> list[tuple[str, str]]:
-    return [(v.by, v.of) for v in world.verdicts if v.state is Liveness.DEAD and v.wrong]
+def dead(simulation: GossipSimulation) -> list[tuple[str, str]]:
+    return [
+        (v.observer, v.subject)
+        for v in simulation.state_changes
+        if v.state is Liveness.DEAD and v.false_positive
+    ]
 
 
 @pytest.mark.parametrize(("count", "seed"), [(3, 1), (3, 2), (10, 3), (25, 4)])
 def test_all_members_learn_of_a_death_and_of_the_return(count: int, seed: int) -> None:
-    world = World(count, seed)
-    world.run(5_000)
-    world.kill("m1")
-    world.run(DETECTED_MS)
-    assert world.states_of("m1") == [Liveness.DEAD] * (count - 1)
-    world.start("m1")
-    world.run(15_000)
-    assert world.states_of("m1") == [Liveness.ALIVE] * (count - 1)
-    assert dead(world) == []
+    simulation = GossipSimulation(count, seed)
+    simulation.run(5_000)
+    simulation.kill("m1")
+    simulation.run(DETECTED_MS)
+    assert simulation.states_of("m1") == [Liveness.DEAD] * (count - 1)
+    simulation.start("m1")
+    simulation.run(15_000)
+    assert simulation.states_of("m1") == [Liveness.ALIVE] * (count - 1)
+    assert dead(simulation) == []
 
 
 @pytest.mark.parametrize(("count", "seed"), [(3, 1), (10, 2), (25, 3)])
 def test_nobody_that_is_up_is_declared_dead_for_lost_messages(count: int, seed: int) -> None:
-    world = World(count, seed)
-    world.run(45_000)
-    assert dead(world) == []
+    simulation = GossipSimulation(count, seed)
+    simulation.run(45_000)
+    assert dead(simulation) == []
 
 
 def test_a_long_pause_kills_who_paused_in_the_eyes_of_others_only_and_only_until_it_ends() -> None:
-    world = World(8, 5)
-    world.run(5_000)
-    world.pause("m3", 30_000)
-    world.run(28_000)
-    assert world.states_of("m3") == [Liveness.DEAD] * 7
-    world.run(12_000)
-    assert world.states_of("m3") == [Liveness.ALIVE] * 7
-    assert [v for v in world.verdicts if v.by == "m3" and v.state is Liveness.DEAD] == []
+    simulation = GossipSimulation(8, 5)
+    simulation.run(5_000)
+    simulation.pause("m3", 30_000)
+    simulation.run(28_000)
+    assert simulation.states_of("m3") == [Liveness.DEAD] * 7
+    simulation.run(12_000)
+    assert simulation.states_of("m3") == [Liveness.ALIVE] * 7
+    assert [
+        v for v in simulation.state_changes if v.observer == "m3" and v.state is Liveness.DEAD
+    ] == []
 
 
 def test_a_partition_heals_although_both_sides_took_each_other_for_dead() -> None:
-    world = World(9, 6)
-    world.run(5_000)
-    world.split(["m0", "m1", "m2", "m3"])
-    world.run(40_000)
-    assert world.states_of("m0") == [Liveness.ALIVE] * 3 + [Liveness.DEAD] * 5
-    assert world.states_of("m8") == [Liveness.DEAD] * 4 + [Liveness.ALIVE] * 4
-    world.split([])
-    world.run(20_000)
-    for name in world.names:
-        assert world.states_of(name) == [Liveness.ALIVE] * 8
-    assert dead(world) == []
+    simulation = GossipSimulation(9, 6)
+    simulation.run(5_000)
+    simulation.split(["m0", "m1", "m2", "m3"])
+    simulation.run(40_000)
+    assert simulation.states_of("m0") == [Liveness.ALIVE] * 3 + [Liveness.DEAD] * 5
+    assert simulation.states_of("m8") == [Liveness.DEAD] * 4 + [Liveness.ALIVE] * 4
+    simulation.split([])
+    simulation.run(20_000)
+    for name in simulation.names:
+        assert simulation.states_of(name) == [Liveness.ALIVE] * 8
+    assert dead(simulation) == []
 
 
 def test_a_member_started_for_another_cluster_is_dead_here() -> None:
-    world = World(5, 7)
-    world.run(3_000)
-    world.kill("m2")
-    world.start("m2", cluster_id=8)
-    world.run(DETECTED_MS)
-    others = [p.gossip.states()["m2"] for n, p in world.processes.items() if n != "m2"]
+    simulation = GossipSimulation(5, 7)
+    simulation.run(3_000)
+    simulation.kill("m2")
+    simulation.start("m2", cluster_id=8)
+    simulation.run(DETECTED_MS)
+    others = [p.gossip.states()["m2"] for n, p in simulation.processes.items() if n != "m2"]
     assert others == [Liveness.DEAD] * 4
 
 
@@ -75,10 +81,10 @@ def test_bytes_per_member_do_not_grow_with_the_members_without_the_syncs() -> No
 
 
 def test_the_same_seed_gives_the_same_run() -> None:
-    def run() -> list[gossip.Verdict]:
-        world = World(6, 9, loss_percent=20)
-        world.run(20_000)
-        return world.verdicts
+    def run() -> list[gossip.StateChange]:
+        simulation = GossipSimulation(6, 9, loss_percent=20)
+        simulation.run(20_000)
+        return simulation.state_changes
 
     assert run() == run() != []
 

@@ -11,13 +11,13 @@ from dynakv.sim.scenarios.leaderless import simulate_ring
 SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))]
 SECONDS = 20
 LONG_SEEDS = range(101, 121)
-WHAT_HAPPENS = (
+EXPECTED_EVENTS = (
     "ring changes",
     "ring changes reverted",
     "machines admitted",
     "machines switched off",
-    "machines burnt",
-    "rows given away",
+    "machines destroyed",
+    "rows handed off",
 )
 
 
@@ -29,18 +29,20 @@ def test_no_invariant_breaks_while_members_come_and_go(seed: int) -> None:
 
 @pytest.mark.nightly
 def test_no_invariant_breaks_in_a_minute_and_everything_happens() -> None:
-    missing = dict.fromkeys(WHAT_HAPPENS)
+    missing = dict.fromkeys(EXPECTED_EVENTS)
     for seed in LONG_SEEDS:
         result = simulate_ring(draw_ring(seed, 60))
         assert result.violation == "", seed
-        missing = {what: None for what in missing if not result.counts.get(what)}
+        missing = {
+            description: None for description in missing if not result.counts.get(description)
+        }
     assert not missing
 
 
 def test_changes_go_through_one_after_the_other_where_nothing_fails() -> None:
-    knobs = replace(draw_ring(1, 15, 3), seed=2, faults=(), loss_share=0.0, ring_changes_per_s=1.0)
-    knobs = replace(knobs, tail_share=0.0, overload_share=0.0, corrupt_share=0.0, groups=4)
-    result = simulate_ring(replace(knobs, repair_duty_cycle_percent=100))
+    params = replace(draw_ring(1, 15, 3), seed=2, faults=(), loss_share=0.0, ring_changes_per_s=1.0)
+    params = replace(params, tail_share=0.0, overload_share=0.0, corrupt_share=0.0, groups=4)
+    result = simulate_ring(replace(params, repair_duty_cycle_percent=100))
     assert result.violation == ""
     assert result.counts["ring changes"] >= 1
     assert result.counts["machines switched off"] >= 1

@@ -39,7 +39,7 @@ def test_a_run_judges_what_it_says_that_it_judges() -> None:
     assert result.violation == ""
     assert result.counts["elections"] > 0
     assert result.counts["equal states"] > 100
-    assert result.counts["messages judged"] > 100
+    assert result.counts["messages checked"] > 100
 
 
 def test_the_command_line_runs_raft_mode(capsys: pytest.CaptureFixture[str]) -> None:

@@ -2,7 +2,8 @@
 
 import pytest
 
-from dynakv.sim.scenarios.raft import draw_raft_ring, simulate_raft_ring
+from dynakv.sim.env.params import draw_raft_ring
+from dynakv.sim.scenarios.raft import simulate_raft_ring
 
 # The default test run uses the first two seeds. The slow tier uses the other eight.
 SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))]

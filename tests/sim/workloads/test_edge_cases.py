@@ -2,22 +2,22 @@
 
 from dynakv.sim.env.params import draw
 from dynakv.sim.env.time import MS
-from dynakv.sim.scenarios.leaderless import Cluster
-from dynakv.sim.workloads.edge_cases import Story, tell
+from dynakv.sim.scenarios.leaderless import LeaderlessSimulation
+from dynakv.sim.workloads.edge_cases import Script, run_script
 
 
 def test_a_story_goes_on_after_each_pause_until_everything_heals() -> None:
-    cluster = Cluster(draw(1, 5, 3))
-    told: list[int] = []
+    simulation = LeaderlessSimulation(draw(1, 5, 3))
+    steps: list[int] = []
 
-    def story() -> Story:
+    def script() -> Script:
         for i in range(9):
-            told.append(i)
+            steps.append(i)
             yield 10
 
-    tell(story(), cluster.workload)
-    cluster.timeline.run_until(25 * MS)
-    assert told == [0, 1, 2]
-    cluster.workload.calm = True
-    cluster.timeline.run_until(200 * MS)
-    assert told == [0, 1, 2]
+    run_script(script(), simulation.workload)
+    simulation.events.run_until(25 * MS)
+    assert steps == [0, 1, 2]
+    simulation.workload.healed = True
+    simulation.events.run_until(200 * MS)
+    assert steps == [0, 1, 2]

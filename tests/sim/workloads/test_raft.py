@@ -4,9 +4,9 @@ from dynakv.sim.workloads.raft import Attempt
 
 
 def test_an_attempt_ends_once_whatever_comes_later() -> None:
-    heard: list[object | None] = []
-    attempt = Attempt(heard.append)
-    assert attempt.answered("reply")
-    attempt.broken()
+    responses: list[object | None] = []
+    attempt = Attempt(responses.append)
+    assert attempt.handle_response("reply")
+    attempt.handle_disconnect()
     attempt.end(None)
-    assert heard == ["reply"]
+    assert responses == ["reply"]

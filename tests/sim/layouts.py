@@ -14,9 +14,9 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.sim.env.disk import Disk
 from dynakv.sim.env.params import draw
-from dynakv.sim.env.placement import Placing
+from dynakv.sim.env.placement import PlacementView
 from dynakv.sim.env.process import Process
-from dynakv.sim.env.time import MachineClock, Timeline
+from dynakv.sim.env.time import EventQueue, MachineClock
 from dynakv.sim.env.trace import Trace
 
 
@@ -24,28 +24,28 @@ def member(name: str) -> Member:
     return Member(NodeId(name), f"{name}:1")
 
 
-def machines(names: str = "n1 n2 n3", *, groups: int = 4) -> tuple[Layout, Placing]:
+def machines(names: str = "n1 n2 n3", *, groups: int = 4) -> tuple[Layout, PlacementView]:
     """Return the first layout of these machines, and them."""
     members = [member(name) for name in names.split()]
     layout = first_layout(members, [KeyspaceSettings("default", groups=groups)])
-    timeline, knobs = Timeline(), draw(1, 1)
+    events, params = EventQueue(), draw(1, 1)
     made = [
         Process(
             str(m.node_id),
-            timeline,
+            events,
             Random(1),
-            Trace(timeline),
-            knobs,
+            Trace(events),
+            params,
             Disk(m.node_id, 9, encode(layout)),
-            MachineClock(timeline, 0, 0),
+            MachineClock(events, 0, 0),
             lambda *_: None,
         )
         for m in members
     ]
-    return layout, Placing(made, layout.keyspaces[0])
+    return layout, PlacementView(made, layout.keyspaces[0])
 
 
-def keep(machine: Process, layout: Layout) -> None:
+def store_layout(machine: Process, layout: Layout) -> None:
     """Make a layout durable on a machine."""
     machine.disk.begin([PutMetadata({metadata.LAYOUT: encode(layout)})])
     machine.disk.sync()

@@ -2,26 +2,26 @@
 
 A scenario fixes the simulation parameters, so that one rare situation becomes frequent. The seed
 then decides only the timing and the targets of requests and faults. This is why most seeds find a
-mutant within seconds, and why a change to the product rarely hides it. `mutant_search.py` assigns
+mutant within seconds, and why a change to the product rarely hides it. `search.py` assigns
 a scenario to each mutant.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from dynakv.sim.env.params import Knobs
-from dynakv.sim.scenarios.base import Result
+from dynakv.sim.env.params import SimParams
+from dynakv.sim.scenarios.base import SimResult
 from dynakv.sim.scenarios.leaderless import simulate, simulate_ring
 from dynakv.sim.scenarios.raft import simulate_raft, simulate_raft_ring
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scenario(Knobs):
+class Scenario(SimParams):
     """Fixed simulation parameters, and the function that runs a simulation of their mode."""
 
-    simulate: Callable[[Knobs], Result]
+    simulate: Callable[[SimParams], SimResult]
 
-    def run(self, seed: int) -> Result:
+    def run(self, seed: int) -> SimResult:
         """Run the scenario with the given seed."""
         return self.simulate(replace(self, seed=seed))
 
@@ -42,14 +42,14 @@ HEALTHY = Scenario(
     hint_bytes_max=1 << 30,
     hint_age_ms=20_000,
     hint_pause_ms=50,
-    turn_ms=0,
+    iteration_ms=0,
     delay_ms=5,
     tail_share=0.0,
     loss_share=0.0,
     duplicate_share=0.0,
     corrupt_share=0.0,
     overload_share=0.0,
-    loud=True,
+    reports_failures=True,
     commit_ms=2,
     read_ms=1,
     offset_ms=10,
@@ -60,10 +60,10 @@ HEALTHY = Scenario(
     keys=10,
     keys_per_call_max=3,
     value_bytes_max=100,
-    answer_loss_share=0.0,
-    story_share=0.3,
-    follow_share=0.1,
-    hurry_share=0.0,
+    response_loss_share=0.0,
+    script_share=0.3,
+    reread_share=0.1,
+    short_deadline_share=0.0,
     weak_share=0.1,
     put_weight=5,
     get_weight=5,
@@ -79,22 +79,22 @@ HEALTHY = Scenario(
     repair_recheck_ms=100,
     merkle_checkpoint_delay_ms=100,
     scrub_interval_ms=5_000,
-    changes_per_s=0.0,
+    keyspace_changes_per_s=0.0,
     digest_threshold_bytes=30,
 )
 
 # --- leaderless keyspaces --------------------------------------------------------------------
 
 # Messages are lost, late and corrupted, so the replicas of a key often differ when it is read.
-LOSSY = replace(HEALTHY, loss_share=0.15, delay_ms=25, corrupt_share=0.02, follow_share=0.4)
+LOSSY = replace(HEALTHY, loss_share=0.15, delay_ms=25, corrupt_share=0.02, reread_share=0.4)
 # Replicas reject many writes because their checksums do not match.
 CORRUPT_MESSAGES = replace(HEALTHY, corrupt_share=0.2)
 # Replicas reject many requests at once, so hints are written and delivered all the time.
 OVERLOADED = replace(
-    HEALTHY, nodes=5, overload_share=0.3, delay_ms=25, commit_ms=20, story_share=0.0
+    HEALTHY, nodes=5, overload_share=0.3, delay_ms=25, commit_ms=20, script_share=0.0
 )
 # A coordinator's writes are delayed, so they are on its own disk only when they are read.
-DELAYED_WRITES = replace(HEALTHY, faults=("stall",), follow_share=0.5)
+DELAYED_WRITES = replace(HEALTHY, faults=("stall",), reread_share=0.5)
 # A read asks spare replicas, which respond with newer records while read repair is running.
 LATE_RESPONSES = replace(
     OVERLOADED,
@@ -102,17 +102,17 @@ LATE_RESPONSES = replace(
     faults=("stall",),
     hint_pause_ms=2_000,
     keys=20,
-    follow_share=0.6,
+    reread_share=0.6,
     calls_per_s=200,
 )
 # Reads of uncached keys wait for the disk while writes of the same keys overtake them.
-SLOW_READS = replace(HEALTHY, nodes=1, stories=("together",), read_ms=20)
+SLOW_READS = replace(HEALTHY, nodes=1, scripts=("simultaneous_clients",), read_ms=20)
 # Requests wait for a timestamp while the disk is slow to persist the clock's upper bound.
 SLOW_COMMITS = replace(
     HEALTHY, nodes=1, offset_ms=0, faults=("slow_disk",), faults_per_s=2.0, commit_ms=20
 )
 # A node restarts with its clock set back, and has no peer whose messages would advance its HLC.
-CLOCK_SET_BACK = replace(HEALTHY, nodes=1, offset_ms=200, faults=("restart_behind",))
+CLOCK_SET_BACK = replace(HEALTHY, nodes=1, offset_ms=200, faults=("restart_clock_behind",))
 # All nodes lose power at once while writes are waiting for their disks.
 POWER_CUTS = replace(HEALTHY, faults=("restart_all",), commit_ms=20)
 # Disks report errors on fsync.
@@ -121,7 +121,7 @@ SYNC_ERRORS = replace(HEALTHY, faults=("sync_error",), faults_per_s=20.0, loss_s
 CORRUPT_NEW_ROWS = replace(
     LOSSY,
     seconds=20,
-    faults=("fresh_flip",),
+    faults=("corrupt_new_rows",),
     loss_share=0.05,
     tail_share=0.01,
     corrupt_share=0.0,
@@ -160,24 +160,24 @@ GC_OF_DIVERGED_REPLICAS = replace(
     gc_grace_ms=500,
     weak_share=0.5,
     keys=200,
-    story_share=0.0,
+    script_share=0.0,
     repair_interval_ms=60_000,
     get_weight=1,
-    follow_share=0.0,
+    reread_share=0.0,
 )
 # Tombstone GC runs while a replica cannot be reached.
 GC_WITH_PARTITIONS = replace(
     HEALTHY, seconds=20, faults=("isolate",), faults_per_s=0.5, gc_grace_ms=500
 )
 # Clients send a write again after it was deleted and the tombstone was purged.
-LATE_WRITES = replace(HEALTHY, stories=("forgotten",), story_share=1.0)
+LATE_WRITES = replace(HEALTHY, scripts=("retry_after_gc",), script_share=1.0)
 LATE_WRITES_WITH_RESTARTS = replace(
     LATE_WRITES, faults=("restart_all",), faults_per_s=0.4, commit_ms=20
 )
 # Keys are written again while their tombstones are being purged.
 WRITES_DURING_GC = replace(
     HEALTHY,
-    story_share=0.0,
+    script_share=0.0,
     keys=200,
     keys_per_call_max=10,
     groups=1,
@@ -191,12 +191,12 @@ DISK_ROLLBACK = replace(
     HEALTHY,
     seconds=30,
     groups=16,
-    faults=("older_image", "drop_writes"),
+    faults=("disk_rollback", "drop_writes"),
     faults_per_s=4.0,
-    stories=("unread",),
-    story_share=1.0,
+    scripts=("idle_key",),
+    script_share=1.0,
     calls_per_s=150,
-    follow_share=0.0,
+    reread_share=0.0,
     repair_interval_ms=60_000,
     repair_pause_ms=300,
     gc_grace_ms=6_000,
@@ -205,11 +205,11 @@ DISK_ROLLBACK = replace(
 DISK_ROLLBACK_WITH_RESTARTS = replace(
     DISK_ROLLBACK,
     request_timeout_ms=2_000,
-    faults=("older_image", "older_image", "restart_behind", "drop_writes"),
+    faults=("disk_rollback", "disk_rollback", "restart_clock_behind", "drop_writes"),
 )
 # Keyspaces are dropped and created again before the old rows have been removed.
 KEYSPACE_CHANGES = replace(
-    HEALTHY, seconds=20, changes_per_s=2.0, calls_per_s=30, delay_ms=2, commit_ms=1
+    HEALTHY, seconds=20, keyspace_changes_per_s=2.0, calls_per_s=30, delay_ms=2, commit_ms=1
 )
 # Clients are faster than the new layout, which takes long to reach the other nodes' disks.
 SLOW_KEYSPACE_CHANGES = replace(KEYSPACE_CHANGES, delay_ms=25, commit_ms=20)
@@ -234,8 +234,8 @@ RING_CHANGES = replace(
     hint_pause_ms=2_000,
     gc_grace_ms=60_000,
     keys=100,
-    story_share=0.0,
-    follow_share=0.0,
+    script_share=0.0,
+    reread_share=0.0,
     expire_weight=0,
 )
 # Streaming a shard group takes many pages.
@@ -308,8 +308,8 @@ RING_WEIGHT_CHANGES = replace(
 RING_LATE_WRITES = replace(
     RING_CHANGES,
     gc_grace_ms=1_500,
-    stories=("forgotten",),
-    story_share=1.0,
+    scripts=("retry_after_gc",),
+    script_share=1.0,
     repair_pause_ms=0,
     ring_changes_per_s=0.5,
 )
@@ -322,7 +322,7 @@ RING_OLD_DIRECTORIES = replace(
     groups=4,
     old_directories=True,
     spares=1,
-    faults=("away",),
+    faults=("long_outage",),
     faults_per_s=0.15,
     ring_changes_per_s=1.5,
     repair_pause_ms=0,
@@ -342,7 +342,7 @@ RAFT_RETRIES = replace(
     RAFT_HEALTHY,
     faults=("isolate", "crash"),
     loss_share=0.1,
-    answer_loss_share=0.05,
+    response_loss_share=0.05,
     request_timeout_ms=1_000,
 )
 # Logs are short and snapshots have many chunks, so a follower that lags needs a snapshot.

@@ -1,4 +1,4 @@
-"""Planted bugs of changing keyspaces; see `tests/sim/bugs.py`."""
+"""Planted bugs of changing keyspaces; see `tests/sim/mutants/`."""
 
 from collections.abc import Callable
 from typing import Any
@@ -7,10 +7,10 @@ from xxhash import xxh3_64_intdigest
 
 from dynakv.core.topology.keyspace_changes import name_of
 from dynakv.node.topology import changes, cleanup, sync
-from tests.sim.bugs import patched
+from tests.sim.mutants.patching import patched
 
 
-def id_reused() -> Any:
+def keyspace_id_reused() -> Any:
     """A keyspace that is made again has the id of its predecessor."""
     original = changes.LayoutChanges._start_change
 
@@ -31,12 +31,12 @@ def layout_not_persisted() -> Any:
     return patched((sync.LayoutSync, "install", keep))
 
 
-def answered_by_the_maker_alone() -> Any:
+def change_acked_by_meta_leader_alone() -> Any:
     """A change is acknowledged as soon as its maker has it."""
     return patched((sync.LayoutSync, "peer_has_epoch", lambda *_: True))
 
 
-def dropped_rows_stay() -> Any:
+def dropped_keyspace_not_cleaned_up() -> Any:
     """Rows of a dropped keyspace are looked for at a start only."""
     return patched(
         (cleanup.KeyspaceCleanup, "remove_keyspace", lambda *_: None),
@@ -48,7 +48,12 @@ def _nothing(_: Any) -> None:
     """Do not look."""
 
 
-BUGS: dict[str, Callable[[], Any]] = {
-    bug.__name__: bug
-    for bug in (id_reused, layout_not_persisted, answered_by_the_maker_alone, dropped_rows_stay)
+MUTANTS: dict[str, Callable[[], Any]] = {
+    mutant.__name__: mutant
+    for mutant in (
+        keyspace_id_reused,
+        layout_not_persisted,
+        change_acked_by_meta_leader_alone,
+        dropped_keyspace_not_cleaned_up,
+    )
 }

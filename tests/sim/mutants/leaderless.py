@@ -5,8 +5,7 @@ patch that no longer fits the code it patches fails loudly: it names the attribu
 """
 
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import Any
 
 from msgspec import structs
@@ -26,25 +25,11 @@ from dynakv.node.repair import corruption, exchange, recovery, responder, sessio
 from dynakv.node.replica import gc_fence, purge, replica
 from dynakv.node.request import timestamps
 from dynakv.node.state import context, corrupt_rows, gc_watermarks, pending_writes
-from dynakv.sim.env.disk import Store
-
-Patch = tuple[Any, str, Any]
-
-
-@contextmanager
-def patched(*patches: Patch) -> Iterator[None]:
-    """Replace attributes (owner, name, replacement) and put them back."""
-    before = [(owner, name, owner.__dict__[name]) for owner, name, _ in patches]
-    for owner, name, replacement in patches:
-        setattr(owner, name, replacement)
-    try:
-        yield
-    finally:
-        for owner, name, original in before:
-            setattr(owner, name, original)
+from dynakv.sim.env.store import Store
+from tests.sim.mutants.patching import Patch, patched
 
 
-def _every(name: str, replacement: Any) -> list[Patch]:
+def _patch_everywhere(name: str, replacement: Any) -> list[Patch]:
     """Replace a function of `core.record` in every pure module that uses it."""
     original = getattr(record, name)
     users = [
@@ -72,13 +57,15 @@ def ack_before_sync() -> Any:
     """A replica answers before STORE replied."""
     original = replica.Replica.write
 
-    def save(self: replica.Replica, message: Any, reply: Any, *rest: Any, local: bool) -> None:
-        reply(
+    def mutated(
+        self: replica.Replica, message: Any, response: Any, *rest: Any, local: bool
+    ) -> None:
+        response(
             ReplicaWriteResponse(None, [None] * len(message.records) if message.previous else None)
         )
         original(self, message, lambda _: None, *rest, local=local)
 
-    return patched((replica.Replica, "write", save))
+    return patched((replica.Replica, "write", mutated))
 
 
 def merge_ignores_counter() -> Any:
@@ -105,20 +92,20 @@ def merge_ignores_counter() -> Any:
         )
         return _mixed(value_from, expiry_from)
 
-    return patched(*_every("merge", merge))
+    return patched(*_patch_everywhere("merge", merge))
 
 
-def registers_by_value_stamp() -> Any:
+def expiry_merged_by_value_stamp() -> Any:
     """The record with the newer value wins whole."""
 
     def merge(a: Record, b: Record) -> Record:
         newer = (a.value_time, a.value_writer) >= (b.value_time, b.value_writer)
         return a if newer else b
 
-    return patched(*_every("merge", merge))
+    return patched(*_patch_everywhere("merge", merge))
 
 
-def write_back_left_out() -> Any:
+def blocking_read_repair_skipped() -> Any:
     """A quorum read answers before enough replicas hold what it answers."""
     original = read_repair.ReadRepair.__init__
 
@@ -129,12 +116,12 @@ def write_back_left_out() -> Any:
     return patched((read_repair.ReadRepair, "__init__", init))
 
 
-def stamp_beyond_bound() -> Any:
+def future_timestamp_accepted() -> Any:
     """Any stamp is accepted."""
     return patched((hlc.HybridClock, "latest_accepted", lambda *_: (1 << 64) - 1))
 
 
-def cache_filled_late() -> Any:
+def cache_filled_with_stale_row() -> Any:
     """A read fills the cache although a write of the key was stored meanwhile."""
 
     def fill(self: cache.RecordCache, ticket: int, keyspace: int, key: bytes, row: Any) -> None:
@@ -146,16 +133,16 @@ def cache_filled_late() -> Any:
     return patched((cache.RecordCache, "fill", fill))
 
 
-def spent_deadline_hides() -> Any:
+def old_expiry_hides_new_value() -> Any:
     """A deadline hides values that were written after it."""
 
     def expired(r: Record, now_ms: int) -> bool:
         return r.expiry_ms != NO_EXPIRY and r.expiry_ms <= now_ms
 
-    return patched(*_every("is_expired", expired))
+    return patched(*_patch_everywhere("is_expired", expired))
 
 
-def persist_revives() -> Any:
+def persist_revives_expired_value() -> Any:
     """Expire and persist do not ask whether the value has expired."""
 
     def live(r: Record | None, now_ms: int) -> bool:
@@ -175,11 +162,11 @@ def stamp_without_writer() -> Any:
     return patched((context.Context, "__init__", init))
 
 
-def ceiling_not_persisted() -> Any:
+def clock_bound_not_persisted() -> Any:
     """A restart forgets how far the clock had come."""
     original = hlc.HybridClock.__init__
 
-    def init(self: hlc.HybridClock, ceiling_ms: int, *arguments: Any) -> None:
+    def init(self: hlc.HybridClock, clock_bound_ms: int, *arguments: Any) -> None:
         original(self, 0, *arguments)
 
     return patched((hlc.HybridClock, "__init__", init))
@@ -189,9 +176,9 @@ def stamp_before_request() -> Any:
     """Whoever waits for a slow disk is stamped below the ceiling asked for before it came."""
     original = timestamps.TimestampAllocator._on_bound_raised
 
-    def raised(self: timestamps.TimestampAllocator, reply: Any) -> None:
+    def raised(self: timestamps.TimestampAllocator, response: Any) -> None:
         self._waiting = {number: (0, *rest) for number, (_, *rest) in self._waiting.items()}
-        original(self, reply)
+        original(self, response)
 
     return patched((timestamps.TimestampAllocator, "_on_bound_raised", raised))
 
@@ -200,7 +187,7 @@ def ttl_from_receipt() -> Any:
     """Each replica counts a TTL from when it received the record."""
     original = replica.Replica.write
 
-    def save(self: replica.Replica, message: Any, *rest: Any, local: bool) -> None:
+    def mutated(self: replica.Replica, message: Any, *rest: Any, local: bool) -> None:
         moved = [self_moved(self, r) for r in message.records]
         original(self, structs.replace(message, records=moved), *rest, local=local)
 
@@ -210,14 +197,14 @@ def ttl_from_receipt() -> Any:
             return r
         return _with_expiry_ms(r, self._ctx.clock.wall_now_ms() + left_ms)
 
-    return patched((replica.Replica, "write", save))
+    return patched((replica.Replica, "write", mutated))
 
 
-def repair_writes_older() -> Any:
+def read_repair_writes_older() -> Any:
     """Read repair sends the side that lost."""
     original: Callable[..., None] = read_repair.ReadRepair._send_write
 
-    def save(
+    def mutated(
         self: read_repair.ReadRepair,
         target: str,
         entries: list[int],
@@ -235,10 +222,10 @@ def repair_writes_older() -> Any:
             sent.append(oldest)
         original(self, target, entries, sent, repairs_corruption=repairs_corruption)
 
-    return patched((read_repair.ReadRepair, "_send_write", save))
+    return patched((read_repair.ReadRepair, "_send_write", mutated))
 
 
-def late_answer_wins() -> Any:
+def late_response_wins() -> Any:
     """An answer that comes while a winner is being written back replaces it."""
     original = read.QuorumRead._merge
 
@@ -247,23 +234,23 @@ def late_answer_wins() -> Any:
         replica: str,
         entries: list[int],
         records: list[Any],
-        floors: list[int] | None,
+        watermarks: list[int] | None,
     ) -> None:
         for i, late in zip(entries, records, strict=True):
             found = self._resolver
             counting = found.response_counts[i] >= self._needed and not found.reported[i]
             if counting and late is not None and self._is_valid(i, late):
                 self._merge_record(i, late, 0)
-        original(self, replica, entries, records, floors)
+        original(self, replica, entries, records, watermarks)
 
     return patched((read.QuorumRead, "_merge", merge))
 
 
-def digest_taken_for_the_value() -> Any:
+def digest_used_as_value() -> Any:
     """What a replica says in place of a large value passes for the record."""
 
-    def recognised(_: Any, reply: Any, __: Any) -> Any:
-        return structs.replace(reply, statuses=[KeyStatus.OK] * len(reply.records)), [], []
+    def recognised(_: Any, response: Any, __: Any) -> Any:
+        return structs.replace(response, statuses=[KeyStatus.OK] * len(response.records)), [], []
 
     return patched((read, "resolve_digests", recognised))
 
@@ -272,17 +259,17 @@ def newer_digest_ignored() -> Any:
     """A replica whose digest differs counts as one that holds the record in hand."""
     original = read.resolve_digests
 
-    def recognised(entries: list[int], reply: Any, findings: Any) -> Any:
-        taken, early, unknown = original(entries, reply, findings)
+    def recognised(entries: list[int], response: Any, resolver: Any) -> Any:
+        taken, early, unknown = original(entries, response, resolver)
         outcomes, records = list(taken.statuses), list(taken.records)
         for place in unknown:
-            outcomes[place], records[place] = KeyStatus.OK, findings.winners[entries[place]]
+            outcomes[place], records[place] = KeyStatus.OK, resolver.winners[entries[place]]
         return structs.replace(taken, statuses=outcomes, records=records), early, []
 
     return patched((read, "resolve_digests", recognised))
 
 
-def heal_at_once() -> Any:
+def corrupt_row_repaired_too_early() -> Any:
     """A damaged row is overwritten while a write that it acknowledged is still being counted."""
     original = corrupt_rows.CorruptRows.__init__
     return patched((corrupt_rows.CorruptRows, "__init__", lambda self, _: original(self, 0)))
@@ -290,36 +277,36 @@ def heal_at_once() -> Any:
 
 def checksum_not_checked() -> Any:
     """Nobody verifies records."""
-    return patched(*_every("is_intact", lambda _: True))
+    return patched(*_patch_everywhere("is_intact", lambda _: True))
 
 
-def dropped_without_fence() -> Any:
+def gc_fence_not_enforced() -> Any:
     """Replicas agree to a collection and go on taking what is older than the cut."""
     return patched((gc_watermarks.GCWatermarks, "fences_for", lambda *_, **__: None))
 
 
-def dropped_without_fence_fact() -> Any:
+def gc_fence_not_persisted() -> Any:
     """A replica promises a fence that is not durable yet."""
 
-    def fence(self: gc_fence.GCFenceService, message: Any, reply: Any) -> None:
+    def fence(self: gc_fence.GCFenceService, message: Any, response: Any) -> None:
         for group in message.groups:
             self._ctx.store.gc_watermarks.raise_fence(message.keyspace, group, message.cutoff)
-        reply(repair.GCFenceResponse([True] * len(message.groups)))
+        response(repair.GCFenceResponse([True] * len(message.groups)))
 
     return patched((gc_fence.GCFenceService, "raise_fences", fence))
 
 
-def dropped_after_one_pass() -> Any:
+def purge_after_one_repair_pass() -> Any:
     """What the last replica brought is not taken to the first."""
     return patched((tombstone_gc, "_REPAIR_PASSES", 1))
 
 
-def dropped_without_comparison() -> Any:
+def purge_without_repair() -> Any:
     """Age alone decides: who is fenced is taken for equal."""
     return patched((tombstone_gc, "_REPAIR_PASSES", 0))
 
 
-def dropped_without_all() -> Any:
+def purge_skips_unreachable_replica() -> Any:
     """A replica that does not answer is left out of the collection."""
     make_equal = tombstone_gc._GCAttempt._repair
     left_out: dict[int, Any] = {}  # keeps the attempts, so that their ids stay theirs
@@ -337,16 +324,16 @@ def dropped_without_all() -> Any:
     return patched((tombstone_gc._GCAttempt, "_end", end))
 
 
-def young_tombstone_dropped() -> Any:
+def young_tombstone_purged() -> Any:
     """Tombstones are dropped whatever their age."""
 
-    def droppable(r: Record, floor: int) -> bool:
-        return floor > 0 and (r.value is None or record.is_expired(r, floor >> 16))
+    def purgeable(r: Record, watermark: int) -> bool:
+        return watermark > 0 and (r.value is None or record.is_expired(r, watermark >> 16))
 
-    return patched((purge, "is_purgeable", droppable))
+    return patched((purge, "is_purgeable", purgeable))
 
 
-def fresh_writes_vouched() -> Any:
+def client_writes_bypass_gc_fence() -> Any:
     """Puts pass the fence like write-backs."""
     original = gc_watermarks.GCWatermarks.fences_for
 
@@ -355,22 +342,22 @@ def fresh_writes_vouched() -> Any:
         keyspace: int,
         groups: Any,
         records: Any,
-        vouched: Any,
+        watermarks: Any,
         **known: Any,
     ) -> Any:
-        if vouched is None:
-            vouched = [self.watermark(keyspace, group) for group in groups]
-        return original(self, keyspace, groups, records, vouched, **known)
+        if watermarks is None:
+            watermarks = [self.watermark(keyspace, group) for group in groups]
+        return original(self, keyspace, groups, records, watermarks, **known)
 
     return patched((gc_watermarks.GCWatermarks, "fences_for", fences_for))
 
 
-def floors_not_told() -> Any:
+def gc_watermark_not_reported() -> Any:
     """Absence is told without its floor."""
     return patched((gc_watermarks.GCWatermarks, "watermarks_of", lambda *_: None))
 
 
-def drop_ignores_changes() -> Any:
+def purge_ignores_newer_write() -> Any:
     """A row is dropped though it was written again since the sweep saw it."""
 
     def drop(operation: Any, rows: Any, writes: Any) -> Any:
@@ -387,7 +374,7 @@ def drop_ignores_changes() -> Any:
     return patched((operations, "_purge_records", drop))
 
 
-def fences_forgotten() -> Any:
+def gc_state_lost_on_restart() -> Any:
     """A restart forgets fences and floors."""
     original = gc_watermarks.GCWatermarks.__init__
     return patched((gc_watermarks.GCWatermarks, "__init__", lambda self, _: original(self, {})))
@@ -395,18 +382,18 @@ def fences_forgotten() -> Any:
 
 def sync_error_swallowed() -> Any:
     """A failed sync is taken for a good one."""
-    original = Store._synced
+    original = Store._on_synced
 
-    def synced(self: Store, life: int, took_ms: int) -> None:
-        if self.syncs_to_fail and life == self._life:
+    def synced(self: Store, run_id: int, duration_ms: int) -> None:
+        if self.syncs_to_fail and run_id == self._run_id:
             self.syncs_to_fail -= 1
-            replies = self.disk._open.replies
+            responses = self.disk._open.responses
             self.disk.crash(survives=False)
-            self._answer(replies, took_ms, self.disk.commit_sequence)
+            self._respond(responses, duration_ms, self.disk.commit_sequence)
         else:
-            original(self, life, took_ms)
+            original(self, run_id, duration_ms)
 
-    return patched((Store, "_synced", synced))
+    return patched((Store, "_on_synced", synced))
 
 
 def hint_dropped_on_restart() -> Any:
@@ -419,12 +406,12 @@ def hint_counted_as_w() -> Any:
     """Who could not save a record, but gets a hint, counts as having it."""
     original = write.QuorumWrite._process_response
 
-    def take(self: write.QuorumWrite, replica: str, entries: list[int], reply: Any) -> None:
-        if isinstance(reply, PeerFailure):
+    def take(self: write.QuorumWrite, replica: str, entries: list[int], response: Any) -> None:
+        if isinstance(response, PeerFailure):
             self._missed.append((replica, entries, None))
             self._count_acks(entries)
         else:
-            original(self, replica, entries, reply)
+            original(self, replica, entries, response)
 
     return patched((write.QuorumWrite, "_process_response", take))
 
@@ -434,7 +421,7 @@ def hint_of_a_refused_write() -> Any:
     return patched((write.QuorumWrite, "_has_acks", lambda *_: True))
 
 
-def hint_done_when_sent() -> Any:
+def hint_deleted_on_any_response() -> Any:
     """A hint is removed whatever its target said."""
     done = tuple(KeyStatus)
     return patched((delivery, "_FINAL_STATUSES", done))
@@ -457,7 +444,7 @@ def newer_hint_dropped() -> Any:
     return patched((operations, "_purge_records", drop))
 
 
-def old_hint_not_handed_over() -> Any:
+def expired_hint_not_repaired() -> Any:
     """A hint that became too old is removed, and nobody is told."""
     return patched((delivery.HintDelivery, "_queue_anti_entropy", lambda *_: None))
 
@@ -482,17 +469,17 @@ def anti_entropy_writes_older() -> Any:
     return patched((session.RepairSession, "_plan_transfers", sort))
 
 
-def clean_mark_not_cleared() -> Any:
+def merkle_checkpoint_not_invalidated() -> Any:
     """A group's flushed leaves stay valid although the group is written."""
     return patched((pending_writes.PendingWrites, "invalidate_checkpoints", lambda *_: None))
 
 
-def damage_waits_for_readers() -> Any:
+def unread_corruption_not_repaired() -> Any:
     """A damaged row that no client reads is never healed."""
     return patched((corruption.CorruptionRepair, "_poll", lambda _: None))
 
 
-def dropped_rows_stay_in_trees() -> Any:
+def purged_rows_stay_in_merkle_trees() -> Any:
     """A tree is not told of rows that were dropped."""
     original = merkle.MerkleTrees.update
 
@@ -505,11 +492,11 @@ def dropped_rows_stay_in_trees() -> Any:
     return patched((merkle.MerkleTrees, "update", update))
 
 
-def recovering_counted() -> Any:
+def recovering_replica_serves_reads() -> Any:
     """A replica that has forgotten answers reads all the same."""
     original = replica.Replica.read
 
-    def load(
+    def mutated(
         self: replica.Replica,
         message: Any,
         *rest: Any,
@@ -518,15 +505,15 @@ def recovering_counted() -> Any:
     ) -> None:
         original(self, message, *rest, local=local, allow_recovering=True)
 
-    return patched((replica.Replica, "read", load))
+    return patched((replica.Replica, "read", mutated))
 
 
-def amnesia_unnoticed() -> Any:
+def rollback_not_detected() -> Any:
     """A node whose directory was lost or set back takes it for what it was."""
     return patched((rollback_detection.RollbackDetector, "check_claim", lambda *_: True))
 
 
-def recovers_with_one_too_few() -> Any:
+def recovery_from_too_few_replicas() -> Any:
     """A group that was forgotten answers again after one replica less than it has to merge."""
     original = recovery.ReplicaRecovery._on_session_end
 
@@ -570,53 +557,53 @@ def _with_expiry_ms(r: Record, expiry_ms: int) -> Record:
     return _mixed(r, structs.replace(r, expiry_ms=expiry_ms))
 
 
-BUGS: dict[str, Callable[[], Any]] = {
-    bug.__name__: bug
-    for bug in (
+MUTANTS: dict[str, Callable[[], Any]] = {
+    mutant.__name__: mutant
+    for mutant in (
         ack_at_w_minus_1,
         ack_before_sync,
         merge_ignores_counter,
-        registers_by_value_stamp,
-        write_back_left_out,
-        stamp_beyond_bound,
-        cache_filled_late,
-        spent_deadline_hides,
-        persist_revives,
+        expiry_merged_by_value_stamp,
+        blocking_read_repair_skipped,
+        future_timestamp_accepted,
+        cache_filled_with_stale_row,
+        old_expiry_hides_new_value,
+        persist_revives_expired_value,
         stamp_without_writer,
-        ceiling_not_persisted,
+        clock_bound_not_persisted,
         stamp_before_request,
         ttl_from_receipt,
-        repair_writes_older,
-        late_answer_wins,
-        digest_taken_for_the_value,
+        read_repair_writes_older,
+        late_response_wins,
+        digest_used_as_value,
         newer_digest_ignored,
-        heal_at_once,
-        dropped_without_fence,
-        dropped_without_fence_fact,
-        dropped_after_one_pass,
-        dropped_without_comparison,
-        dropped_without_all,
-        young_tombstone_dropped,
-        fresh_writes_vouched,
-        floors_not_told,
-        drop_ignores_changes,
-        fences_forgotten,
+        corrupt_row_repaired_too_early,
+        gc_fence_not_enforced,
+        gc_fence_not_persisted,
+        purge_after_one_repair_pass,
+        purge_without_repair,
+        purge_skips_unreachable_replica,
+        young_tombstone_purged,
+        client_writes_bypass_gc_fence,
+        gc_watermark_not_reported,
+        purge_ignores_newer_write,
+        gc_state_lost_on_restart,
         checksum_not_checked,
         sync_error_swallowed,
         hint_dropped_on_restart,
         hint_counted_as_w,
         hint_of_a_refused_write,
-        hint_done_when_sent,
+        hint_deleted_on_any_response,
         newer_hint_dropped,
-        old_hint_not_handed_over,
+        expired_hint_not_repaired,
         anti_entropy_skips_last_leaf,
         anti_entropy_writes_older,
-        clean_mark_not_cleared,
-        damage_waits_for_readers,
-        dropped_rows_stay_in_trees,
-        recovering_counted,
-        amnesia_unnoticed,
-        recovers_with_one_too_few,
+        merkle_checkpoint_not_invalidated,
+        unread_corruption_not_repaired,
+        purged_rows_stay_in_merkle_trees,
+        recovering_replica_serves_reads,
+        rollback_not_detected,
+        recovery_from_too_few_replicas,
         recovering_mark_not_durable,
     )
 }

@@ -1,4 +1,4 @@
-"""Planted bugs of changes of the ring; see `tests/sim/bugs.py`."""
+"""Planted bugs of changes of the ring; see `tests/sim/mutants/`."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -15,16 +15,18 @@ from dynakv.node.repair.session import RepairOutcome
 from dynakv.node.replica import replica
 from dynakv.node.state import placement
 from dynakv.node.topology import handoff, streaming, sync
-from tests.sim.bugs import patched
+from tests.sim.mutants.patching import patched
 
-Bug = Callable[[], AbstractContextManager[None]]
+Mutant = Callable[[], AbstractContextManager[None]]
 
 
-def _any_epoch(topology: Any, keyspace: int, epoch: int, reply: Any, *, exact: bool = False) -> Any:
+def _any_epoch(
+    topology: Any, keyspace: int, epoch: int, response: Any, *, exact: bool = False
+) -> Any:
     del epoch, exact
     found = topology.by_id.get(keyspace)
     if found is None:
-        reply(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
+        response(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
     return found
 
 
@@ -33,29 +35,34 @@ def epoch_not_compared() -> AbstractContextManager[None]:
     return patched((replica, "placement_for", _any_epoch), (responder, "placement_for", _any_epoch))
 
 
-def old_write_backs_pass() -> AbstractContextManager[None]:
+def stale_read_repair_accepted() -> AbstractContextManager[None]:
     """What a read by an old layout writes back is taken, and counts there as written."""
     original = replica.Replica.write
 
-    def save(self: replica.Replica, message: Any, *rest: Any, local: bool) -> None:
+    def mutated(self: replica.Replica, message: Any, *rest: Any, local: bool) -> None:
         if message.watermarks is not None:
             known = self._ctx.topology.by_id.get(message.keyspace)
             message = structs.replace(message, epoch=known.epoch if known else message.epoch)
         original(self, message, *rest, local=local)
 
-    return patched((replica.Replica, "write", save))
+    return patched((replica.Replica, "write", mutated))
 
 
-def written_back_to_former_replicas() -> AbstractContextManager[None]:
+def read_repair_to_former_replicas() -> AbstractContextManager[None]:
     """What a read finds of a group on the move is brought to its former replicas only."""
-    begun = read_repair.ReadRepair.__init__
+    original = read_repair.ReadRepair.__init__
 
     def begin(
-        self: read_repair.ReadRepair, ctx: Any, replica: Any, where: Any, findings: Any, *rest: Any
+        self: read_repair.ReadRepair,
+        ctx: Any,
+        replica: Any,
+        placement_arg: Any,
+        resolver: Any,
+        *rest: Any,
     ) -> None:
-        begun(self, ctx, replica, where, findings, *rest)
-        if self._copies_required > where.keyspace.write_quorum:
-            self._copies_required = where.keyspace.write_quorum
+        original(self, ctx, replica, placement_arg, resolver, *rest)
+        if self._copies_required > placement_arg.keyspace.write_quorum:
+            self._copies_required = placement_arg.keyspace.write_quorum
 
     def replicas_of(self: read_repair.ReadRepair, i: int) -> Any:
         group = self._placement.groups_of([self._resolver.keys[i]])[0]
@@ -83,17 +90,17 @@ def quorum_off_by_one() -> AbstractContextManager[None]:
     return patched((placement, "group_quorums", quorums))
 
 
-def counted_before_settled() -> AbstractContextManager[None]:
+def caught_up_before_streaming() -> AbstractContextManager[None]:
     """A new replica says that it has everything as soon as it knows of its group."""
     return patched((streaming.Streaming, "caught_up_groups", lambda self: list(self._groups)))
 
 
-def one_equal_replica_is_enough() -> AbstractContextManager[None]:
+def streaming_from_one_replica() -> AbstractContextManager[None]:
     """A new replica is settled when it has merged a single other one."""
     return patched((streaming, "majority", lambda _: 2))
 
 
-def returns_with_old_rows() -> AbstractContextManager[None]:
+def rejoin_before_handoff() -> AbstractContextManager[None]:
     """Who left a group comes back to it before it has given away, or even heard that it left."""
     return patched((transition, "_can_join", lambda node, _, seen: node in seen.up))
 
@@ -128,7 +135,7 @@ def step_without_barrier() -> AbstractContextManager[None]:
     )
 
 
-def transfer_misses_the_last_page() -> AbstractContextManager[None]:
+def streaming_misses_last_page() -> AbstractContextManager[None]:
     """A session about a group on the move ends when one page is left."""
     original = session.RepairSession._pause
 
@@ -141,7 +148,7 @@ def transfer_misses_the_last_page() -> AbstractContextManager[None]:
     return patched((session.RepairSession, "_pause", pause))
 
 
-def revert_forgets_a_group() -> AbstractContextManager[None]:
+def revert_skips_a_group() -> AbstractContextManager[None]:
     """A change that is reverted leaves its last group where it had come to."""
     original = transition.revert_change
 
@@ -161,25 +168,27 @@ def revert_forgets_a_group() -> AbstractContextManager[None]:
     return patched((transition, "revert_change", reverted))
 
 
-def comes_without_fence() -> AbstractContextManager[None]:
+def new_replica_without_gc_fence() -> AbstractContextManager[None]:
     """A new replica takes what its peers have deleted and forgotten."""
     return patched((sync.LayoutSync, "_raise_gc_fences", lambda *_: {}))
 
 
-def old_rows_vouched_for() -> AbstractContextManager[None]:
+def handoff_bypasses_gc_fence() -> AbstractContextManager[None]:
     """What somebody held of a group that it left passes the fence of those who hold it now."""
     original = handoff._PageHandoff._send
 
-    def send(self: handoff._PageHandoff, message: Any, then: Any) -> None:
+    def send(self: handoff._PageHandoff, message: Any, callback: Any) -> None:
         if isinstance(message, ReplicaWriteRequest):
-            floors = [self._peer_watermark] * len(message.records)  # theirs, not that of the rows
-            message = structs.replace(message, watermarks=floors)
-        original(self, message, then)
+            watermarks = [self._peer_watermark] * len(
+                message.records
+            )  # theirs, not that of the rows
+            message = structs.replace(message, watermarks=watermarks)
+        original(self, message, callback)
 
     return patched((handoff._PageHandoff, "_send", send))
 
 
-def leaver_gives_nothing() -> AbstractContextManager[None]:
+def handoff_skipped() -> AbstractContextManager[None]:
     """Who leaves a group removes its rows without asking whether anybody has them."""
 
     def start(self: handoff._PageHandoff, _after: bytes | None) -> None:
@@ -189,21 +198,21 @@ def leaver_gives_nothing() -> AbstractContextManager[None]:
     return patched((handoff._PageHandoff, "start", start))
 
 
-BUGS: dict[str, Bug] = {
-    bug.__name__: bug
-    for bug in (
+MUTANTS: dict[str, Mutant] = {
+    mutant.__name__: mutant
+    for mutant in (
         epoch_not_compared,
-        old_write_backs_pass,
-        written_back_to_former_replicas,
+        stale_read_repair_accepted,
+        read_repair_to_former_replicas,
         quorum_off_by_one,
-        counted_before_settled,
-        one_equal_replica_is_enough,
-        returns_with_old_rows,
+        caught_up_before_streaming,
+        streaming_from_one_replica,
+        rejoin_before_handoff,
         step_without_barrier,
-        transfer_misses_the_last_page,
-        revert_forgets_a_group,
-        comes_without_fence,
-        old_rows_vouched_for,
-        leaver_gives_nothing,
+        streaming_misses_last_page,
+        revert_skips_a_group,
+        new_replica_without_gc_fence,
+        handoff_bypasses_gc_fence,
+        handoff_skipped,
     )
 }

@@ -23,7 +23,7 @@ from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.raft import RaftResult, SnapshotChunkResponse
 from dynakv.node.multiraft import group as multiraft_group
 from dynakv.node.multiraft import reads, router, snapshot, startup, transport
-from tests.sim.bugs import Patch, patched
+from tests.sim.mutants.patching import Patch, patched
 
 
 def _state_row(**fields: Any) -> list[Patch]:
@@ -46,7 +46,7 @@ def _without_sessions(
     return None if made is None else structs.replace(made, sessions=[])
 
 
-_READS_ALONE: list[Patch] = [(leader, "_is_only_voter", lambda member: True)]
+_SKIP_READ_QUORUM: list[Patch] = [(leader, "_is_only_voter", lambda member: True)]
 _ATTEMPTS = count(1)
 
 
@@ -60,42 +60,42 @@ def _new_ids(original: Callable[..., Any], self: router.ProposeRequest) -> Any:
 def _known_once(
     self: transport.PeerIncarnations, known: tuple[Any, ...], of: Callable[..., None]
 ) -> None:
-    keyspace, node, _, then = known
+    keyspace, node, _, callback = known
     if f"{RAFT_PEER}/{keyspace:016x}/{node}" in self._bound:
-        then()
+        callback()
     else:
         of(self, *known)
 
 
-def _newcomer_founds() -> list[Patch]:
+def _new_replica_bootstraps_group() -> list[Patch]:
     """A node without state takes itself for a founder, also of groups that came to it."""
     original = startup.GroupLoader._on_states_read
 
-    def states(self: startup.GroupLoader, placement: Any, groups: Any, reply: Any) -> None:
+    def states(self: startup.GroupLoader, placement: Any, groups: Any, response: Any) -> None:
         shown = copy(placement)
         shown.keyspace = structs.replace(placement.keyspace, initial_members=())
-        original(self, shown, groups, reply)
+        original(self, shown, groups, response)
 
     return [(startup.GroupLoader, "_on_states_read", states)]
 
 
-def _bugs() -> dict[str, list[Patch]]:
-    offer = snapshot.OutgoingSnapshot
+def _mutants() -> dict[str, list[Patch]]:
+    outgoing = snapshot.OutgoingSnapshot
     return {
-        "answers_before_durable": [
+        "responds_before_durable": [
             (multiraft_group, "SEND_BEFORE_SYNC_TYPES", frozenset(MessageType))
         ],
         "vote_not_persisted": _state_row(vote=MemberId(0)),
         "term_not_persisted": _state_row(term=1),
-        "outcomes_forgotten": [(write_batch, "session_to_row", _session_row)],
-        "snapshot_of_two_moments": [
+        "session_results_not_stored": [(write_batch, "session_to_row", _session_row)],
+        "inconsistent_snapshot": [
             (snapshot._SnapshotScan, "save_old_rows", lambda self, before: 0)
         ],
         "snapshot_without_sessions": [
             (
-                offer,
+                outgoing,
                 "build_chunk",
-                lambda self, page, of=offer.build_chunk: _without_sessions(self, page, of),
+                lambda self, page, of=outgoing.build_chunk: _without_sessions(self, page, of),
             )
         ],
         "snapshot_without_members": [
@@ -114,8 +114,10 @@ def _bugs() -> dict[str, list[Patch]]:
                 lambda self, of=router.ProposeRequest.build_message: _new_ids(of, self),
             )
         ],
-        "broken_means_nothing_done": [(router, "NOT_EXECUTED_REASONS", frozenset(FailureReason))],
-        "lost_means_nothing_done": [
+        "lost_connection_treated_as_refusal": [
+            (router, "NOT_EXECUTED_REASONS", frozenset(FailureReason))
+        ],
+        "lost_leadership_treated_as_refusal": [
             (router, "NOT_EXECUTED_RESULTS", frozenset(RaftResult)),
         ],
         # Who lost its directory takes part as the member that it was.
@@ -135,16 +137,16 @@ def _bugs() -> dict[str, list[Patch]]:
             ),
         ],
         # A leader answers reads without asking whether it still leads.
-        "read_without_quorum": _READS_ALONE,
+        "read_without_quorum": _SKIP_READ_QUORUM,
         # Nor does it notice that it leads nobody.
-        "leads_without_quorum": [*_READS_ALONE, (leader, "check_quorum", lambda member: True)],
-        "newcomer_founds": _newcomer_founds(),
-        "stale_of_any_age": [
+        "leads_without_quorum": [*_SKIP_READ_QUORUM, (leader, "check_quorum", lambda member: True)],
+        "new_replica_bootstraps_group": _new_replica_bootstraps_group(),
+        "stale_read_ignores_max_age": [
             (reads.RaftReads, "is_fresh_enough", lambda self, group, max_age_ms: True)
         ],
     }
 
 
-BUGS: dict[str, Callable[[], AbstractContextManager[None]]] = {
-    name: partial(patched, *patches) for name, patches in _bugs().items()
+MUTANTS: dict[str, Callable[[], AbstractContextManager[None]]] = {
+    name: partial(patched, *patches) for name, patches in _mutants().items()
 }

@@ -11,16 +11,16 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import MergeRecords, PurgeRecords, PutMetadata, WriteOperation
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.node.state.gc_watermarks import GCWatermarks
-from dynakv.sim.checkers.convergence import Drops
 from dynakv.sim.checkers.history import Violation
+from dynakv.sim.checkers.purge import PurgeChecker
 from dynakv.sim.env.disk import Disk
 from dynakv.sim.env.params import draw
-from dynakv.sim.env.placement import Placing
+from dynakv.sim.env.placement import PlacementView
 from dynakv.sim.env.process import Process
-from dynakv.sim.env.time import MachineClock, Timeline
+from dynakv.sim.env.time import EventQueue, MachineClock
 from dynakv.sim.env.trace import Trace
 
-CUT = 50 << 16
+CUTOFF = 50 << 16
 TOMBSTONE = make_record(b"k", None, 0, 40 << 16, 1)
 VALUE = make_record(b"k", b"v", 0, 30 << 16, 1)
 
@@ -33,102 +33,102 @@ class Disks:
         members = [Member(NodeId(name), f"{name}:1") for name in names]
         layout = first_layout(members, [KeyspaceSettings("default", groups=1)])
         self.keyspace = layout.keyspaces[0]
-        timeline = Timeline()
+        events = EventQueue()
         self.disks = {name: Disk(name, 9, encode(layout)) for name in names}
         processes = [
             Process(
                 name,
-                timeline,
+                events,
                 Random(1),
-                Trace(timeline),
+                Trace(events),
                 draw(1, 1),
                 disk,
-                MachineClock(timeline, 0, 0),
+                MachineClock(events, 0, 0),
                 lambda *_: None,
             )
             for name, disk in self.disks.items()
         ]
-        self.drops = Drops(Placing(processes, self.keyspace))
+        self.checker = PurgeChecker(PlacementView(processes, self.keyspace))
 
     def commit(self, name: str, *operations: WriteOperation) -> None:
         self.disks[name].begin(operations)
         self.disks[name].sync()
 
-    def hold(self, name: str, record: Record) -> None:
+    def store(self, name: str, record: Record) -> None:
         self.commit(name, MergeRecords(int(self.keyspace.keyspace_id), [0], [record]))
 
-    def cut(self, name: str, *, floor: bool) -> None:
+    def set_gc_state(self, name: str, *, watermark: bool) -> None:
         keyspace = int(self.keyspace.keyspace_id)
-        cuts = GCWatermarks(self.disks[name].facts)
-        fact = cuts.raise_fence(keyspace, 0, CUT)
-        if floor:
-            fact = cuts.request_watermark(keyspace, 0, CUT)
-        self.commit(name, PutMetadata({metadata.group_key(metadata.GC_STATE, keyspace, 0): fact}))
+        states = GCWatermarks(self.disks[name].metadata)
+        entry = states.raise_fence(keyspace, 0, CUTOFF)
+        if watermark:
+            entry = states.request_watermark(keyspace, 0, CUTOFF)
+        self.commit(name, PutMetadata({metadata.group_key(metadata.GC_STATE, keyspace, 0): entry}))
 
-    def drop(self, name: str, record: Record = TOMBSTONE) -> None:
+    def purge(self, name: str, record: Record = TOMBSTONE) -> None:
         keyspace = int(self.keyspace.keyspace_id)
         self.commit(name, PurgeRecords(keyspace, [0], [record.key], [record.checksum]))
 
 
-def agreed(*, floors: str = "n1 n2 n3") -> Disks:
+def ready_to_purge(*, watermarks: str = "n1 n2 n3") -> Disks:
     disks = Disks()
     for name in disks.disks:
-        disks.hold(name, TOMBSTONE)
-        disks.cut(name, floor=name in floors)
+        disks.store(name, TOMBSTONE)
+        disks.set_gc_state(name, watermark=name in watermarks)
     return disks
 
 
 def test_a_drop_that_all_confirmed_passes_one_after_the_other() -> None:
-    disks = agreed()
+    disks = ready_to_purge()
     for name in disks.disks:
-        disks.drop(name)
-    assert disks.drops.count == 3
-    assert disks.drops.floor(0) == CUT
+        disks.purge(name)
+    assert disks.checker.count == 3
+    assert disks.checker.watermark(0) == CUTOFF
 
 
 def test_a_replica_that_has_not_heard_of_the_floor_yet_is_no_fault() -> None:
-    disks = agreed(floors="n1")
-    disks.drop("n1")
+    disks = ready_to_purge(watermarks="n1")
+    disks.purge("n1")
 
 
 def test_a_replica_without_the_tombstone_is_found() -> None:
     disks = Disks()
     for name in disks.disks:
-        disks.cut(name, floor=name == "n1")
-    disks.hold("n1", TOMBSTONE)
-    disks.hold("n2", TOMBSTONE)
+        disks.set_gc_state(name, watermark=name == "n1")
+    disks.store("n1", TOMBSTONE)
+    disks.store("n2", TOMBSTONE)
     for older in (None, VALUE):
         if older is not None:
-            disks.hold("n3", older)
+            disks.store("n3", older)
         with pytest.raises(Violation, match=r"L4: n1 drops b'k' .* n3 holds"):
-            disks.drop("n1")
+            disks.purge("n1")
 
 
 def test_a_replica_without_a_fence_is_found() -> None:
     disks = Disks()
     for name in disks.disks:
-        disks.hold(name, TOMBSTONE)
-    disks.cut("n1", floor=True)
+        disks.store(name, TOMBSTONE)
+    disks.set_gc_state("n1", watermark=True)
     with pytest.raises(Violation, match=r"L4: .* n2 has no fence there"):
-        disks.drop("n1")
+        disks.purge("n1")
 
 
 def test_what_the_own_floor_does_not_allow_is_found() -> None:
-    disks = agreed(floors="n2 n3")
+    disks = ready_to_purge(watermarks="n2 n3")
     with pytest.raises(Violation, match=r"L4: n1 drops what its floor does not"):
-        disks.drop("n1")
+        disks.purge("n1")
 
 
 def test_a_value_that_is_back_below_the_floor_is_found() -> None:
-    disks = agreed()
-    disks.drop("n3")
-    disks.hold("n3", VALUE)
+    disks = ready_to_purge()
+    disks.purge("n3")
+    disks.store("n3", VALUE)
     with pytest.raises(Violation, match=r"L4: .* n3 has .* again"):
-        disks.drop("n1")
+        disks.purge("n1")
 
 
 def test_a_value_written_after_the_drop_is_no_fault() -> None:
-    disks = agreed()
-    disks.drop("n3")
-    disks.hold("n3", make_value_record(b"k", b"new", 60 << 16, 1))
-    disks.drop("n1")
+    disks = ready_to_purge()
+    disks.purge("n3")
+    disks.store("n3", make_value_record(b"k", b"new", 60 << 16, 1))
+    disks.purge("n1")
