@@ -1,4 +1,4 @@
-"""`python -m dynakv.sim --seed 7`: run universes, say what happened, exit 1 at a violation."""
+"""Run simulations, print a summary of each, and exit with status 1 at the first violation."""
 
 import argparse
 import sys
@@ -12,17 +12,25 @@ from dynakv.sim.scenarios.raft import simulate_raft, simulate_raft_ring
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the seeds asked for; the last line is the trace hash of the last run."""
+    """Run the requested seeds and return the exit status.
+
+    The last line of the output is the trace hash of the last simulation.
+    """
     parser = argparse.ArgumentParser(prog="python -m dynakv.sim", description=__doc__)
     parser.add_argument("--seed", type=int, default=1, help="the first seed (default 1)")
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds to run (default 1)")
     parser.add_argument(
-        "--minutes", type=float, default=1.0, help="virtual minutes under faults (default 1)"
+        "--minutes",
+        type=float,
+        default=1.0,
+        help="virtual minutes during which faults are injected (default 1)",
     )
-    parser.add_argument("--nodes", type=int, help="cluster size (default: the seed decides)")
-    parser.add_argument("--raft", action="store_true", help="a keyspace in Raft mode")
-    parser.add_argument("--ring", action="store_true", help="members come and go")
-    parser.add_argument("--quiet", action="store_true", help="one line a seed")
+    parser.add_argument("--nodes", type=int, help="number of nodes (default: drawn from the seed)")
+    parser.add_argument("--raft", action="store_true", help="use a Raft keyspace")
+    parser.add_argument("--ring", action="store_true", help="add and remove nodes during the run")
+    parser.add_argument(
+        "--quiet", action="store_true", help="print one line for each seed that passes"
+    )
     options = parser.parse_args(arguments)
     trace_hash = ""
     for seed in range(options.seed, options.seed + options.seeds):
@@ -47,7 +55,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def print_result(result: SimResult, real_s: float, *, quiet: bool) -> None:
-    """Print what a run came to; all of it when it failed."""
+    """Print the summary of a simulation, and its last events if an invariant was violated."""
     params = result.params
     status = "VIOLATION" if result.violation else "ok"
     failed = sum(c for description, c in result.counts.items() if description.startswith("failed"))
@@ -64,7 +72,7 @@ def print_result(result: SimResult, real_s: float, *, quiet: bool) -> None:
         print(f"{title}: " + ", ".join(f"{name} {counts[name]}" for name in sorted(counts)))
     if result.violation:
         print("last events:", *(f"  {line}" for line in result.last_lines), sep="\n")
-        print(f"seed {params.seed} broke {result.violation}")
+        print(f"seed {params.seed} violated {result.violation}")
 
 
 if __name__ == "__main__":

@@ -1,14 +1,7 @@
-"""L4: a deleted or expired record is dropped only when all replicas of its key confirmed it.
+"""Checks that replicas converge: their rows must be equal, and so must their Merkle trees.
 
-Judged at the moment at which a drop becomes durable, against the durable state of all replicas: it
-needs no reader to come by and notice that a value is back.
-
-L11: who is no replica of a group any more removes a record only when a present replica has it.
-
-Whether replicas are equal: their rows, and the hash trees that are to say so.
-
-It is the only judge that looks into a node: at its trees, which nobody else shows, and at whether
-all groups have recovered.
+This checker reads two things from inside a node that are not visible on its disk: the Merkle trees,
+and the set of shard groups that are still recovering.
 """
 
 from collections.abc import Sequence
@@ -18,21 +11,21 @@ from dynakv.core.store.merkle import LEAVES, leaf_of
 from dynakv.sim.env.placement import PlacementView
 from dynakv.sim.env.process import Process
 
-_DIFFERENCES_MAX = 6  # differences in one message
+_DIFFERENCES_MAX = 6  # stop collecting after this many differences
 
 
 class ConvergenceChecker:
-    """Compares the disks and trees of all replicas."""
+    """Compares the rows and Merkle trees of all replicas."""
 
     def __init__(self, placement: PlacementView) -> None:
-        """Judge all machines."""
+        """Observe all machines."""
         self._keyspace_id = placement.keyspace_id
         self._placement = placement
         self._groups = len(placement.keyspace.placement)
         self._processes = {process.name: process for process in placement.machines}
 
     def find_differences(self) -> list[str]:
-        """Return in words where replicas differ or do not know that they are equal."""
+        """Describe the shard groups that have not converged. An empty list means that all have."""
         on = {name: process for name, process in self._processes.items() if not process.off}
         rows = {name: self._rows(process) for name, process in on.items()}
         found: list[str] = []
@@ -45,22 +38,23 @@ class ConvergenceChecker:
                     found.append(f"group {group} of {replicas[0]} and {name}: {keys[:2]}")
                 corrupt_keys = [row.key for row in mine.values() if not is_intact(row)]
                 if self._is_recovering(name, group):
-                    found.append(f"group {group} of {name} still recovers")
+                    found.append(f"group {group} of {name} is still recovering")
                 if corrupt_keys:
-                    found.append(f"group {group} of {name}: damaged {corrupt_keys[:2]}")
+                    found.append(f"group {group} of {name} has corrupt rows: {corrupt_keys[:2]}")
             if self._roots_differ(group, replicas):
-                found.append(f"group {group}: roots differ or are unknown")
+                found.append(f"group {group}: the Merkle roots differ or are not built yet")
             non_replicas = [name for name in rows if rows[name][group] and name not in replicas]
             if non_replicas:
                 found.append(
-                    f"group {group} is left on {non_replicas}, its replicas are {replicas}"
+                    f"group {group} still has rows on {non_replicas}, but its replicas are "
+                    f"{replicas}"
                 )
             if len(found) >= _DIFFERENCES_MAX:
                 break
         return found
 
     def find_wrong_trees(self) -> list[str]:
-        """Return in words which known trees do not stand for the rows on their disk."""
+        """Describe the Merkle trees that do not match the rows on their node's disk."""
         found: list[str] = []
         for name, process in self._processes.items():
             node = process.node
@@ -68,11 +62,13 @@ class ConvergenceChecker:
                 continue
             trees = node.context.store.trees
             if trees.drifts:
-                found.append(f"{name}: {trees.drifts} drifts")
+                found.append(f"{name}: a rebuild found a wrong Merkle tree {trees.drifts} times")
             for group, rows in enumerate(self._rows(process)):
                 leaves = trees.leaves(self._keyspace_id, group)
                 if leaves is not None and leaves != _leaves_of(list(rows.values())):
-                    found.append(f"{name}: the tree of group {group} is not that of its rows")
+                    found.append(
+                        f"{name}: the Merkle tree of group {group} does not match its rows"
+                    )
         return found
 
     def _roots_differ(self, group: int, replicas: Sequence[str]) -> bool:
@@ -87,7 +83,7 @@ class ConvergenceChecker:
         return node is not None and (self._keyspace_id, group) in node.context.store.recovering
 
     def _rows(self, process: Process) -> list[dict[bytes, Record]]:
-        """Return the rows of each group by their keys. O(rows)."""
+        """Return the rows on a disk as one dictionary per shard group, indexed by key."""
         groups: list[dict[bytes, Record]] = [{} for _ in range(self._groups)]
         for (keyspace, group, key), row in process.disk.rows.items():
             if keyspace == self._keyspace_id:

@@ -1,9 +1,8 @@
-"""L12: each hint is delivered, or handed to anti-entropy; none is just gone.
+"""Checks invariant L12: every hint is either delivered or handed over to anti-entropy.
 
-Judged at the disks: a row that leaves a hidden keyspace of hints must lie on its target's disk, in
-this or a newer state, as far as it is above the fence there; or its group must have been marked for
-anti-entropy by the node that kept it.
-After healing no hint is left anywhere.
+When a node removes a hint from its disk, the target must have the record or a newer one, apart from
+anything below the target's GC fence. Otherwise the node must have queued the shard group for
+anti-entropy. After all faults have ended, no hints may remain.
 """
 
 from collections.abc import Sequence
@@ -21,24 +20,24 @@ from dynakv.sim.env.process import Process
 
 
 class RecordingRepairQueue(RepairQueue):
-    """Marks for anti-entropy, and all that were ever made."""
+    """A repair queue that also records every entry that was ever added."""
 
     def __init__(self) -> None:
-        """Begin with none."""
+        """Create an empty queue."""
         super().__init__()
         self.history: dict[tuple[int, int, NodeId], None] = {}
 
     def add(self, keyspace_id: int, group: int, peer: NodeId) -> None:
-        """Mark a group, and remember that it was marked."""
+        """Queue a shard group for repair with a peer, and record that in `history`."""
         self.history[keyspace_id, group, peer] = None
         super().add(keyspace_id, group, peer)
 
 
 class HintChecker:
-    """Watches the disks of all processes."""
+    """Checks every removal of a hint from any disk."""
 
     def __init__(self, placement: PlacementView) -> None:
-        """Watch from now on."""
+        """Install the callbacks on all machines."""
         self._placement = placement
         self._keyspace_id = placement.keyspace_id
         self._processes = {process.name: process for process in placement.machines}
@@ -46,13 +45,13 @@ class HintChecker:
             hint_keyspace_id(NodeId(name), self._keyspace_id): name for name in self._processes
         }
         self._repair_queues = {name: RecordingRepairQueue() for name in self._processes}
-        self.removed = 0  # hints that left a disk
+        self.removed = 0  # number of hint removals that were checked
         for process in placement.machines:
             process.on_start = self._on_start
             process.disk.on_removed = partial(self._on_removed, process)
 
     def _on_start(self, process: Process) -> None:
-        """A node begins a life: it marks where the judge can see it."""
+        """Give a starting node a repair queue that this checker can inspect."""
         assert process.node is not None
         self._repair_queues[process.name] = queue = RecordingRepairQueue()
         process.node.context.tasks.repair_queue = queue
@@ -61,7 +60,7 @@ class HintChecker:
         for (keyspace, group, key), hint in rows:
             target = self._targets.get(keyspace)
             if target is None or not (hint.value_time or hint.expiry_time):
-                continue  # no hint, or one that was damaged and then overwritten
+                continue  # not a hint, or a corrupt hint that was overwritten with an empty record
             self.removed += 1
             row_key = (self._keyspace_id, group, key)
             disk = self._processes[target].disk
@@ -77,14 +76,14 @@ class HintChecker:
                 continue
             raise Violation(
                 "L12",
-                f"{process.name} dropped a hint of {key!r} for {target}: {record_text(hint)};"
-                f" there: {record_text(row)}",
+                f"{process.name} removed an undelivered hint of {key!r} for {target}:"
+                f" {record_text(hint)}; the target has {record_text(row)}",
             )
 
     def find_remaining(self) -> list[str]:
-        """Return, for people, how many hints lie on which disk for whom.
+        """Describe how many hints each disk still holds for each target.
 
-        Those of other keyspaces, which come and go during a run, are told apart from nothing else.
+        Rows of any keyspace that the layout does not list count as hints of "another keyspace".
         """
         counts: dict[str, int] = {}
         for process in self._processes.values():
@@ -99,7 +98,11 @@ class HintChecker:
         return [f"{text}: {count}" for text, count in counts.items()]
 
     def check_hint_counts(self) -> None:
-        """Without hints on any disk no node may believe that it has any."""
+        """Check that no node reports pending hints. Call this when no disk holds any."""
         for process in self._processes.values():
             if process.node is not None and process.node.hints.pending():
-                raise Violation("L12", f"{process.name} counts {process.node.hints.pending()}")
+                raise Violation(
+                    "L12",
+                    f"{process.name} reports hints that are not on its disk: "
+                    f"{process.node.hints.pending()}",
+                )

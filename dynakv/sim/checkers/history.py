@@ -1,10 +1,13 @@
-"""What clients did and saw, as records that the checkers judge."""
+"""The reads and writes of simulated clients, in the form that the leaderless checker uses.
+
+This module also defines `Violation`, which all checkers raise.
+"""
 
 from dataclasses import dataclass
 
 from dynakv.core.record import Record
 
-Stamp = tuple[int, int]  # (time, writer) of a register; (0, 0): never written
+Stamp = tuple[int, int]  # (HLC timestamp, writer ID); (0, 0) means never written
 NEVER: Stamp = (0, 0)
 
 
@@ -12,32 +15,32 @@ class Violation(Exception):  # noqa: N818 - not an error of the simulator but it
     """An invariant does not hold."""
 
     def __init__(self, rule: str, text: str) -> None:
-        """Name the rule of the test plan and say what was seen."""
+        """Describe a violation of the invariant named `rule`, such as "L7"."""
         super().__init__(f"{rule}: {text}")
         self.rule = rule
 
 
 @dataclass(slots=True, eq=False)
 class Write:
-    """One logical write of one key; a retry with the same stamp is the same write.
+    """One logical write of one key. A retry with the same stamp is the same write.
 
-    Invariant: a write of unknown outcome is never `refused`.
+    Invariant: a write whose outcome is unknown is never marked as `refused`.
     """
 
     key: bytes
-    value: bytes | None = None  # None: a delete, or a change of expiry only
+    value: bytes | None = None  # None for a delete or an expiry change
     changes: str = "put"  # or "expire"
     keep_expiry: bool = False  # a put that keeps the expiry
     ttl_ms: int = 0
     expiry_ms: int = 0
-    stamp: Stamp | None = None  # as soon as it is known
+    stamp: Stamp | None = None  # None until the stamp is known
     started_us: int = 0
-    ended_us: int = 0  # 0: while an attempt is open
+    ended_us: int = 0  # 0 until the last open attempt has ended
     open_attempts: int = 0
     possible: bool = False  # an attempt was acknowledged or its outcome is unknown
     acknowledged: bool = False
-    refused: bool = False  # certainly not done
-    observed: bool = False  # somebody read it, or it lay on a disk
+    refused: bool = False  # the write was certainly not applied
+    observed: bool = False  # a client has read the value, or a disk has stored it
 
     def __str__(self) -> str:
         """Describe the write on one line."""
@@ -51,32 +54,35 @@ class Write:
 
 @dataclass(slots=True, eq=False)
 class Read:
-    """One read of one key, with what had to be visible when it began."""
+    """One read of one key, with the oldest value and expiry stamps that it may return."""
 
     key: bytes
     started_us: int
     value_min: Stamp
     expiry_min: Stamp
-    strong: bool  # must see what was acknowledged at a quorum before
-    monotonic: bool  # promises that no later strong read sees less
+    strong: bool  # must see every write that a quorum acknowledged before the read began
+    monotonic: bool  # no later strong read may return anything older than this read
 
 
 class KeyState:
-    """What is known of one key."""
+    """The writes of one key, and the oldest stamps that a quorum read may now return for it."""
 
     __slots__ = ("expiry_min", "value_min", "writes")
 
     def __init__(self) -> None:
-        """Begin with a key that nobody wrote."""
+        """Create the state of a key that has never been written."""
         self.value_min = NEVER
         self.expiry_min = NEVER
         self.writes: list[Write] = []
 
 
 def may_remove_value(write: Write, *, newer: bool) -> bool:
-    """Say whether a write can have made its key's value vanish; `newer`: than that value."""
+    """Return true if a write may have deleted or expired the value of its key.
+
+    `newer` is true if the write may have a newer stamp than the value.
+    """
     if write.ttl_ms or write.expiry_ms:
-        return True  # a deadline counts also for values that keep it
+        return True  # an expiry also applies to later values that keep it
     return newer and write.changes == "put" and write.value is None
 
 
@@ -91,7 +97,7 @@ def expiry_stamp(record: Record) -> Stamp:
 
 
 def stamp_text(stamp: Stamp | None) -> str:
-    """Return a stamp for a person: wall clock, counter and writer."""
+    """Format a stamp as `wall_ms.counter@writer`."""
     if stamp is None:
         return "?"
     time, writer = stamp

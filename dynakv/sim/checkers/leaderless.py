@@ -1,19 +1,19 @@
-"""The invariants, judged from outside while the run goes on.
+"""Checks the guarantees of a leaderless keyspace while the simulation runs.
 
-The checker knows what clients asked, what they were told, and what each stamp was seen to stand
-for. It never looks into a node. For each key it keeps two floors, one per register: the newest
-stamp that was acknowledged by a write quorum or returned by a quorum read; whoever starts a quorum
-read later must see the floors or something newer. Every value written is unique and names its
-write.
+The checker sees client requests and responses, and the records that nodes send and store. It never
+looks inside a node. Every written value is unique, so a value identifies its write. For the value
+and the expiry of each key, the checker keeps a minimum stamp: the newest one that a write quorum
+has acknowledged or a quorum read has returned. A quorum read that starts later must not return
+anything older.
 
-Rules: L1 acknowledged writes are not lost and refused ones never surface; L5 nothing is returned
-past its expiry, nothing is hidden before it; L7 quorum reads never go backwards; L8 a node's stamps
-rise, and none is older than the request it was given to; L9 stamps beyond the clock bound are
-refused; "stamps": one stamp stands for one content.
-
-L3 a deleted key does not come back. A replica may forget a key that was deleted or has expired, but
-not before `gc_grace_ms` have passed since: from then on "nothing" is a lawful answer in place of
-the tombstone, and an older value still is none.
+* L1: Acknowledged writes are not lost, and refused writes never become visible.
+* L3: A deleted key does not come back. After `gc_grace_ms`, a replica may report a deleted or
+  expired key as absent instead of returning the tombstone. It may never return an older value.
+* L5: A value is not returned after its expiry, and not hidden before it.
+* L7: Quorum reads never go back in time.
+* L8: The stamps of a node increase, and no stamp is older than its request.
+* L9: Stamps that are more than the maximum clock offset in the future are rejected.
+* "stamps": One stamp always identifies the same content.
 """
 
 from collections.abc import Iterable, Sequence
@@ -37,20 +37,20 @@ from dynakv.sim.checkers.history import (
 )
 from dynakv.sim.env.time import true_wall_ms
 
-_CLOCK_OFFSET_MS_MAX = (
-    limits.defaults.CLOCK_OFFSET_MS_MAX
-)  # a stamp may stand this far ahead of whoever issued it
+_CLOCK_OFFSET_MS_MAX = limits.defaults.CLOCK_OFFSET_MS_MAX  # how far a stamp may be in the future
 _Content = TypeVar("_Content", bytes | None, int)
-_WRITES_KEPT = 64  # beyond this, writes that cannot matter any more are dropped
+_WRITES_KEPT = 64  # above this many writes per key, those that cannot matter are discarded
 
 
 class LeaderlessChecker:
-    """Judges every observation; raises Violation at the first that breaks a rule."""
+    """Checks each observation, and raises `Violation` at the first that breaks an invariant."""
 
     def __init__(self, clock_error_ms: int, gc_grace_ms: int = 1 << 40) -> None:
-        """`clock_error_ms`: how far a trusted clock can stand from true time.
+        """Create a checker with an empty history.
 
-        `gc_grace_ms`: how long deleted records are kept at least.
+        Args:
+            clock_error_ms: Largest difference between true time and a clock that is in sync.
+            gc_grace_ms: Minimum time for which replicas keep tombstones.
         """
         self._error_ms = clock_error_ms
         self._gc_grace_ms = gc_grace_ms
@@ -58,15 +58,16 @@ class LeaderlessChecker:
         self._by_value: dict[bytes, Write] = {}
         self._values: dict[Stamp, tuple[bytes, bytes | None]] = {}
         self._expiries: dict[Stamp, tuple[bytes, int]] = {}
-        self._issued: dict[int, int] = {}  # writer of a node -> its newest stamp on a put
-        self._reserved: dict[Stamp, None] = {}  # by clients
+        # a node's writer ID -> the newest timestamp that it gave a put
+        self._issued: dict[int, int] = {}
+        self._reserved: dict[Stamp, None] = {}  # stamps that clients have chosen
         self.checked_reads = 0
         self.decided_expires = 0
 
     # --- writes ------------------------------------------------------------------------------
 
     def attempt(self, write: Write, now_us: int) -> None:
-        """A client sends the write, for the first time or again."""
+        """Record that a client sends a write, for the first time or as a retry."""
         if not write.started_us:
             write.started_us = now_us
             self._state(write.key).writes.append(write)
@@ -76,21 +77,21 @@ class LeaderlessChecker:
         write.open_attempts += 1
 
     def reserve(self, stamp: Stamp) -> bool:
-        """Let a client use a stamp; False if one did before."""
+        """Reserve a stamp for a client. Return false if it has been reserved before."""
         if stamp in self._reserved:
             return False
         self._reserved[stamp] = None
         return True
 
     def acknowledged(self, write: Write, stamp: Stamp, now_us: int, *, strong: bool) -> None:
-        """A put or delete is on enough disks; `strong`: on a write quorum."""
+        """Record an acknowledged put or delete. `strong` is true if a write quorum has it."""
         self._end(write, now_us, possible=True)
         self._check_clock_offset(write, stamp[0], now_us)
         write.acknowledged = True
         if write.stamp is None and stamp[0] < self._earliest(write):
-            raise Violation("L8", f"stamped {stamp_text(stamp)}, before it was asked for: {write}")
+            raise Violation("L8", f"stamp {stamp_text(stamp)} is older than its request: {write}")
         self._bind(write, stamp)
-        # A put whose deadline is not above its own stamp is done as a delete.
+        # A put whose expiry is not later than its own stamp is stored as a delete.
         already_expired = 0 < write.expiry_ms <= wall_ms_of(stamp[0])
         self._record_content(
             self._values, stamp, (write.key, None if already_expired else write.value)
@@ -102,61 +103,66 @@ class LeaderlessChecker:
                 state.expiry_min = max(state.expiry_min, stamp)
 
     def unknown(self, write: Write, now_us: int) -> None:
-        """The attempt may have happened, or may happen yet."""
+        """Record an attempt with an unknown outcome. It may still be applied later."""
         self._end(write, now_us, possible=True)
 
     def refused(self, write: Write, now_us: int) -> None:
-        """The attempt was certainly not done."""
+        """Record an attempt that was certainly not applied."""
         self._end(write, now_us, possible=False)
         if not write.open_attempts and not write.possible:
             write.refused = True
             if write.observed:
-                raise Violation("L1", f"a refused write was seen before: {write}")
+                raise Violation(
+                    "L1", f"a write was refused after it had been read or stored: {write}"
+                )
 
     def expired(self, write: Write, read: Read, now_us: int, *, applied: bool) -> None:
-        """An expire or persist was answered; `read` holds the floors at its beginning."""
+        """Check the response to an expire or persist. `read` holds the minimums at its start."""
         self._end(write, now_us, possible=applied)
         live = self._known_liveness(write, read, now_us) if read.monotonic else None
         self.decided_expires += live is not None
         if live is not None and live != applied:
             description = (
-                "applied to a value that was gone" if applied else "denied a value that lives"
+                "changed the expiry of a deleted or expired value"
+                if applied
+                else "reported a live value as missing"
             )
             raise Violation(
                 "L5",
-                f"{description}: {write}; value floor {stamp_text(read.value_min)},"
-                f" expiry floor {stamp_text(read.expiry_min)}",
+                f"{description}: {write}; minimum value stamp {stamp_text(read.value_min)},"
+                f" minimum expiry stamp {stamp_text(read.expiry_min)}",
             )
         write.acknowledged = applied
         if not applied:
             write.refused = True
         elif read.monotonic:
-            # Its stamp is not told; it was taken after the beginning, by a clock that can lag.
+            # The response has no stamp. The node assigned one after the request began, from a clock
+            # that may be behind.
             state = self._state(write.key)
             state.expiry_min = max(state.expiry_min, (self._earliest(write), 0))
 
     def stored(self, value: bytes | None, disk: str) -> None:
-        """A value is durable, in a record or in a hint; nothing that was refused ever is."""
+        """Check that a value which became durable, in a row or a hint, was not refused."""
         write = None if value is None else self._by_value.get(value)
-        if write is not None:  # else damage has changed it
-            self._mark_observed(write, f"lies on the disk of {disk}")
+        if write is not None:  # an unknown value is the result of injected corruption
+            self._mark_observed(write, f"is stored on the disk of {disk}")
 
     # --- reads -------------------------------------------------------------------------------
 
     def begin_read(self, key: bytes, now_us: int, *, strong: bool, monotonic: bool) -> Read:
-        """Return a read that begins now, with what it has to see."""
+        """Start a read now, and capture the oldest stamps that it may return."""
         state = self._state(key)
         return Read(key, now_us, state.value_min, state.expiry_min, strong, monotonic)
 
     def found(self, read: Read, record: Record | None, now_us: int) -> None:
-        """A read returned this."""
+        """Check the result of a read. `record` is None if the key was absent."""
         self.checked_reads += read.strong
         if record is None:
             if read.strong:
                 self._check_order(read, None, now_us)
             return
         if record.key != read.key:
-            raise Violation("L1", f"asked for {read.key!r}, got {record.key!r}")
+            raise Violation("L1", f"a read of {read.key!r} returned the key {record.key!r}")
         self._check_expiry(read, record, now_us)
         self.observe(record, now_us)
         if record.value is not None:
@@ -169,7 +175,7 @@ class LeaderlessChecker:
             state.expiry_min = max(state.expiry_min, expiry_stamp(record))
 
     def _check_order(self, read: Read, record: Record | None, now_us: int) -> None:
-        """L7, L3: what is returned is not below the floors, or stands for what was forgotten."""
+        """Check L7 and L3: a result is below the minimum stamps only if GC can explain that."""
         value_below = read.value_min != NEVER and (
             record is None or value_stamp(record) < read.value_min
         )
@@ -183,7 +189,7 @@ class LeaderlessChecker:
             if not self._may_be_purged(read, read.value_min[0], now_us):
                 raise Violation("L7", self._describe_stale_read(read, record))
             if read.monotonic and self._values.get(read.value_min, (b"", None))[1] is not None:
-                # Something unknown killed the value: it must not be seen again.
+                # A write with an unknown stamp removed the value, so no later read may return it.
                 state = self._state(read.key)
                 time, writer = read.value_min
                 state.value_min = max(state.value_min, (time, writer + 1))
@@ -191,7 +197,7 @@ class LeaderlessChecker:
             raise Violation("L7", self._describe_stale_read(read, record))
 
     def _may_be_purged(self, read: Read, time: int, now_us: int) -> bool:
-        """Say whether what a floor at `time` stands for may be forgotten everywhere by now."""
+        """Return true if GC may have purged the value whose minimum timestamp is `time`."""
         if not self._is_past_gc_grace(time, now_us):
             return False
         known = self._values.get(read.value_min)
@@ -204,7 +210,7 @@ class LeaderlessChecker:
         )
 
     def _expiry_may_be_purged(self, read: Read, record: Record | None, now_us: int) -> bool:
-        """Say whether an expiry that is not returned any more means nothing to the value."""
+        """Return true if GC may have purged the expiry, and it did not apply to the returned value."""
         if not self._is_past_gc_grace(read.expiry_min[0], now_us):
             return False
         if record is None or record.value is None:
@@ -219,7 +225,7 @@ class LeaderlessChecker:
         return time <= make_timestamp(cutoff_ms + 1)
 
     def ended(self, key: bytes, record: Record | None, now_us: int) -> None:
-        """All replicas hold this at the end of a run."""
+        """Check the record that all replicas of a key hold at the end of the simulation."""
         if record is not None:
             self.observe(record, now_us)
         state = self._state(key)
@@ -233,10 +239,10 @@ class LeaderlessChecker:
     def listed(
         self, reads: Sequence[Read], records: Sequence[Record], end: bytes | None, now_us: int
     ) -> None:
-        """A list returned a page that ends at `end`; `reads` name the keys known before it."""
+        """Check a page of a listing that ends at `end`. `reads` covers the keys known at its start."""
         keys = [record.key for record in records]
         if keys != sorted(set(keys)):
-            raise Violation("list", f"keys out of order or twice: {keys}")
+            raise Violation("list", f"listed keys are out of order or repeated: {keys}")
         page = dict(zip(keys, records, strict=True))
         for read in reads:
             if end is not None and read.key > end:
@@ -245,10 +251,12 @@ class LeaderlessChecker:
             if record is not None:
                 self.found(read, record, now_us)
             elif self._known_liveness(Write(read.key), read, now_us):
-                raise Violation("list", f"{read.key!r} lives and was left out up to {end!r}")
+                raise Violation(
+                    "list", f"live key {read.key!r} was left out of the page that ends at {end!r}"
+                )
 
     def observe(self, record: Record, now_us: int) -> None:
-        """Somebody shows a record: its stamps must stand for what they always stood for."""
+        """Check that the stamps of a record have not been seen with different content."""
         stamp = value_stamp(record)
         if record.value is not None:
             self._record_content(self._values, stamp, (record.key, record.value))
@@ -259,17 +267,20 @@ class LeaderlessChecker:
                 self._expiries, expiry_stamp(record), (record.key, record.expiry_ms)
             )
 
-    # --- what leaves a node ------------------------------------------------------------------
+    # --- records that nodes send -------------------------------------------------------------
 
     def sent(self, writer: int, records: Iterable[Record], now_us: int) -> None:
-        """The node with this writer hands records out to be saved, in one turn."""
+        """Check the records that the node with this writer ID sends to replicas in one iteration."""
         latest = self._latest_accepted(now_us)
         before = newest = self._issued.get(writer, 0)
         for record in records:
             if record.value_time > latest or record.expiry_time > latest:
-                raise Violation("L9", f"handed on beyond the bound: {record_text(record)}")
+                raise Violation(
+                    "L9", f"sent a record stamped too far in the future: {record_text(record)}"
+                )
             new = record.value_writer == writer and value_stamp(record) not in self._values
-            # Deletes may be late expires, which are stamped before their key is read.
+            # Deletes are exempt. One may come from an expire request, which gets its stamp before
+            # it reads the key.
             if new and record.value is not None:
                 if record.value_time <= before:
                     raise Violation(
@@ -281,7 +292,7 @@ class LeaderlessChecker:
             self.observe(record, now_us)
         self._issued[writer] = newest
 
-    # --- judging -----------------------------------------------------------------------------
+    # --- helpers -----------------------------------------------------------------------------
 
     def _state(self, key: bytes) -> KeyState:
         state = self.keys.get(key)
@@ -299,7 +310,9 @@ class LeaderlessChecker:
         if write.stamp is None:
             write.stamp = stamp
         elif write.stamp != stamp:
-            raise Violation("stamps", f"seen under {stamp_text(stamp)}, too: {write}")
+            raise Violation(
+                "stamps", f"a write appeared with a second stamp, {stamp_text(stamp)}: {write}"
+            )
 
     @staticmethod
     def _record_content(
@@ -308,19 +321,21 @@ class LeaderlessChecker:
         before = known.setdefault(stamp, content)
         if before != content:
             raise Violation(
-                "stamps", f"{stamp_text(stamp)} stands for {before!r} and for {content!r}"
+                "stamps", f"stamp {stamp_text(stamp)} was used for both {before!r} and {content!r}"
             )
 
     def _check_clock_offset(self, write: Write, time: int, now_us: int) -> None:
-        """A stamp that even now stands beyond the bound cannot have been within it before."""
+        """Check L9. A stamp that is too far in the future now was also too far when it was
+        accepted.
+        """
         if time > self._latest_accepted(now_us):
-            raise Violation("L9", f"accepted beyond the clock bound: {write}")
+            raise Violation("L9", f"accepted a stamp too far in the future: {write}")
 
     def _latest_accepted(self, now_us: int) -> int:
         return make_timestamp(true_wall_ms(now_us) + self._error_ms + _CLOCK_OFFSET_MS_MAX + 1)
 
     def _earliest(self, write: Write) -> int:
-        """Return the least reading that a node may give to a write that names no stamp."""
+        """Return the lowest timestamp that a node may assign to a write without a client stamp."""
         return make_timestamp(true_wall_ms(write.started_us) - self._error_ms)
 
     @staticmethod
@@ -332,7 +347,7 @@ class LeaderlessChecker:
     def _check_value(self, record: Record, value: bytes, now_us: int) -> None:
         write = self._by_value.get(value)
         if write is None or write.key != record.key:
-            raise Violation("L1", f"nobody wrote {record_text(record)} to {record.key!r}")
+            raise Violation("L1", f"no client wrote {record_text(record)} to {record.key!r}")
         self._mark_observed(write, "was read")
         self._check_clock_offset(write, record.value_time, now_us)
         self._bind(write, value_stamp(record))
@@ -342,12 +357,14 @@ class LeaderlessChecker:
                 raise Violation("L5", f"expires at {record.expiry_ms}, not {due_ms}: {write}")
 
     def _check_expiry(self, read: Read, record: Record, now_us: int) -> None:
-        """A value past its deadline is not shown, and one before it is not hidden."""
+        """Check L5: a value is not returned after its expiry, and not hidden before it."""
         if record.value is not None:
             begun_ms = true_wall_ms(read.started_us) - self._error_ms
             if wall_ms_of(record.value_time) < record.expiry_ms <= begun_ms:
                 raise Violation(
-                    "L5", f"returned {begun_ms - record.expiry_ms} ms late: {record_text(record)}"
+                    "L5",
+                    f"returned a value {begun_ms - record.expiry_ms} ms after its expiry: "
+                    f"{record_text(record)}",
                 )
             return
         known = self._values.get(value_stamp(record))
@@ -356,23 +373,25 @@ class LeaderlessChecker:
             and known[1] is not None
             and not self._may_have_expired(record, now_us)
         ):
-            raise Violation("L5", f"hidden although it lives: {known[1]!r}, {record_text(record)}")
+            raise Violation(
+                "L5", f"hid a value that has not expired: {known[1]!r}, {record_text(record)}"
+            )
 
     def _may_have_expired(self, record: Record, now_us: int) -> bool:
-        """Say whether the deadline of a record may have passed for somebody by now."""
+        """Return true if the record may have expired by now according to some node's clock."""
         latest_ms = true_wall_ms(now_us) + self._error_ms
         return wall_ms_of(record.value_time) < record.expiry_ms <= latest_ms
 
     def _describe_stale_read(self, read: Read, record: Record | None) -> str:
         description = (
-            f"read of {read.key!r} begun at {read.started_us} returned {record_text(record)},"
-            f" below value floor {stamp_text(read.value_min)}"
-            f" or expiry floor {stamp_text(read.expiry_min)}"
+            f"read of {read.key!r} started at {read.started_us} returned {record_text(record)},"
+            f" older than the minimum value stamp {stamp_text(read.value_min)}"
+            f" or the minimum expiry stamp {stamp_text(read.expiry_min)}"
         )
         return "\n    ".join([description, *map(str, self._state(read.key).writes[-12:])])
 
     def _known_liveness(self, write: Write, read: Read, now_us: int) -> bool | None:
-        """Say whether the key had a live value throughout; None where nobody can know."""
+        """Return true if the key was live throughout a request, false if not, or None if unknown."""
         if self._others_may_matter(write, read):
             return None
         value = self._values.get(read.value_min)
@@ -389,7 +408,7 @@ class LeaderlessChecker:
         return False if gone else None
 
     def _others_may_matter(self, write: Write, read: Read) -> bool:
-        """Say whether another write may stand above one of the floors."""
+        """Return true if another write of the key may be newer than one of the minimum stamps."""
         state = self._state(write.key)
         lower = min(read.value_min, read.expiry_min)
         if len(state.writes) > _WRITES_KEPT:
@@ -407,6 +426,6 @@ class LeaderlessChecker:
         if write.stamp is not None:
             return write.stamp
         if not write.acknowledged:
-            return (1 << 64, 0)  # its request may still wait somewhere, not yet stamped
+            return (1 << 64, 0)  # the request may still be queued somewhere, without a stamp
         wall_ms = true_wall_ms(write.ended_us) + self._error_ms + _CLOCK_OFFSET_MS_MAX
         return (make_timestamp(wall_ms + 1), 0)

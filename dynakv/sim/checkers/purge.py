@@ -1,4 +1,11 @@
-"""Purge."""
+"""Checks that a replica removes a record only when that is safe.
+
+* L4: A tombstone or expired record is purged only after all replicas of its key have confirmed it.
+* L11: A former replica removes a record only if a current replica has it.
+
+The check runs when a removal becomes durable, against the disks of all replicas. It therefore finds
+a bug even if no client ever reads the resurrected value.
+"""
 
 from collections.abc import Sequence
 
@@ -14,25 +21,25 @@ _decoder = msgpack.Decoder(GCState)
 
 
 class PurgeChecker:
-    """Judges every drop of a keyspace's records."""
+    """Checks every removal of a record from the keyspace under test."""
 
     def __init__(self, placement: PlacementView) -> None:
         """Watch the disks of all machines."""
         self._placement = placement
         self._processes = {process.name: process for process in placement.machines}
         self.count = 0
-        self.handed_off = 0  # by who was no replica any more
+        self.handed_off = 0  # records that former replicas removed
         for process in placement.machines:
             process.disk.on_purge = lambda rows, name=process.name: self._check_rows(name, rows)  # type: ignore[misc]
 
     def gc_state(self, name: str, group: int) -> GCState:
-        """Return what is durable of a group's fence and floor at a process."""
+        """Return the durable GC fence and GC watermark of a shard group on one node."""
         metadata_key = metadata.group_key(metadata.GC_STATE, self._placement.keyspace_id, group)
         entry = self._processes[name].disk.metadata.get(metadata_key)
         return GCState(0, 0, 0) if entry is None else _decoder.decode(entry)
 
     def watermark(self, group: int) -> int:
-        """Return the highest floor under which a replica of the group stands."""
+        """Return the highest GC watermark among the replicas of a shard group."""
         return max(self.gc_state(name, group).watermark for name in self._placement.replicas(group))
 
     def _check_rows(self, name: str, rows: list[tuple[RowKey, Record]]) -> None:
@@ -44,13 +51,19 @@ class PurgeChecker:
         self.count += 1
         group = row_key[1]
         if self._processes[name].disk.is_recovering(row_key[0], group):
-            return  # what others have forgotten is void here, also values; L1, L3, L7 judge that
+            # A recovering replica also removes live values that the others have purged. L1, L3 and
+            # L7 check the result.
+            return
         replicas = self._placement.replicas(group)
         if name not in replicas:
             self._check_handoff(name, replicas, row_key, record)
             return
         if not is_purgeable(record, self.gc_state(name, group).watermark):
-            raise Violation("L4", f"{name} drops what its floor does not: {record_text(record)}")
+            raise Violation(
+                "L4",
+                f"{name} purged a record that its GC watermark does not cover: "
+                f"{record_text(record)}",
+            )
         for replica in replicas:
             if replica != name:
                 self._check_replica(name, replica, row_key, record)
@@ -58,9 +71,10 @@ class PurgeChecker:
     def _check_handoff(
         self, name: str, replicas: Sequence[str], row_key: RowKey, record: Record
     ) -> None:
-        """Judge what a former replica removes: a present one holds it, or refuses it as void."""
+        """Check that a current replica has a handed-off record, or would reject it as obsolete."""
         self.handed_off += 1
-        corrupt = not (record.value_time or record.expiry_time)  # and overwritten before it goes
+        # A corrupt row is overwritten with an empty record before it is removed.
+        corrupt = not (record.value_time or record.expiry_time)
         if corrupt or is_purgeable(record, self.gc_state(name, row_key[1]).watermark):
             return
         for replica in replicas:
@@ -70,18 +84,20 @@ class PurgeChecker:
                 return
         raise Violation(
             "L11",
-            f"{name} left group {row_key[1]} and removes {row_key[2]!r} {record_text(record)}",
+            f"{name} left group {row_key[1]} and removed {row_key[2]!r}, which no current replica "
+            f"has: {record_text(record)}",
         )
 
     def _check_replica(self, name: str, replica: str, row_key: RowKey, record: Record) -> None:
         gc_state, disk = self.gc_state(replica, row_key[1]), self._processes[replica].disk
         if disk.is_recovering(row_key[0], row_key[1]):
-            return  # it forgot, answers nothing, and will follow whom it merges
+            return  # this replica serves no reads, and will adopt the state of the others
         reason = ""
-        # One that forgot after it had put up its fence has merged who holds what is dropped here.
+        # A replica that was rolled back may have lost its GC fence. It has since recovered from
+        # replicas that have this record, so its fence is not checked.
         time = max(record.value_time, record.expiry_time)
         if (replica, row_key[1]) in self._placement.joined_replicas:
-            # It merged others when they had dropped this already.
+            # This replica joined later, possibly after the others had purged the record.
             watermark = self.gc_state(name, row_key[1]).watermark
             reason = (
                 ""
@@ -89,24 +105,25 @@ class PurgeChecker:
                 else _describe_missing(disk.rows.get(row_key), record, watermark)
             )
         elif not disk.rollback_count and gc_state.fence < time:
-            reason = "has no fence there"
+            reason = "has no GC fence above it"
         elif not disk.is_corrupt(row_key):
             reason = _describe_missing(disk.rows.get(row_key), record, gc_state.watermark)
         if reason:
             raise Violation(
-                "L4", f"{name} drops {row_key[2]!r} {record_text(record)}, and {replica} {reason}"
+                "L4", f"{name} purged {row_key[2]!r} {record_text(record)}, but {replica} {reason}"
             )
 
 
 def _describe_missing(row: Record | None, record: Record, watermark: int) -> str:
-    """Say what a replica lacks of a record that another one drops; nothing: it needs no more."""
+    """Describe why a replica's row makes it unsafe to purge a record, or return "" if it is safe."""
     if row is not None and covers(row, record):
         return ""
     if not is_purgeable(record, watermark):
-        return f"holds {record_text(row)} and has not dropped it"
+        return f"holds {record_text(row)} instead"
     if row is None:
         return ""
-    # Dropped here, too, and written anew since; what is older must not be among that.
+    # This replica has purged the record too, and the key was written again since. The new row must
+    # not contain anything older than the purged record.
     value_back = 0 < row.value_time <= watermark and value_stamp(row) < value_stamp(record)
     expiry_back = 0 < row.expiry_time <= watermark and expiry_stamp(row) < expiry_stamp(record)
     return f"has {record_text(row)} again" if value_back or expiry_back else ""

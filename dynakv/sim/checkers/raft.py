@@ -1,9 +1,10 @@
-"""What must hold of Raft groups after every event of a run, seen from outside of their nodes.
+"""Checks the safety properties of Raft after every event of a simulation.
 
-Election safety, append-only leaders, log matching, leader completeness and equal states are those
-of figure 3.2 of Ongaro's dissertation (2014); the rest is what they rest on. Every turn of a
-process is judged by what its members say, every frame by what the sender's disk held when it left,
-every transaction by the state that it left behind.
+Election safety, leader append-only, log matching, leader completeness and state machine safety
+("equal states") come from figure 3.2 of Ongaro's dissertation (2014). The other checks cover the
+conditions on which those depend. The checker examines a node's members after each iteration,
+compares each outgoing frame with the sender's disk, and compares the replicas' rows after each
+transaction.
 """
 
 from collections.abc import Callable
@@ -32,10 +33,10 @@ from dynakv.sim.env.process import Process
 
 @dataclass(slots=True)
 class _Observation:
-    """A member at its last look; `life` tells lives of its process apart."""
+    """The state of a Raft member when it was last checked, in the process run `run_id`."""
 
     run_id: int = 0
-    member: int = 0  # another one when it came back after it had forgotten
+    member: int = 0  # the member ID changes when a node rejoins after losing its state
     term: int = 0
     commit: int = 0
     role: Role = Role.FOLLOWER
@@ -44,19 +45,22 @@ class _Observation:
 
 
 class RaftChecker:
-    """The history of all groups of one keyspace."""
+    """Tracks the history of the Raft groups and raises `Violation` if it becomes unsafe."""
 
     def __init__(self, keyspace: int, processes: list[Process]) -> None:
-        """Watch these processes."""
+        """Install the callbacks on the given processes."""
         self._keyspace = keyspace
         self._by_name = {process.name: process for process in processes}
         self._names: dict[tuple[GroupId, int], str] = {}  # member -> node
         self._leaders: dict[tuple[GroupId, int], int] = {}  # group and term -> member
-        self._entries: dict[tuple[GroupId, int, int], tuple[int, Entry]] = {}  # term before
-        self._committed: dict[GroupId, dict[int, tuple[int, Entry]]] = {}  # index -> commit's term
-        # applied index -> what the rows sum up to
+        # (group, index, term) -> (term of the previous entry, entry)
+        self._entries: dict[tuple[GroupId, int, int], tuple[int, Entry]] = {}
+        # For each group: index -> (term in which the entry was committed, entry).
+        self._committed: dict[GroupId, dict[int, tuple[int, Entry]]] = {}
+        # (group, applied index) -> XOR of the checksums of all rows
         self._states: dict[tuple[GroupId, int], int] = {}
-        self._sums: dict[tuple[str, GroupId, int], int] = {}  # process, group, generation's parity
+        # The same XOR for the current rows, by (node, group, parity of the generation).
+        self._sums: dict[tuple[str, GroupId, int], int] = {}
         self._seen: dict[tuple[str, GroupId], _Observation] = {}
         self.elections = 0
         self.states_compared = 0
@@ -65,10 +69,10 @@ class RaftChecker:
             process.on_iteration = self.check_process
             process.disk.on_sync = self._make_sync_callback(process)
 
-    # --- turns -------------------------------------------------------------------------------
+    # --- iterations --------------------------------------------------------------------------
 
     def check_process(self, process: Process) -> None:
-        """Look at the members of a process after a turn."""
+        """Check all Raft members of a process after an iteration."""
         if process.node is None:
             return
         invalid_messages = process.log_events.get("raft_invalid_message")
@@ -106,7 +110,7 @@ class RaftChecker:
         if m.role is Role.LEADER and seen.role is Role.LEADER and seen.term == m.term:
             kept = seen.log[0] < log.offset or log.term(seen.log[0]) == seen.log[1]
             _require(log.last >= seen.log[0] and kept, "leader append-only", m.id, log.describe())
-        # What was looked at before and is still there needs no second look: O(what is new).
+        # Entries that were checked before and are still there are skipped.
         last = seen.log[0]
         grown = log.offset <= last <= log.last and log.term(last) == seen.log[1]
         start = max(log.first, last + 1 if grown else log.first)
@@ -138,7 +142,7 @@ class RaftChecker:
         self._check_match_indexes(group_id, m, seen)
 
     def _check_majority(self, group_id: GroupId, m: RaftState) -> None:
-        """A risen commit index is held durably by both majorities."""
+        """Check that a new commit index is durable on a majority of both voter sets."""
         index = m.log.committed
         for half in (m.tracker.membership.voters, m.tracker.membership.voters_outgoing):
             holders = sum(self._holds(group_id, voter, index, m.term) for voter in half)
@@ -176,9 +180,9 @@ class RaftChecker:
         return None if row is None else state_from_row(row)
 
     def _holds(self, group_id: GroupId, member: int, index: int, term: int) -> bool:
-        """Say whether a member's disk holds the entry of that index and term.
+        """Return true if a member's disk has the entry with the given index and term.
 
-        What a member held that is no more is not to be judged: it counts as it was told.
+        A member whose disk was wiped cannot be checked any more, so its acknowledgement counts.
         """
         process = self._by_name[self._names[group_id, member]]
         state = self._state(process, group_id)
@@ -226,7 +230,7 @@ class RaftChecker:
         return synced
 
     def _check_applied_state(self, process: Process, group_id: GroupId, state: GroupState) -> None:
-        """Equal states: whoever applied up to an index has the same rows."""
+        """Check that all replicas have the same rows after applying the same log index."""
         parity = state.generation % 2
         total = self._sums.get((process.name, group_id, parity), 0) ^ state.time
         known = self._states.setdefault((group_id, state.applied), total)
@@ -236,7 +240,7 @@ class RaftChecker:
     # --- frames ------------------------------------------------------------------------------
 
     def check_frame(self, envelope: Envelope) -> None:
-        """Persisted before sent: judge a frame by the disk of its sender."""
+        """Check that the votes and acknowledgements in a frame are durable on the sender's disk."""
         process = self._by_name[envelope.sender]
         for _, message in envelope.requests:
             if not isinstance(message, RaftBatchRequest):
@@ -259,7 +263,7 @@ class RaftChecker:
         details = (process.name, state, message)
         _require(state.term >= message.term, "persisted before sent", *details)
         if state.term > message.term:
-            return  # an old answer that waited for a later write
+            return  # the message is from an earlier term and had waited for a later write
         if message.kind is MessageType.VOTE:
             _require(state.vote == message.sender, "persisted before sent", *details)
         elif message.kind is MessageType.VOTE_RESPONSE:
@@ -269,7 +273,7 @@ class RaftChecker:
 
 
 def row_identity(place: int, keyspace: int, name: bytes) -> int:
-    """Return a number for a row's place that is equal for both generations."""
+    """Return a number that identifies a data or session row regardless of its generation."""
     kind = place in (session_keyspace(keyspace, 0), session_keyspace(keyspace, 1))
     return int.from_bytes(name[-8:], "big") * 2 + kind
 

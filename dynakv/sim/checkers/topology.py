@@ -1,8 +1,9 @@
-"""L10 and L11 while members come and go, judged at every layout that any disk takes.
+"""Checks ring changes each time that a disk stores a layout.
 
-L10: an epoch stands for one layout. L11: groups get or lose one replica at a time and only such as
-their change wants, a change copies about as much as shares rise, and in the end every group has N
-distinct replicas, N being the wanted number or that of the members with a weight.
+* L10: There is only one layout per epoch.
+* L11: A shard group gains or loses one replica at a time. A change copies little more data than the
+  new quotas require. At the end, every group has N distinct replicas, where N is the replication
+  factor, or the number of members with a weight above 0 if that is smaller.
 """
 
 from collections import Counter
@@ -16,7 +17,7 @@ from dynakv.sim.env.placement import PlacementView
 
 
 class TopologyChecker:
-    """Sees every layout once."""
+    """Checks each new layout against the layout of the previous epoch."""
 
     def __init__(self, placement: PlacementView) -> None:
         """Watch the disks of all machines."""
@@ -30,7 +31,7 @@ class TopologyChecker:
         layout = self._placement.decoded(raw)
         known = self._seen.setdefault(layout.epoch, raw)
         if known is not raw and known != raw:
-            raise Violation("L10", f"{name} has another layout of epoch {layout.epoch}")
+            raise Violation("L10", f"{name} has a different layout for epoch {layout.epoch}")
         before = self._seen.get(layout.epoch - 1)
         if known is raw and before is not None:
             self._check_step(self._placement.decoded(before), layout)
@@ -48,7 +49,7 @@ class TopologyChecker:
             self.counts["replicas copied"] += len(set(now) - set(was))
 
     def _check_plan(self, before: Layout, after: Layout) -> None:
-        """A change without leavers copies at most two groups more than 1.3 times what is ideal."""
+        """Check that a change which removes no node copies at most 1.3 times the ideal, plus 2."""
         plan = RingPlan(before, transition.final_layout(after))
         remaining = {member.node_id for member in plan.after.members}
         if any(member.node_id not in remaining for member in before.members):
@@ -64,7 +65,7 @@ class TopologyChecker:
         return next(k for k in layout.keyspaces if k.keyspace_id == wanted)
 
     def check_final_state(self) -> None:
-        """Judge the layout in which everything has arrived."""
+        """Check that every shard group has its full set of replicas after all changes have ended."""
         layout, keyspace = self._placement.layout, self._placement.keyspace
         holders = {member.node_id for member in layout.members if member.weight}
         n = min(keyspace.settings.replicas, len(holders))

@@ -1,16 +1,10 @@
-"""A simulated disk: the storage rule over a dictionary that loses what was not synced.
+"""A simulated disk that keeps rows in a dictionary and loses unsynced writes in a crash.
 
-It runs the very functions of `core/store/operations.py` that the SQLite shell runs inside its
-transactions. One transaction is open at a time; it becomes durable in `sync`. A crash in between
-loses it, or finds it whole: both happen to real disks before the acknowledgement. One that may wait
-for its durability shows at once, and a crash undoes it unless another one was synced behind it.
-Latency and the order of replies are the process's business (`sim/env/process.py`).
-
-STORE of one simulated process: the disk, the time it takes, and the errors it reports.
-
-It does what the real driver does with its store: one write transaction is in flight, what waits
-forms the next one, reads run beside it. It outlives the process, whose lives it tells apart; the
-first error that it reports ends the life that hears of it.
+The disk runs the same functions of `core/store/operations.py` as the real storage engine. At most
+one transaction is open, and `sync` makes it durable. A crash before that either loses the
+transaction or keeps all of it; a real disk can do both before it acknowledges a write. A
+transaction that may defer its sync becomes visible at once, but a crash undoes it unless a later
+transaction was synced. Latency and the order of responses are simulated in `sim/env/store.py`.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -46,11 +40,11 @@ from dynakv.core.store.operations import (
     strip_values,
 )
 
-_REMOVED_KEYS_MAX = 100  # rows removed before the database has followed the log
+_REMOVED_KEYS_MAX = 100  # number of removed rows after which the simulated commit log is flushed
 
 
 class Transaction:
-    """Operations that were applied and are not durable yet."""
+    """Write operations that have been applied but are not durable yet."""
 
     __slots__ = ("clock_bound_ms", "defers_sync", "metadata", "purged", "responses", "writes")
 
@@ -61,7 +55,7 @@ class Transaction:
         clock_bound_ms: int,
         responses: list[WriteOperationResult],
     ) -> None:
-        """Hold what `sync` makes durable, and the replies that may leave after it."""
+        """Hold the changes that `sync` makes durable, and the responses to send afterwards."""
         self.writes = writes
         self.metadata = metadata_writes
         self.clock_bound_ms = clock_bound_ms
@@ -71,7 +65,7 @@ class Transaction:
 
 
 class DiskImage(Struct, frozen=True):
-    """What was durable at some moment: a snapshot."""
+    """A copy of the durable state of a disk at one moment."""
 
     rows: dict[RowKey, Record]
     metadata: dict[str, bytes]
@@ -87,9 +81,10 @@ class Disk:
     def __init__(self, node_id: str, incarnation: int, layout: bytes) -> None:
         """Make an empty data directory."""
         self.rows: dict[RowKey, Record] = {}
-        self._keys: dict[tuple[int, int], dict[bytes, None]] = {}  # of `rows`, by group
+        # The keys of `rows`, indexed by (keyspace, group).
+        self._keys: dict[tuple[int, int], dict[bytes, None]] = {}
         self.metadata: dict[str, bytes] = {}
-        self._written = False  # some row was, though all may have been removed
+        self._written = False  # true once any row has been written, even if it was removed later
         self._initial_state = PersistedState(
             node_id=node_id,
             incarnation=incarnation,
@@ -103,26 +98,31 @@ class Disk:
         self._clock_bound_ms = 0
         self.commit_sequence = 0
         self._open: Transaction | None = None
-        # By (keyspace, group): removed, but listed by the database until it follows the log. A page
-        # counts them with the rows that it may have, so it can be empty and yet go on.
+        # Keys that were removed but that the database still lists until the commit log is flushed,
+        # by (keyspace, group). They count towards the row limit of a scan, so a page can be empty
+        # and still have a continuation.
         self._removed_keys: dict[tuple[int, int], dict[bytes, None]] = {}
         self._removed_count = 0
-        self._undo: dict[RowKey, Record | None] = {}  # rows as they were when last synced
+        # the last synced state of rows whose sync was deferred
+        self._undo: dict[RowKey, Record | None] = {}
         self.rollback_count = 0
         self.undetected_data_loss = (
-            False  # it has forgotten, and its node has not found that out yet
+            False  # the disk lost data, and the node has not detected that yet
         )
         self.wipe_count = 0
-        self.on_layout: Callable[[bytes], None] = lambda _: None  # one is durable now
+        # Called when a layout has become durable.
+        self.on_layout: Callable[[bytes], None] = lambda _: None
         self.on_removed: Callable[[list[tuple[RowKey, Record]]], None] = lambda _: None
-        self.on_written: Callable[[Iterable[Record]], None] = lambda _: None  # are durable now
-        # Gets the rows that DropRecords removes, when that becomes durable but before it shows.
+        # Called with the records that have become durable.
+        self.on_written: Callable[[Iterable[Record]], None] = lambda _: None
+        # Called with the rows that `PurgeRecords` removes, just before the removal becomes visible.
         self.on_purge: Callable[[list[tuple[RowKey, Record]]], None] = lambda _: None
-        # Gets what a transaction writes (None: removes), when it is durable but before it shows.
+        # Called with the writes of a transaction (None removes a row), just before they become
+        # visible.
         self.on_sync: Callable[[dict[RowKey, Record | None]], None] = lambda _: None
 
     def start(self) -> PersistedState:
-        """Count a start durably and return what the directory remembers."""
+        """Increment the durable start counter and return the state from which a node starts."""
         assert self._open is None
         self._flush()
         self._starts += 1
@@ -140,12 +140,12 @@ class Disk:
 
     @property
     def first_layout(self) -> bytes:
-        """The layout that the directory was made with."""
+        """The encoded layout with which the data directory was created."""
         return self._initial_state.layout
 
     @property
     def layout(self) -> bytes:
-        """The layout that the directory remembers."""
+        """The encoded layout that is currently stored on this disk."""
         return self.metadata.get(metadata.LAYOUT, self._initial_state.layout)
 
     def begin(self, operations: Sequence[WriteOperation]) -> None:
@@ -167,7 +167,7 @@ class Disk:
                 ]
 
     def sync(self) -> list[WriteOperationResult]:
-        """Make the open transaction durable and return its replies, one per operation."""
+        """Make the open transaction durable and return one response per operation."""
         transaction = self._open
         assert transaction is not None
         self._open = None
@@ -216,19 +216,20 @@ class Disk:
 
     @property
     def incarnation(self) -> int:
-        """Return what was drawn when the directory was made, or last restored."""
+        """The random ID that the data directory got when it was created or last restored."""
         return self._initial_state.incarnation
 
     def image(self) -> DiskImage:
-        """Return a snapshot. O(rows)."""
+        """Return a copy of the durable state. This takes time proportional to the number of rows."""
         rows, kept = dict(self.rows), dict(self.metadata)
         sequence, starts = self.commit_sequence, self._starts
         return DiskImage(rows, kept, sequence, self._written, starts, self._clock_bound_ms)
 
     def restore(self, image: DiskImage, incarnation: int, marks: dict[str, bytes]) -> None:
-        """Put a snapshot in place, as `storage/snapshot/restore.py` does; `marks` are facts to add.
+        """Restore an image as `storage/snapshot/restore.py` does, and add the metadata in `marks`.
 
-        Nothing is open. Starts and the clock's ceiling stay: they are the higher ones.
+        No transaction may be open. The start counter and the clock's upper bound keep their current
+        values, which are higher than those in the image.
         """
         self._load_image(image)
         stale = (f"{metadata.MERKLE_CHECKPOINT}/", f"{metadata.PEER}/")
@@ -247,16 +248,20 @@ class Disk:
         self.rollback_count += 1
 
     def roll_back(self, image: DiskImage) -> None:
-        """Be what it was once, as when somebody copies an old directory back; nothing is open."""
+        """Return to an image without marking anything, as if an old directory were copied back.
+
+        No transaction may be open.
+        """
         self._load_image(image)
         self.metadata = dict(image.metadata)
         self._starts, self._clock_bound_ms = image.starts, image.clock_bound_ms
         self.undetected_data_loss = True
 
     def wipe(self, incarnation: int, layout: bytes | None = None) -> None:
-        """Put a new, empty directory in place; with a layout it is made for who joins with that.
+        """Replace the data directory with an empty one. No transaction may be open.
 
-        Nothing is open.
+        If `layout` is given, the directory belongs to a new member that joins with that layout.
+        Otherwise the node has lost its data and must detect that itself.
         """
         assert self._open is None
         self.on_sync(dict.fromkeys(self.rows))
@@ -272,17 +277,19 @@ class Disk:
         self.wipe_count += 1
 
     def is_recovering(self, keyspace: int, group: int) -> bool:
-        """Say whether a group is marked as recovering, or will be: its node has to learn of it."""
+        """Return true if a group is marked as recovering, or will be once the node detects the
+        loss.
+        """
         marked = metadata.group_key(metadata.RECOVERING, keyspace, group) in self.metadata
         return marked or self.undetected_data_loss
 
     def open_rows(self) -> list[RowKey]:
-        """Return the rows that the open transaction writes, without those that it removes."""
+        """Return the keys of the rows that the open transaction writes, excluding removals."""
         assert self._open is not None
         return [row_key for row_key, row in self._open.writes.items() if row is not None]
 
     def crash(self, *, survives: bool) -> None:
-        """Lose what is not durable; `survives`: the open transaction had reached the platter."""
+        """Discard all writes that are not durable. If `survives` is true, sync the open one first."""
         if self._open is not None and survives:
             self.sync()
         self._open = None
@@ -291,7 +298,7 @@ class Disk:
             self._apply_writes(undo)
 
     def read(self, message: ReadOperation) -> ReadOperationResult:
-        """Return the rows as of the last durable transaction."""
+        """Run a read operation against the last committed state."""
         if isinstance(message, FindOrphanedRows):
             return self._find_orphaned_rows(message)
         keyspace = message.keyspace
@@ -312,7 +319,7 @@ class Disk:
         return ReadRecordsResult(take_rows(wanted, message.bytes_max))
 
     def corrupt_row(self, row_key: RowKey, bit: int) -> None:
-        """Flip a bit of a stored row: in its value if it has one, else in its value's stamp."""
+        """Flip one bit of a stored row: in its value, or in its timestamp if it has no value."""
         row = self.rows[row_key]
         if row.value:
             index = bit % (8 * len(row.value))
@@ -323,12 +330,12 @@ class Disk:
             self.rows[row_key] = structs.replace(row, value_time=row.value_time ^ 1 << bit % 64)
 
     def is_corrupt(self, row_key: RowKey) -> bool:
-        """Say whether the row is there and fails its checksum."""
+        """Return true if the row exists and fails its checksum."""
         row = self.rows.get(row_key)
         return row is not None and not records.is_intact(row)
 
     def has_corrupt_rows(self) -> bool:
-        """Say whether some row fails its checksum. O(rows)."""
+        """Return true if any row fails its checksum. This reads all rows."""
         return any(not records.is_intact(row) for row in self.rows.values())
 
     def _find_orphaned_rows(self, request: FindOrphanedRows) -> FindOrphanedRowsResult:
@@ -340,7 +347,7 @@ class Disk:
         )
 
     def _scan(self, scan: ScanRecords) -> ScanRecordsResult:
-        """Return a page in key order. O(rows of the groups)."""
+        """Return one page of rows in key order. This sorts all keys of the requested groups."""
         begin = scan.start if scan.after is None else max(scan.start, scan.after + b"\0")
         found = sorted(
             (key, group)
@@ -381,7 +388,7 @@ _V = TypeVar("_V")
 
 
 def _update(state: dict[_K, _V], changes: dict[_K, _V | None]) -> None:
-    """Set what changes say; None removes."""
+    """Apply changes to a dictionary. A value of None removes the entry."""
     for name, value in changes.items():
         if value is None:
             state.pop(name, None)

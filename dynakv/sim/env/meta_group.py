@@ -1,7 +1,8 @@
-"""The meta group in runs whose load is on another keyspace: who leads it, what it must survive.
+"""Queries about the meta group and other Raft groups, for faults, workloads and checkers.
 
-Fault budget: its rows are not damaged, and one of its members may forget at a time, as in Raft mode
-(`sim/faults/data_loss.py`): a group most of whose members forgot has no way back.
+The fault budget protects the meta group: its rows are never corrupted, and only one member at a
+time may lose its state (`sim/faults/data_loss.py`). A Raft group cannot recover once a majority of
+its members have lost their state.
 """
 
 from collections.abc import Sequence
@@ -14,7 +15,11 @@ from dynakv.sim.env.process import Process
 
 
 def is_full_member(process: Process, keyspace_id: int, processes: Sequence[Process]) -> bool:
-    """Say whether a process takes part in all of its groups, and everybody knows it."""
+    """Return true if a process votes in all of its Raft groups and all peers know its incarnation.
+
+    The process must have loaded all of its groups of the given keyspace, and none of its groups may
+    be in the middle of a membership change.
+    """
     if process.node is None:
         return False
     ctx, host = process.node.context, process.node.raft.host
@@ -24,7 +29,7 @@ def is_full_member(process: Process, keyspace_id: int, processes: Sequence[Proce
     others = [other for other in processes if other is not process]
     epoch = process.node.layout.epoch
     if any(other.node is not None and other.node.layout.epoch > epoch for other in others):
-        return False  # it may not know yet which groups it had
+        return False  # its layout is outdated, so it may not know all of its groups yet
     return all(_knows_incarnation(process, other) for other in others) and all(
         group.raft.member.id in group.state.membership.voters
         and not group.state.membership.joint
@@ -34,7 +39,9 @@ def is_full_member(process: Process, keyspace_id: int, processes: Sequence[Proce
 
 
 def _knows_incarnation(process: Process, other: Process) -> bool:
-    """Say whether another process takes this one's incarnation for that of its members."""
+    """Return true if `other` has recorded the current incarnation of `process` in all shared
+    groups.
+    """
     if process.node is None or other.node is None:
         return False
     for group_id, group in process.node.raft.host.groups.items():
@@ -47,11 +54,11 @@ def _knows_incarnation(process: Process, other: Process) -> bool:
     return True
 
 
-_MEMBERS_TO_LOSE_ONE_MIN = 3  # members: of fewer none can be spared
+_MEMBERS_TO_LOSE_ONE_MIN = 3  # a smaller group has no majority after it loses one member
 
 
 def find_meta_leader(processes: Sequence[Process]) -> Process:
-    """Return the process that makes layouts, as far as anybody can tell."""
+    """Return the meta leader with the highest term, or the first process if there is no leader."""
     leaders_by_term = {}
     for process in processes:
         group = _member(process)
@@ -61,7 +68,7 @@ def find_meta_leader(processes: Sequence[Process]) -> Process:
 
 
 def meta_group_can_lose_member(processes: Sequence[Process]) -> bool:
-    """Say whether every member of the meta group knows all that it ever did."""
+    """Return true if the meta group would keep a majority after one member lost its state."""
     metas = [_meta_of(process.node.layout) for process in processes if process.node is not None]
     if not metas:
         return True
@@ -72,7 +79,7 @@ def meta_group_can_lose_member(processes: Sequence[Process]) -> bool:
 
 
 def ids_with_rows(layout: Layout) -> dict[int, None]:
-    """Return the ids of all keyspaces that have rows on disks, but for hints."""
+    """Return the IDs of all keyspaces that may have rows on disk, except the hint keyspaces."""
     ids = dict.fromkeys(int(keyspace.keyspace_id) for keyspace in layout.all_keyspaces)
     return ids | dict.fromkeys(system_keyspaces(int(_meta_of(layout).keyspace_id)))
 

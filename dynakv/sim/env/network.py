@@ -1,10 +1,9 @@
-"""The simulated network: frames between processes, and everything that happens to them.
+"""The simulated network, which carries frames between processes.
 
-Each directed link delays, loses, duplicates, reorders, clogs and is cut on its own. What the sender
-learns follows the contract of `node.messages.Reason`: UNREACHABLE only where the frame was
-certainly never handed over, BROKEN where anything may have happened; and often it learns nothing.
-
-Which directed links each kind of partition cuts; the order of names says who is where.
+Each direction of a link independently delays, loses, duplicates, reorders and corrupts frames, and
+can be clogged or cut. Failure reports follow the contract of `FailureReason`: `UNREACHABLE` means
+that the frame was certainly not delivered, and `CONNECTION_LOST` means that it may have been. Often
+the sender gets no report at all.
 """
 
 from collections.abc import Callable, Sequence
@@ -25,7 +24,7 @@ _TAIL_US_MAX = 5 * SECOND
 
 
 class Envelope:
-    """One frame on its way. `copied`: a second copy of it travels, too."""
+    """A frame in transit. `copied` is true if the network has duplicated it."""
 
     __slots__ = ("copied", "header", "requests", "responses", "sender", "target")
 
@@ -37,7 +36,7 @@ class Envelope:
         requests: list[tuple[int, PeerRequest]],
         responses: list[tuple[int, PeerResponse]],
     ) -> None:
-        """Hold (call, message) and (call, reply) pairs."""
+        """Hold requests and responses, each paired with its call ID."""
         self.sender = sender
         self.target = target
         self.header = header
@@ -47,22 +46,26 @@ class Envelope:
 
 
 class Link:
-    """One direction between two processes. `cuts` counts the faults that cut it now; `held` has
-    the frames with something to store that wait at its end, None where they need not."""
+    """One direction of the connection between two processes.
+
+    `cuts` is the number of faults that currently cut the link. `held_writes` contains the frames
+    with replica writes that the `stall` fault is delaying, and is None if the link is not stalled.
+    """
 
     __slots__ = ("clogged_until_us", "cuts", "held_writes")
 
     def __init__(self) -> None:
-        """Begin whole."""
+        """Create a link without faults."""
         self.cuts = 0
         self.clogged_until_us = 0
         self.held_writes: list[Envelope] | None = None
 
 
 class Network:
-    """All links; `deliver(envelope)` hands a frame over and says whether anybody took it.
+    """The links between all processes.
 
-    `fail(sender, calls, reason)` tells a sender what became of its asks.
+    `deliver(envelope)` passes a frame to its target and returns false if the target is down.
+    `fail(sender, call_ids, reason)` reports failed requests to their sender.
     """
 
     def __init__(
@@ -81,7 +84,7 @@ class Network:
         self._deliver = deliver
         self._fail = fail
         self.links = {(a, b): Link() for a in names for b in names if a != b}
-        self.healed = False  # nothing is lost, copied, corrupted or refused any more
+        self.healed = False  # if true, no frame is lost, duplicated, corrupted or rejected
         self.drops_writes_to: str | None = None  # this node receives no client writes or hints
         self.on_send: Callable[[Envelope], None] = lambda _: None
         self.counts = dict.fromkeys(
@@ -89,7 +92,7 @@ class Network:
         )
 
     def send(self, envelope: Envelope) -> None:
-        """Take a frame; what becomes of it is decided now."""
+        """Send a frame, and draw now whether it is lost, corrupted or duplicated."""
         random, params, counts = self._random, self._params, self.counts
         link = self.links[envelope.sender, envelope.target]
         counts["sent"] += 1
@@ -118,15 +121,15 @@ class Network:
         self._events.after(self._delay_us(link), self._arrive, envelope)
 
     def cut(self, sender: str, target: str) -> None:
-        """Cut one direction; cuts add up."""
+        """Cut one direction of a link. Each cut must be undone by its own `reconnect`."""
         self.links[sender, target].cuts += 1
 
     def reconnect(self, sender: str, target: str) -> None:
-        """Take one cut back."""
+        """Undo one cut of a link."""
         self.links[sender, target].cuts -= 1
 
     def heal(self) -> None:
-        """Take every cut and clog back, and let everything pass from now on."""
+        """End all network faults, and deliver every frame from now on."""
         self.healed = True
         for link in self.links.values():
             link.cuts = 0
@@ -134,7 +137,7 @@ class Network:
             self.release(link)
 
     def release(self, link: Link) -> None:
-        """Let the frames arrive that were held at the end of a link."""
+        """Deliver the writes that were delayed on a stalled link."""
         held_writes, link.held_writes = link.held_writes or (), None
         for envelope in held_writes:
             self._arrive(envelope)
@@ -146,7 +149,7 @@ class Network:
         ):
             link.held_writes.append(envelope)
             return
-        if link.cuts:  # cut while it was on its way
+        if link.cuts:  # the link was cut while the frame was in transit
             self.counts["cut"] += 1
             self._report(envelope, FailureReason.CONNECTION_LOST)
             return
@@ -159,7 +162,7 @@ class Network:
             self._report(envelope, FailureReason.UNREACHABLE)
 
     def _report(self, envelope: Envelope, reason: FailureReason) -> None:
-        """Tell the sender, where this run's transport notices such things."""
+        """Report a failure to the sender, if the transport of this simulation detects failures."""
         if self._params.reports_failures and envelope.requests:
             self._schedule_failure(
                 envelope, FailureReason.CONNECTION_LOST if envelope.copied else reason
@@ -180,7 +183,7 @@ class Network:
         return delay_us + max(0, link.clogged_until_us - self._events.now_us)
 
     def _corrupt(self, envelope: Envelope) -> Envelope:
-        """Return the frame with a flipped bit in the first record that has a value."""
+        """Return a copy of the frame with one bit flipped in the first record that has a value."""
         requests, responses = list(envelope.requests), list(envelope.responses)
         for i, (call, message) in enumerate(requests):
             if (
@@ -204,13 +207,13 @@ class Network:
 
 
 def through_codec(envelope: Envelope) -> Envelope:
-    """Return the frame as it comes out of the real wire form."""
+    """Encode a frame with the production codec, and return the result of decoding it."""
     parts = [codec_frame.encode_request(call, 0, message) for call, message in envelope.requests]
     parts += [codec_frame.encode_response(call, response) for call, response in envelope.responses]
     frame = codec_frame.decode_frame(codec_frame.encode_frame(envelope.header, parts))
     requests: list[tuple[int, PeerRequest]] = []
     for call, message in frame.requests:
-        assert message is not None, "the codec does not know its own message"
+        assert message is not None, "the codec could not decode a message that it had encoded"
         requests.append((call, message))
     return Envelope(envelope.sender, envelope.target, frame.header, requests, frame.responses)
 

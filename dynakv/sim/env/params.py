@@ -1,12 +1,9 @@
-"""What a seed decides before a run begins.
+"""The parameters of a simulation, and the functions that draw them from a seed.
 
-A fixed workload on a fixed cluster finds the bugs that it finds at once and then none: so the seed
-also draws the cluster, the workload and which faults exist at all in this run ("swarm testing",
-Groce et al., ISSTA 2012). Rates are per second of virtual time, shares lie in 0..1.
-
-What a seed decides of a run in Raft mode: the common knobs, and those that only Raft has.
-
-What a seed decides of a run in which members come and go, beside the common knobs.
+A fixed workload on a fixed cluster soon stops finding new bugs. The seed therefore also chooses the
+cluster, the workload and the kinds of fault that can occur ("swarm testing", Groce et al., ISSTA
+2012). Each of the four modes has its own `draw` function. Rates are per second of virtual time, and
+shares are probabilities from 0 to 1.
 """
 
 from collections.abc import Sequence
@@ -46,22 +43,22 @@ FAULTS = (
     "disk_rollback",
 )
 CORRUPTION_FAULTS = ("bit_flip", "corrupt_new_rows")
-DOWNTIME_MS_MAX = 12_000  # how long a member may be away before it has to rebuild, scaled down ...
-SHORT_S = 60  # ... for runs up to this length; in longer ones it and all that goes with it is ...
-LONG_SCALE = 5  # ... so many times as long
-COMMIT_MS_MAX = 20  # of a disk that is not slow; the time of a read has the same bound
-SLOWDOWN_FACTORS = (5, 20, 100)  # of a slow disk, as factors
+DOWNTIME_MS_MAX = 12_000  # the maximum downtime of a node, scaled down for short simulations
+SHORT_S = 60  # simulations up to this length count as short
+LONG_SCALE = 5  # longer simulations multiply the downtime, GC grace and age limits by this
+COMMIT_MS_MAX = 20  # upper bound for a commit or a read, unless a fault slows the disk down
+SLOWDOWN_FACTORS = (5, 20, 100)  # factors by which the `slow_disk` fault multiplies latency
 
 
 @dataclass(frozen=True, slots=True)
 class SimParams:
-    """One universe. Times in milliseconds."""
+    """All parameters of one simulation. Many are node settings; see `NodeConfig` for those."""
 
     seed: int
-    seconds: int  # of the phase with faults
+    seconds: int  # duration of the phase with load and faults
     # --- cluster
     nodes: int
-    replicas: int  # wanted N
+    replicas: int  # replication factor
     groups: int
     cache_bytes_max: int
     request_timeout_ms: int
@@ -71,20 +68,20 @@ class SimParams:
     hint_bytes_max: int  # per target
     hint_age_ms: int
     hint_pause_ms: int
-    iteration_ms: int  # a turn waits up to this long for more; 0: each message is a turn of its own
+    iteration_ms: int  # an iteration gathers input for up to this long; 0 gives each input its own
     # --- network
-    delay_ms: int  # mean of a frame's way, one way
-    tail_share: float  # of frames that take up to 5 s
+    delay_ms: int  # mean one-way delay of a frame
+    tail_share: float  # frames that take up to 5 s
     loss_share: float
     duplicate_share: float
-    corrupt_share: float  # of frames with a record that does not fit its checksum
-    overload_share: float  # of frames that the receiver's door refuses
-    reports_failures: bool  # broken links and dead processes are reported to the sender
+    corrupt_share: float  # frames in which a record fails its checksum
+    overload_share: float  # frames that the receiver's admission control rejects
+    reports_failures: bool  # the transport reports cut links and dead peers to the sender
     # --- disk
     commit_ms: int  # mean
     read_ms: int  # mean
     # --- clocks
-    offset_ms: int  # largest error of a wall clock that is not leaping
+    offset_ms: int  # largest offset of a wall clock, apart from jumps
     drift_ppm: int
     # --- faults
     faults: tuple[str, ...]
@@ -94,20 +91,18 @@ class SimParams:
     keys: int
     keys_per_call_max: int
     value_bytes_max: int
-    response_loss_share: float  # of replies that never reach the client
-    script_share: float  # of calls that begin a story (`sim/workloads/edge_cases.py`)
-    reread_share: float  # of finished operations that are read again at once
-    short_deadline_share: (
-        float  # of calls that name a deadline of their own, shorter than the node's
-    )
-    weak_share: float  # of operations below the quorum level
+    response_loss_share: float  # responses that never reach the client
+    script_share: float  # arrivals that start an edge-case script (`sim/workloads/edge_cases.py`)
+    reread_share: float  # successful operations whose keys are read again at once
+    short_deadline_share: float  # requests with a timeout that is shorter than the default
+    weak_share: float  # operations whose consistency level may be below quorum
     put_weight: int
     get_weight: int
     expire_weight: int
     list_weight: int
-    # --- collection of deleted records
+    # --- tombstone GC
     gc_grace_ms: int
-    stamp_age_ms: int  # the oldest stamp of a client's write that is not refused at the door
+    stamp_age_ms: int  # nodes reject client-chosen stamps that are older than this
     gc_interval_ms: int
     gc_pause_ms: int
     # --- repair
@@ -115,8 +110,8 @@ class SimParams:
     repair_pause_ms: int
     merkle_checkpoint_delay_ms: int
     scrub_interval_ms: int
-    keyspace_changes_per_s: float  # of keyspaces, created and dropped beside the one under load
-    # --- Raft mode, drawn apart (`sim/env/params.py`)
+    keyspace_changes_per_s: float  # keyspaces created, altered or dropped per second
+    # --- Raft keyspaces (`draw_raft`)
     raft_tick_ms: int = 100
     raft_request_timeout_ms: int = 1_000
     raft_log_entries_max: int = 4_096
@@ -128,44 +123,48 @@ class SimParams:
     repair_duty_cycle_percent: int = 100
     repair_recheck_ms: int = 1_000
     digest_threshold_bytes: int = 8 << 10  # larger values are read once, and compared by digest
-    scripts: tuple[str, ...] = ()  # which are told; none named: all but the rare ones
-    # --- of universes whose members change, drawn apart (`sim/env/params.py`)
-    spares: int = 0  # machines that are no members at first
+    # names of the edge-case scripts to run; empty means all default ones
+    scripts: tuple[str, ...] = ()
+    # --- ring changes (`draw_ring`)
+    spares: int = 0  # machines that are not members at the start
     ring_changes_per_s: float = 0.0
-    old_directories: bool = False  # who was removed while it was away comes back with what it held
+    old_directories: bool = False  # a node that was removed while down rejoins with its old data
 
     @property
     def outage_ms(self) -> int:
-        """Return the absence of which nodes are away a half, the whole and three times."""
+        """The base duration of the `long_outage` fault, which lasts 0.5, 1 or 3 times as long."""
         return DOWNTIME_MS_MAX * _scale(self.seconds)
 
     @property
     def downtime_ms_max(self) -> int:
-        """Return after which absence a node rebuilds.
+        """The downtime after which a node must recover its data from other replicas.
 
-        In runs that damage rows no absence is that long: a replica that rebuilds and a damaged row
-        on another one are two that lost the same key, which is beyond the fault budget.
+        If the simulation corrupts rows, this is longer than any outage. A recovering replica and a
+        corrupt row on another replica would be two lost copies of one key, which exceeds the fault
+        budget.
         """
         corrupts = any(fault in self.faults for fault in CORRUPTION_FAULTS)
         return 10 * self.outage_ms if corrupts else self.outage_ms
 
     @property
     def clock_error_ms(self) -> int:
-        """How far a clock that its node may trust can stand from true time."""
+        """The largest difference between true time and a wall clock that counts as in sync."""
         return self.offset_ms + self.seconds * 1000 * self.drift_ppm // 1_000_000 + 20
 
     @property
     def corruption_repair_delay_ms(self) -> int:
-        """How long a row stays damaged: twice the longest deadline, and 500 ms for its bucket."""
+        """The wait before a corrupt row is repaired: two request timeouts, plus 500 ms for
+        rounding.
+        """
         return 2 * self.request_timeout_ms + 500
 
     @property
     def recover_after_ms(self) -> int:
-        """How long after a start nothing counts as recovered: the longest deadline, and 500 ms."""
+        """The time after a start before a repair counts as recovery: a request timeout plus 500 ms."""
         return self.request_timeout_ms + 500
 
     def config(self, name: str) -> NodeConfig:
-        """Return the knobs of the node `name`."""
+        """Return the configuration of the node with the given name."""
         return NodeConfig(
             node_id=NodeId(name),
             cache_bytes_max=self.cache_bytes_max,
@@ -201,7 +200,7 @@ class SimParams:
         )
 
     def lines(self) -> list[str]:
-        """Return the knobs for a person, one a line."""
+        """Format the parameters for printing, one per line."""
         return [f"  {field.name} = {getattr(self, field.name)}" for field in fields(self)]
 
 
@@ -226,7 +225,13 @@ def chance(seed: int, name: str, probability: float) -> bool:
 
 
 def draw(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
-    """Return the universe of a seed; `nodes` overrides the size of its cluster."""
+    """Draw the parameters of a leaderless simulation.
+
+    Args:
+        seed: The seed from which all parameters are derived.
+        seconds: Virtual duration of the phase with load and faults.
+        nodes: Size of the cluster. Default: drawn from the seed.
+    """
     if nodes is None:
         nodes = choose(seed, "nodes", (1, 3, 3, 3, 3, 4, 5, 5, 5, 7))
     scale = _scale(seconds)
@@ -301,14 +306,14 @@ def _scale(seconds: int) -> int:
     return 1 if seconds <= SHORT_S else LONG_SCALE
 
 
-# Disks damage no rows and are not set back: where two members of a group would doubt what they know
-# at the same time, the group has no majority, and the budget of these faults does not count that.
-# What a member does that has forgotten is shown by `wipe`, one at a time.
+# These faults could make two members of a Raft group lose their state at the same time. The group
+# would then have no majority, and their fault budget does not prevent that. The `wipe` fault tests
+# lost state instead, on one member at a time.
 FAULTS_EXCLUDED_IN_RAFT = ("bit_flip", "corrupt_new_rows", "long_outage", "disk_rollback")
 
 
 def draw_raft(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
-    """Return the universe of a seed; `nodes` overrides the size of its cluster."""
+    """Draw the parameters of a simulation of a Raft keyspace. The arguments are as in `draw`."""
     if nodes is None:
         nodes = choose(seed, "raft/nodes", (1, 3, 3, 3, 3, 4, 5, 5))
     params = draw(seed, seconds, nodes)
@@ -331,24 +336,24 @@ def draw_raft(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
 
 
 SPARES = 3
-# Where groups have two replicas, one disk holds the only copy of some writes for a while as they
-# move (docs/ring.md): whatever makes a disk forget is beyond the fault budget there.
+# While a shard group with two replicas moves, one disk briefly holds the only copy of some writes
+# (docs/ring.md). Any fault that loses data would exceed the fault budget there.
 DATA_LOSS_FAULTS = (*CORRUPTION_FAULTS, "disk_rollback")
 
 
 def draw_ring(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
-    """Return the universe of a seed; `nodes` overrides the size of its cluster at first."""
+    """Draw the parameters of a leaderless simulation with ring changes, as `draw` does."""
     if nodes is None:
         nodes = choose(seed, "ring/nodes", (1, 3, 3, 3, 4, 5))
     params = draw(seed, seconds, nodes)
     has_two_replicas = (
         params.replicas == 2 or nodes < 3
-    )  # who grows from one member has two on the way
+    )  # A cluster that grows from one node passes through two replicas.
     return replace(
         params,
         faults=tuple(f for f in params.faults if not (has_two_replicas and f in DATA_LOSS_FAULTS)),
         groups=choose(seed, "ring/groups", (4, 16, 16, 64)),
-        # More machines talk, and a change takes its time: fewer calls leave more of them.
+        # Ring changes make a simulation more expensive, so it gets a lower request rate.
         calls_per_s=choose(seed, "ring/calls_per_s", (30, 50, 80)),
         keys_per_call_max=choose(seed, "ring/keys_per_call_max", (1, 3)),
         spares=SPARES,
@@ -357,7 +362,7 @@ def draw_ring(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
 
 
 def draw_raft_ring(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
-    """Return the universe of a seed; `nodes` overrides the size of its cluster at first."""
+    """Draw the parameters of a Raft simulation with ring changes, as `draw` does."""
     return replace(
         draw_raft(seed, seconds, nodes),
         spares=SPARES,

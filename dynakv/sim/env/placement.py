@@ -1,7 +1,7 @@
-"""Who holds what of the keyspace under load: what the newest layout on any disk says.
+"""The current replica placement of the keyspace under test, as seen from outside the nodes.
 
-In most universes that never changes. Where members come and go, judges and faults ask for it each
-time, since it may have changed with the last transaction.
+The newest layout on any disk defines the placement. During ring changes it can change with every
+transaction, so checkers and faults look it up each time that they need it.
 """
 
 from collections.abc import Sequence
@@ -13,20 +13,20 @@ from dynakv.sim.env.process import Process
 
 
 def ids_with_hints(keyspace_id: int, processes: Sequence[Process]) -> dict[int, None]:
-    """Return the id of a keyspace and those of the hidden ones that hold hints of it."""
+    """Return the ID of a keyspace and the IDs of the system keyspaces that store its hints."""
     hint_ids = [hint_keyspace_id(NodeId(process.name), keyspace_id) for process in processes]
     return dict.fromkeys([keyspace_id, *hint_ids])
 
 
 class PlacementView:
-    """The present placement, for those who stand outside the cluster."""
+    """Gives checkers and faults the placement according to the newest layout on any disk."""
 
     def __init__(self, machines: Sequence[Process], keyspace: Keyspace) -> None:
-        """Follow the disks of these machines, members or not."""
+        """Observe the disks of the given machines, including those that are not members."""
         self.machines = machines
         self.keyspace_id = int(keyspace.keyspace_id)
         self._decoded: dict[bytes, Layout] = {}
-        # Replicas (node, group) that came to their group after it had begun to hold records.
+        # The (node, group) pairs that became replicas through a ring change.
         self.joined_replicas: dict[tuple[str, int], None] = {}
 
     def layout_of(self, process: Process) -> Layout:
@@ -34,7 +34,7 @@ class PlacementView:
         return self.decoded(process.disk.layout)
 
     def decoded(self, raw: bytes) -> Layout:
-        """Return a layout as it lies on disks."""
+        """Decode a stored layout, and cache the result."""
         found = self._decoded.get(raw)
         if found is None:
             found = self._decoded[raw] = layout.decode(raw)
@@ -52,23 +52,24 @@ class PlacementView:
 
     @property
     def layout(self) -> Layout:
-        """Return the newest layout on the disk of any machine that is part of the cluster."""
+        """The newest layout on the disk of any machine that is not switched off."""
         found = [self.layout_of(machine) for machine in self.machines if not machine.off]
         return max(found, key=lambda layout: layout.epoch)
 
     @property
     def keyspace(self) -> Keyspace:
-        """Return the keyspace under load as the newest layout has it."""
+        """The keyspace under test, according to the newest layout."""
         return next(k for k in self.layout.keyspaces if k.keyspace_id == self.keyspace_id)
 
     def replicas(self, group: int) -> tuple[NodeId, ...]:
-        """Return who holds a group."""
+        """Return the current replicas of a shard group."""
         return self.keyspace.placement[group]
 
     def is_established_replica(self, process: Process, group: int) -> bool:
-        """Say whether a process is a replica, and knows it, and was one before the present step.
+        """Return true if a process replicates a group in both the newest layout and its own.
 
-        Who comes merges the others anyway.
+        A replica that is still joining the group does not count, because it streams all rows from
+        the other replicas anyway.
         """
         keyspace = self.keyspace
         mine = next(
@@ -82,14 +83,17 @@ class PlacementView:
         return is_replica and not is_joining
 
     def corrupt_replicas_max(self, group: int) -> int:
-        """Return on how many replicas a key may be lost at a time: fewer than Wq, and healable."""
+        """Return the number of replicas that may lose the same key at the same time.
+
+        The number is below the write quorum, and leaves enough replicas to repair the key from.
+        """
         quorums = self._quorums(group)
         return min(quorums.w - 1, quorums.n - quorums.repair_sources)
 
     def is_recoverable(self, name: str) -> bool:
-        """Say whether the groups on the move of a process have enough others to recover from.
+        """Return true if the node could recover all of its groups that are in transition.
 
-        Those with two replicas have not.
+        A group with two replicas does not have enough other replicas to recover from.
         """
         keyspace = self.keyspace
         mine = [m.group for m in keyspace.transitions if name in keyspace.placement[m.group]]

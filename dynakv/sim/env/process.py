@@ -1,18 +1,12 @@
-"""What a process knows of the client that called it.
+"""A simulated machine, and the driver that runs a node on it.
 
-A pause in the middle of a turn: what a coordinator stamped leaves long after it was stamped.
+This module mirrors `server/driver.py`. An iteration first runs the timers that are due. It then
+handles storage results, peer frames and client requests, in that order, and finally executes the
+node's effects. Every request to a peer gets exactly one response or failure, at the latest at its
+deadline. All messages of one iteration for one peer travel in one frame.
 
-The node has decided, its shell has done part of it, and then the process stands still: as long as
-a collection takes, or longer. Where the coordinator is no replica of the key, the replicas go on
-without it, and may have collected the key's group when the write at last arrives.
-
-One simulated process: the shell around a node, with a disk that takes time and may fail.
-
-It does what the real shell does (`server/driver.py`): a turn lets due timers run first, then takes
-what came in, STORE replies before frames before clients, and ends with the effects of all of it; a
-peer's ask ends in exactly one reply, at the latest at its deadline; what leaves in one turn to one
-peer is one frame. In part of the runs a turn waits for a few milliseconds, so that much comes
-together; in the others each message is a turn of its own.
+In some simulations an iteration waits a few milliseconds, so that it handles several inputs
+together. In the others each input gets its own iteration.
 """
 
 from collections.abc import Callable, Sequence
@@ -40,21 +34,22 @@ from dynakv.sim.env.trace import Trace
 
 
 class Caller(Protocol):
-    """A client's call at the door of a process."""
+    """The client side of a request, to which a process sends the response."""
 
     def handle_response(self, response: object) -> bool:
-        """Take a part of the answer; True when every entry has been answered."""
+        """Accept one part of the response. Return true if all entries now have a response."""
 
     def handle_disconnect(self) -> None:
-        """Learn that the process died with the call unanswered."""
+        """Handle a crash of the process before the response was complete."""
 
 
-Watch = Callable[[str, list[Record]], None]  # (node, records that it sends out to be saved)
+# Receives a node's name and the records that it sends to replicas.
+Watch = Callable[[str, list[Record]], None]
 _Action = tuple["InputPriority", Callable[..., None], tuple[object, ...]]
 
 
 class InputPriority(IntEnum):
-    """In which order a turn takes what came in."""
+    """The order in which an iteration handles its inputs, lowest first."""
 
     STORE = 0
     FRAME = 1
@@ -62,7 +57,7 @@ class InputPriority(IntEnum):
 
 
 class Process:
-    """A machine with its disk and clock, and the node that runs on it now and then."""
+    """A machine with a disk and a clock. `node` is None while the process is down."""
 
     def __init__(
         self,
@@ -75,7 +70,7 @@ class Process:
         clock: MachineClock,
         watch: Watch,
     ) -> None:
-        """Begin switched off. `watch` sees every batch of records that leaves to be saved."""
+        """Create a stopped process. `watch` receives all records that the node sends to be stored."""
         self.name = name
         self.disk = disk
         self.store = Store(events, random, params, disk, self._on_store_results, self.crash)
@@ -83,22 +78,20 @@ class Process:
         self.network: Network | None = None
         self.node: Node | None = None
         self.run_id = 0
-        self.off = False  # it is no part of the cluster, or lost for good: nobody starts it
+        self.off = False  # a spare, removed or destroyed machine, which is not restarted
         self.paused = False
         self.pauses = 0
-        self.crash_after: int | None = None  # effects of a coming turn that still happen
-        self.planned_pause: MidIterationPause | None = (
-            None  # a pause in the middle of a coming turn
-        )
-        # of a client, held up by a pause
+        self.crash_after: int | None = None  # crash in a later iteration, after this many effects
+        self.planned_pause: MidIterationPause | None = None
+        # Called with each client write that a pause has delayed.
         self.on_delayed_write: Callable[[ReplicaWriteRequest], None] = lambda _: None
         self.on_crash: Callable[[Process], None] = lambda _: None
         self.on_start: Callable[[Process], None] = lambda _: None
         self.on_iteration: Callable[[Process], None] = lambda _: (
             None
-        )  # after what it sent is on its way
+        )  # Called after the effects of an iteration have been executed.
         self.log_events: dict[str, int] = {}
-        self.multi_client_iterations = 0  # turns in which several clients' messages came together
+        self.multi_client_iterations = 0  # iterations that handled more than one client request
         self._events = events
         self._random = random
         self._trace = trace
@@ -111,18 +104,19 @@ class Process:
         self._inbox: list[_Action] = []
         self._deferred_effects: list[
             Effect
-        ] = []  # of the turn in whose middle the process was paused
+        ] = []  # the rest of an iteration that a pause interrupted
         self._iteration_scheduled = False
-        self._pending_requests: dict[int, None] = {}  # of this node to peers, unanswered
+        # call IDs of requests to peers that await a response
+        self._pending_requests: dict[int, None] = {}
         self._deadlines: dict[int, list[int]] = {}
         self._callers: dict[int, Caller | tuple[str, int]] = {}
         self._calls = 0
         self._wake_ms: int | None = None
 
-    # --- life and death ----------------------------------------------------------------------
+    # --- starting and stopping ---------------------------------------------------------------
 
     def start(self) -> None:
-        """Start the node on what the disk remembers."""
+        """Start a node from the state on the disk."""
         assert self.node is None
         self.run_id += 1
         self._begin_run()
@@ -134,7 +128,7 @@ class Process:
         self._flush()
 
     def crash(self, reason: str) -> None:
-        """Die now: everything but the disk is gone, and of that what was not durable."""
+        """Kill the process. All state in memory and all unsynced writes are lost."""
         if self.node is None:
             return
         self._trace.add(f"{self.name} crash {reason}")
@@ -151,14 +145,14 @@ class Process:
         self.on_crash(self)
 
     def pause(self) -> None:
-        """Stop the process without its noticing; what arrives waits."""
+        """Suspend the process, as SIGSTOP would. Inputs are queued until it resumes."""
         if self.node is not None and not self.paused:
             self._trace.add(f"{self.name} pause")
             self.paused = True
             self.pauses += 1
 
     def resume(self) -> None:
-        """Go on, with what was left of the turn, and everything that arrived meanwhile."""
+        """Finish the interrupted iteration, if any, and then handle the queued inputs."""
         if not self.paused:
             return
         self._trace.add(f"{self.name} resume")
@@ -169,31 +163,31 @@ class Process:
         self._execute_effects(effects, fatal=False)
         self._process_inbox(self.run_id)
 
-    # --- what comes in -----------------------------------------------------------------------
+    # --- inputs ------------------------------------------------------------------------------
 
     def client(self, message: ClientRequest, caller: Caller) -> None:
-        """Take a client's message; a dead process breaks the call."""
+        """Queue a client request. If the process is down, disconnect the caller instead."""
         if self.node is None:
             caller.handle_disconnect()
         else:
             self._enqueue(InputPriority.CLIENT, self._handle_client_request, message, caller)
 
     def receive(self, envelope: Envelope) -> bool:
-        """Take a frame; False where nobody listens."""
+        """Queue a frame from a peer. Return false if the process is down."""
         if self.node is None:
             return False
         self._enqueue(InputPriority.FRAME, self._receive, envelope)
         return True
 
     def fail(self, calls: list[int], reason: FailureReason) -> None:
-        """Learn from the transport that asks failed."""
+        """Queue a report from the transport that requests to a peer have failed."""
         if self.node is not None:
             self._enqueue(InputPriority.FRAME, self._handle_failure, calls, reason)
 
     def _enqueue(
         self, priority: InputPriority, action: Callable[..., None], *arguments: object
     ) -> None:
-        """Leave something for the coming turn."""
+        """Queue an input for the next iteration."""
         self._inbox.append((priority, action, arguments))
         self._schedule_iteration()
 
@@ -208,7 +202,7 @@ class Process:
         self._events.after(delay_us, self._process_inbox, self.run_id)
 
     def _process_inbox(self, run_id: int) -> None:
-        """Take what came in: all in one turn, or each in a turn of its own."""
+        """Handle the queued inputs, either in one iteration or in one iteration each."""
         if run_id != self.run_id or self.node is None or self.paused:
             return
         self._iteration_scheduled = False
@@ -223,7 +217,8 @@ class Process:
                 return
             if run_id == self.run_id and self.node is not None:
                 self._run_iteration([action])
-            elif action[0] is InputPriority.CLIENT:  # it had arrived when the process died
+            # An earlier input crashed the process while this request was queued.
+            elif action[0] is InputPriority.CLIENT:
                 action[2][1].handle_disconnect()  # type: ignore[attr-defined]
 
     def _run_iteration(self, actions: list[_Action]) -> None:
@@ -258,7 +253,8 @@ class Process:
         for call, message in envelope.requests:
             self._calls += 1
             self._callers[self._calls] = (envelope.sender, call)
-            until_ms = node.context.runtime.deadline(0)  # by then its sender has given it up
+            # The sender has timed out by this deadline.
+            until_ms = node.context.runtime.deadline(0)
             node.handle_request(self._calls, message, now, envelope.sender, until_ms)
 
     def _handle_failure(self, calls: list[int], reason: FailureReason) -> None:
@@ -283,7 +279,7 @@ class Process:
         responses: Sequence[WriteOperationResult | ReadOperationResult | PeerFailure],
         sequence: int | None,
     ) -> None:
-        """Hear from STORE; a commit sequence comes with the replies of a transaction."""
+        """Queue storage results. `sequence` is None unless they come from a transaction."""
         if sequence is not None:
             self._trace.add(f"{self.name} commit {sequence} {len(calls)}")
         self._enqueue(InputPriority.STORE, self._handle_store_results, calls, responses, sequence)
@@ -306,10 +302,10 @@ class Process:
         assert self.node is not None
         return self.node
 
-    # --- what goes out -----------------------------------------------------------------------
+    # --- effects -----------------------------------------------------------------------------
 
     def _flush(self) -> None:
-        """End a turn: do what the node wants done, up to the effect that kills or pauses it."""
+        """Execute the node's effects, up to the point of a planned crash or pause."""
         effects = self._node.take_effects()
         fatal = self.crash_after is not None and len(effects) > self.crash_after
         if fatal:
@@ -320,7 +316,8 @@ class Process:
             else count_effects_before_pause(effects, self.planned_pause)
         )
         if count is not None and self.planned_pause is not None:
-            self._watch(self.name, self._records(effects))  # its halves are one turn all the same
+            # The checker must see both halves as one iteration.
+            self._watch(self.name, self._records(effects))
             effects, self._deferred_effects = effects[:count], effects[count:]
             self._events.after(self.planned_pause.span_us, self.resume)
             self.planned_pause = None
@@ -333,7 +330,7 @@ class Process:
         halted = self._route_effects(effects, requests, responses)
         self._send(requests, responses)
         if fatal or halted is not None:
-            self.crash(f"in turn {halted}")
+            self.crash(f"during an iteration: {halted}")
         else:
             self.store.commit(self.clock.now().mono_ms)
             self._schedule_wake()
@@ -345,7 +342,11 @@ class Process:
         requests: dict[str, list[tuple[int, PeerRequest]]],
         responses: dict[str, list[tuple[int, PeerResponse]]],
     ) -> str | None:
-        """Hand effects to disk and clients, gather those for peers; the reason of a Halt."""
+        """Pass effects to the store and the clients, and group the messages for peers by target.
+
+        Returns:
+            The reason if the node halts, otherwise None.
+        """
         for effect in effects:
             if isinstance(effect, SendRequest):
                 if effect.to == STORE:
@@ -365,7 +366,10 @@ class Process:
         return None
 
     def _records(self, effects: list[Effect]) -> list[Record]:
-        """Return what is to be saved under stamps of this store; Raft groups have their own."""
+        """Return the records that the effects store or replicate, except those of the meta group.
+
+        A Raft group assigns its own timestamps, so the leaderless checker must not see its records.
+        """
         meta = self._node.layout.meta
         assert meta is not None, "every simulated cluster has a meta group"
         raft_keyspaces = _raft_keyspace_ids(int(meta.keyspace_id))
@@ -392,7 +396,7 @@ class Process:
         self, effect: SendResponse, responses: dict[str, list[tuple[int, PeerResponse]]]
     ) -> None:
         caller = self._callers.get(effect.call_id)
-        assert caller is not None, f"{self.name} answers call {effect.call_id} once too often"
+        assert caller is not None, f"{self.name} responded to call {effect.call_id} again"
         if isinstance(caller, tuple):
             del self._callers[effect.call_id]
             sender, call = caller
@@ -427,5 +431,5 @@ class Process:
 
 @cache
 def _raft_keyspace_ids(keyspace: int) -> frozenset[int]:
-    """Return where the rows of a Raft keyspace lie."""
+    """Return the IDs of a Raft keyspace and of the system keyspaces that belong to it."""
     return frozenset((keyspace, *system_keyspaces(keyspace)))

@@ -1,4 +1,9 @@
-"""Store."""
+"""The simulated storage worker of one machine: group commit, latency and I/O errors.
+
+As in the real driver, one write transaction is in flight at a time, the writes that arrive
+meanwhile form the next one, and reads run concurrently. The store outlives restarts of the process
+and discards results that belong to an earlier run. Any I/O error crashes the process.
+"""
 
 from collections.abc import Callable, Sequence
 from random import Random
@@ -24,7 +29,11 @@ ResultCallback = Callable[
 
 
 class Store:
-    """Takes what a node asks of STORE; `stored(calls, replies, commit sequence or None)`."""
+    """Executes the storage operations of a node on a `Disk`, with random latency.
+
+    Results go to `on_results(call_ids, responses, commit_sequence)`. The commit sequence is None
+    unless the results belong to a committed transaction.
+    """
 
     def __init__(
         self,
@@ -35,14 +44,15 @@ class Store:
         on_results: ResultCallback,
         on_failure: Callable[[str], None],
     ) -> None:
-        """Begin idle; `failed(what)` is called at an error that ends the process."""
+        """Create an idle store. It calls `on_failure(reason)` after an I/O error."""
         self.disk = disk
-        self.write_slowdown = 1  # of commits, a factor
+        self.write_slowdown = 1  # factor by which commits are slower than normal
         self.read_slowdown = 1
         self.disk_usage = DiskUsage.NORMAL
         self.writes_to_fail = 0
         self.syncs_to_fail = 0
-        self.on_commit: Callable[[list[RowKey]], None] | None = None  # gets what was written
+        # Called with the keys of the rows that a transaction has written.
+        self.on_commit: Callable[[list[RowKey]], None] | None = None
         self._events = events
         self._random = random
         self._params = params
@@ -52,29 +62,29 @@ class Store:
         self.begin_run()
 
     def begin_run(self) -> None:
-        """Forget whoever asked: a new process begins on this disk."""
+        """Discard all pending operations, because the process has crashed or is starting."""
         self._run_id += 1
         self._writes = WriteQueue()
         self._committing = False
 
     def fill_up(self) -> None:
-        """Let a full disk become brimful, unless it has room again."""
+        """Turn an almost full disk into a full one. Do nothing if space was freed meanwhile."""
         if self.disk_usage:
             self.disk_usage = DiskUsage.FULL
 
     def free_space(self) -> None:
-        """Let the disk take everything."""
+        """Return the disk usage to normal."""
         self.disk_usage = DiskUsage.NORMAL
 
     def submit(self, call: int, message: Any, deadline_ms: int = 0) -> None:
-        """Take one operation, which waits for `commit`, or one read, which begins now."""
+        """Start a read now, or queue a write until the next call of `commit`."""
         if isinstance(message, ReadOperation):
             self._read(call, message)
         else:
             self._writes.append(call, message, deadline_ms)
 
     def commit(self, mono_ms: int = 0) -> None:
-        """Begin the next transaction; `mono_ms` is the clock of the deadlines."""
+        """Start the next transaction if none is in flight. Deadlines are compared with `mono_ms`."""
         if self._committing or not self._writes:
             return
         operations = self._writes.take(mono_ms)
@@ -91,7 +101,7 @@ class Store:
         self._events.after(delay_us, self._on_synced, self._run_id, delay_us // MS)
 
     def finish_commit(self) -> None:
-        """Let the next transaction begin: the process took the replies of the last one."""
+        """Allow the next transaction to start, now that the node has handled the last results."""
         self._committing = False
 
     def _on_synced(self, run_id: int, duration_ms: int) -> None:
@@ -116,18 +126,18 @@ class Store:
         )
 
     def _reject_expired(self, run_id: int) -> None:
-        """Answer what was too late, where nothing else waited."""
+        """Respond to a batch in which every write had passed its deadline."""
         if run_id == self._run_id:
             self._committing = False
             self._respond([], 0, None)
 
     def _fail(self, run_id: int, operation: str) -> None:
-        """Fail-stop: a disk that reported an error is not asked again in this life."""
+        """Crash the process. As in production, a node does not use its disk again after an error."""
         if run_id == self._run_id:
             self._on_failure(f"disk {operation} error")
 
     def _read(self, call: int, message: ReadOperation) -> None:
-        """Read now or at the end of the wait: writes may overtake a read either way."""
+        """Read the rows at the start or the end of the delay, so that writes can overtake a read."""
         delay_us = self._latency_us(self._params.read_ms) * self.read_slowdown
         rows = self.disk.read(message) if self._random.random() < 0.5 else None
         self._events.after(delay_us, self._finish_read, self._run_id, call, message, rows)

@@ -1,13 +1,11 @@
-"""Virtual time: a heap of events ordered by (moment, sequence).
+"""Virtual time: the event queue of a simulation, and the clocks of its machines.
 
-Nothing in a simulation waits; whoever wants to act later says when. Two events of one moment run in
-the order in which they were planned, so that a run depends on its seed alone. Moments are whole
-microseconds since the run began.
+Nothing in a simulation sleeps. Code that needs to act later schedules an event. Events with the
+same time run in the order in which they were scheduled, so a run depends only on its seed. Times
+are whole microseconds since the start of the simulation.
 
-The clocks of one simulated machine.
-
-True time is the timeline's. A machine's oscillator drifts, which both of its clocks show; its wall
-clock also stands off by an offset and may leap. The monotonic clock never jumps.
+The event queue defines true time. Both clocks of a machine drift at the same rate. The wall clock
+also has an offset and can jump, but the monotonic clock never jumps.
 """
 
 from collections.abc import Callable
@@ -21,24 +19,24 @@ SECOND = 1_000_000
 
 
 class EventQueue:
-    """The only clock of a simulation, and the only loop."""
+    """The event loop and the true clock of a simulation."""
 
     __slots__ = ("_events", "_sequence", "now_us")
 
     def __init__(self) -> None:
-        """Begin at moment 0 with nothing planned."""
+        """Start at time 0 with no events."""
         self.now_us = 0
         self._events: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._sequence = 0
 
     def after(self, delay_us: int, action: Callable[..., None], *arguments: object) -> None:
-        """Plan `act(*arguments)` for `delay_us` from now. O(log events)."""
+        """Schedule `action(*arguments)` to run `delay_us` from now."""
         assert delay_us >= 0
         self._sequence += 1
         heappush(self._events, (self.now_us + delay_us, self._sequence, action, arguments))
 
     def run_until(self, end_us: int) -> None:
-        """Run every event planned for a moment before `end_us`, then stand at `end_us`."""
+        """Run all events that are scheduled before `end_us`, and advance the time to `end_us`."""
         events = self._events
         while events and events[0][0] < end_us:
             self.now_us, _, action, arguments = heappop(events)
@@ -46,23 +44,23 @@ class EventQueue:
         self.now_us = end_us
 
 
-EPOCH_MS = 1_800_000_000_000  # where true wall-clock time stands when a run begins
+EPOCH_MS = 1_800_000_000_000  # true wall-clock time at the start of a simulation
 _MONO_START_MS = 5_000
 _MILLION = 1_000_000
 
 
 def true_wall_ms(now_us: int) -> int:
-    """Return the wall clock of a machine without any error."""
+    """Convert a simulation time to true wall-clock time, in ms since the Unix epoch."""
     return EPOCH_MS + now_us // MS
 
 
 class MachineClock:
-    """Wall and monotonic clock with their errors; `drift_ppm` in parts per million."""
+    """The wall clock and the monotonic clock of one machine, including their errors."""
 
     __slots__ = ("_events", "drift_ppm", "jump_ms", "offset_ms")
 
     def __init__(self, events: EventQueue, offset_ms: int = 0, drift_ppm: int = 0) -> None:
-        """Stand `offset_ms` ahead of true time and run `drift_ppm` too fast."""
+        """Create clocks that run `drift_ppm` parts per million fast, with the given wall offset."""
         self._events = events
         self.offset_ms = offset_ms
         self.drift_ppm = drift_ppm
@@ -76,14 +74,14 @@ class MachineClock:
         )
 
     def delay_until_us(self, mono_ms: int) -> int:
-        """Return how long true time takes until the monotonic clock shows `mono_ms`; 0 if past."""
+        """Return the true time until the monotonic clock reaches `mono_ms`, or 0 if it already has."""
         missing_us = (mono_ms - _MONO_START_MS) * MS - self._elapsed_us()
         if missing_us <= 0:
             return 0
         return missing_us * _MILLION // (_MILLION + self.drift_ppm) + 1
 
     def correct(self) -> None:
-        """End every error of the wall clock that exists by now, as an operator would."""
+        """Set the wall clock to true time, as an operator would. The drift continues."""
         self.jump_ms = 0
         self.offset_ms = (self._events.now_us - self._elapsed_us()) // MS
 

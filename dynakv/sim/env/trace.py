@@ -1,6 +1,7 @@
-"""What happened, as lines: all of them in one running hash, the last few kept for people.
+"""The trace of a simulation: a running hash of all events, and the last few as text.
 
-Two runs of one seed are the same run exactly if their hashes are equal.
+Two simulations with the same trace hash had the same events. The tests use this to check
+determinism.
 """
 
 from collections import deque
@@ -13,18 +14,18 @@ LINES_KEPT = 50
 
 
 class Trace:
-    """The events of one run."""
+    """Records the events of one simulation."""
 
     __slots__ = ("_events", "_hash", "last")
 
     def __init__(self, events: EventQueue, lines_kept: int = LINES_KEPT) -> None:
-        """Begin with no event."""
+        """Create an empty trace that keeps the text of the last `lines_kept` events."""
         self._hash = xxh3_64()
         self._events = events
         self.last: deque[str] = deque(maxlen=lines_kept)
 
     def add(self, description: str) -> None:
-        """Note an event that happens now."""
+        """Record an event at the current virtual time."""
         line = f"{self._events.now_us} {description}"
         self._hash.update(line.encode())
         self.last.append(line)

@@ -1,16 +1,15 @@
-"""A fault: a process comes back on a snapshot of its disk, having forgotten what came after it.
+"""Faults in which a node loses acknowledged data: a disk rollback and a wiped directory.
 
-In half of the cases that is what `dynakv restore` does where the old disk is lost: rows, facts and
-layout of then, a new incarnation, all groups marked. In the others somebody has put an old copy in
-place, or an empty directory, and the node has to find that out by itself
-(`node/membership/rollback_detection.py`). It can where a peer remembers more, which the budget sees
-to.
+In a leaderless simulation, a node restarts from an older image of its disk. Half of the time this
+models `dynakv restore`: the node gets the old rows, metadata and layout, a new incarnation, and all
+groups marked as recovering. Otherwise it gets an old or empty directory without any mark, and must
+detect the loss itself (`node/membership/rollback_detection.py`). That is possible only if a peer
+has seen a later commit of the node, which the fault budget ensures.
 
-A fault of Raft mode: a process loses its data directory, and comes back with an empty one.
-
-Within the budget: one member of a group may forget at a time. So the one before must be a voter of
-all its groups again, and everybody must know everybody's incarnation by which the others know that
-it has forgotten: one that came back empty takes itself for a founder until it is told.
+In a Raft simulation, a node restarts with an empty directory. Only one member of a group may lose
+its state at a time, so all members must be voters. All nodes must also know each other's
+incarnations, because a wiped node acts as an initial member until a peer notices that its
+incarnation has changed.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,7 +27,7 @@ from dynakv.sim.env.trace import Trace
 
 
 class DiskRollbacks:
-    """Takes snapshots, and puts them in place where the fault budget allows it."""
+    """Takes disk images, and later rolls disks back to them if the fault budget allows it."""
 
     def __init__(
         self,
@@ -39,7 +38,7 @@ class DiskRollbacks:
         allowed: Callable[[Process], bool],
         restart: Callable[[Process], None],
     ) -> None:
-        """`allowed` is asked when one is about to forget; `restart` starts one that is off."""
+        """Create the fault. `allowed` is called before a rollback, and `restart` after it."""
         self._events = events
         self._random = random
         self._trace = trace
@@ -48,17 +47,17 @@ class DiskRollbacks:
         self._restart = restart
 
     def schedule(self, process: Process, span_us: int) -> bool:
-        """Set a process back, in a while, to what is on its disk now."""
+        """Take an image now, and schedule a rollback to it. Return false if that is not possible."""
         keyspace = self._placement.keyspace
         if keyspace.n - 1 < max(keyspace.read_quorum, keyspace.n - keyspace.write_quorum + 1):
-            return False  # nobody could recover
+            return False  # there are too few other replicas to recover from
         disk = process.disk
         self._events.after(span_us, self._roll_back, process, disk.image(), disk.wipe_count)
         return True
 
     def _roll_back(self, process: Process, image: DiskImage, directory: int) -> None:
         if process.disk.wipe_count != directory or process.off or not self._allowed(process):
-            return  # who was removed comes back with an empty directory only
+            return  # also covers a removed node, which may only rejoin with an empty directory
         roll = self._random.random()
         if roll < 0.5 and not self._is_detectable(process, image):
             return
@@ -69,12 +68,12 @@ class DiskRollbacks:
             process.disk.roll_back(image)
         else:
             self._restore(process, image)
-        self._trace.add(f"{process.name} set back to commit {process.disk.commit_sequence}")
-        if self._random.random() < 0.7:  # else it comes back as its death planned it
+        self._trace.add(f"{process.name} rolled back to commit {process.disk.commit_sequence}")
+        if self._random.random() < 0.7:  # otherwise the restart that the crash scheduled applies
             self._events.after(self._random.randrange(100 * MS), self._restart, process)
 
     def _is_detectable(self, process: Process, image: DiskImage) -> bool:
-        """Say whether some other process knows of what will be forgotten."""
+        """Return true if a running node has seen a commit of this process that is not in the image."""
         machines = self._placement.machines
         known = [
             p.node.rollback_detector.claim_for(process.name) for p in machines if p.node is not None
@@ -86,13 +85,13 @@ class DiskRollbacks:
             image.metadata.get(metadata.LAYOUT, process.disk.first_layout)
         )
         marks = metadata.entries_for_restore(layout, process.name, "restored")
-        # Above every client's writer, as that of a directory that is made.
+        # The top bit keeps the incarnation above all writer IDs of clients.
         incarnation = self._random.getrandbits(64) | 1 << 63
         process.disk.restore(image, incarnation, marks)
 
 
 def may_have_lost_data(process: Process) -> bool:
-    """Say whether a process recovers groups, or may have to when it returns."""
+    """Return true if a process is recovering, or is down and may have to recover when it starts."""
     if process.node is None:
         return process.run_id > 0
     context, disk = process.node.context, process.disk
@@ -104,7 +103,10 @@ def may_have_lost_data(process: Process) -> bool:
 
 
 def has_only_copy_of_layout(process: Process, processes: Sequence[Process]) -> bool:
-    """Say whether a process would lose a layout for good that others may hear of still."""
+    """Return true if no other process stores this process's layout.
+
+    A rollback would then lose a layout that may still be on its way to other nodes.
+    """
     others = [other for other in processes if other is not process]
     return all(other.disk.layout != process.disk.layout for other in others)
 
@@ -116,9 +118,13 @@ def wipe(
     random: Random,
     trace: Trace,
 ) -> bool:
-    """Kill a process and empty its disk, if the budget allows that; its death plans its return."""
+    """Crash a process and empty its disk. Return false if the fault budget does not allow it.
+
+    The fault injector restarts the process later, as after any crash.
+    """
     keyspace_id = int(keyspace.keyspace_id)
-    # Who founded a cluster alone founds another one, with an id of its own, or joins.
+    # The only initial member of a group would bootstrap the group again. In production, such a node
+    # creates a cluster with a new ID or joins an existing one.
     alone = any((process.name,) == initial_members for initial_members in keyspace.initial_members)
     if (
         alone

@@ -1,9 +1,9 @@
-"""The faults of one run: drawn, applied, ended, counted, and kept within the fault budget.
+"""Injects random faults into a simulation, within the fault budget.
 
-The budget says what the product must survive without breaking a promise, and is enforced here,
-never by weakening a checker: rows of one key are damaged on fewer than Wq replicas at a time, and
-on so few that enough others remain to heal them; leaping clocks are a minority. What the budget
-held back is counted.
+The fault budget is the set of failures that DynaKV promises to survive. It is enforced here, and
+never by weakening a checker. For example, the rows of one key are corrupted on fewer replicas than
+the write quorum, enough replicas remain to repair them, and only a minority of clocks jump at a
+time. Faults that the budget suppresses are counted.
 """
 
 from collections import Counter
@@ -39,7 +39,7 @@ _LEADER_CUT_US = 2 * SECOND  # long enough for the other nodes to elect a leader
 
 
 class FaultInjector:
-    """Injects what the knobs allow until `heal` ends all of it."""
+    """Injects the kinds of fault that the parameters list, from `run` until `heal`."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class FaultInjector:
         network: Network,
         placement: PlacementView,
     ) -> None:
-        """Prepare; nothing happens before `run`."""
+        """Create the injector. From now on it restarts every process that crashes."""
         self._events = events
         self._trace = trace
         self._params = params
@@ -61,7 +61,7 @@ class FaultInjector:
         self._healed = False
         self._jumped_clocks: dict[str, None] = {}
         self.counts: dict[str, int] = {}
-        self.suppressed = 0  # faults that the budget did not allow
+        self.suppressed = 0  # number of faults that the budget did not allow
         self._restart_random = random_stream(params.seed, "restart_delay")
         self._rollbacks = DiskRollbacks(
             events,
@@ -125,7 +125,9 @@ class FaultInjector:
             self._schedule(kind, per_s, random_stream(params.seed, f"inject/{kind}"))
 
     def heal(self) -> None:
-        """End every fault: mend links, set clocks right, start and wake every process."""
+        """End all faults: repair links and disks, correct clocks, and resume or start every
+        process.
+        """
         self._healed = True
         self._trace.add("heal")
         self._network.heal()
@@ -162,7 +164,7 @@ class FaultInjector:
     # --- network -----------------------------------------------------------------------------
 
     def _cut(self, pairs: Sequence[tuple[str, str]], span_us: int) -> bool:
-        """Cut directed pairs for a while."""
+        """Cut the given directed links for `span_us`. Return false if there are none."""
         for sender, target in pairs:
             self._network.cut(sender, target)
         self._events.after(span_us, self._reconnect, pairs)
@@ -305,7 +307,7 @@ class FaultInjector:
     # --- processes ---------------------------------------------------------------------------
 
     def _on_crash(self, process: Process) -> None:
-        """Whatever killed a process: it comes back."""
+        """Schedule the restart of a crashed process, regardless of why it crashed."""
         delay_us = _span_us(self._restart_random, 2_000, _RESTART_US_MAX)
         self._events.after(delay_us, self._restart, process)
 
@@ -330,14 +332,14 @@ class FaultInjector:
         return True
 
     def _restart_all(self, random: Random) -> bool:
-        """Every process is killed at one moment and back within 50 ms, as after a power cut."""
+        """Crash all processes at once and restart them within 50 ms, as after a power cut."""
         for process in self._processes:
             process.crash("fault")
             self._events.after(random.randrange(50 * MS), self._restart, process)
         return True
 
     def _restart_clock_behind(self, random: Random) -> bool:
-        """A process is back at once, and its wall clock stands behind where it stood."""
+        """Restart a process at once, with its wall clock set back."""
         process = self._random_process(random)
         if process.node is None:
             return False
@@ -355,7 +357,7 @@ class FaultInjector:
         return True
 
     def _pause_mid_iteration(self, random: Random) -> bool:
-        """A coordinator stands still before all that it stamped has left: for longer than a cut."""
+        """Pause a coordinator for longer than the GC grace period while it is sending a write."""
         process = self._random_process(random)
         grace_ms = self._params.gc_grace_ms
         span_us = grace_ms * MS + _span_us(random, grace_ms, _PAUSE_US_MAX)
@@ -366,7 +368,7 @@ class FaultInjector:
         return process.node is not None and not process.paused
 
     def _long_outage(self, random: Random) -> bool:
-        """A process is off for half the horizon, all of it, or three times as long."""
+        """Stop a process for 0.5, 1 or 3 times `outage_ms`, normally the maximum downtime."""
         process = self._random_process(random)
         if process.node is None:
             return False
@@ -376,7 +378,7 @@ class FaultInjector:
         process.on_crash = self._on_crash
         halves = random.choice((1, 2, 6))
         if halves > 2 and unsafe:
-            self.suppressed += 1  # its groups will count as forgotten, and those would be two
+            self.suppressed += 1  # the node would have to recover, which is not safe now
             halves = 1
         away_us = halves * self._params.outage_ms // 2 * MS
         self._events.after(away_us, self._restart, process)
@@ -387,7 +389,7 @@ class FaultInjector:
     # --- clocks ------------------------------------------------------------------------------
 
     def _clock_jump(self, random: Random) -> bool:
-        """A wall clock leaps far, and back after a while; only ever a minority of members does."""
+        """Make a wall clock jump by seconds or an hour, and later back, on a minority of nodes."""
         process = self._random_process(random)
         members = (
             self._placement.layout.members
@@ -429,7 +431,7 @@ class FaultInjector:
     def _slow_disk(self, random: Random) -> bool:
         store = self._random_process(random).store
         store.write_slowdown = random.choice(SLOWDOWN_FACTORS)
-        if random.random() < 0.5:  # else reads come from memory, as fast as ever
+        if random.random() < 0.5:  # otherwise reads come from the page cache and stay fast
             store.read_slowdown = store.write_slowdown
         self._events.after(_span_us(random, 2_000, 5 * SECOND), self._fast_disk, store)
         return True
@@ -438,7 +440,7 @@ class FaultInjector:
         store.write_slowdown = store.read_slowdown = 1
 
     def _full_disk(self, random: Random) -> bool:
-        """A disk takes only deletions for a while, and at last nothing."""
+        """Make a disk almost full, so that it accepts only deletes, then full, and then free it."""
         store = self._random_process(random).store
         store.disk_usage = DiskUsage.ALMOST_FULL
         span_us = _span_us(random, 2_000, _PARTITION_US_MAX)
@@ -455,10 +457,10 @@ class FaultInjector:
         return self._flip(random, process, random.sample(rows, min(3, len(rows))))
 
     def _corrupt_new_rows(self, random: Random) -> bool:
-        """For a while a disk damages some of what it has just written.
+        """Make a disk corrupt some of the rows that it writes for a while.
 
-        Mostly the other disks are slow to write meanwhile, so that the damage falls into the flight
-        of writes that it acknowledged.
+        Usually the other disks are slowed down as well, so that a row is corrupted while the write
+        that it acknowledged is still in progress on the other replicas.
         """
         process = self._random_process(random)
 
@@ -481,7 +483,7 @@ class FaultInjector:
             self._fast_disk(other)
 
     def _disk_rollback(self, random: Random) -> bool:
-        """A process comes back on a snapshot that was made up to 20 s ago."""
+        """Restart a process from an image of its disk that is up to 20 s old."""
         return self._rollbacks.schedule(
             self._random_process(random), _span_us(random, 4_000, _IMAGE_US_MAX)
         )
@@ -496,14 +498,14 @@ class FaultInjector:
         return wipe(process, self._processes, self._placement.keyspace, random, self._trace)
 
     def may_lose_data(self, process: Process) -> bool:
-        """Say whether a process may lose what it knows: as long as no other one has."""
+        """Return true if the fault budget allows this process to lose its data now."""
         lost = has_only_copy_of_layout(process, self._processes)
         may = not (lost or self._is_data_loss_unsafe(process))
         self.suppressed += not (may or self._healed)
         return may and not self._healed
 
     def _is_data_loss_unsafe(self, process: Process) -> bool:
-        """Say whether another process may have forgotten something, or too few others know it."""
+        """Return true if another process may have lost data, or too few replicas would remain."""
         others = [p for p in self._processes if p is not process]
         if any(p.disk.has_corrupt_rows() or may_have_lost_data(p) for p in others):
             return True
@@ -514,22 +516,24 @@ class FaultInjector:
         flipped = 0
         for row_key in row_keys:
             if row_key[0] not in self._corruptible_keyspaces:
-                continue  # of other keyspaces, whose replicas the budget does not count
-            hint = row_key[0] != self._placement.keyspace_id  # which promises nothing of its own
+                continue  # the budget does not track the replicas of other keyspaces
+            # A hint does not count towards a quorum, so it may always be corrupted.
+            hint = row_key[0] != self._placement.keyspace_id
             if process.disk.is_corrupt(row_key) or not (
                 hint or self._may_corrupt(process, row_key[1], row_key)
             ):
                 self.suppressed += 1
                 continue
             process.disk.corrupt_row(row_key, random.getrandbits(16))
-            self._trace.add(f"{process.name} damaged {row_key[2]!r}")
+            self._trace.add(f"{process.name} corrupted {row_key[2]!r}")
             flipped += 1
         return flipped > 0
 
     def _may_corrupt(self, process: Process, group: int, row_key: RowKey) -> bool:
-        """Say whether the budget allows to damage this row of the process.
+        """Return true if the fault budget allows this row of the process to be corrupted.
 
-        Whether another replica holds the row does not matter: what was acknowledged lies on Wq.
+        It does not matter whether another replica has the row, because every acknowledged write is
+        on a write quorum of replicas.
         """
         replicas, corrupt_max = (
             self._placement.replicas(group),

@@ -1,4 +1,8 @@
-"""Partitions."""
+"""The shapes of network partitions, after those of Jepsen.
+
+Each function returns the directed links to cut. The order of the names determines the side of each
+node, so callers shuffle them first.
+"""
 
 from collections.abc import Sequence
 
@@ -6,7 +10,7 @@ Pairs = list[tuple[str, str]]  # directed links as (sender, target)
 
 
 def between(ours: Sequence[str], theirs: Sequence[str]) -> Pairs:
-    """Return both directions between two sets."""
+    """Return the links in both directions between two sets of nodes."""
     return [pair for a in ours for b in theirs for pair in ((a, b), (b, a))]
 
 
@@ -17,14 +21,14 @@ def halves(names: Sequence[str]) -> Pairs:
 
 
 def isolate(names: Sequence[str]) -> Pairs:
-    """Cut one off from all others."""
+    """Cut the first node off from all others."""
     return between(names[:1], names[1:])
 
 
 def majorities_ring(names: Sequence[str]) -> Pairs:
-    """Let every process see a majority, and no two the same one."""
+    """Let every node reach a majority, but no two nodes the same majority."""
     count = len(names)
-    near = (count // 2 + 1) // 2  # on either side
+    near = (count // 2 + 1) // 2  # reachable neighbors on each side
     return [
         (names[i], names[j])
         for i in range(count)
@@ -34,6 +38,6 @@ def majorities_ring(names: Sequence[str]) -> Pairs:
 
 
 def bridge(names: Sequence[str]) -> Pairs:
-    """Cut two halves off from each other; the first process reaches both."""
+    """Cut two halves off from each other, while the first node still reaches both."""
     half = (len(names) - 1) // 2
     return between(names[1 : 1 + half], names[1 + half :])

@@ -1,7 +1,7 @@
-"""Writes that are under way while the ring changes: what left before a step arrives after it.
+"""A fault that delays one coordinator's writes until a ring change has taken its next step.
 
-Whatever coordinators send by a layout that is no longer in force is rare, since a step takes a few
-messages. Here what one of them stores on others waits until there was one.
+Writes that were routed by an outdated layout are otherwise rare, because a step of a ring change
+takes only a few messages.
 """
 
 from collections.abc import Sequence
@@ -14,9 +14,9 @@ from dynakv.sim.env.process import Process
 from dynakv.sim.env.time import MS, SECOND, EventQueue
 
 _POLL_US = 10 * MS
-_STALL_US_MAX = 3 * SECOND  # at most
-_FIRST_RELEASE_MS_MAX = 300  # at most, after the step: to two of the others
-_SECOND_RELEASE_US = SECOND  # after that: to the rest
+_STALL_US_MAX = 3 * SECOND  # the writes are released after this long even without a step
+_FIRST_RELEASE_MS_MAX = 300  # delay after the step until the first two links are released
+_SECOND_RELEASE_US = SECOND  # additional delay for the remaining links
 
 
 def stall(
@@ -26,8 +26,11 @@ def stall(
     events: EventQueue,
     random: Random,
 ) -> bool:
-    """Hold what one process stores on others until a group has got another replica, or until
-    replicas refuse what was sent by the layout of now."""
+    """Delay the replica writes of a random process. Return false if that is not possible now.
+
+    The delay lasts either until a shard group has gained a replica, or until replicas reject the
+    current epoch.
+    """
     names = [process.name for process in processes]
     sender = random.choice(names)
     links = [network.links[sender, target] for target in names if target != sender]
@@ -52,7 +55,7 @@ def stall(
 
 
 def _has_grown(keyspace: Keyspace, epoch: int) -> bool:
-    """Say whether a group has got another replica since that epoch."""
+    """Return true if a shard group has gained a replica since the given epoch."""
     return any(
         move.since_epoch > epoch
         and len(keyspace.placement[move.group]) > len(move.previous_replicas)
@@ -61,5 +64,5 @@ def _has_grown(keyspace: Keyspace, epoch: int) -> bool:
 
 
 def _rejects_epoch(keyspace: Keyspace, epoch: int) -> bool:
-    """Say whether replicas refuse who knows nothing newer than that epoch."""
+    """Return true if replicas now reject requests that were routed with the given epoch."""
     return keyspace.oldest_accepted_epoch > epoch
