@@ -355,6 +355,8 @@ def test_requests_in_flight_to_a_group_are_limited_by_the_window() -> None:
         waiting = asyncio.ensure_future(client.increment("n", timeout=0.02))
         with pytest.raises(RefusedError, match="nothing was sent"):
             await waiting
+        while not answers:  # noqa: ASYNC110 - there is no event to wait for
+            await asyncio.sleep(0)
         assert [sequence for _, sequence in world.ids] == [1, 2, 3, 4]
         answers.pop()()
         assert sorted(await asyncio.gather(*calls)) == list(range(1, 12))
