@@ -1,4 +1,4 @@
-"""The committed protobuf modules are those that the protos give."""
+"""The committed protobuf modules must match the output of `proto/generate.py`."""
 
 import subprocess
 import sys

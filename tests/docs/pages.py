@@ -1,10 +1,14 @@
-"""The pages of the documentation as something to run: fenced blocks, and what they must print.
+"""Parse a documentation page into code blocks to run and the output that they must print.
 
-A fenced block with the word `sh`, `python` or `console` is run, `console` being lines typed at the
-prompt of the demo together with its answers. A `text` block is what the block before it prints; in
-it `...` stands for anything within a line, and on a line of its own for any number of lines. How
-many spaces stand between two words is not compared, since tables are as wide as their contents. A
-block with a comment `<!-- not run: why -->` before it is shown only.
+Fenced blocks with the language `sh`, `python` or `console` are run. A `console` block contains
+commands that are typed at the demo's prompt, together with their output.
+
+A `text` block is the expected output of the block before it. In expected output, `...` matches any
+text within a line, or any number of lines if it is alone on its line. The number of spaces between
+words is ignored, because the width of a table depends on its contents.
+
+A block that follows the comment `<!-- not run: REASON -->` is never run. A block that follows
+`<!-- needs: PROGRAM -->` is run only if that program is installed.
 """
 
 import re
@@ -23,18 +27,18 @@ _DEFAULT_PORT: Final = re.compile(r"\b50[01]5\d\b")
 
 
 class Block(Struct):
-    """A fenced block."""
+    """A fenced code block of a Markdown page."""
 
-    word: str  # what stands after the fence
+    word: str  # The language after the opening fence.
     text: str
-    line: int  # of its first line
-    section: str  # the heading above it
+    line: int  # The line number of the block's first line.
+    section: str  # The nearest heading above the block.
     runs: bool
-    prints: str | None = None  # what the text block after it says
+    prints: str | None = None  # The contents of the `text` block that follows.
 
 
 def blocks_of(text: str) -> list[Block]:
-    """Return the fenced blocks of a page in order, those of output joined to what prints it."""
+    """Return a page's fenced blocks in order. Each `text` block is attached to its predecessor."""
     found: list[Block] = []
     fence, section, runs = "", "", True
     for number, line in enumerate(text.splitlines(), 1):
@@ -52,7 +56,7 @@ def blocks_of(text: str) -> list[Block]:
             if heading := _HEADING.match(line):
                 section = heading["title"]
             runs = not _NOT_RUN.match(line)
-    assert not fence, f"the block in line {found[-1].line} has no end"
+    assert not fence, f"the block in line {found[-1].line} is not closed"
     return _joined(found)
 
 
@@ -62,19 +66,19 @@ def _joined(found: list[Block]) -> list[Block]:
         if block.word != "text":
             joined.append(block)
             continue
-        assert joined, f"line {block.line}: output of nothing"
-        assert joined[-1].prints is None, f"line {block.line}: output of a block that has one"
+        assert joined, f"line {block.line}: output without a preceding block"
+        assert joined[-1].prints is None, f"line {block.line}: second output for the same block"
         joined[-1].prints = block.text
     return joined
 
 
 def shifted(text: str, base: int) -> str:
-    """Return a page for a demo with another base port: all ports of the default one are moved."""
+    """Rewrite the demo's default ports in a page for a demo that uses the base port `base`."""
     return _DEFAULT_PORT.sub(lambda port: str(int(port[0]) - _DEFAULT_BASE + base), text)
 
 
 def fits(printed: str, expected: str) -> bool:
-    """Say whether an output is what a page shows."""
+    """Return True if the printed output matches the expected output, which may contain `...`."""
     parts = []
     for line in _plain(expected).splitlines():
         if line == "...":
@@ -85,7 +89,7 @@ def fits(printed: str, expected: str) -> bool:
 
 
 def _plain(text: str) -> str:
-    """Return a text with single spaces, none at the ends of lines, and no empty last lines."""
+    """Collapse runs of spaces, strip every line and remove trailing empty lines."""
     lines = [re.sub(r"[ \t]+", " ", line).strip() for line in text.splitlines()]
     while lines and not lines[-1]:
         lines.pop()

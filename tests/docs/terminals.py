@@ -1,7 +1,7 @@
-"""Terminals in which a page is run: a shell, a Python, and one that a demo has for itself.
+"""Terminals that run the blocks of a page: a shell, a Python interpreter and the demo's prompt.
 
-Each stays open from block to block, as a reader's would. Everything that is waited for has a bound,
-and what was started is gone when the block of a `with` statement ends.
+Each terminal stays open between blocks, like a reader's terminal. Every wait has a timeout, and a
+terminal's processes are stopped when its `with` block ends.
 """
 
 import contextlib
@@ -24,11 +24,12 @@ from typing import Final, Self
 
 from tests.docs.pages import Block, fits
 
-STEP_S: Final = 60.0  # for one block; a loaded machine may be slow
-END_S: Final = 20.0  # for a program to stop when it was told to
+STEP_S: Final = 60.0  # For one block. A busy machine can be slow.
+EXIT_TIMEOUT_S: Final = 20.0  # For a program to exit after SIGTERM.
 PROMPT: Final = "dynakv> "
-_ROWS_COLUMNS: Final = (50, 200)  # so wide that no line is broken
-_DONE: Final = re.compile("\x1e(\\d+)\n")  # a separator that no output has, and an exit code
+_ROWS_COLUMNS: Final = (50, 200)  # Wide enough that no line wraps.
+# A separator that never occurs in output, and an exit code.
+_DONE: Final = re.compile("\x1e(\\d+)\n")
 _PYTHON: Final = """
 import sys, traceback
 space = {"__name__": "__main__"}
@@ -45,16 +46,16 @@ for line in sys.stdin:
 
 
 class Terminal:
-    """A program, and what it writes to stdout and stderr together."""
+    """A running program whose stdout and stderr are read as one stream."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]", reads: int, writes: int) -> None:
-        """Take a program that runs, and the descriptors to read it from and write to it."""
+    def __init__(self, process: "subprocess.Popen[bytes]", read_fd: int, write_fd: int) -> None:
+        """Wrap a running process, given the file descriptors of its output and its input."""
         self.process = process
-        self._reads = reads
-        self._writes = writes
+        self._read_fd = read_fd
+        self._write_fd = write_fd
 
     def __enter__(self) -> Self:
-        """Return it."""
+        """Return the terminal."""
         return self
 
     def __exit__(
@@ -63,25 +64,25 @@ class Terminal:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """End the program, in words first: a demo that is killed leaves its directory behind."""
+        """Stop the program. Try SIGTERM first, because a killed demo leaves its directory behind."""
         if self.process.poll() is None:
             self.process.terminate()
         try:
-            self.process.wait(END_S)
+            self.process.wait(EXIT_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self.process.kill()
             self.process.wait()
-        with contextlib.suppress(ProcessLookupError):  # nothing of it is left, as it should be
+        with contextlib.suppress(ProcessLookupError):  # Normally no process is left.
             os.killpg(self.process.pid, signal.SIGKILL)
-        for descriptor in {self._reads, self._writes}:
+        for descriptor in {self._read_fd, self._write_fd}:
             os.close(descriptor)
 
     def send(self, text: str) -> None:
-        """Type something."""
-        os.write(self._writes, text.encode())
+        """Write text to the program's input."""
+        os.write(self._write_fd, text.encode())
 
     def read(self, ends: Sequence[str | re.Pattern[str]], within_s: float) -> str:
-        """Return what is printed until it ends with one of `ends`, or until the program ends."""
+        """Read output until it ends with a string or matches a pattern in `ends`, or until EOF."""
         end = time.monotonic() + within_s
         raw = b""
         while True:
@@ -89,12 +90,12 @@ class Terminal:
             for one in ends:
                 if text.endswith(one) if isinstance(one, str) else one.search(text):
                     return text
-            left = end - time.monotonic()
-            if left <= 0 or not select.select([self._reads], [], [], left)[0]:
-                raise AssertionError(f"not done within {within_s:.0f} s; so far:\n{text}")
+            remaining_s = end - time.monotonic()
+            if remaining_s <= 0 or not select.select([self._read_fd], [], [], remaining_s)[0]:
+                raise AssertionError(f"timed out after {within_s:.0f} s; output so far:\n{text}")
             try:
-                chunk = os.read(self._reads, 65_536)
-            except OSError:  # what a pseudo-terminal says when the other side is closed
+                chunk = os.read(self._read_fd, 65_536)
+            except OSError:  # A pseudo-terminal raises this when its other end is closed.
                 chunk = b""
             if not chunk:
                 return text
@@ -102,10 +103,12 @@ class Terminal:
 
 
 class Runner(Terminal):
-    """A shell or a Python that runs one file after the other and says when each is done."""
+    """A shell or Python interpreter that runs files one by one and prints each exit code."""
 
-    def __init__(self, words: Sequence[str], calls: str, cwd: Path, env: Mapping[str, str]) -> None:
-        """Start it; `calls` is what to send it for a file `{}`."""
+    def __init__(
+        self, words: Sequence[str], run_template: str, cwd: Path, env: Mapping[str, str]
+    ) -> None:
+        """Start the interpreter. `run_template` is the input that makes it run the file `{}`."""
         process = subprocess.Popen(
             words,
             stdin=subprocess.PIPE,
@@ -117,18 +120,18 @@ class Runner(Terminal):
         )
         assert process.stdout is not None
         assert process.stdin is not None
-        # Descriptors of our own: those of the process object are closed with it.
+        # Duplicate the descriptors, because the Popen object closes its own.
         super().__init__(process, os.dup(process.stdout.fileno()), os.dup(process.stdin.fileno()))
         process.stdout.close()
         process.stdin.close()
-        self._calls = calls
+        self._run_template = run_template
         self._cwd = cwd
 
     def run(self, block: Block, within_s: float) -> tuple[str, int]:
-        """Return what a block prints, and its exit code."""
+        """Run a block, and return its output and its exit code."""
         file = self._cwd / f".block-{block.line}"
         file.write_text(block.text)
-        self.send(self._calls.format(shlex.quote(str(file))))
+        self.send(self._run_template.format(shlex.quote(str(file))))
         text = self.read([_DONE], within_s)
         done = _DONE.search(text)
         assert done is not None, f"the program ended:\n{text}"
@@ -136,27 +139,27 @@ class Runner(Terminal):
 
 
 def shell(cwd: Path, env: Mapping[str, str]) -> Runner:
-    """Return a shell."""
-    calls = ". {} < /dev/null; printf '\\036%s\\n' $?\n"
-    return Runner(["bash", "--noprofile", "--norc"], calls, cwd, env)
+    """Start a bash shell."""
+    run_template = ". {} < /dev/null; printf '\\036%s\\n' $?\n"
+    return Runner(["bash", "--noprofile", "--norc"], run_template, cwd, env)
 
 
 def python(cwd: Path, env: Mapping[str, str]) -> Runner:
-    """Return a Python in which the names of one block are known to the next."""
+    """Start a Python interpreter in which all blocks share their global variables."""
     return Runner([sys.executable, "-u", "-c", _PYTHON], "{}\n", cwd, env)
 
 
 class Demo(Terminal):
-    """`dynakv demo` on a terminal of its own."""
+    """`dynakv demo`, running in its own pseudo-terminal."""
 
     def __init__(self, command: str, base_port: int, cwd: Path, env: Mapping[str, str]) -> None:
-        """Start what the page says, on other ports."""
+        """Run the page's demo command with a different base port."""
         ours, theirs = pty.openpty()
         fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", *_ROWS_COLUMNS, 0, 0))
         words = [*shlex.split(command), "--base-port", str(base_port)]
-        found = env["PATH"].partition(os.pathsep)[0]
+        bin_directory = env["PATH"].partition(os.pathsep)[0]
         process = subprocess.Popen(
-            [str(Path(found) / words[0]), *words[1:]],
+            [str(Path(bin_directory) / words[0]), *words[1:]],
             stdin=theirs,
             stdout=theirs,
             stderr=theirs,
@@ -168,13 +171,13 @@ class Demo(Terminal):
         super().__init__(process, ours, ours)
 
     def started(self, within_s: float) -> str:
-        """Return what it prints until it has its prompt."""
+        """Wait for the first prompt, and return the output so far."""
         text = self.read([PROMPT], within_s)
         assert text.endswith(PROMPT), f"the demo ended:\n{text}"
         return text
 
     def talk(self, block: Block, within_s: float) -> str:
-        """Type the commands of a console block and return the whole conversation."""
+        """Type the commands of a `console` block, and return the transcript."""
         told = PROMPT
         for line in block.text.splitlines():
             command = line.removeprefix(PROMPT.rstrip()).strip()
@@ -185,9 +188,9 @@ class Demo(Terminal):
 
 
 def assert_prints(block: Block, printed: str, expected: str) -> None:
-    """Fail with both texts where they do not fit."""
+    """Assert that a block's output matches the page. Show both texts if it does not."""
     if not fits(printed, expected):
         raise AssertionError(
             f"line {block.line}, {block.word}:\n{block.text}\n"
-            f"--- the page says\n{expected}\n--- it printed\n{printed}"
+            f"--- expected output\n{expected}\n--- actual output\n{printed}"
         )

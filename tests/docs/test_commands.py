@@ -1,7 +1,7 @@
-"""Every command that the pages show exists, with all its options.
+"""Every command and option that the documentation shows must exist.
 
-Looks at fenced shell blocks and at indented ones, in the README and in `docs` and `deploy`. That
-the commands do what the pages say is the matter of `test_tutorial`.
+The tests search the fenced shell blocks and the indented blocks of the README, `docs/` and
+`deploy/`. `test_tutorial.py` checks that commands print the documented output.
 """
 
 import functools
@@ -35,7 +35,7 @@ MODULES = {
     "loadtest.benchmarks.latency": ("python", "-m", "loadtest.benchmarks.latency"),
     "loadtest.benchmarks.storage": ("python", "-m", "loadtest.benchmarks.storage"),
 }
-# Locust answers --help before it has read our file, so its parser is asked itself.
+# Locust handles --help before it loads our locustfile, so its parser is called directly.
 LOCUST = (
     "import loadtest.locustfile; from locust.argument_parser import get_parser; "
     "get_parser().print_help()"
@@ -47,29 +47,29 @@ HELP_S = 60
 
 
 def commands_of(script: str) -> Iterator[list[str]]:
-    """Yield the words of our own commands in a script, the program first."""
+    """Yield each DynaKV or Locust command in a shell script as a list of words."""
     for line in script.replace("\\\n", " ").splitlines():
         lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
         lexer.commenters = "#"
-        lexer.whitespace_split = True  # at these and at punctuation, nowhere else
+        lexer.whitespace_split = True  # Split only at whitespace and punctuation.
         try:
             words = list(lexer)
-        except ValueError:  # a quotation that goes over several lines has no command of ours
+        except ValueError:  # Part of a multi-line quoted string, which contains no DynaKV command.
             continue
         simple: list[str] = []
         for word in [*words, ";"]:
             if set(word) <= set("();<>|&"):
                 if word[0] in "<>" and simple and simple[-1].isdigit():
-                    simple.pop()  # the 2 of 2> file
-                if (ours := _ours(simple)) is not None:
-                    yield ours
+                    simple.pop()  # The descriptor number of a redirection such as `2> file`.
+                if (command := _project_command(simple)) is not None:
+                    yield command
                 simple = []
             else:
                 simple.append(word)
 
 
-def _ours(words: list[str]) -> list[str] | None:
-    """Return a simple command from its program on, None where that is not one of ours."""
+def _project_command(words: list[str]) -> list[str] | None:
+    """Strip shell keywords and assignments from a command. Return None for other programs."""
     while words and (words[0] in BEFORE_COMMANDS or re.match(r"\w+=", words[0])):
         words = words[1:]
     name = PurePath(words[0]).name if words else ""
@@ -78,8 +78,8 @@ def _ours(words: list[str]) -> list[str] | None:
     return [name, *words[1:]] if name in (*APPS, "locust") else None
 
 
-def shown() -> list[tuple[str, list[str]]]:
-    """Return (page, command) for everything of ours that a page tells people to type."""
+def documented_commands() -> list[tuple[str, list[str]]]:
+    """Return (page, command) for every DynaKV or Locust command in the documentation."""
     found = []
     for page in PAGES:
         text = page.read_text()
@@ -97,7 +97,7 @@ def _without_blocks(text: str) -> str:
 
 @functools.cache
 def help_of(program: str, *path: str) -> str:
-    """Return what a command says about itself."""
+    """Return the --help text of a program or of one of its subcommands."""
     if program in APPS:
         printed = StringIO()
         with redirect_stdout(printed):
@@ -116,8 +116,8 @@ def help_of(program: str, *path: str) -> str:
     return done.stdout
 
 
-def complaint(command: list[str], help_: Callable[..., str] = help_of) -> str | None:
-    """Return what is wrong with a command, None where all of it exists."""
+def find_error(command: list[str], help_: Callable[..., str] = help_of) -> str | None:
+    """Describe the first unknown subcommand or option of a command. Return None if all exist."""
     program, *words = command
     path: list[str] = []
     text = help_(program)
@@ -137,7 +137,7 @@ def complaint(command: list[str], help_: Callable[..., str] = help_of) -> str | 
 
 
 def takes_value(option: str, text: str) -> bool:
-    """Say whether the word behind an option belongs to it: one blank before its placeholder."""
+    """Return True if the help text shows a value placeholder one space after the option."""
     if not option.startswith("-") or "=" in option:
         return False
     return re.search(rf"(?<![\w-]){re.escape(option)}(, --[\w-]+)? [<\[A-Z]", text) is not None
@@ -149,16 +149,17 @@ def _commands_in(text: str) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    ("page", "command"), [pytest.param(*one, id=f"{one[0]}: {' '.join(one[1])}") for one in shown()]
+    ("page", "command"),
+    [pytest.param(*one, id=f"{one[0]}: {' '.join(one[1])}") for one in documented_commands()],
 )
-def test_a_command_on_a_page_exists_with_its_options(page: str, command: list[str]) -> None:
-    assert complaint(command) is None, page
+def test_a_documented_command_and_its_options_exist(page: str, command: list[str]) -> None:
+    assert find_error(command) is None, page
 
 
-def test_commands_are_found_wherever_they_stand_on_a_page() -> None:
-    pages = {page for page, _ in shown()}
+def test_commands_are_found_in_fenced_and_indented_blocks() -> None:
+    pages = {page for page, _ in documented_commands()}
     assert {"README.md", "docs/tutorial.md", "docs/load.md"} <= pages
-    programs = {command[0] for _, command in shown()}
+    programs = {command[0] for _, command in documented_commands()}
     assert {
         *APPS,
         "locust",
@@ -196,23 +197,24 @@ def test_commands_are_found_in_pipes_lists_and_continued_lines() -> None:
         ("dynakv-admin ring --groups plann", "dynakv-admin ring has no command plann"),
     ],
 )
-def test_a_command_that_does_not_exist_is_noticed(command: str, text: str | None) -> None:
-    assert complaint(command.split()) == text
+def test_unknown_commands_and_options_are_detected(command: str, text: str | None) -> None:
+    assert find_error(command.split()) == text
 
 
 @pytest.mark.parametrize(
-    "command", [" ".join(words) for _, words in shown() if words[:2] == ["dynakv", "start"]]
+    "command",
+    [" ".join(words) for _, words in documented_commands() if words[:2] == ["dynakv", "start"]],
 )
-def test_a_node_would_start_with_the_flags_shown(command: str) -> None:
+def test_the_documented_start_flags_are_a_valid_configuration(command: str) -> None:
     for variable, value in (("$members", "n1=127.0.0.1:50151"), ("$data", "/tmp"), ("$i", "1")):
         command = command.replace(variable, value)
     words = command.split()
-    assert "$" not in command, "give this test a value for it"
+    assert "$" not in command, "add a value for this shell variable to the test"
     assert terminal.exit_code("dynakv", server, {}, ["config", "check", *words[2:]]) == 0
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_the_pages_that_a_page_points_to_exist(page: Path) -> None:
+def test_relative_links_point_to_existing_files(page: Path) -> None:
     text = _without_blocks(page.read_text())
     for target in re.findall(r"\]\(([^)#\s]+)[^)]*\)", text):
         if "://" not in target:

@@ -1,3 +1,5 @@
+"""Tests of the page parser and the output matcher in `pages.py`."""
+
 import pytest
 
 from tests.docs.pages import blocks_of, fits, shifted
@@ -32,18 +34,18 @@ three
 """
 
 
-def test_a_text_block_is_what_the_block_before_it_prints() -> None:
+def test_a_text_block_is_the_expected_output_of_the_previous_block() -> None:
     one, two, _, three = blocks_of(PAGE)
     assert (one.text, one.prints, one.line) == ("one\n", "1\n", 4)
     assert two.prints is None
     assert (three.word, three.prints) == ("python", None)
 
 
-def test_a_block_runs_unless_its_word_or_a_comment_says_otherwise() -> None:
+def test_the_language_and_a_not_run_comment_decide_if_a_block_runs() -> None:
     assert [block.runs for block in blocks_of(PAGE)] == [True, False, False, True]
 
 
-def test_a_block_knows_the_heading_above_it() -> None:
+def test_a_block_records_the_heading_above_it() -> None:
     assert [block.section for block in blocks_of(PAGE)] == ["Page", "Part", "Part", "Part"]
 
 
@@ -55,7 +57,7 @@ def test_a_block_knows_the_heading_above_it() -> None:
         "```sh\na\n",
     ],
 )
-def test_a_page_whose_blocks_make_no_sense_is_an_error(page: str) -> None:
+def test_a_malformed_page_is_an_error(page: str) -> None:
     with pytest.raises(AssertionError):
         blocks_of(page)
 
@@ -71,7 +73,7 @@ def test_a_page_whose_blocks_make_no_sense_is_an_error(page: str) -> None:
         ("", ""),
     ],
 )
-def test_dots_stand_for_anything_and_spaces_for_spaces(printed: str, expected: str) -> None:
+def test_dots_match_any_text_and_extra_spaces_are_ignored(printed: str, expected: str) -> None:
     assert fits(printed, expected)
 
 
@@ -87,11 +89,11 @@ def test_dots_stand_for_anything_and_spaces_for_spaces(printed: str, expected: s
         ("a\n\nb\n", "a\nb\n"),
     ],
 )
-def test_what_differs_does_not_fit(printed: str, expected: str) -> None:
+def test_different_output_does_not_match(printed: str, expected: str) -> None:
     assert not fits(printed, expected)
 
 
-def test_the_ports_of_the_default_demo_move_together_and_nothing_else_does() -> None:
+def test_only_the_default_ports_of_the_demo_are_shifted() -> None:
     page = "127.0.0.1:50051,127.0.0.1:50153 demo 50050, port 6401, 150051 and 50061"
     moved = "127.0.0.1:20001,127.0.0.1:20103 demo 20000, port 6401, 150051 and 50061"
     assert shifted(page, 20_000) == moved

@@ -1,4 +1,4 @@
-"""Every command and snippet of the pages for newcomers, run against a real cluster."""
+"""Run the examples of the tutorial, the client guide and the README against a real cluster."""
 
 import os
 import random
@@ -18,8 +18,8 @@ from tests.docs.terminals import STEP_S, Demo, assert_prints, python, shell
 
 pytestmark = pytest.mark.slow
 
-PAGE_S = 240.0
-# Below the ports that the kernel gives to outgoing connections.
+PAGE_TIMEOUT_S = 240.0
+# These are below the kernel's ephemeral port range.
 BASES = range(18_000, 32_000)
 
 
@@ -27,26 +27,26 @@ BASES = range(18_000, 32_000)
     ("name", "section"),
     [("docs/tutorial.md", None), ("docs/clients.md", None), ("README.md", "A short tour")],
 )
-def test_the_page_does_what_it_says(name: str, section: str | None) -> None:
+def test_the_examples_print_the_documented_output(name: str, section: str | None) -> None:
     base = free_base()
     blocks = blocks_of(shifted((ROOT / name).read_text(), base))
     chosen = [block for block in blocks if block.runs and section in (None, block.section)]
     assert any(block.prints for block in chosen)
     with reader(base, demo_runs=not any(map(starts_demo, chosen))) as page:
         for block in chosen:
-            page.do(block)
+            page.run(block)
         assert page.demo_runs == (not any(map(starts_demo, chosen)))
 
 
 class Reader:
-    """Somebody who follows a page, with a terminal for the demo and one for the rest."""
+    """Follows a page like a reader, with terminals for the demo, shell commands and Python."""
 
-    def __init__(self, base: int, directory: Path, ending: ExitStack) -> None:
-        """Open the terminals; `directory` is where they stand."""
+    def __init__(self, base: int, directory: Path, cleanup: ExitStack) -> None:
+        """Open the terminals, with `directory` as their working directory."""
         self._base = base
         self._directory = directory
-        self._ending = ending
-        self._until = time.monotonic() + PAGE_S
+        self._cleanup = cleanup
+        self._deadline = time.monotonic() + PAGE_TIMEOUT_S
         bin_directory = Path(sys.prefix) / "bin"
         assert (bin_directory / "dynakv").exists(), f"dynakv is not installed in {sys.prefix}"
         (directory / ".venv").symlink_to(sys.prefix)
@@ -55,57 +55,57 @@ class Reader:
         self._env = {
             **kept,
             "PATH": f"{bin_directory}{os.pathsep}{os.environ['PATH']}",
-            "TMPDIR": str(directory),  # `attach` finds the demos of one TMPDIR: ours alone
+            "TMPDIR": str(directory),  # `dynakv demo attach` then finds only this test's demo.
             "DYNAKV_ENDPOINTS": ",".join(f"127.0.0.1:{base + i}" for i in (1, 2, 3)),
             "NO_COLOR": "1",
             "COLUMNS": "200",
         }
-        self._shell = ending.enter_context(shell(directory, self._env))
-        self._python = ending.enter_context(python(directory, self._env))
+        self._shell = cleanup.enter_context(shell(directory, self._env))
+        self._python = cleanup.enter_context(python(directory, self._env))
         self._demo: Demo | None = None
 
-    def do(self, block: Block) -> None:
-        """Run a block and compare what it prints; one without output must print nothing."""
+    def run(self, block: Block) -> None:
+        """Run a block and check its output. A block without expected output must print nothing."""
         if starts_demo(block):
             assert_prints(block, self.start_demo(block.text.strip()), block.prints or "...")
         elif block.word == "console":
             self._talk(block)
         else:
             terminal = self._python if block.word == "python" else self._shell
-            printed, code = terminal.run(block, self._left_s())
+            printed, code = terminal.run(block, self._step_timeout_s())
             assert_prints(block, printed, block.prints or "")
             assert code == 0, f"line {block.line}: exit code {code} of\n{block.text}\n{printed}"
 
     @property
     def demo_runs(self) -> bool:
-        """Whether there is a demo; a page that started one has to stop it."""
+        """True if the demo is running. A page that starts the demo must also stop it."""
         return self._demo is not None and self._demo.process.poll() is None
 
     def start_demo(self, command: str) -> str:
-        """Start the demo in its terminal and return what it prints."""
+        """Start the demo in its own terminal, and return its output up to the first prompt."""
         demo = Demo(command, self._base, self._directory, self._env)
-        self._demo = self._ending.enter_context(demo)
-        return demo.started(self._left_s())
+        self._demo = self._cleanup.enter_context(demo)
+        return demo.started(self._step_timeout_s())
 
     def _talk(self, block: Block) -> None:
         assert self._demo is not None, f"line {block.line}: no demo was started"
-        told = self._demo.talk(block, self._left_s())
+        told = self._demo.talk(block, self._step_timeout_s())
         assert_prints(block, told, block.text)
-        if not told.rstrip().endswith("dynakv>"):  # it was left
-            assert self._demo.process.wait(self._left_s()) == 0
+        if not told.rstrip().endswith("dynakv>"):  # The block has quit the demo.
+            assert self._demo.process.wait(self._step_timeout_s()) == 0
 
-    def _left_s(self) -> float:
-        left_s = self._until - time.monotonic()
-        assert left_s > 0, f"the page takes longer than {PAGE_S:.0f} s"
-        return min(STEP_S, left_s)
+    def _step_timeout_s(self) -> float:
+        remaining_s = self._deadline - time.monotonic()
+        assert remaining_s > 0, f"the page takes longer than {PAGE_TIMEOUT_S:.0f} s"
+        return min(STEP_S, remaining_s)
 
 
 @contextmanager
 def reader(base: int, *, demo_runs: bool) -> Iterator[Reader]:
-    """Yield a reader, with a demo where the page takes one for granted."""
-    # Not pytest's directory: its name is too long for a unix socket.
-    with tempfile.TemporaryDirectory(prefix="dk-") as directory, ExitStack() as ending:
-        page = Reader(base, Path(directory), ending)
+    """Yield a Reader. If `demo_runs` is true, the page assumes a running demo, so start one."""
+    # The path of pytest's temporary directory is too long for a Unix socket.
+    with tempfile.TemporaryDirectory(prefix="dk-") as directory, ExitStack() as cleanup:
+        page = Reader(base, Path(directory), cleanup)
         if demo_runs:
             page.start_demo("dynakv demo")
         yield page
@@ -116,7 +116,7 @@ def starts_demo(block: Block) -> bool:
 
 
 def free_base() -> int:
-    """Return a base port whose ports nobody listens on."""
+    """Return a base port for which all ports of the demo are free."""
     for _ in range(100):
         base = random.choice(BASES)
         try:

@@ -1,4 +1,4 @@
-"""What the tests of bad input share: a cluster for a module, and that nothing in it changed."""
+"""Helpers for the bad input tests: a shared cluster, and a check that its data is unchanged."""
 
 import asyncio
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ _PLANTED = {b"known": b"value", b"other": b"x" * 1000, b"\x00nul": b""}
 
 
 def served(directory: Path) -> Iterator[Cluster]:
-    """Yield a serving cluster with a few records; the body of a fixture."""
+    """Yield a running cluster that holds a few records. Fixtures use this with `yield from`."""
 
     async def begin(cluster: Cluster) -> None:
         await cluster.start()
@@ -21,7 +21,7 @@ def served(directory: Path) -> Iterator[Cluster]:
             await clients.until_serving()
             await clients.until_writable()
             for place in range(len(clients)):
-                # Larger than a frame of the data lane: the bulk lanes are open now, too.
+                # This value does not fit a frame of the data lane, so it opens the bulk lanes too.
                 large = pb.PutRequest(key=b"warm", value=bytes(1 << 19), level=ALL)
                 await eventually(lambda place=place, large=large: clients[place].Put(large))  # type: ignore[misc]
             for key, value in _PLANTED.items():
@@ -33,7 +33,7 @@ def served(directory: Path) -> Iterator[Cluster]:
 
 
 async def contents(clients: Clients) -> list[Contents]:
-    """Return what a list shows through each node: everything, with versions and deadlines."""
+    """List all keys through each node, with their values, stamps and expiry times."""
     return [await _listed(clients, place) for place in range(len(clients))]
 
 
@@ -50,7 +50,7 @@ async def _listed(clients: Clients, place: int) -> Contents:
 
 
 async def assert_untouched(clients: Clients, before: list[Contents]) -> None:
-    """Fail unless every node serves writes and reads, and shows what it showed before."""
+    """Assert that every node still serves reads and writes, and lists the same data as before."""
     assert await contents(clients) == before
     for place in range(len(clients)):
         probe = b"probe/%d" % place

@@ -1,4 +1,7 @@
-"""`dynakv` with a planted bug of Raft mode: python -m tests.process.broken_node BUG start ..."""
+"""Run `dynakv` with one of the Raft mutants (deliberate bugs) of the simulator's tests.
+
+Usage: python -m tests.process.mutant_node MUTANT start ...
+"""
 
 import sys
 
@@ -6,6 +9,6 @@ from dynakv.cli.server.main import main
 from tests.sim.mutants.raft import MUTANTS
 
 if __name__ == "__main__":
-    bug = sys.argv.pop(1)
-    with MUTANTS[bug]():
+    mutant = sys.argv.pop(1)
+    with MUTANTS[mutant]():
         main()

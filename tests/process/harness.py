@@ -1,8 +1,8 @@
-"""Real nodes in processes of their own, and clients of them, for tests that kill, stop and starve.
+"""Harness for tests that run real nodes as subprocesses and call them through gRPC.
 
-A test says what must become true and waits for that with a generous bound; nothing here sleeps for
-a fixed time and hopes. Every process started is killed when its cluster's block ends, also a
-stopped one, and a failure carries the end of every node's log.
+Tests wait for conditions, with generous timeouts, instead of sleeping for a fixed time. When a
+cluster's `with` block ends, all its processes are killed, including paused ones. If the block
+fails, the end of every node's log is attached to the exception.
 """
 
 import asyncio
@@ -28,10 +28,10 @@ from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
 from tests.support.stubs import client_port_stub
 
-WITHIN_S: Final = 30.0  # for one condition; a loaded machine may be slow
-TEST_S: Final = 150.0  # for one test
-CALL_S: Final = 10.0  # for one call of a client
-LOG_LINES: Final = 40  # of each life, in the report of a failure
+WITHIN_S: Final = 30.0  # For one condition. A busy machine can be slow.
+TEST_S: Final = 150.0  # For one test.
+CALL_S: Final = 10.0  # For one client call.
+LOG_LINES: Final = 40  # Lines of each run's log that are attached to a failure.
 
 ONE, QUORUM, ALL = ring_pb2.LEVEL_ONE, ring_pb2.LEVEL_QUORUM, ring_pb2.LEVEL_ALL
 
@@ -50,7 +50,7 @@ P = ParamSpec("P")
 
 
 def bounded_by(seconds: float) -> Callable[[Callable[P, Awaitable[None]]], Callable[P, None]]:
-    """Turn async tests into ones that pytest runs, ended after so many seconds."""
+    """Return a decorator that lets pytest run an async test, and cancels it after `seconds`."""
 
     def decorate(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
         @functools.wraps(test)
@@ -69,11 +69,13 @@ def bounded_by(seconds: float) -> Callable[[Callable[P, Awaitable[None]]], Calla
 bounded: Final = bounded_by(TEST_S)
 
 
-async def until(true: Callable[[], bool], what: str, within_s: float = WITHIN_S) -> None:
-    """Wait until a condition holds; fail with `what` after the bound."""
+async def until(
+    condition: Callable[[], bool], description: str, within_s: float = WITHIN_S
+) -> None:
+    """Poll until `condition` returns True. Fail with `description` after `within_s` seconds."""
     end = time.monotonic() + within_s
-    while not true():
-        assert time.monotonic() < end, f"not within {within_s} s: {what}"
+    while not condition():
+        assert time.monotonic() < end, f"not within {within_s} s: {description}"
         await asyncio.sleep(0.02)
 
 
@@ -81,10 +83,13 @@ async def until(true: Callable[[], bool], what: str, within_s: float = WITHIN_S)
 
 
 class NodeProcess:
-    """One node across its lives: the same name, ports and directory, a log per life."""
+    """A node that can be started several times.
+
+    Every run uses the same node ID, ports and data directory, and writes its own log file.
+    """
 
     def __init__(self, node_id: str, directory: Path) -> None:
-        """Choose ports; nothing is started."""
+        """Choose free ports for the node, without starting it."""
         client_port, peer_port = free_ports(2)
         self.node_id = node_id
         self.client = f"{HOST}:{client_port}"
@@ -97,22 +102,26 @@ class NodeProcess:
 
     def start(
         self,
-        *more: str,
+        *extra: str,
         env: Mapping[str, str] | None = None,
         words: Sequence[str] | None = None,
         prefix: Sequence[str] = (),
     ) -> "NodeProcess":
-        """Begin a life; `words` replace the usual arguments, `more` are added.
+        """Start a new run of the node, without waiting until it is ready.
 
-        `prefix` is a command that runs the node in its own place (with exec).
+        Args:
+            *extra: Arguments to append to the command line.
+            env: Additional environment variables.
+            arguments: Arguments of `dynakv start` to use instead of `self.arguments`.
+            prefix: A wrapper command. It must `exec` the node, so that signals reach the node.
         """
-        assert not self.running, f"{self.node_id} runs already"
+        assert not self.running, f"{self.node_id} is already running"
         command = [*prefix, sys.executable, *self.program, "start"]
         command += self.words if words is None else words
         with self._log(len(self._lives)).open("wb") as log:
             self._lives.append(
                 subprocess.Popen(
-                    [*command, *more],
+                    [*command, *extra],
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
@@ -123,83 +132,83 @@ class NodeProcess:
 
     @property
     def running(self) -> bool:
-        """Whether the process is there."""
+        """True if the node has been started and has not exited."""
         return bool(self._lives) and self._lives[-1].poll() is None
 
     @property
     def pid(self) -> int:
-        """The process id of this life."""
+        """The process ID of the latest run."""
         return self._lives[-1].pid
 
     def send(self, number: signal.Signals) -> None:
-        """Send a signal."""
+        """Send a signal to the process."""
         self._lives[-1].send_signal(number)
 
     def kill(self) -> None:
-        """End the process with SIGKILL and wait for it; may be called again."""
+        """Send SIGKILL and wait for the process to exit. Does nothing if it is not running."""
         if self._lives:
             self._lives[-1].kill()
             self._lives[-1].wait()
 
     async def ended(self) -> int:
-        """Return the exit code once the process has ended."""
-        life = self._lives[-1]
-        await until(lambda: life.poll() is not None, f"{self.node_id} ends")
-        return int(life.returncode)
+        """Wait for the process to exit, and return its exit code."""
+        process = self._lives[-1]
+        await until(lambda: process.poll() is not None, f"{self.node_id} exits")
+        return int(process.returncode)
 
     async def ready(self) -> None:
-        """Wait until this life has said that it is ready."""
+        """Wait until the latest run has logged the `ready` event."""
 
-        def said() -> bool:
-            assert self.running, f"{self.node_id} ended while it started: {self.output()}"
+        def is_ready() -> bool:
+            assert self.running, f"{self.node_id} exited during startup: {self.output()}"
             return "ready" in self.events()
 
-        await until(said, f"{self.node_id} is ready")
+        await until(is_ready, f"{self.node_id} is ready")
 
     def output(self) -> str:
-        """Return what this life wrote to stdout and stderr."""
+        """Return the stdout and stderr of the latest run."""
         return self._log(len(self._lives) - 1).read_text(errors="replace")
 
     def logged(self) -> list[dict[str, Any]]:
-        """Return the log of this life so far."""
+        """Return the JSON log entries that the latest run has written so far."""
         lines = self.output().split("\n")[:-1]
         return [orjson.loads(line) for line in lines if line.startswith("{")]
 
     def events(self) -> list[str]:
-        """Return what happened in this life so far."""
+        """Return the names of the events that the latest run has logged so far."""
         return [str(entry["event"]) for entry in self.logged()]
 
     def report(self) -> str:
-        """Return the end of the log of every life."""
+        """Return the last lines of the log of every run."""
         parts = []
-        for life, process in enumerate(self._lives):
+        for run, process in enumerate(self._lives):
             code = process.poll()
-            state = "running" if code is None else f"ended with {code}"
-            lines = self._log(life).read_text(errors="replace").splitlines()[-LOG_LINES:]
-            parts.append(f"--- {self.node_id}, life {life + 1} (pid {process.pid}, {state}):")
+            state = "running" if code is None else f"exited with {code}"
+            lines = self._log(run).read_text(errors="replace").splitlines()[-LOG_LINES:]
+            parts.append(f"--- {self.node_id}, run {run + 1} (pid {process.pid}, {state}):")
             parts += [f"    {line}" for line in lines]
         return "\n".join(parts)
 
-    def _log(self, life: int) -> Path:
-        return self._directory / f"{self.node_id}.{life + 1}.log"
+    def _log(self, run: int) -> Path:
+        return self._directory / f"{self.node_id}.{run + 1}.log"
 
 
 class Cluster:
-    """Some nodes that know each other."""
+    """A list of node processes that are configured to form one cluster."""
 
     def __init__(self, directory: Path, count: int = 3) -> None:
-        """Plan the nodes n1, n2, ...; nothing is started."""
+        """Configure the nodes n1, n2 and so on, without starting them."""
         self._directory = directory
         self.nodes = [NodeProcess(f"n{i + 1}", directory) for i in range(count)]
         for node in self.nodes:
             node.words = self.words_of(node)
 
     def __getitem__(self, place: int) -> NodeProcess:
-        """Return a node by its place."""
+        """Return a node by its index. Node n1 has index 0."""
         return self.nodes[place]
 
     def members(self) -> str:
-        """Return the member list as --cluster takes it."""
+        """Return the member list in the format of `--cluster`."""
         return ",".join(f"{node.node_id}={node.peer}" for node in self.nodes)
 
     def words_of(self, node: NodeProcess, members: str | None = None) -> list[str]:
@@ -208,17 +217,17 @@ class Cluster:
         words += ["--listen-client", node.client, "--listen-peer", node.peer]
         return [*words, "--cluster", members or self.members()]
 
-    def joining(self, node_id: str, *more: str, via: int = 0) -> NodeProcess:
-        """Plan one more node, which joins through the one at `via`; nothing is started."""
+    def joining(self, node_id: str, *extra: str, via: int = 0) -> NodeProcess:
+        """Add a node that joins through the node with index `via`, without starting it."""
         node = NodeProcess(node_id, self._directory)
         words = ["--node-id", node_id, "--data-dir", str(node.data_dir)]
         words += ["--listen-client", node.client, "--listen-peer", node.peer]
-        node.words = [*words, "--join", self.nodes[via].peer, *more]
+        node.words = [*words, "--join", self.nodes[via].peer, *extra]
         self.nodes.append(node)
         return node
 
     async def start(self, env: Mapping[str, str] | None = None) -> None:
-        """Start all nodes that do not run, and wait until they are ready."""
+        """Start all nodes that are not running, and wait until every node is ready."""
         for node in self.nodes:
             if not node.running:
                 node.start(env=env)
@@ -226,7 +235,7 @@ class Cluster:
             await node.ready()
 
     def kill(self) -> None:
-        """SIGKILL all nodes, as nearly at once as signals go, and wait for their ends."""
+        """Send SIGKILL to all nodes at nearly the same time, and wait for them to exit."""
         for node in self.nodes:
             if node.running:
                 node.send(signal.SIGKILL)
@@ -235,7 +244,7 @@ class Cluster:
 
     @contextmanager
     def explained(self) -> Iterator[None]:
-        """Add the nodes' logs to whatever fails in this block."""
+        """Attach the nodes' logs to any exception that is raised in the block."""
         try:
             yield
         except BaseException as error:
@@ -245,7 +254,7 @@ class Cluster:
 
 @contextmanager
 def planned(directory: Path, count: int = 3) -> Iterator[Cluster]:
-    """Yield a cluster that is not started; whatever runs at the end of the block is killed."""
+    """Yield a cluster that has not been started. Kill its nodes when the block ends."""
     cluster = Cluster(directory, count)
     try:
         with cluster.explained():
@@ -258,7 +267,7 @@ def planned(directory: Path, count: int = 3) -> Iterator[Cluster]:
 async def serving(
     directory: Path, count: int = 3, env: Mapping[str, str] | None = None
 ) -> AsyncIterator[tuple[Cluster, "Clients"]]:
-    """Yield a cluster in which every node serves, and clients of all nodes."""
+    """Start a cluster, wait until every node serves requests, and yield it with its clients."""
     with planned(directory, count) as cluster:
         await cluster.start(env)
         async with Clients(cluster) as clients:
@@ -271,10 +280,13 @@ async def serving(
 
 
 class Clients:
-    """A raw stub for each node; by place as `clients[i]`. Use it with `async with`."""
+    """One plain gRPC stub per node, without retries. Use it with `async with`.
+
+    `clients[i]` is the stub of `cluster[i]`.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
-        """Remember the addresses."""
+        """Store the cluster. Channels are opened when the `async with` block is entered."""
         self._cluster = cluster
         self._channels: list[grpc.aio.Channel] = []
         self._stubs: list[Any] = []
@@ -292,15 +304,15 @@ class Clients:
             await channel.close()
 
     def __len__(self) -> int:
-        """Return how many nodes there are."""
+        """Return the number of stubs."""
         return len(self._stubs)
 
     def __getitem__(self, place: int) -> Any:
-        """Return the stub of a node."""
+        """Return the stub of the node with this index."""
         return self._stubs[place]
 
     async def raw(self, place: int, method: str, request: bytes) -> bytes:
-        """Send bytes that need not be a request."""
+        """Call a KVStore method with arbitrary bytes, which need not be a valid request."""
         call: Any = self._channels[place].unary_unary(f"/dynakv.v1.KVStore/{method}")
         answer: bytes = await call(request, timeout=CALL_S)
         return answer
@@ -308,21 +320,21 @@ class Clients:
     async def until_serving(
         self, places: Sequence[int] | None = None, level: ring_pb2.ConsistencyLevel = ALL
     ) -> None:
-        """Wait until reads at `level` succeed through each of these nodes (default: all)."""
+        """Wait until a read at `level` succeeds through each of the given nodes (default: all)."""
         request = pb.GetRequest(key=b"harness:probe", level=level)
         for place in range(len(self)) if places is None else places:
             stub = self[place]
             await eventually(functools.partial(stub.Get, request, timeout=2))
 
     async def until_writable(self) -> None:
-        """Wait until every node takes writes at `all`: until each believes all others up."""
+        """Wait until every node accepts writes at level `all`, and so sees all its peers as up."""
         delete = pb.DeleteRequest(key=b"harness:probe", level=ALL)
         for place in range(len(self)):
             await eventually(functools.partial(self[place].Delete, delete, timeout=2))
 
 
 async def eventually(call: Callable[[], Awaitable[Any]], within_s: float = WITHIN_S) -> Any:
-    """Return the first answer of a call that is repeated while it fails."""
+    """Retry a gRPC call until it succeeds, and return its response. Fail after `within_s`."""
     end = time.monotonic() + within_s
     while True:
         try:
@@ -334,21 +346,24 @@ async def eventually(call: Callable[[], Awaitable[Any]], within_s: float = WITHI
 
 
 async def refused(call: Awaitable[Any]) -> grpc.aio.AioRpcError:
-    """Return the error of a call that must fail."""
+    """Await a gRPC call that must fail, and return its error."""
     try:
         answer = await call
     except grpc.aio.AioRpcError as error:
         return error
-    raise AssertionError(f"answered instead of refused: {answer!r:.200}")
+    raise AssertionError(f"expected an error, but the call returned {answer!r:.200}")
 
 
 def told(error: grpc.aio.AioRpcError) -> str:
-    """Return status and message of a call's error."""
+    """Format the status code and the message of a gRPC error."""
     return f"{error.code().name}: {error.details()}"
 
 
 def retry_of(error: grpc.aio.AioRpcError) -> str | None:
-    """Return what the node says about a retry; None where it was not the node that spoke."""
+    """Return the `retry` field of an error's details, such as "safe" or "never".
+
+    Return None if the error came from the gRPC library and not from a node.
+    """
     for key, value in error.trailing_metadata() or ():
         if key == "grpc-status-details-bin":
             status = Status.FromString(value)

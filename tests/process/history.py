@@ -1,9 +1,11 @@
-"""A load of clients that writes down what it sees, and the check of what it wrote down.
+"""A workload that records a history of client operations, and the checker for that history.
 
-One client knows one node at a time and, like a careful application, goes to the next node when a
-call fails. Some values may have a short life; past its end nobody may see them. Values are unique,
-so whatever is read names the write that made it. The check is a scan over stamps (last writer
-wins), not a search: the promise of quorum keyspaces is about stamps.
+Each worker uses one node at a time, and switches to the next node when a call fails. Some values
+have a short TTL, and must not be read after they expire. All values are unique, so every value that
+is read identifies the write that produced it.
+
+The guarantees of leaderless keyspaces are stated in terms of stamps (the last writer wins). The
+checker therefore only scans the stamps, and does not need to search for a linearization.
 """
 
 import asyncio
@@ -36,20 +38,20 @@ WORKERS_PER_NODE: Final = 6
 KEYS: Final = 60
 OPERATIONS_MAX: Final = 60_000
 _NEVER: Final = float("inf")
-CLOCK_BOUND_MS: Final = 500  # so much longer than its life a value may be seen
+CLOCK_BOUND_MS: Final = 500  # A value may remain visible for this long after it expires.
 
 
 class Outcome(Enum):
-    """What the client knows afterwards."""
+    """The result of an operation, as far as the client can determine it."""
 
     OK = "ok"
-    FAILED = "failed"  # certainly not done
+    FAILED = "failed"  # The operation was certainly not applied.
     UNKNOWN = "unknown"
 
 
 @dataclass(slots=True)
 class Operation:
-    """One call; times are monotonic seconds of the test's process."""
+    """One client call. Times are seconds on the monotonic clock of the test process."""
 
     kind: str  # "put", "delete" or "get"
     key: bytes
@@ -57,22 +59,24 @@ class Operation:
     invoked: float
     ended: float = _NEVER
     outcome: Outcome = Outcome.UNKNOWN
-    value: bytes | None = None  # written or found
-    stamp: Stamp | None = None  # written or found; None: not known, or never written
+    value: bytes | None = None  # The value that was written or read.
+    # The stamp that was written or read. None if it is unknown or the key was never written.
+    stamp: Stamp | None = None
     error: str = ""
-    ttl_ms: int = 0  # of a put; 0: none
+    ttl_ms: int = 0  # The TTL of a put, or 0 for no TTL.
 
     def expires_ms(self) -> int | None:
-        """Return when a put's value expires, if that is known: its stamp is needed."""
+        """Return the expiry time of a put, or None if it has no TTL or its stamp is unknown."""
         if not self.ttl_ms or self.stamp is None:
             return None
         return (self.stamp[0] >> 16) + self.ttl_ms
 
 
 class Load:
-    """Clients of all nodes that work until the block ends.
+    """Workers that send random puts, deletes and gets until the `async with` block ends.
 
-    Each goes to the next node after a failure and gives up when all nodes failed in a row.
+    A worker switches to the next node after a failure. It stops when all nodes have failed in a
+    row.
     """
 
     def __init__(
@@ -82,7 +86,10 @@ class Load:
         nodes: Iterable[int] | None = None,
         ttls_ms: Sequence[int] = (0,),
     ) -> None:
-        """Plan clients for `nodes` (default: all); each put has one of `ttls_ms` (0: none)."""
+        """Prepare workers for the node indexes in `nodes` (default: all).
+
+        Each put uses a random TTL from `ttls_ms`, where 0 means no TTL.
+        """
         self._ttls_ms = ttls_ms
         self.history: list[Operation] = []
         self._clients = clients
@@ -92,7 +99,7 @@ class Load:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def __aenter__(self) -> "Load":
-        """Begin."""
+        """Start the workers."""
         for number in range(WORKERS_PER_NODE):
             for node in self._nodes:
                 self._tasks.append(asyncio.create_task(self._work(node, number)))
@@ -101,7 +108,7 @@ class Load:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
     ) -> None:
-        """Let every client end its last call."""
+        """Stop the workers, and wait until their last calls have finished."""
         self._stopping = True
         await asyncio.gather(*self._tasks)
 
@@ -109,13 +116,13 @@ class Load:
         """Return how many writes were acknowledged so far."""
         return sum(o.outcome is Outcome.OK and o.kind != "get" for o in self.history)
 
-    async def until_acknowledged(self, more: int) -> None:
-        """Wait for so many further acknowledged writes."""
-        goal = self.acknowledged() + more
-        await until(lambda: self.acknowledged() >= goal, f"{more} more acknowledged writes")
+    async def until_acknowledged(self, count: int) -> None:
+        """Wait until `count` more writes have been acknowledged."""
+        goal = self.acknowledged() + count
+        await until(lambda: self.acknowledged() >= goal, f"{count} more acknowledged writes")
 
     async def until_over(self) -> None:
-        """Wait until every client has given up."""
+        """Wait until every worker has stopped because all nodes failed."""
         await asyncio.gather(*self._tasks)
 
     async def _work(self, home: int, number: int) -> None:
@@ -123,7 +130,7 @@ class Load:
         node = home
         failures = count = 0
         while not self._stopping and failures < len(self._nodes):
-            assert len(self.history) < OPERATIONS_MAX, "the test forgot to end its load"
+            assert len(self.history) < OPERATIONS_MAX, "the test did not stop its workload"
             key = b"key-%03d" % random.randrange(KEYS)
             value = b"%d/%d/%d/%d" % (self._seed, home, number, count)
             kind = random.choices(("put", "delete", "get"), (6, 1, 3))[0]
@@ -148,7 +155,11 @@ async def perform(
     *,
     ttl_ms: int = 0,
 ) -> Operation:
-    """Make one call and append it to the history, at once, in case it never ends."""
+    """Send one request and record it in the history.
+
+    The operation is appended before the call, so that it is recorded even if the call never
+    returns.
+    """
     operation = Operation(kind, key, node, time.monotonic(), ttl_ms=ttl_ms)
     operation.value = value if kind == "put" else None
     history.append(operation)
@@ -180,9 +191,9 @@ async def read_everything(
     level: ring_pb2.ConsistencyLevel,
     nodes: Sequence[int] = (),
 ) -> None:
-    """Read every key through every node (default: all), each key first through another one.
+    """Read every key through each of the given nodes (default: all). Every read must succeed.
 
-    Every read must be answered.
+    The node that reads a key first varies from key to key.
     """
     nodes = nodes or range(len(clients))
     for turn in range(len(nodes)):
@@ -197,11 +208,15 @@ async def read_everything(
 
 
 def violations(history: Iterable[Operation]) -> list[str]:
-    """Return what breaks a promise of quorum reads and writes, in words.
+    """Return a description of every violation of the quorum guarantees in a history.
 
-    A read that began after an acknowledgement or after the end of another read shows that stamp or
-    a newer one; whatever is read was written, under that stamp where one is known, and never by a
-    write that was refused.
+    The checks are:
+
+    * A read that starts after a write was acknowledged, or after another read finished, returns the
+      stamp of that operation or a newer one.
+    * Every value that is read was written, with the same stamp if the write's stamp is known.
+    * No read returns the value of a write that was refused.
+    * A value is neither missing before its expiry nor visible after it.
     """
     by_key: defaultdict[bytes, list[Operation]] = defaultdict(list)
     for operation in history:
@@ -214,35 +229,38 @@ def violations(history: Iterable[Operation]) -> list[str]:
 
 
 def _went_backwards(operations: list[Operation]) -> Iterable[str]:
-    moments: list[tuple[float, int, Operation]] = []
+    events: list[tuple[float, int, Operation]] = []
     for operation in operations:
         if operation.outcome is Outcome.OK:
-            # At one moment an end stands before a beginning only where it really was before it;
-            # nobody knows that for equal times, so beginnings come first.
-            moments.append((operation.ended, 1, operation))
+            # If an end and a start have the same time, their real order is unknown. Starts sort
+            # first, so that the operations count as concurrent.
+            events.append((operation.ended, 1, operation))
             if operation.kind == "get":
-                moments.append((operation.invoked, 0, operation))
-    floor: tuple[Stamp, Operation] | None = None
-    floors: dict[int, tuple[Stamp, Operation]] = {}  # id of a read -> what it must not be below
-    for _, is_end, operation in sorted(moments, key=lambda moment: moment[:2]):
+                events.append((operation.invoked, 0, operation))
+    newest: tuple[Stamp, Operation] | None = None
+    # Maps the id() of a read to the oldest stamp that it may return, and the operation that had
+    # that stamp.
+    lower_bounds: dict[int, tuple[Stamp, Operation]] = {}
+    for _, is_end, operation in sorted(events, key=lambda moment: moment[:2]):
         if not is_end:
-            if floor is not None:
-                floors[id(operation)] = floor
+            if newest is not None:
+                lower_bounds[id(operation)] = newest
             continue
         stamp = operation.stamp
-        if operation.kind == "get" and id(operation) in floors:
-            least, since = floors[id(operation)]
-            if stamp is None or stamp < least:
-                yield f"{_shown(operation)} is older than {_shown(since)}, which ended before"
-        if stamp is not None and (floor is None or stamp > floor[0]):
-            floor = stamp, operation
+        if operation.kind == "get" and id(operation) in lower_bounds:
+            oldest_allowed, earlier = lower_bounds[id(operation)]
+            if stamp is None or stamp < oldest_allowed:
+                yield f"{_shown(operation)} is older than {_shown(earlier)}, which ended earlier"
+        if stamp is not None and (newest is None or stamp > newest[0]):
+            newest = stamp, operation
 
 
 def _came_from_nowhere(operations: list[Operation]) -> Iterable[str]:
     puts = {o.value: o for o in operations if o.kind == "put"}
     deletes = {o.stamp for o in operations if o.kind == "delete" and o.outcome is Outcome.OK}
-    # The value of a put whose outcome is unknown may have expired under a stamp nobody knows.
-    unsure = any(
+    # A delete or an expiring put with an unknown outcome can leave a tombstone whose stamp no
+    # client has seen.
+    unknown_tombstone_possible = any(
         o.outcome is Outcome.UNKNOWN and (o.kind == "delete" or o.ttl_ms) for o in operations
     )
     expiries_ms = {o.stamp: o.expires_ms() for o in operations if o.ttl_ms}
@@ -255,35 +273,35 @@ def _came_from_nowhere(operations: list[Operation]) -> Iterable[str]:
             expires_ms = expiries_ms.get(read.stamp)
             if expires_ms is not None:
                 if wall_ms(read.ended) < expires_ms - CLOCK_BOUND_MS:
-                    yield f"{_shown(read)} misses a value before its end"
-            elif not unsure:
-                yield f"{_shown(read)} shows a delete that nobody made"
+                    yield f"{_shown(read)} misses a value before its expiry"
+            elif not unknown_tombstone_possible:
+                yield f"{_shown(read)} shows a delete that no client sent"
             continue
         put = puts.get(read.value)
         if put is None:
-            yield f"{_shown(read)} shows a value that nobody wrote"
+            yield f"{_shown(read)} shows a value that no client wrote"
         elif put.outcome is Outcome.FAILED:
             yield f"{_shown(read)} shows {_shown(put)}, which was refused"
         elif put.outcome is Outcome.OK and put.stamp != read.stamp:
-            yield f"{_shown(read)} shows {_shown(put)} under another stamp"
+            yield f"{_shown(read)} shows {_shown(put)} with a different stamp"
         elif put.ttl_ms and read.stamp is not None:
             expires_ms = (read.stamp[0] >> 16) + put.ttl_ms
             if wall_ms(read.invoked) > expires_ms + CLOCK_BOUND_MS:
-                yield f"{_shown(read)} shows a value past its end"
+                yield f"{_shown(read)} shows a value after its expiry"
 
 
 def wall_ms(monotonic: float) -> float:
-    """Return what the wall clock, as it goes now, said at a monotonic moment, in milliseconds.
+    """Convert a monotonic time in seconds to wall clock time in milliseconds.
 
-    As it went when this module was loaded does not count: it may have been set since.
+    The offset is computed on every call, because the wall clock may have been set in the meantime.
     """
     return (monotonic + time.time() - time.monotonic()) * 1000
 
 
 def missing_on_disks(
-    history: Iterable[Operation], disks: list[dict[bytes, Stamp]], wq: int
+    history: Iterable[Operation], disks: list[dict[bytes, Stamp]], write_quorum: int
 ) -> list[str]:
-    """Return the newest acknowledged write of each key that fewer than `wq` disks hold."""
+    """Report each key whose newest acknowledged write is on fewer than `write_quorum` disks."""
     newest: dict[bytes, Operation] = {}
     for operation in history:
         if operation.kind != "get" and operation.outcome is Outcome.OK:
@@ -295,22 +313,23 @@ def missing_on_disks(
     for key, operation in newest.items():
         assert operation.stamp is not None
         holders = sum(disk.get(key, (0, 0)) >= operation.stamp for disk in disks)
-        if holders < wq:
-            found.append(f"{_shown(operation)} is on {holders} disks, {wq} were promised")
+        if holders < write_quorum:
+            found.append(f"{_shown(operation)} is on {holders} disks, {write_quorum} are required")
     return found
 
 
 def rows_on_disk(data_dir: Path, scratch: Path) -> dict[bytes, tuple[object, ...]]:
-    """Return every column of every row of the keyspace in the directory of a node that is not up.
+    """Return the rows of the only user keyspace from the directory of a stopped or paused node.
 
-    Reads a copy: opening a database recovers it, which is for the node to do.
+    The function reads a copy in `scratch`. Opening the database runs crash recovery, and the tests
+    must leave that to the node.
     """
     shutil.copytree(data_dir, scratch, ignore=shutil.ignore_patterns("*-shm"))
     connection = sqlite3.connect(scratch / "dynakv.db", isolation_level=None)
     try:
         flush.replay(connection, scratch)
         (layout,) = connection.execute("SELECT layout FROM identity").fetchone()
-        (keyspace,) = decode(layout).keyspaces  # and not the hidden ones, of hints
+        (keyspace,) = decode(layout).keyspaces  # This excludes system keyspaces, such as hints.
         rows = connection.execute(
             "SELECT key, value_time, value_writer, value, expiry_ms, expiry_time, expiry_writer,"
             " checksum FROM records WHERE keyspace = ?",
@@ -322,16 +341,16 @@ def rows_on_disk(data_dir: Path, scratch: Path) -> dict[bytes, tuple[object, ...
 
 
 async def until_equal(cluster: Cluster, scratch: Path, within_s: float) -> None:
-    """Wait until all running nodes hold the same rows; fail with what differs.
+    """Wait until all nodes store the same rows. On timeout, fail with the differences.
 
-    For each look the nodes are stopped for a moment, so that their directories are images of one.
+    The nodes are paused during each comparison, so that their directories show the same instant.
     """
     end = time.monotonic() + within_s
-    for look in itertools.count():
+    for attempt in itertools.count():
         for node in cluster.nodes:
             node.send(signal.SIGSTOP)
         tables = [
-            rows_on_disk(node.data_dir, scratch / f"look-{look}-{node.node_id}")
+            rows_on_disk(node.data_dir, scratch / f"look-{attempt}-{node.node_id}")
             for node in cluster.nodes
         ]
         for node in cluster.nodes:
@@ -341,23 +360,23 @@ async def until_equal(cluster: Cluster, scratch: Path, within_s: float) -> None:
         if time.monotonic() > end:
             keys = sorted(set().union(*tables))
             differing = [key for key in keys if len({table.get(key) for table in tables}) > 1]
-            shown = [[table.get(key) for table in tables] for key in differing[:3]]
+            examples = [[table.get(key) for table in tables] for key in differing[:3]]
             raise AssertionError(
                 f"{len(differing)} of {len(keys)} keys differ after {within_s} s: "
-                f"{differing[:3]} {shown}"
+                f"{differing[:3]} {examples}"
             )
         await asyncio.sleep(1)
 
 
 def stamps_on_disk(data_dir: Path, scratch: Path) -> dict[bytes, Stamp]:
-    """Return the stamp of every value in the directory of a node that is not up."""
+    """Return the stamp of every key in the directory of a stopped node."""
     rows = rows_on_disk(data_dir, scratch)
     return {key: (_unsigned(row[0]), _unsigned(row[1])) for key, row in rows.items()}
 
 
-def failures(history: Iterable[Operation], which: Callable[[Operation], bool]) -> list[str]:
-    """Return, in words, the operations that did not succeed and that `which` is true of."""
-    return [_shown(o) for o in history if o.outcome is not Outcome.OK and which(o)]
+def failures(history: Iterable[Operation], predicate: Callable[[Operation], bool]) -> list[str]:
+    """Describe the operations that did not succeed and that match `predicate`."""
+    return [_shown(o) for o in history if o.outcome is not Outcome.OK and predicate(o)]
 
 
 def _unsigned(number: object) -> int:

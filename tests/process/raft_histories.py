@@ -1,17 +1,20 @@
-"""Histories of clients of real nodes in Raft mode, under kills, pauses and cuts, judged one by one.
+"""Record client histories on real Raft nodes under faults, and check them for linearizability.
 
-A history is some seconds of load on keys of its own: registers that are read, written, deleted and
-compared and set, and texts that are appended to. Ten clients use each key. Each node has a
-reader and a writer that know it alone, also while it is stopped or cut off: the reader, which no
-write detains there, sees what a deposed leader would answer. The others know all nodes and learn
-leaders. All of them repeat by request id inside their deadline, as every user of the client does.
-Meanwhile one node, a leader more often than not, is killed and started again, stopped for a while,
-or cut off by the links' proxies.
+A history is a few seconds of load on new keys. Register keys are read, written, deleted and
+compared-and-set, and text keys are appended to. Ten clients use every key.
+
+Each node has one reader and one writer that connect only to that node, even while it is paused or
+partitioned. The reader never blocks on a write, so it observes any stale response from a deposed
+leader. The other clients connect to all nodes and discover the leaders. Like any user of the Python
+client, they all retry with the same request ID until their deadline.
+
+During each history, one node (usually a leader) is killed and restarted, paused, or partitioned by
+the proxies between the nodes.
 
     python -m tests.process.raft_histories --histories 200 --seed 1
-    python -m tests.process.raft_histories --broken leads_without_quorum   # a build that must fail
+    python -m tests.process.raft_histories --mutant leads_without_quorum   # must fail
 
-The second starts nodes with that planted bug of `tests/sim/mutants/raft.py`.
+The second command starts the nodes with one of the simulator's Raft mutants (deliberate bugs).
 """
 
 import argparse
@@ -45,50 +48,52 @@ from tests.process.raft_nodes import KEYSPACE, configured, links_of
 from tests.sim.mutants.raft import MUTANTS
 
 GROUPS: Final = 2
-REGISTERS, TEXTS = 4, 2  # keys of a history
-CLIENTS: Final = 10  # all of them use these keys
+REGISTERS, TEXTS = 4, 2  # The number of keys of each type in one history.
+CLIENTS: Final = 10  # Every client uses every key.
 HISTORY_S: Final = 5.0
-TIMEOUT_S: Final = 2.5  # of a call, and about what a majority needs to go on without its leader
-READER_TIMEOUT_S: Final = 0.5  # so that one asks while its node is stopped, too
+# The timeout of a call. A majority needs about this long to replace its leader.
+TIMEOUT_S: Final = 2.5
+# Short, so that a reader also sends requests while its node is paused.
+READER_TIMEOUT_S: Final = 0.5
 READER_PAUSE_S: Final = 0.004
 TROUBLES: Final = ("kill", "stop", "cut", "cut one way")
-LIVES: Final = 20  # histories that one cluster serves
+LIVES: Final = 20
 
 
 class Judged(Struct):
-    """What came of one history."""
+    """A recorded history and the checker's verdicts on it."""
 
     number: int
     trouble: str
     answered: int
-    unknown: int  # outcomes that a client never learned
+    unknown: int  # The number of writes whose outcome the client never learned.
     verdicts: list[Verdict]
-    text: str  # the history as JSON lines
+    text: str  # The history as JSON lines.
 
     @property
     def outcome(self) -> Outcome:
-        """Return what is true of all of its keys."""
+        """The combined verdict for all keys."""
         return checker.overall(self.verdicts)
 
     def __str__(self) -> str:
-        """Describe it on one line."""
-        told = f"history {self.number}: {self.outcome.value}, {self.answered} answers"
+        """Summarize the history on one line."""
+        summary = f"history {self.number}: {self.outcome.value}, {self.answered} responses"
         bad = [str(v) for v in self.verdicts if v.outcome is not Outcome.LINEARIZABLE]
-        return "; ".join([f"{told}, {self.unknown} unknown outcomes, {self.trouble}", *bad])
+        return "; ".join([f"{summary}, {self.unknown} unknown outcomes, {self.trouble}", *bad])
 
 
 class _Client(Struct):
-    """A client of a history."""
+    """One of the clients whose operations form a history."""
 
     process: int
     keys: Sequence[str]
     kv: AsyncClient
-    node: str = ""  # the only one that it knows
+    node: str = ""  # The only node that the client connects to. Empty if it connects to all nodes.
     reads_only: bool = False
 
 
 class _History:
-    """One history while it is made."""
+    """A history that is being recorded."""
 
     def __init__(self, random: Random) -> None:
         self.text = io.StringIO()
@@ -99,60 +104,60 @@ class _History:
         self.answered = self.unknown = 0
 
     async def load(self, client: _Client) -> None:
-        """Ask for one thing after the other, until the history is over or an outcome unknown.
+        """Send requests one at a time, until the history ends or a write has an unknown outcome.
 
-        Who does not know what became of its write asks no more: another would be a new client, and
-        a key has at most ten.
+        A write with an unknown outcome stays pending, so any later request would count as a new
+        client. The client stops instead, which limits each key to ten concurrent clients.
         """
-        known: dict[str, str | None] = {}
+        last_read: dict[str, str | None] = {}
         process = client.process
         while not self.over:
             key = self.random.choice(client.keys)
-            f, value, call = self._next(client, key, known)
-            self.recorder.invoke(process, f, key, value, client.node)
+            name, value, call = self._next(client, key, last_read)
+            self.recorder.invoke(process, name, key, value, client.node)
             try:
                 found = await call()
             except DynaKVError as error:
-                said = f"{type(error).__name__}: {error}"
-                if f == "read" or isinstance(error, RefusedError):
-                    self.recorder.fail(process, said)
+                reason = f"{type(error).__name__}: {error}"
+                if name == "read" or isinstance(error, RefusedError):
+                    self.recorder.fail(process, reason)
                     await asyncio.sleep(0.02)
                     continue
-                self.recorder.info(process, said)
+                self.recorder.info(process, reason)
                 self.unknown += 1
                 return
-            if f == "cas" and not found:
+            if name == "cas" and not found:
                 self.recorder.fail(process, "mismatch")
             else:
-                self.recorder.ok(process, known[key] if f == "read" else None)
+                self.recorder.ok(process, last_read[key] if name == "read" else None)
             self.answered += 1
             if client.reads_only:
                 await asyncio.sleep(READER_PAUSE_S)
 
     def _next(
-        self, client: _Client, key: str, known: dict[str, str | None]
+        self, client: _Client, key: str, last_read: dict[str, str | None]
     ) -> tuple[str, object, Callable[[], Awaitable[object]]]:
-        """Draw an operation: its name, what it takes, and the call."""
+        """Choose a random operation. Return its name, its argument and a function that sends it."""
         draw, kv = self.random.random(), client.kv
 
         async def read() -> None:
             found = await kv.get(key)
-            known[key] = None if found is None else found.decode()
+            last_read[key] = None if found is None else found.decode()
 
         if draw < 0.4 or client.reads_only:
             return "read", None, read
         value = f"{next(self.values)},"
         if key.startswith("t"):
             return "append", value, lambda: kv.append(key, value)
-        if draw < 0.7 and key in known:
-            old = known.pop(key)
+        if draw < 0.7 and key in last_read:
+            old = last_read.pop(key)
             return "cas", (old, value), lambda: kv.compare_and_set(key, old, value)
         if draw < 0.75:
             return "delete", None, lambda: kv.delete(key)
         return "write", value, lambda: kv.put(key, value)
 
     def judged(self, number: int, trouble: str) -> Judged:
-        """Look for an order in which one copy could have answered so."""
+        """Check the recorded operations for linearizability."""
         found = operations(parsed(self.text.getvalue().splitlines()))
         registers = [o for o in found if o.key.startswith("r")]
         texts = [o for o in found if o.key.startswith("t")]
@@ -162,10 +167,10 @@ class _History:
 
 
 class Histories:
-    """A cluster with a Raft keyspace behind proxies, and what is recorded of it."""
+    """Records histories on a cluster that has a Raft keyspace and proxies between its nodes."""
 
     def __init__(self, cluster: Cluster, links: ProxyNetwork, stubs: Clients, plan: "Plan") -> None:
-        """Use a running cluster whose nodes find each other by `links`."""
+        """Use a running cluster whose nodes connect to each other through `links`."""
         self._cluster = cluster
         self._links = links
         self._stubs = stubs
@@ -173,7 +178,7 @@ class Histories:
         self._plan = plan
 
     async def record(self, number: int) -> Judged:
-        """Record one history and judge it; the cluster is whole again afterwards."""
+        """Record and check one history. All faults are repaired before this returns."""
         history = _History(self._random)
         async with AsyncExitStack() as stack:
             load = []
@@ -205,7 +210,7 @@ class Histories:
             yield _Client(one, keys, kv)
 
     async def _trouble(self) -> str:
-        """Let one thing go wrong for a part of the history, and say what it was."""
+        """Inject one fault for part of the history, and return a description of it."""
         random, nodes = self._random, self._cluster.nodes
         begin_s = HISTORY_S * random.uniform(0.1, 0.2)
         await asyncio.sleep(begin_s)
@@ -234,13 +239,13 @@ class Histories:
         return f"{kind} of {node.node_id}"
 
     async def _a_leader(self) -> NodeProcess | None:
-        """Return the node that leads some group, as far as anybody knows."""
-        shown = raft_pb2.ListRaftGroupsRequest(keyspace=KEYSPACE)
+        """Return the leader of a random shard group, or None if no node reports a leader."""
+        request = raft_pb2.ListRaftGroupsRequest(keyspace=KEYSPACE)
         group = self._random.randrange(self._plan.groups)
         for place in range(len(self._stubs)):
             with suppress(grpc.aio.AioRpcError):
-                told = await self._stubs[place].ListRaftGroups(shown, timeout=1)
-                leaders = [one.leader for one in told.groups if one.group == group]
+                response = await self._stubs[place].ListRaftGroups(request, timeout=1)
+                leaders = [status.leader for status in response.groups if status.group == group]
                 for node in self._cluster.nodes:
                     if node.node_id in leaders:
                         return node
@@ -248,30 +253,30 @@ class Histories:
 
 
 class Plan(Struct):
-    """What is recorded, and of which build."""
+    """The number of histories to record, the faults to inject and the build to run."""
 
     count: int
     random: Random
     troubles: Sequence[str] = TROUBLES
-    broken: str | None = None  # a planted bug that all nodes have
+    broken: str | None = None  # The name of a mutant to enable on all nodes.
     groups: int = GROUPS
-    leaders: float = 0.7  # share of the troubles that are a leader's
+    leaders: float = 0.7  # The fraction of faults that target a leader.
 
 
 async def histories(plan: Plan) -> AsyncGenerator[Judged]:
-    """Record histories, some of them of one cluster, and yield them judged."""
+    """Record and check histories. A new cluster is started every `HISTORIES_PER_CLUSTER` of them."""
     numbers = iter(range(1, plan.count + 1))
-    while some := list(itertools.islice(numbers, LIVES)):
+    while batch := list(itertools.islice(numbers, LIVES)):
         with tempfile.TemporaryDirectory(prefix="dk-") as directory:
-            async with aclosing(_of_one_cluster(Path(directory), some, plan)) as judged:
-                async for one in judged:
-                    yield one
+            async with aclosing(_of_one_cluster(Path(directory), batch, plan)) as results:
+                async for result in results:
+                    yield result
 
 
 async def _of_one_cluster(
     directory: Path, numbers: Sequence[int], plan: Plan
 ) -> AsyncGenerator[Judged]:
-    """Yield the histories of one cluster."""
+    """Start a cluster, and yield one checked history for each of `numbers`."""
     with planned(directory) as cluster:
         async with links_of(cluster) as links:
             broken = plan.broken
@@ -280,36 +285,36 @@ async def _of_one_cluster(
             await cluster.start()
             async with Clients(cluster) as stubs:
                 await stubs.until_serving()
-                made = Histories(cluster, links, stubs, plan)
+                recorder = Histories(cluster, links, stubs, plan)
                 for number in numbers:
-                    yield await made.record(number)
+                    yield await recorder.record(number)
 
 
 async def _recorded(plan: Plan) -> int:
-    """Record, and tell of each history; 0: all of them are linearizable."""
+    """Record histories and print each result. Return exit code 0 if all are linearizable."""
     found: Counter[Outcome] = Counter()
-    answers = unknown = 0
+    responses = unknown = 0
     async with aclosing(histories(plan)) as recorded:
         async for judged in recorded:
             found[judged.outcome] += 1
-            answers, unknown = answers + judged.answered, unknown + judged.unknown
+            responses, unknown = responses + judged.answered, unknown + judged.unknown
             print(judged, flush=True)
             if judged.outcome is not Outcome.LINEARIZABLE:
-                kept = Path(tempfile.mkdtemp(prefix="dk-history-")) / f"{judged.number}.jsonl"
-                kept.write_text(judged.text)
-                print(f"  kept in {kept}", flush=True)
+                path = Path(tempfile.mkdtemp(prefix="dk-history-")) / f"{judged.number}.jsonl"
+                path.write_text(judged.text)
+                print(f"  saved to {path}", flush=True)
     counts = ", ".join(f"{number} {outcome.value}" for outcome, number in found.items())
-    print(f"{counts}; {answers} answers, {unknown} outcomes that no client learned")
+    print(f"{counts}; {responses} responses, {unknown} unknown outcomes")
     return 0 if set(found) == {Outcome.LINEARIZABLE} else 1
 
 
 def main() -> int:
-    """Record histories as the command line says."""
+    """Parse the command line, record the histories and return the exit code."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--histories", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--trouble", choices=TROUBLES, action="append", help="default: all of them")
-    parser.add_argument("--broken", choices=MUTANTS, help="a planted bug that all nodes have")
+    parser.add_argument("--fault", choices=TROUBLES, action="append", help="default: all of them")
+    parser.add_argument("--mutant", choices=MUTANTS, help="a deliberate bug to enable on all nodes")
     chosen = parser.parse_args()
     troubles = chosen.trouble or TROUBLES
     plan = Plan(chosen.histories, Random(chosen.seed), troubles, chosen.broken)

@@ -1,4 +1,4 @@
-"""A cluster of real nodes with a keyspace in Raft mode, for the tests of it."""
+"""Helpers that add a Raft keyspace to a cluster of real nodes and build requests for it."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,7 +11,7 @@ KEYSPACE: Final = "log"
 
 
 def links_of(cluster: Cluster) -> ProxyNetwork:
-    """Return proxies between the nodes; use them with `async with`."""
+    """Return a network of proxies between the nodes. Use it with `async with`."""
     return ProxyNetwork({node.node_id: node.peer for node in cluster.nodes})
 
 
@@ -24,10 +24,10 @@ def configured(
     links: ProxyNetwork | None = None,
     program: Sequence[str] | None = None,
 ) -> None:
-    """Give every node the Raft keyspace.
+    """Write a configuration file with the Raft keyspace for every node.
 
-    `links`: the nodes find each other by these proxies; `program`: what Python runs as the node,
-    where it is not the real one.
+    If `links` is given, the nodes connect to each other through these proxies. If `program` is
+    given, it replaces the Python arguments `-m dynakv`.
     """
     for node in cluster.nodes:
         if program is not None:
@@ -35,7 +35,7 @@ def configured(
         text = f"[[keyspaces]]\nname = '{KEYSPACE}'\nmode = 'raft'\n"
         text += f"groups = {groups}\nreplicas = {replicas}\n"
         if links is not None:
-            via = [f'{peer} = "{where}"' for peer, where in links.via(node.node_id).items()]
+            via = [f'{peer} = "{address}"' for peer, address in links.via(node.node_id).items()]
             text += f"[peers]\nvia = {{ {', '.join(via)} }}\n"
         file = directory / f"{node.node_id}.toml"
         file.write_text(text)

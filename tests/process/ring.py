@@ -1,4 +1,4 @@
-"""Changes of the ring of a real cluster, as an operator would make them."""
+"""Helpers that change the ring of a real cluster through the Cluster service."""
 
 import asyncio
 import time
@@ -17,7 +17,7 @@ def leave(node_id: str) -> Change:
 
 
 async def state_of(stub: Any) -> ring_pb2.GetRingStateResponse:
-    """Return the ring as one node sees it."""
+    """Return one node's view of the ring."""
     state: ring_pb2.GetRingStateResponse = await stub.GetRingState(
         ring_pb2.GetRingStateRequest(), timeout=5
     )
@@ -25,7 +25,7 @@ async def state_of(stub: Any) -> ring_pb2.GetRingStateResponse:
 
 
 async def apply(stub: Any, *changes: Change, within_s: float = 30.0) -> int:
-    """Apply changes, again while that is refused; return the epoch."""
+    """Apply membership changes, retrying while they are refused. Return the new layout epoch."""
     request = ring_changes_pb2.ChangeRingRequest(changes=changes, apply=True, alone=True)
     response = await eventually(lambda: stub.ChangeRing(request, timeout=10), within_s)
     epoch: int = response.epoch
@@ -33,28 +33,28 @@ async def apply(stub: Any, *changes: Change, within_s: float = 30.0) -> int:
 
 
 async def over(stub: Any, members: set[str], within_s: float = 60.0) -> None:
-    """Wait until no change is under way and these are the members."""
+    """Wait until the ring has exactly these members and no change is in progress."""
     end = time.monotonic() + within_s
     while True:
         found: set[str] = set()
-        under_way = True
+        in_progress = True
         try:
             state = await state_of(stub)
-            found, under_way = {m.node_id for m in state.members}, state.HasField("change")
+            found, in_progress = {m.node_id for m in state.members}, state.HasField("change")
         except grpc.aio.AioRpcError:
             pass
-        if found == members and not under_way:
+        if found == members and not in_progress:
             return
-        assert time.monotonic() < end, f"members {found}, change under way: {under_way}"
+        assert time.monotonic() < end, f"members {found}, change in progress: {in_progress}"
         await asyncio.sleep(0.05)
 
 
 async def candidate(stub: Any, node_id: str, within_s: float = 30.0) -> ring_pb2.Member:
-    """Return a node that waits to join, once a member has heard of it."""
+    """Wait until a member has received a node's join request, and return that request."""
     end = time.monotonic() + within_s
     while True:
         for found in (await state_of(stub)).join_requests:
             if found.node_id == node_id:
                 return found
-        assert time.monotonic() < end, f"{node_id} does not wait to join"
+        assert time.monotonic() < end, f"no join request from {node_id} has arrived"
         await asyncio.sleep(0.05)

@@ -1,6 +1,6 @@
-"""What no client should send, sent to real nodes: exact status, exact sentence, nothing changed.
+"""Invalid requests to real nodes get the exact status and message, and change no data.
 
-Single-key calls, lists and raw bytes are here, pipelines in test_bad_pipelines.py.
+This file covers single-key calls, lists and raw bytes. `test_bad_pipelines.py` covers pipelines.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 MIB = 1 << 20
 CENTURY_MS = 3_162_240_000_000
 EXPIRY_MS_MAX = (1 << 47) - 1
-UNKNOWN: Any = 99  # a level that no version has yet
+UNKNOWN: Any = 99  # A consistency level that does not exist.
 K, V = b"known", b"value"
 
 
@@ -34,23 +34,23 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def stamped(ahead_ms: int) -> pb.PutRequest:
-    """Return a put with a client's stamp so far ahead of now."""
+def put_with_stamp(ahead_ms: int) -> pb.PutRequest:
+    """Return a put whose client-supplied stamp is `ahead_ms` in the future."""
     stamp = pb.Stamp(time=(now_ms() + ahead_ms) << 16, writer=7)
     return pb.PutRequest(key=K, value=V, stamp=stamp)
 
 
 @dataclass(frozen=True)
-class Bad:
-    """A request and the sentence that refuses it, as a regular expression of all of it."""
+class InvalidCase:
+    """An invalid request, and a regular expression that must match its whole error message."""
 
     name: str
     request: Any
     sentence: str
     method: str = ""
 
-    def made(self) -> Any:
-        """Return the request; one that depends on the time is made when it is sent."""
+    def build_request(self) -> Any:
+        """Return the request. Requests that depend on the current time are built on each call."""
         return self.request() if callable(self.request) else self.request
 
 
@@ -69,113 +69,133 @@ LIMIT = r"limit is {}: 1 to 1000 is allowed, 0 means as many as fit in a page"
 NEEDS = r"Expire needs a positive ttl_ms or expires_at_ms. Use Persist to remove an expiry."
 
 CASES = [
-    Bad("put-empty-key", pb.PutRequest(value=V), EMPTY),
-    Bad("get-empty-key", pb.GetRequest(), EMPTY),
-    Bad("delete-empty-key", pb.DeleteRequest(), EMPTY),
-    Bad("expire-empty-key", pb.ExpireRequest(ttl_ms=1000), EMPTY),
-    Bad("persist-empty-key", pb.PersistRequest(), EMPTY),
-    Bad("put-long-key", pb.PutRequest(key=bytes(4097), value=V), LONG),
-    Bad("get-long-key", pb.GetRequest(key=bytes(4097)), LONG),
-    Bad("delete-long-key", pb.DeleteRequest(key=bytes(4097)), LONG),
-    Bad("expire-long-key", pb.ExpireRequest(key=bytes(4097), ttl_ms=1), LONG),
-    Bad("persist-long-key", pb.PersistRequest(key=bytes(4097)), LONG),
-    Bad(
+    InvalidCase("put-empty-key", pb.PutRequest(value=V), EMPTY),
+    InvalidCase("get-empty-key", pb.GetRequest(), EMPTY),
+    InvalidCase("delete-empty-key", pb.DeleteRequest(), EMPTY),
+    InvalidCase("expire-empty-key", pb.ExpireRequest(ttl_ms=1000), EMPTY),
+    InvalidCase("persist-empty-key", pb.PersistRequest(), EMPTY),
+    InvalidCase("put-long-key", pb.PutRequest(key=bytes(4097), value=V), LONG),
+    InvalidCase("get-long-key", pb.GetRequest(key=bytes(4097)), LONG),
+    InvalidCase("delete-long-key", pb.DeleteRequest(key=bytes(4097)), LONG),
+    InvalidCase("expire-long-key", pb.ExpireRequest(key=bytes(4097), ttl_ms=1), LONG),
+    InvalidCase("persist-long-key", pb.PersistRequest(key=bytes(4097)), LONG),
+    InvalidCase(
         "put-large-value",
         pb.PutRequest(key=K, value=bytes(MIB + 1)),
         r"value has 1048577 bytes: at most 1048576 are allowed \(limits.value_bytes_max\)",
     ),
-    Bad(
+    InvalidCase(
         "put-negative-ttl", pb.PutRequest(key=K, ttl_ms=-1), "ttl_ms is -1; it must not be negative"
     ),
-    Bad("put-huge-ttl", pb.PutRequest(key=K, ttl_ms=(1 << 63) - 1), TTL.format((1 << 63) - 1)),
-    Bad("put-century", pb.PutRequest(key=K, ttl_ms=CENTURY_MS + 1), TTL.format(CENTURY_MS + 1)),
-    Bad(
+    InvalidCase(
+        "put-huge-ttl", pb.PutRequest(key=K, ttl_ms=(1 << 63) - 1), TTL.format((1 << 63) - 1)
+    ),
+    InvalidCase(
+        "put-century", pb.PutRequest(key=K, ttl_ms=CENTURY_MS + 1), TTL.format(CENTURY_MS + 1)
+    ),
+    InvalidCase(
         "put-negative-expiry",
         pb.PutRequest(key=K, expires_at_ms=-2),
         "expires_at_ms is -2; it must not be negative",
     ),
-    Bad(
+    InvalidCase(
         "put-keep-expiry", pb.PutRequest(key=K, expires_at_ms=-1), "expires_at_ms is -1; .*negative"
     ),
-    Bad(
+    InvalidCase(
         "put-huge-expiry",
         pb.PutRequest(key=K, expires_at_ms=EXPIRY_MS_MAX + 1),
         EXPIRES.format(EXPIRY_MS_MAX + 1),
     ),
-    Bad("put-two-expiries", pb.PutRequest(key=K, ttl_ms=5, expires_at_ms=5), ONE_EXPIRY),
-    Bad("put-ttl-and-keep", pb.PutRequest(key=K, ttl_ms=5, keep_ttl=True), ONE_EXPIRY),
-    Bad("expire-nothing", pb.ExpireRequest(key=K), NEEDS),
-    Bad("expire-both", pb.ExpireRequest(key=K, ttl_ms=5, expires_at_ms=5), ONE_EXPIRY),
-    Bad("expire-negative-ttl", pb.ExpireRequest(key=K, ttl_ms=-5), "ttl_ms is -5; .*negative"),
-    Bad("expire-huge-ttl", pb.ExpireRequest(key=K, ttl_ms=1 << 62), TTL.format(1 << 62)),
-    Bad("expire-huge", pb.ExpireRequest(key=K, expires_at_ms=1 << 62), EXPIRES.format(1 << 62)),
-    Bad("put-w-4", pb.PutRequest(key=K, value=V, w=4), COUNT.format("w", 4)),
-    Bad("delete-w-4", pb.DeleteRequest(key=K, w=4), COUNT.format("w", 4)),
-    Bad("expire-w-4", pb.ExpireRequest(key=K, ttl_ms=1, w=4), COUNT.format("w", 4)),
-    Bad(
+    InvalidCase("put-two-expiries", pb.PutRequest(key=K, ttl_ms=5, expires_at_ms=5), ONE_EXPIRY),
+    InvalidCase("put-ttl-and-keep", pb.PutRequest(key=K, ttl_ms=5, keep_ttl=True), ONE_EXPIRY),
+    InvalidCase("expire-nothing", pb.ExpireRequest(key=K), NEEDS),
+    InvalidCase("expire-both", pb.ExpireRequest(key=K, ttl_ms=5, expires_at_ms=5), ONE_EXPIRY),
+    InvalidCase(
+        "expire-negative-ttl", pb.ExpireRequest(key=K, ttl_ms=-5), "ttl_ms is -5; .*negative"
+    ),
+    InvalidCase("expire-huge-ttl", pb.ExpireRequest(key=K, ttl_ms=1 << 62), TTL.format(1 << 62)),
+    InvalidCase(
+        "expire-huge", pb.ExpireRequest(key=K, expires_at_ms=1 << 62), EXPIRES.format(1 << 62)
+    ),
+    InvalidCase("put-w-4", pb.PutRequest(key=K, value=V, w=4), COUNT.format("w", 4)),
+    InvalidCase("delete-w-4", pb.DeleteRequest(key=K, w=4), COUNT.format("w", 4)),
+    InvalidCase("expire-w-4", pb.ExpireRequest(key=K, ttl_ms=1, w=4), COUNT.format("w", 4)),
+    InvalidCase(
         "persist-w-max", pb.PersistRequest(key=K, w=(1 << 32) - 1), COUNT.format("w", "4294967295")
     ),
-    Bad("get-r-2^31", pb.GetRequest(key=K, r=1 << 31), COUNT.format("r", 1 << 31)),
-    Bad("put-keyspace", pb.PutRequest(key=K, value=V, keyspace="nowhere"), NO_KEYSPACE),
-    Bad("get-keyspace", pb.GetRequest(key=K, keyspace="nowhere"), NO_KEYSPACE),
-    Bad("delete-keyspace", pb.DeleteRequest(key=K, keyspace="nowhere"), NO_KEYSPACE),
-    Bad("expire-keyspace", pb.ExpireRequest(key=K, ttl_ms=1, keyspace="nowhere"), NO_KEYSPACE),
-    Bad("persist-keyspace", pb.PersistRequest(key=K, keyspace="nowhere"), NO_KEYSPACE),
-    Bad("list-keyspace", pb.ListRequest(keyspace="nowhere"), NO_KEYSPACE),
-    Bad(
+    InvalidCase("get-r-2^31", pb.GetRequest(key=K, r=1 << 31), COUNT.format("r", 1 << 31)),
+    InvalidCase("put-keyspace", pb.PutRequest(key=K, value=V, keyspace="nowhere"), NO_KEYSPACE),
+    InvalidCase("get-keyspace", pb.GetRequest(key=K, keyspace="nowhere"), NO_KEYSPACE),
+    InvalidCase("delete-keyspace", pb.DeleteRequest(key=K, keyspace="nowhere"), NO_KEYSPACE),
+    InvalidCase(
+        "expire-keyspace", pb.ExpireRequest(key=K, ttl_ms=1, keyspace="nowhere"), NO_KEYSPACE
+    ),
+    InvalidCase("persist-keyspace", pb.PersistRequest(key=K, keyspace="nowhere"), NO_KEYSPACE),
+    InvalidCase("list-keyspace", pb.ListRequest(keyspace="nowhere"), NO_KEYSPACE),
+    InvalidCase(
         "put-nul-keyspace",
         pb.PutRequest(key=K, keyspace="a\0b"),
         r"keyspace 'a\\x00b' does not exist; there are: default",
     ),
-    Bad("put-level", pb.PutRequest(key=K, value=V, level=UNKNOWN), LEVEL),
-    Bad("get-level", pb.GetRequest(key=K, level=UNKNOWN), LEVEL),
-    Bad("delete-level", pb.DeleteRequest(key=K, level=UNKNOWN), LEVEL),
-    Bad("expire-level", pb.ExpireRequest(key=K, ttl_ms=1, level=UNKNOWN), LEVEL),
-    Bad("persist-level", pb.PersistRequest(key=K, level=UNKNOWN), LEVEL),
-    # A call takes some milliseconds; the distance told is that at its arrival.
-    Bad("stamp-hour-ahead", lambda: stamped(3_600_000), AHEAD.format(r"3(600000|59\d{4})")),
-    Bad("stamp-2s-ahead", lambda: stamped(2_500), AHEAD.format(r"\d{3,4}")),
-    Bad("stamp-max", pb.PutRequest(key=K, stamp=pb.Stamp(time=2**64 - 1)), AHEAD.format(r"\d{15}")),
-    Bad("stamp-old", lambda: stamped(-61_000), OLD.format(r"6\d{4}")),
-    Bad("stamp-zero", pb.PutRequest(key=K, stamp=pb.Stamp()), OLD.format(r"\d{13}")),
-    Bad(
+    InvalidCase("put-level", pb.PutRequest(key=K, value=V, level=UNKNOWN), LEVEL),
+    InvalidCase("get-level", pb.GetRequest(key=K, level=UNKNOWN), LEVEL),
+    InvalidCase("delete-level", pb.DeleteRequest(key=K, level=UNKNOWN), LEVEL),
+    InvalidCase("expire-level", pb.ExpireRequest(key=K, ttl_ms=1, level=UNKNOWN), LEVEL),
+    InvalidCase("persist-level", pb.PersistRequest(key=K, level=UNKNOWN), LEVEL),
+    # The error reports the offset when the request arrives, which is some milliseconds later.
+    InvalidCase(
+        "stamp-hour-ahead", lambda: put_with_stamp(3_600_000), AHEAD.format(r"3(600000|59\d{4})")
+    ),
+    InvalidCase("stamp-2s-ahead", lambda: put_with_stamp(2_500), AHEAD.format(r"\d{3,4}")),
+    InvalidCase(
+        "stamp-max", pb.PutRequest(key=K, stamp=pb.Stamp(time=2**64 - 1)), AHEAD.format(r"\d{15}")
+    ),
+    InvalidCase("stamp-old", lambda: put_with_stamp(-61_000), OLD.format(r"6\d{4}")),
+    InvalidCase("stamp-zero", pb.PutRequest(key=K, stamp=pb.Stamp()), OLD.format(r"\d{13}")),
+    InvalidCase(
         "delete-stamp-zero",
         pb.DeleteRequest(key=K, stamp=pb.Stamp(writer=1)),
         OLD.format(r"\d{13}"),
     ),
-    Bad("list-limit", pb.ListRequest(limit=(1 << 31) - 1), LIMIT.format((1 << 31) - 1)),
-    Bad("list-limit-1001", pb.ListRequest(limit=1001), LIMIT.format(1001)),
-    Bad("list-limit-uint32", pb.ListRequest(limit=(1 << 32) - 1), LIMIT.format((1 << 32) - 1)),
-    Bad("list-forged-cursor", pb.ListRequest(cursor=b"forged"), CURSOR.format(6)),
-    Bad("list-long-cursor", pb.ListRequest(cursor=b"\x01" + bytes(4097)), CURSOR.format(4098)),
-    Bad(
+    InvalidCase("list-limit", pb.ListRequest(limit=(1 << 31) - 1), LIMIT.format((1 << 31) - 1)),
+    InvalidCase("list-limit-1001", pb.ListRequest(limit=1001), LIMIT.format(1001)),
+    InvalidCase(
+        "list-limit-uint32", pb.ListRequest(limit=(1 << 32) - 1), LIMIT.format((1 << 32) - 1)
+    ),
+    InvalidCase("list-forged-cursor", pb.ListRequest(cursor=b"forged"), CURSOR.format(6)),
+    InvalidCase(
+        "list-long-cursor", pb.ListRequest(cursor=b"\x01" + bytes(4097)), CURSOR.format(4098)
+    ),
+    InvalidCase(
         "list-prefix-and-start",
         pb.ListRequest(prefix=b"a", start=b"b"),
         "prefix cannot be combined with start or end",
     ),
-    Bad(
+    InvalidCase(
         "list-prefix",
         pb.ListRequest(prefix=bytes(4097)),
         "prefix has 4097 bytes, .* 4096 .*",
     ),
-    Bad("list-start", pb.ListRequest(start=bytes(4097)), "start has 4097 bytes: .* 4096 .*"),
-    Bad("list-end", pb.ListRequest(end=bytes(4097)), "end has 4097 bytes: .* 4096 .*"),
+    InvalidCase(
+        "list-start", pb.ListRequest(start=bytes(4097)), "start has 4097 bytes: .* 4096 .*"
+    ),
+    InvalidCase("list-end", pb.ListRequest(end=bytes(4097)), "end has 4097 bytes: .* 4096 .*"),
 ]
 
 
-@pytest.mark.parametrize("bad", CASES, ids=lambda bad: bad.name)
-def test_a_bad_request_is_refused_with_its_reason_and_changes_nothing(
-    cluster: Cluster, bad: Bad
+@pytest.mark.parametrize("bad", CASES, ids=lambda case: case.name)
+def test_an_invalid_request_is_rejected_with_its_reason_and_changes_nothing(
+    cluster: Cluster, case: InvalidCase
 ) -> None:
     async def story() -> None:
         async with Clients(cluster) as clients:
             before = await contents(clients)
             for place in range(len(clients)):
-                request = bad.made()
+                request = case.build_request()
                 method = type(request).__name__.removesuffix("Request")
                 error = await refused(getattr(clients[place], method)(request, timeout=10))
                 assert error.code().name == "INVALID_ARGUMENT", told(error)
-                assert re.fullmatch(bad.sentence, error.details() or ""), told(error)
+                assert re.fullmatch(case.sentence, error.details() or ""), told(error)
                 assert retry_of(error) == "never"
             await assert_untouched(clients, before)
 
@@ -187,12 +207,12 @@ def test_a_bad_request_is_refused_with_its_reason_and_changes_nothing(
     ("method", "raw", "name"),
     [
         ("Put", b"\xff\xff\xff\xff", "PutRequest"),
-        ("Put", b"\x0a\x02\xff\xfe\x12\x01k", "PutRequest"),  # a keyspace that is no UTF-8
+        ("Put", b"\x0a\x02\xff\xfe\x12\x01k", "PutRequest"),  # The keyspace is not valid UTF-8.
         ("List", b"\x0a\x02\xff\xfe", "ListRequest"),
-        ("Pipeline", b"\x2a\x7f", "PipelineRequest"),  # a step cut short
+        ("Pipeline", b"\x2a\x7f", "PipelineRequest"),  # A truncated step.
     ],
 )
-def test_bytes_that_are_no_request_are_refused(
+def test_malformed_request_bytes_are_rejected(
     cluster: Cluster, method: str, raw: bytes, name: str
 ) -> None:
     async def story() -> None:
@@ -209,14 +229,14 @@ def test_bytes_that_are_no_request_are_refused(
         asyncio.run(story())
 
 
-def test_what_no_node_takes_at_all_ends_in_grpcs_own_words(cluster: Cluster) -> None:
+def test_oversized_messages_and_unknown_methods_get_standard_grpc_errors(cluster: Cluster) -> None:
     async def story() -> None:
         async with Clients(cluster) as clients:
             before = await contents(clients)
             huge = pb.PutRequest(key=K, value=bytes(33 * MIB))
             error = await refused(clients[0].Put(huge, timeout=30))
             assert error.code().name == "RESOURCE_EXHAUSTED", told(error)
-            assert "33554432" in (error.details() or ""), told(error)  # the limit
+            assert "33554432" in (error.details() or ""), told(error)  # The size limit.
             error = await refused(clients.raw(0, "Levitate", b""))
             assert error.code().name == "UNIMPLEMENTED", told(error)
             await assert_untouched(clients, before)
@@ -233,13 +253,13 @@ def test_what_no_node_takes_at_all_ends_in_grpcs_own_words(cluster: Cluster) -> 
         (b"K" * 4096, b"v" * MIB),
         (b"\x00", b"\x00"),
         (b"a\x00b\x00", b"\x00\x00"),
-        (b"\xff\xfe\x80", b"\xc3\x28"),  # no UTF-8
+        (b"\xff\xfe\x80", b"\xc3\x28"),  # Not valid UTF-8.
         (b"\xff" * 4096, b""),
         (b"'; DROP TABLE records; --", b"%s"),
     ],
     ids=["key", "value", "both", "nul", "nuls", "no-utf8", "ff", "sql"],
 )
-def test_the_largest_and_strangest_bytes_are_kept_as_they_are(
+def test_maximal_and_binary_keys_and_values_are_stored_unchanged(
     cluster: Cluster, key: bytes, value: bytes
 ) -> None:
     async def story() -> None:
@@ -257,7 +277,7 @@ def test_the_largest_and_strangest_bytes_are_kept_as_they_are(
         asyncio.run(story())
 
 
-def test_zero_means_not_given_and_the_past_means_deleted(cluster: Cluster) -> None:
+def test_zero_means_unset_and_an_expiry_in_the_past_deletes_the_key(cluster: Cluster) -> None:
     async def story() -> None:
         async with Clients(cluster) as clients:
             key = b"zero"
@@ -289,7 +309,9 @@ def test_zero_means_not_given_and_the_past_means_deleted(cluster: Cluster) -> No
         asyncio.run(story())
 
 
-def test_a_cursor_from_elsewhere_shows_nothing_outside_the_range(cluster: Cluster) -> None:
+def test_a_cursor_of_another_range_returns_no_keys_outside_the_requested_range(
+    cluster: Cluster,
+) -> None:
     async def story() -> None:
         async with Clients(cluster) as clients:
             for cursor in (b"\x01", b"\x01a", b"\x01" + bytes(4096), b"\x01known"):

@@ -1,4 +1,4 @@
-"""Pipelines that no client should send: refused as a whole or entry by entry, nothing else lost."""
+"""Invalid pipelines are rejected as a whole or step by step, without affecting other data."""
 
 import asyncio
 import re
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 MIB = 1 << 20
 K, K2 = b"known", b"other"
-UNKNOWN: Any = 99  # a level that no version has yet
+UNKNOWN: Any = 99  # A consistency level that does not exist.
 INVALID = grpc.StatusCode.INVALID_ARGUMENT.value[0]
 
 
@@ -46,8 +46,9 @@ def keys(count: int) -> list[bytes]:
     return [b"many/%d" % i for i in range(count)]
 
 
-# Every request begins with a step that is right: what is refused as a whole does not even do that.
-WHOLE: dict[str, tuple[list[pb.Step], str]] = {
+# Pipelines that are rejected as a whole. The test puts a valid step in front of these steps, and
+# checks that it is not applied either.
+INCONSISTENT_PIPELINES: dict[str, tuple[list[pb.Step], str]] = {
     "fewer-values": (
         [put(K, K2, values=[b"v"])],
         r"steps\[1\].put.values has 1 entries for 2 keys",
@@ -88,7 +89,8 @@ WHOLE: dict[str, tuple[list[pb.Step], str]] = {
     ),
     "expire-nothing": (
         [expire(K, K2, ttls_ms=[1, 0])],
-        r"steps\[1\].expire entry 1 needs a positive TTL or expiry. Use a persist step to remove .*",
+        r"steps\[1\].expire entry 1 needs a positive TTL or expiry. "
+        r"Use a persist step to remove .*",
     ),
     "no-kind": ([pb.Step()], r"steps\[1\] is empty or of an unknown kind. Nothing was done."),
     "1001-keys": ([get(*keys(1000))], r"the pipeline has 1001 keys, but at most 1000 are allowed"),
@@ -100,12 +102,12 @@ WHOLE: dict[str, tuple[list[pb.Step], str]] = {
 
 
 def run(cluster: Cluster, story: Callable[[Clients], Awaitable[None]]) -> None:
-    async def whole() -> None:
+    async def run_with_clients() -> None:
         async with Clients(cluster) as clients:
             await story(clients)
 
     with cluster.explained():
-        asyncio.run(whole())
+        asyncio.run(run_with_clients())
 
 
 async def assert_refused(clients: Clients, request: pb.PipelineRequest, sentence: str) -> None:
@@ -118,22 +120,26 @@ async def assert_refused(clients: Clients, request: pb.PipelineRequest, sentence
     await assert_untouched(clients, before)
 
 
-@pytest.mark.parametrize("name", WHOLE)
-def test_a_pipeline_that_contradicts_itself_is_refused_as_a_whole(
-    cluster: Cluster, name: str
-) -> None:
-    steps, sentence = WHOLE[name]
+@pytest.mark.parametrize("name", INCONSISTENT_PIPELINES)
+def test_an_inconsistent_pipeline_is_rejected_as_a_whole(cluster: Cluster, name: str) -> None:
+    steps, sentence = INCONSISTENT_PIPELINES[name]
     request = pb.PipelineRequest(steps=[put(b"first"), *steps])
     run(cluster, lambda clients: assert_refused(clients, request, sentence))
 
 
-def test_an_unknown_level_refuses_the_whole_pipeline(cluster: Cluster) -> None:
+def test_an_unknown_consistency_level_rejects_the_whole_pipeline(cluster: Cluster) -> None:
     request = pb.PipelineRequest(steps=[put(b"first")], level=UNKNOWN)
-    run(cluster, lambda clients: assert_refused(clients, request, "level is 99, which .*"))
+    run(
+        cluster,
+        lambda clients: assert_refused(
+            clients, request, "level is 99, but the supported levels are .*"
+        ),
+    )
 
 
-# What the node, not the form, refuses: the step's entries carry the error, other steps are done.
-ENTRIES: dict[str, tuple[dict[str, Any], pb.Step, str]] = {
+# Well-formed steps that violate a limit. Every entry of such a step gets the error, and the other
+# steps of the pipeline are applied.
+INVALID_STEPS: dict[str, tuple[dict[str, Any], pb.Step, str]] = {
     "empty-key": ({}, put(K, b""), "key is empty: 1 to 4096 bytes are allowed"),
     "long-key": ({}, get(K, bytes(4097)), "key has 4097 bytes: at most 4096 are allowed"),
     "large-value": (
@@ -167,9 +173,11 @@ ENTRIES: dict[str, tuple[dict[str, Any], pb.Step, str]] = {
 }
 
 
-@pytest.mark.parametrize("name", ENTRIES)
-def test_a_step_that_breaks_a_limit_fails_with_all_its_entries(cluster: Cluster, name: str) -> None:
-    fields, step, sentence = ENTRIES[name]
+@pytest.mark.parametrize("name", INVALID_STEPS)
+def test_all_entries_of_a_step_fail_if_the_step_violates_a_limit(
+    cluster: Cluster, name: str
+) -> None:
+    fields, step, sentence = INVALID_STEPS[name]
 
     async def story(clients: Clients) -> None:
         before = await contents(clients)
@@ -190,7 +198,7 @@ def _keys_of(step: pb.Step) -> list[bytes]:
     return list(getattr(step, step.WhichOneof("kind")).keys)
 
 
-def test_other_steps_of_the_pipeline_are_done(cluster: Cluster) -> None:
+def test_a_failed_step_does_not_prevent_the_other_steps(cluster: Cluster) -> None:
     async def story(clients: Clients) -> None:
         steps = [put(b"good"), put(b"good", b""), get(b"good"), delete(b"good")]
         answer = await clients[1].Pipeline(pb.PipelineRequest(steps=steps), timeout=10)
@@ -213,7 +221,7 @@ def test_an_empty_pipeline_has_no_results(cluster: Cluster) -> None:
     run(cluster, story)
 
 
-def test_a_key_may_occur_more_than_once_and_the_last_entry_stays(cluster: Cluster) -> None:
+def test_the_last_entry_wins_if_a_key_occurs_twice(cluster: Cluster) -> None:
     async def story(clients: Clients) -> None:
         twice = put(b"twice", b"x", b"twice", values=[b"1", b"2", b"3"])
         answer = await clients[0].Pipeline(pb.PipelineRequest(steps=[twice], level=ALL))
@@ -230,7 +238,7 @@ def test_a_key_may_occur_more_than_once_and_the_last_entry_stays(cluster: Cluste
     run(cluster, story)
 
 
-def test_a_thousand_keys_and_sixteen_mebibytes_fit(cluster: Cluster) -> None:
+def test_a_pipeline_may_have_1000_keys_and_16_mib(cluster: Cluster) -> None:
     async def story(clients: Clients) -> None:
         many = keys(1000)
         await clients[0].Pipeline(pb.PipelineRequest(steps=[put(*many)]), timeout=20)
@@ -239,7 +247,8 @@ def test_a_thousand_keys_and_sixteen_mebibytes_fit(cluster: Cluster) -> None:
         await clients[2].Pipeline(pb.PipelineRequest(steps=[delete(*many)], level=ALL), timeout=20)
         large = keys(16)
         step = put(*large, values=[bytes(MIB)] * 16)
-        # At `all`: what a slower replica still has under way takes the room of what follows.
+        # Level `all` waits for the slowest replica. Otherwise its pending writes would use up the
+        # buffer space that the next request needs.
         answer = await clients[0].Pipeline(pb.PipelineRequest(steps=[step], level=ALL), timeout=30)
         assert not answer.results[0].errors
         await clients[0].Pipeline(pb.PipelineRequest(steps=[delete(*large)], level=ALL), timeout=30)
@@ -254,7 +263,7 @@ TOO_LARGE = {
 
 
 @pytest.mark.parametrize("name", TOO_LARGE)
-def test_more_than_sixteen_mebibytes_are_refused(cluster: Cluster, name: str) -> None:
+def test_a_pipeline_larger_than_16_mib_is_rejected(cluster: Cluster, name: str) -> None:
     async def story(clients: Clients) -> None:
         before = await contents(clients)
         request = pb.PipelineRequest(steps=TOO_LARGE[name])

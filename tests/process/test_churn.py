@@ -1,7 +1,7 @@
-"""Nodes that die again and again under a mixed load: puts, deletes, and values with a short life.
+"""Nodes are killed repeatedly under a load of puts, deletes and values with short TTLs.
 
-Nothing acknowledged may be lost, nothing deleted or expired may come back, and when the killing
-ends the replicas become equal by themselves, row by row, with the settings that a user has.
+No acknowledged write may be lost, and no deleted or expired value may reappear. After the last
+kill, the replicas must converge row by row on their own, with the default settings.
 """
 
 from pathlib import Path
@@ -22,7 +22,7 @@ from tests.process.history import (
 
 pytestmark = pytest.mark.slow
 
-WQ = 2  # of N=3
+WQ = 2  # With N=3.
 CONVERGED_S = 30
 TTLS_MS = (0, 0, 0, 500, 3000)
 KILLS_OF_ONE, KILLS_PER_LOAD = 50, 10
@@ -33,17 +33,20 @@ def assert_nothing_broken(found: list[str]) -> None:
     assert not found, f"{len(found)} violations, the first:\n" + "\n".join(found[:10])
 
 
-async def assert_equal_and_right(
+async def assert_converged_and_consistent(
     cluster: Cluster, clients: Clients, history: list[Operation], scratch: Path
 ) -> None:
-    """Nobody reads before the rows are equal: what heals them is the nodes' own work."""
+    """Wait for the replicas to converge, then read every key and check the history.
+
+    No key is read before the rows are equal, so read repair cannot be the cause of convergence.
+    """
     await until_equal(cluster, scratch, CONVERGED_S)
     await read_everything(clients, history, QUORUM)
     assert_nothing_broken(violations(history))
 
 
 @bounded_by(600)
-async def test_one_node_killed_fifty_times_loses_nothing_and_the_replicas_become_equal(
+async def test_fifty_kills_of_single_nodes_lose_nothing_and_the_replicas_converge(
     tmp_path: Path,
 ) -> None:
     random = Random(5)
@@ -57,13 +60,15 @@ async def test_one_node_killed_fifty_times_loses_nothing_and_the_replicas_become
                     cluster[victim].kill()
                     await load.until_acknowledged(40)
                     await cluster[victim].start().ready()
-                    await clients.until_writable()  # else the next kill would take a majority
+                    await clients.until_writable()  # Otherwise the next kill would leave no quorum.
             history += load.history
-        await assert_equal_and_right(cluster, clients, history, tmp_path)
+        await assert_converged_and_consistent(cluster, clients, history, tmp_path)
 
 
 @bounded_by(600)
-async def test_all_nodes_killed_ten_times_lose_nothing_and_become_equal(tmp_path: Path) -> None:
+async def test_ten_kills_of_all_nodes_lose_nothing_and_the_replicas_converge(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as (cluster, clients):
         history: list[Operation] = []
         for turn in range(KILLS_OF_ALL):
@@ -79,4 +84,4 @@ async def test_all_nodes_killed_ten_times_lose_nothing_and_become_equal(tmp_path
             await cluster.start()
             await clients.until_serving(level=QUORUM)
             await clients.until_writable()
-        await assert_equal_and_right(cluster, clients, history, tmp_path)
+        await assert_converged_and_consistent(cluster, clients, history, tmp_path)

@@ -1,7 +1,8 @@
-"""One node's wall clock is wrong by an hour, by libfaketime; monotonic time is left alone.
+"""One node's wall clock is off by an hour, using libfaketime. Its monotonic clock is unchanged.
 
-The node must notice by itself, coordinate nothing until its clock is right again, and go on as a
-replica; no stamp of the wrong hour may get into the cluster, where it would shadow later writes.
+The node must detect this and stop coordinating requests until its clock is correct, while it keeps
+working as a replica. No stamp with the wrong time may enter the cluster, because such a stamp
+would hide later writes.
 """
 
 import asyncio
@@ -39,7 +40,7 @@ from tests.process.history import (
 LIBRARY = Path("/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1")
 CLOCK_BOUND_MS = 500
 VICTIM, OTHERS = 2, [0, 1]
-DEGRADED = 2  # exit code of status
+DEGRADED = 2  # The exit code of `dynakv-admin status`.
 
 pytestmark = [
     pytest.mark.slow,
@@ -48,24 +49,25 @@ pytestmark = [
 
 
 class FakeClock:
-    """The wall clock of one process, some seconds off."""
+    """A wall clock with an adjustable offset, for a process that is started with `env`."""
 
     def __init__(self, directory: Path) -> None:
-        """Begin with the right time."""
+        """Start with an offset of zero."""
         self._file = directory / "faketime"
         self.set(0)
         self.env = {
             "LD_PRELOAD": str(LIBRARY),
             "FAKETIME_TIMESTAMP_FILE": str(self._file),
-            "FAKETIME_CACHE_DURATION": "1",  # seconds; without it every look reads the file
+            # Seconds. Without a cache, every clock call reads the file.
+            "FAKETIME_CACHE_DURATION": "1",
             "DONT_FAKE_MONOTONIC": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
         }
 
-    def set(self, off_s: int) -> None:
-        """Let the clock leap to so many seconds off, within a second."""
+    def set(self, offset_s: int) -> None:
+        """Set the offset from the real time. The process sees the jump within a second."""
         new = self._file.with_suffix(".new")
-        new.write_text(f"{off_s:+d}\n")
+        new.write_text(f"{offset_s:+d}\n")
         new.rename(self._file)
 
 
@@ -80,8 +82,8 @@ async def assert_refuses_to_coordinate(clients: Clients) -> None:
     assert "the clock of node n3 is out of sync" in (error.details() or "")
 
 
-def assert_status_tells(cluster: Cluster) -> None:
-    """An operator who looks is told which node stepped aside, and why."""
+def assert_status_reports_the_clock(cluster: Cluster) -> None:
+    """Assert that `dynakv-admin status` reports which node rejects requests, and the reason."""
     endpoints = ",".join(cluster[place].client for place in OTHERS)
     done = subprocess.run(
         [sys.executable, "-m", "dynakv.cli.admin", "status", "-e", endpoints],
@@ -95,7 +97,7 @@ def assert_status_tells(cluster: Cluster) -> None:
     assert "n3 doubts its clock and takes no requests" in done.stdout, done.stdout
 
 
-def assert_stamps_of_this_hour(history: Iterable[Operation], began_ms: int) -> None:
+def assert_stamps_have_the_real_time(history: Iterable[Operation], began_ms: int) -> None:
     latest_ms = time.time_ns() // 1_000_000 + CLOCK_BOUND_MS
     for operation in history:
         if operation.outcome is Outcome.OK and operation.stamp is not None:
@@ -104,8 +106,8 @@ def assert_stamps_of_this_hour(history: Iterable[Operation], began_ms: int) -> N
 
 @pytest.mark.parametrize("off_s", [3600, -3600], ids=["ahead", "behind"])
 @bounded
-async def test_a_leaping_clock_stops_its_node_from_coordinating_and_poisons_nothing(
-    tmp_path: Path, off_s: int
+async def test_a_node_stops_coordinating_after_a_clock_jump_and_writes_no_wrong_stamps(
+    tmp_path: Path, offset_s: int
 ) -> None:
     clock = FakeClock(tmp_path)
     with planned(tmp_path) as cluster:
@@ -118,20 +120,21 @@ async def test_a_leaping_clock_stops_its_node_from_coordinating_and_poisons_noth
                 await before.until_acknowledged(200)
             async with Load(clients, seed=7, nodes=OTHERS) as load:
                 await load.until_acknowledged(100)
-                clock.set(off_s)
+                clock.set(offset_s)
                 await until(
-                    lambda: "clock_jumped" in cluster[VICTIM].events(), "n3 says that it leapt"
+                    lambda: "clock_jumped" in cluster[VICTIM].events(), "n3 logs the clock jump"
                 )
                 for _ in range(20):
                     await assert_refuses_to_coordinate(clients)
-                await asyncio.to_thread(assert_status_tells, cluster)
+                await asyncio.to_thread(assert_status_reports_the_clock, cluster)
                 await load.until_acknowledged(200)
-            # As a replica it goes on, judging by the time it believed last. Few calls: gRPC's own
-            # waits are confused by libfaketime and make the process slow.
+            # The node still works as a replica, based on the last wall time that was in sync. Only
+            # a few calls are made, because libfaketime disturbs gRPC's timed waits and slows the
+            # process.
             await clients.until_serving(OTHERS)
             for number in range(10):
                 key, node = b"key-%03d" % number, OTHERS[number % 2]
-                await perform(clients, load.history, "put", key, node, b"leapt %d" % number, ALL)
+                await perform(clients, load.history, "put", key, node, b"jump %d" % number, ALL)
                 await perform(clients, load.history, "get", key, node, level=ALL)
             await assert_refuses_to_coordinate(clients)
             clock.set(0)
@@ -144,23 +147,23 @@ async def test_a_leaping_clock_stops_its_node_from_coordinating_and_poisons_noth
             await read_everything(clients, history, QUORUM)
             await read_everything(clients, history, ALL)
             assert violations(history) == []
-            assert_stamps_of_this_hour(history, began_ms)
+            assert_stamps_have_the_real_time(history, began_ms)
             assert not (await clients[0].Get(pb.GetRequest(key=b"wrong hour", level=ALL))).found
 
 
 @pytest.mark.parametrize("off_s", [3600, -3600], ids=["ahead", "behind"])
 @bounded
-async def test_a_node_that_starts_with_a_wrong_clock_waits_and_serves_when_it_is_right(
-    tmp_path: Path, off_s: int
+async def test_a_node_started_with_a_wrong_clock_coordinates_only_after_it_is_corrected(
+    tmp_path: Path, offset_s: int
 ) -> None:
     clock = FakeClock(tmp_path)
     with planned(tmp_path) as cluster:
         began_ms = time.time_ns() // 1_000_000
-        clock.set(off_s)
+        clock.set(offset_s)
         cluster[VICTIM].start(env=clock.env)
         await cluster.start()
         async with Clients(cluster) as clients:
-            await clients.until_serving(OTHERS)  # reads at `all`: as a replica n3 answers
+            await clients.until_serving(OTHERS)  # Level `all` needs n3 as a replica.
             async with Load(clients, seed=9, nodes=OTHERS) as load:
                 await load.until_acknowledged(200)
                 for _ in range(20):
@@ -176,4 +179,4 @@ async def test_a_node_that_starts_with_a_wrong_clock_waits_and_serves_when_it_is
             assert failures(history, lambda _: True) == []
             await read_everything(clients, history, ALL)
             assert violations(history) == []
-            assert_stamps_of_this_hour(history, began_ms)
+            assert_stamps_have_the_real_time(history, began_ms)

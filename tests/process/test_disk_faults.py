@@ -1,4 +1,4 @@
-"""A disk that fails under a running node, by strace: the node halts, the others go on."""
+"""A node halts when strace injects a disk error, and the other nodes continue to serve."""
 
 import shutil
 import subprocess
@@ -23,8 +23,8 @@ EXIT_SOFTWARE = 70
 
 
 @contextmanager
-def injecting(pid: int, fault: str, log: Path) -> Iterator[None]:
-    """Let system calls of a process fail as strace's --inject says, until the block ends."""
+def injected_fault(pid: int, fault: str, log: Path) -> Iterator[None]:
+    """Make system calls of a process fail during the block. `fault` is strace's inject expression."""
     command = ["strace", "-f", "-qq", "-p", str(pid), "-o", str(log), "-e", f"inject={fault}"]
     command += ["-e", f"trace={fault.partition(':')[0]}"]
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE) as strace:
@@ -35,7 +35,7 @@ def injecting(pid: int, fault: str, log: Path) -> Iterator[None]:
 
 
 def skip_without_strace(tmp_path: Path) -> None:
-    """Skip where strace is missing or may not trace, or knows no injection."""
+    """Skip the test if strace is missing, is not allowed to trace, or cannot inject faults."""
     if shutil.which("strace") is None:
         pytest.skip("strace is not installed")
     command = [
@@ -49,7 +49,7 @@ def skip_without_strace(tmp_path: Path) -> None:
     ]
     probe = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
     if probe.returncode:
-        pytest.skip(f"strace may not trace here: {probe.stderr.strip()}")
+        pytest.skip(f"strace cannot inject faults here: {probe.stderr.strip()}")
 
 
 def assert_halted(node: NodeProcess, strace_log: Path) -> None:
@@ -66,7 +66,7 @@ def assert_halted(node: NodeProcess, strace_log: Path) -> None:
     ids=["failed-sync", "failed-write", "full-disk"],
 )
 @bounded
-async def test_a_node_halts_at_the_first_error_of_its_disk_and_the_others_go_on(
+async def test_a_node_halts_at_the_first_disk_error_and_the_others_continue(
     tmp_path: Path, fault: str
 ) -> None:
     skip_without_strace(tmp_path)
@@ -75,16 +75,16 @@ async def test_a_node_halts_at_the_first_error_of_its_disk_and_the_others_go_on(
     async with serving(tmp_path) as (cluster, clients):
         async with Load(clients, seed=5) as load:
             await load.until_acknowledged(200)
-            with injecting(cluster[victim].pid, fault, strace_log):
+            with injected_fault(cluster[victim].pid, fault, strace_log):
                 assert await cluster[victim].ended() == EXIT_SOFTWARE
             await load.until_acknowledged(200)
         assert_halted(cluster[victim], strace_log)
         assert failures(load.history, lambda o: o.node != victim) == []
         assert len(failures(load.history, lambda o: o.node == victim)) <= WORKERS_PER_NODE
-        # What was acknowledged is there without the node ...
+        # All acknowledged writes can be read while the node is down.
         await read_everything(clients, load.history, QUORUM, nodes=[0, 1])
         assert violations(load.history) == []
-        # ... and with it, once its disk works again.
+        # They can also be read after the node restarts with a working disk.
         cluster[victim].start()
         await clients.until_serving()
         await read_everything(clients, load.history, QUORUM)

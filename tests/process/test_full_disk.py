@@ -1,4 +1,4 @@
-"""A node on a small disk of its own that clients fill: it refuses in time, and starts again."""
+"""Clients fill a node's small disk. The node rejects writes in time, and can still restart."""
 
 import subprocess
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ DISK_MB = 96
 
 @contextmanager
 def small_disk(path: Path) -> Iterator[list[str]]:
-    """Mount a small disk at `path`, for those whose command begins with what this yields."""
+    """Mount a small tmpfs at `path` in a new namespace. Yield a command prefix that enters it."""
     path.mkdir()
     mount = f"mount -t tmpfs -o size={DISK_MB}m none '{path}' && echo mounted && exec cat"
     with subprocess.Popen(
@@ -28,13 +28,13 @@ def small_disk(path: Path) -> Iterator[list[str]]:
         assert holder.stdin is not None
         assert holder.stdout is not None
         if holder.stdout.readline() != b"mounted\n":
-            pytest.skip("nobody may mount here")
+            pytest.skip("mounting a tmpfs in a user namespace is not permitted here")
         yield ["nsenter", "-U", "-m", "-w", "--preserve-credentials", "-t", str(holder.pid)]
         holder.stdin.close()
 
 
-async def taken(clients: Clients, request: pb.PutRequest | pb.DeleteRequest) -> str:
-    """Return why a write was refused; nothing where it was taken."""
+async def try_write(clients: Clients, request: pb.PutRequest | pb.DeleteRequest) -> str:
+    """Send a write. Return its error message, or an empty string if it succeeded."""
     call = clients[0].Put if isinstance(request, pb.PutRequest) else clients[0].Delete
     try:
         await call(request, timeout=10)
@@ -44,32 +44,34 @@ async def taken(clients: Clients, request: pb.PutRequest | pb.DeleteRequest) -> 
 
 
 @bounded
-async def test_neither_values_nor_deletions_of_absent_keys_end_a_node(tmp_path: Path) -> None:
-    with planned(tmp_path, 1) as cluster, small_disk(cluster[0].data_dir) as inside:
-        await cluster[0].start(prefix=inside).ready()
+async def test_filling_the_disk_with_values_and_tombstones_does_not_crash_the_node(
+    tmp_path: Path,
+) -> None:
+    with planned(tmp_path, 1) as cluster, small_disk(cluster[0].data_dir) as in_namespace:
+        await cluster[0].start(prefix=in_namespace).ready()
         async with Clients(cluster) as clients:
             await clients.until_writable()
             puts = deletions = 0
-            while not (why := await taken(clients, put(puts))):
+            while not (error := await try_write(clients, put(puts))):
                 puts += 1
-            assert "whose disks are nearly full: n1" in why
-            while not (why := await taken(clients, absent(deletions))):
+            assert "whose disks are nearly full: n1" in error
+            while not (error := await try_write(clients, delete_absent_key(deletions))):
                 deletions += 1
-            assert "whose disks are nearly full: n1" in why
+            assert "whose disks are nearly full: n1" in error
             assert puts > DISK_MB * 2
             assert deletions
             cluster.kill()
-            await cluster[0].start(prefix=inside).ready()
+            await cluster[0].start(prefix=in_namespace).ready()
             await clients.until_serving()
-            for nth in range(puts):
-                found = await clients[0].Get(pb.GetRequest(key=b"%d" % nth), timeout=10)
-                assert found.value == put(nth).value
+            for number in range(puts):
+                found = await clients[0].Get(pb.GetRequest(key=b"%d" % number), timeout=10)
+                assert found.value == put(number).value
 
 
-def put(nth: int) -> pb.PutRequest:
-    return pb.PutRequest(key=b"%d" % nth, value=b"%d" % nth * (1 << 16))
+def put(number: int) -> pb.PutRequest:
+    return pb.PutRequest(key=b"%d" % number, value=b"%d" % number * (1 << 16))
 
 
-def absent(nth: int) -> pb.DeleteRequest:
-    """Return a deletion whose key takes a page of its own in the index."""
-    return pb.DeleteRequest(key=b"%01010d" % nth)
+def delete_absent_key(number: int) -> pb.DeleteRequest:
+    """Return a delete of an absent key that is so long that it needs its own index page."""
+    return pb.DeleteRequest(key=b"%01010d" % number)

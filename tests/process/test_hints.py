@@ -1,4 +1,4 @@
-"""A node that was killed gets what it missed from the others' hints, without a single read."""
+"""Hinted handoff delivers the writes that a killed node missed, without any client reads."""
 
 import asyncio
 import time
@@ -14,11 +14,11 @@ from tests.process.history import rows_on_disk
 pytestmark = pytest.mark.slow
 
 KEYS = 2_000
-DRAINED_S = 30.0
+HINTS_TIMEOUT_S = 30.0
 
 
 async def write(clients: Clients, places: list[int], tag: bytes) -> None:
-    """Put most keys and delete some, through all of these nodes."""
+    """Put most keys and delete the rest, spreading the requests over the given nodes."""
     for start in range(0, KEYS, 100):
         calls = []
         for number in range(start, start + 100):
@@ -31,36 +31,36 @@ async def write(clients: Clients, places: list[int], tag: bytes) -> None:
         await asyncio.gather(*calls)
 
 
-async def hints_of(clients: Clients, places: list[int]) -> tuple[int, int]:
-    """Return how many hints these nodes keep, and how many they have delivered in this life."""
+async def count_hints(clients: Clients, places: list[int]) -> tuple[int, int]:
+    """Return how many hints the nodes store, and how many they have delivered since they started."""
     request = node_status_pb2.GetNodeStatusRequest()
     answers = [await clients[place].GetNodeStatus(request, timeout=10) for place in places]
-    kept = sum(hints.rows for answer in answers for hints in answer.hints)
-    return kept, sum(answer.counters["hints_delivered"] for answer in answers)
+    stored = sum(hints.rows for answer in answers for hints in answer.hints)
+    return stored, sum(answer.counters["hints_delivered"] for answer in answers)
 
 
-async def kept(clients: Clients, places: list[int]) -> None:
-    """Wait until these nodes have a hint for each key on disk: they come after the answers."""
-    end = time.monotonic() + DRAINED_S
-    while (await hints_of(clients, places))[0] < KEYS:
-        assert time.monotonic() < end, f"{await hints_of(clients, places)} of {KEYS} hints"
+async def wait_for_stored_hints(clients: Clients, places: list[int]) -> None:
+    """Wait until the nodes store a hint for each key. Hints are written after the response."""
+    end = time.monotonic() + HINTS_TIMEOUT_S
+    while (await count_hints(clients, places))[0] < KEYS:
+        assert time.monotonic() < end, f"{await count_hints(clients, places)} of {KEYS} hints"
         await asyncio.sleep(0.1)
 
 
-async def drained(clients: Clients, places: list[int]) -> None:
-    """Wait until these nodes have delivered a hint for each key and keep none."""
-    end = time.monotonic() + DRAINED_S
+async def wait_for_delivery(clients: Clients, places: list[int]) -> None:
+    """Wait until the nodes have delivered a hint for each key and have no hints left."""
+    end = time.monotonic() + HINTS_TIMEOUT_S
     while True:
-        left, delivered = await hints_of(clients, places)
+        left, delivered = await count_hints(clients, places)
         if delivered >= KEYS and not left:
             return
-        told = f"after {DRAINED_S} s {left} hints are left, {delivered} were delivered"
-        assert time.monotonic() < end, told
+        message = f"after {HINTS_TIMEOUT_S} s {left} hints are left, {delivered} were delivered"
+        assert time.monotonic() < end, message
         await asyncio.sleep(0.1)
 
 
 def assert_equal_rows(cluster: Cluster, scratch: Path) -> None:
-    """Compare the killed nodes' disks row by row."""
+    """Assert that the databases of the killed nodes contain the same rows."""
     scratch.mkdir()
     disks = [rows_on_disk(node.data_dir, scratch / node.node_id) for node in cluster.nodes]
     assert len(disks[0]) >= KEYS
@@ -68,28 +68,28 @@ def assert_equal_rows(cluster: Cluster, scratch: Path) -> None:
 
 
 @bounded
-async def test_a_killed_node_gets_what_it_missed_when_it_is_back(tmp_path: Path) -> None:
+async def test_a_restarted_node_receives_the_writes_that_it_missed(tmp_path: Path) -> None:
     async with serving(tmp_path) as (cluster, clients):
         await write(clients, [0, 1, 2], b"first")
         cluster[2].kill()
         await write(clients, [0, 1], b"second")
-        await kept(clients, [0, 1])
+        await wait_for_stored_hints(clients, [0, 1])
         cluster[2].start()
         await cluster[2].ready()
-        await drained(clients, [0, 1])
+        await wait_for_delivery(clients, [0, 1])
         cluster.kill()
         assert_equal_rows(cluster, tmp_path / "copies")
 
 
 @bounded
-async def test_hints_outlive_the_nodes_that_keep_them(tmp_path: Path) -> None:
+async def test_hints_survive_a_kill_of_the_nodes_that_store_them(tmp_path: Path) -> None:
     async with serving(tmp_path) as (cluster, clients):
         cluster[2].kill()
         await write(clients, [0, 1], b"first")
-        await kept(clients, [0, 1])
+        await wait_for_stored_hints(clients, [0, 1])
         cluster.kill()
         await cluster.start()
         await clients.until_serving()
-        await drained(clients, [0, 1])
+        await wait_for_delivery(clients, [0, 1])
         cluster.kill()
         assert_equal_rows(cluster, tmp_path / "copies")

@@ -1,4 +1,4 @@
-"""A node that the others ran without for longer than the horizon rebuilds before it answers."""
+"""A node that exceeded the maximum downtime recovers from its peers before it serves reads."""
 
 import asyncio
 import signal
@@ -29,38 +29,39 @@ from tests.process.test_repair import admin
 pytestmark = pytest.mark.slow
 
 AWAY = 2
-HORIZON_MS = 2_000
+DOWNTIME_MS_MAX = 2_000
 GROUPS = 8
-# No hints and no rounds of their own: whatever is made equal here, recovery made equal.
+# Hints and scheduled anti-entropy are off, so only recovery can make the replicas equal.
 KNOBS = {
     "DYNAKV__HINTS__BYTES_MAX": "0",
     "DYNAKV__REPAIR__ENABLED": "false",
     "DYNAKV__KEYSPACES": f'[{{"name": "default", "groups": {GROUPS}}}]',
 }
-# Only the node that was away judges by a short horizon, in its second life: a machine that is busy
-# makes others late, too. There it has to wait for ten minutes, in its third life hardly at all.
-STRICT = {
+# Only the returning node uses the short maximum downtime, and only in its second run, because a
+# busy machine could make the other nodes exceed it too. Recovery is delayed by ten minutes in that
+# run, and by three seconds in the third run.
+SHORT_DOWNTIME = {
     **KNOBS,
-    "DYNAKV__TIMING__DOWNTIME_MS_MAX": str(HORIZON_MS),
+    "DYNAKV__TIMING__DOWNTIME_MS_MAX": str(DOWNTIME_MS_MAX),
     "DYNAKV__TIMING__RECOVER_AFTER_MS": "600000",
 }
-SOON = {**KNOBS, "DYNAKV__TIMING__RECOVER_AFTER_MS": "3000"}
+FAST_RECOVERY = {**KNOBS, "DYNAKV__TIMING__RECOVER_AFTER_MS": "3000"}
 
 
-async def recovering(clients: Clients) -> int:
-    """Return how many groups of the node that was away recover."""
+async def count_recovering_groups(clients: Clients) -> int:
+    """Return the number of shard groups that the returning node is recovering."""
     request = node_status_pb2.GetNodeStatusRequest()
     status = await eventually(lambda: clients[AWAY].GetNodeStatus(request, timeout=2))
     return int(status.recovering_groups)
 
 
-def noted(cluster: Cluster, event: str) -> list[dict[str, Any]]:
-    """Return what the life of the node that was away has logged under this name."""
+def find_events(cluster: Cluster, event: str) -> list[dict[str, Any]]:
+    """Return the log entries of the returning node's latest run that have this event name."""
     return [entry for entry in cluster[AWAY].logged() if entry["event"] == event]
 
 
 @bounded
-async def test_a_node_that_was_away_past_the_horizon_answers_when_it_merged_the_others(
+async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after_recovery(
     tmp_path: Path,
 ) -> None:
     with planned(tmp_path) as cluster:
@@ -72,7 +73,7 @@ async def test_a_node_that_was_away_past_the_horizon_answers_when_it_merged_the_
                 await clients[0].Put(pb.PutRequest(key=key, value=b"old", level=ALL))
             cluster[AWAY].send(signal.SIGTERM)
             await cluster[AWAY].ended()
-            gone = time.monotonic()
+            stopped_at = time.monotonic()
             for key in keys[:20]:
                 put = pb.PutRequest(key=key, value=b"new", level=QUORUM)
                 await eventually(lambda put=put: clients[0].Put(put, timeout=2))  # type: ignore[misc]
@@ -81,44 +82,51 @@ async def test_a_node_that_was_away_past_the_horizon_answers_when_it_merged_the_
                 await eventually(
                     lambda delete=delete: clients[1].Delete(delete, timeout=2)  # type: ignore[misc]
                 )
-            lasts_s = HORIZON_MS / 1000 + 1  # its clock's ceiling stands a little ahead
-            await until(lambda: time.monotonic() > gone + lasts_s, "the horizon is over")
+            # The persisted HLC upper bound is slightly ahead of the clock.
+            downtime_s = DOWNTIME_MS_MAX / 1000 + 1
+            await until(
+                lambda: time.monotonic() > stopped_at + downtime_s,
+                "the maximum downtime has passed",
+            )
 
-            cluster[AWAY].start(env=STRICT)
-            await until(lambda: bool(noted(cluster, "recovering")), "it knows that it forgot")
-            (note,) = noted(cluster, "recovering")
-            assert note["groups"] == GROUPS
-            assert f"the maximum downtime is {HORIZON_MS}" in note["reason"]
-            assert "dynakv-admin accept-data-loss --node n3" in note["what_to_do"]
-            assert await recovering(clients) == GROUPS
+            cluster[AWAY].start(env=SHORT_DOWNTIME)
+            await until(lambda: bool(find_events(cluster, "recovering")), "n3 starts to recover")
+            (entry,) = find_events(cluster, "recovering")
+            assert entry["groups"] == GROUPS
+            assert f"the maximum downtime is {DOWNTIME_MS_MAX}" in entry["reason"]
+            assert "dynakv-admin accept-data-loss --node n3" in entry["what_to_do"]
+            assert await count_recovering_groups(clients) == GROUPS
             code, said = await admin("status", cluster=cluster)
             assert f"n3 recovers {GROUPS} shard groups; its answers do not count there" in said
             assert code != 0
             await clients.until_serving([AWAY], QUORUM)
             for place in range(3):
-                await expect(clients, place, keys)
+                await assert_latest_values(clients, place, keys)
             cluster[0].kill()
             get = pb.GetRequest(key=keys[0], level=QUORUM)
             error = await refused(clients[1].Get(get, timeout=5))
             assert error.code() is grpc.StatusCode.UNAVAILABLE, told(error)
 
-            # The mark outlasts this life; with both others there the next one recovers.
+            # The recovering state survives a kill. The next run recovers, because both peers are
+            # up.
             cluster[AWAY].kill()
-            cluster[AWAY].start(env=SOON)
+            cluster[AWAY].start(env=FAST_RECOVERY)
             await cluster.start(KNOBS)
-            assert noted(cluster, "recovering")[0]["groups"] == GROUPS
-            await until(lambda: bool(noted(cluster, "recovered")), "it has recovered")
-            assert await recovering(clients) == 0
+            assert find_events(cluster, "recovering")[0]["groups"] == GROUPS
+            await until(lambda: bool(find_events(cluster, "recovered")), "n3 has recovered")
+            assert await count_recovering_groups(clients) == 0
             await until_equal(cluster, tmp_path / "rows", 30)
             await clients.until_serving()
             for place in range(3):
-                await expect(clients, place, keys)
+                await assert_latest_values(clients, place, keys)
             cluster[0].kill()
-            await asyncio.gather(*(expect(clients, place, keys) for place in (1, AWAY)))
+            await asyncio.gather(
+                *(assert_latest_values(clients, place, keys) for place in (1, AWAY))
+            )
 
 
-async def expect(clients: Clients, place: int, keys: list[bytes]) -> None:
-    """Read every key at quorum through a node: half were overwritten, half deleted."""
+async def assert_latest_values(clients: Clients, place: int, keys: list[bytes]) -> None:
+    """Read all keys at quorum. Assert that half were overwritten and the rest were deleted."""
     for number, key in enumerate(keys):
         get = pb.GetRequest(key=key, level=QUORUM)
         answer = await eventually(lambda get=get: clients[place].Get(get, timeout=2))  # type: ignore[misc]

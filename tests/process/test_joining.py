@@ -1,4 +1,7 @@
-"""Real nodes join, leave, move and come back without their data, and are refused in words."""
+"""Real nodes join, leave, change their address and return without their data.
+
+A node that cannot join must exit with a message that gives the reason.
+"""
 
 import functools
 import re
@@ -27,8 +30,8 @@ from tests.process.harness import (
 
 pytestmark = pytest.mark.slow
 
-# Requests of a former life are over sooner, and comparisons do not pause.
-SOON = {"DYNAKV__TIMING__RECOVER_AFTER_MS": "3100", "DYNAKV__REPAIR__PAUSE_MS": "0"}
+# Shorten the wait for requests from the node's previous run, and do not throttle repair.
+FAST_RECOVERY = {"DYNAKV__TIMING__RECOVER_AFTER_MS": "3100", "DYNAKV__REPAIR__PAUSE_MS": "0"}
 KEYS = [b"k%d" % i for i in range(100)]
 
 
@@ -37,14 +40,14 @@ async def fill(clients: Clients) -> None:
         await clients[0].Put(pb.PutRequest(key=key, value=b"v" + key), timeout=10)
 
 
-async def all_there(clients: Clients, place: int) -> None:
+async def assert_all_keys_readable(clients: Clients, place: int) -> None:
     for key in KEYS:
         found = await clients[place].Get(pb.GetRequest(key=key), timeout=10)
         assert found.value == b"v" + key
 
 
 async def replace(stub: Any, old: str, new: NodeProcess) -> None:
-    """Let a new node take the place of another one, and wait until that is done."""
+    """Start a new node, replace the member `old` with it, and wait until the change is complete."""
     new.start()
     member = await ring.candidate(stub, new.node_id)
     change = ring_pb2.ReplaceMember(node_id=old, member=member)
@@ -54,15 +57,15 @@ async def replace(stub: Any, old: str, new: NodeProcess) -> None:
     await new.ready()
 
 
-async def refusal(node: NodeProcess) -> str:
-    """Return the one line with which a node ends that does not start."""
+async def startup_error(node: NodeProcess) -> str:
+    """Start a node that must fail to start, and return its one-line error message."""
     assert await node.start().ended() == 1, node.output()
     (line,) = [line for line in node.output().splitlines() if not line.startswith("{")]
     return line
 
 
-def copied(node: NodeProcess, tmp_path: Path) -> NodeProcess:
-    """Return a node with a copy of another one's directory, at addresses of its own."""
+def copy_node(node: NodeProcess, tmp_path: Path) -> NodeProcess:
+    """Return a node that has a copy of another node's data directory, but different addresses."""
     (tmp_path / "copies").mkdir()
     copy = NodeProcess(node.node_id, tmp_path / "copies")
     shutil.copytree(node.data_dir, copy.data_dir)
@@ -73,49 +76,49 @@ def copied(node: NodeProcess, tmp_path: Path) -> NodeProcess:
 
 
 @bounded
-async def test_a_node_waits_to_be_admitted_joins_and_leaves(tmp_path: Path) -> None:
+async def test_a_node_joins_after_approval_and_another_node_leaves(tmp_path: Path) -> None:
     async with serving(tmp_path) as (cluster, clients):
         await fill(clients)
         new = cluster.joining("n4").start()
         await until(lambda: "join_awaiting_approval" in new.events(), "n4 waits")
         assert not new.data_dir.exists()
-        candidates = (await ring.state_of(clients[0])).join_requests
-        assert [(c.node_id, c.address) for c in candidates] == [("n4", new.peer)]
-        await ring.apply(clients[1], ring.Change(join=candidates[0]))
+        join_requests = (await ring.state_of(clients[0])).join_requests
+        assert [(c.node_id, c.address) for c in join_requests] == [("n4", new.peer)]
+        await ring.apply(clients[1], ring.Change(join=join_requests[0]))
         await new.ready()
         await ring.over(clients[2], {"n1", "n2", "n3", "n4"})
         await ring.apply(clients[1], ring.leave("n1"))
         assert await cluster[0].ended() == 0
         assert {"removed", "draining", "stopped"} <= set(cluster[0].events())
-        await all_there(clients, 1)
-        assert "has left its cluster" in await refusal(cluster[0])
+        await assert_all_keys_readable(clients, 1)
+        assert "has left its cluster" in await startup_error(cluster[0])
         new.kill()
-        await new.start().ready()  # by the same command line
+        await new.start().ready()  # The command line still contains --join.
         assert "joined" not in new.events()
         async with Clients(cluster) as again:
             await again.until_serving([3])
-            await all_there(again, 3)
+            await assert_all_keys_readable(again, 3)
 
 
 @bounded
-async def test_a_node_that_lost_its_directory_comes_back_and_gets_its_data(tmp_path: Path) -> None:
+async def test_a_node_that_lost_its_directory_rejoins_and_recovers_its_data(tmp_path: Path) -> None:
     async with serving(tmp_path) as (cluster, clients):
         await fill(clients)
         lost = cluster[2]
         lost.kill()
         shutil.rmtree(lost.data_dir)
         words = lost.words[: list(lost.words).index("--cluster")]
-        await lost.start(env=SOON, words=[*words, "--join", cluster[0].peer]).ready()
-        for key in KEYS:  # at all: until the groups of each have recovered
+        await lost.start(env=FAST_RECOVERY, words=[*words, "--join", cluster[0].peer]).ready()
+        for key in KEYS:  # A read at level `all` succeeds once the key's shard group has recovered.
             request = pb.GetRequest(key=key, level=ALL)
             await eventually(functools.partial(clients[0].Get, request, timeout=2), 100)
         cluster[0].kill()
         await clients.until_serving([1, 2], level=QUORUM)
-        await all_there(clients, 2)
+        await assert_all_keys_readable(clients, 2)
 
 
 @bounded
-async def test_who_was_away_while_all_others_were_replaced_finds_the_new_ones(
+async def test_a_node_finds_the_new_members_if_all_its_peers_were_replaced_while_it_was_down(
     tmp_path: Path,
 ) -> None:
     async with serving(tmp_path) as (cluster, clients):
@@ -128,29 +131,30 @@ async def test_who_was_away_while_all_others_were_replaced_finds_the_new_ones(
             words = away.words[: list(away.words).index("--cluster")]
             await away.start(words=[*words, "--join", cluster[3].peer]).ready()
             await others.until_serving([2])
-            await all_there(others, 2)
+            await assert_all_keys_readable(others, 2)
 
 
 @bounded
-async def test_a_node_at_another_address_is_found_there_and_a_copy_of_it_is_none(
+async def test_a_node_can_change_its_address_but_a_copy_of_a_running_node_is_rejected(
     tmp_path: Path,
 ) -> None:
     async with serving(tmp_path) as (cluster, clients):
         moved = cluster[1]
         (port,) = free_ports(1)
-        words = list(moved.words)  # with the member list that has the old address
+        words = list(moved.words)  # The member list keeps the old address.
         words[words.index("--listen-peer") + 1] = f"{HOST}:{port}"
         moved.kill()
         await moved.start(words=words).ready()
         await until(lambda: "address_changed" in moved.events(), "n2 has moved")
         await clients.until_serving()
         moved.kill()
-        copy = copied(moved, tmp_path)
+        copy = copy_node(moved, tmp_path)
         await moved.start(words=words).ready()
         try:
-            line = await refusal(copy)
+            line = await startup_error(copy)
             assert f"n2 cannot run at {copy.peer}: it runs at {HOST}:{port}" in line
-            # Nor where it names the other one's address as its own: its peers know better.
+            # The copy also fails if it advertises the original's address, because the peers detect
+            # it.
             copy.start("--advertise", f"{HOST}:{port}")
             assert await copy.ended() == 70
             assert "another process runs as node n2" in copy.output()
@@ -159,17 +163,19 @@ async def test_a_node_at_another_address_is_found_there_and_a_copy_of_it_is_none
 
 
 @bounded
-async def test_of_a_paused_node_and_its_copy_one_is_left(tmp_path: Path) -> None:
+async def test_a_paused_node_exits_after_a_copy_has_replaced_it(tmp_path: Path) -> None:
     async with serving(tmp_path) as (cluster, clients):
         paused = cluster[1]
         paused.kill()
-        copy = copied(paused, tmp_path)
+        copy = copy_node(paused, tmp_path)
         await paused.start().ready()
         await clients.until_serving()
         paused.send(signal.SIGSTOP)
         try:
-            await copy.start().ready()  # nobody answers at the old address
-            await until(lambda: "address_changed" in copy.events(), "the copy has taken the place")
+            await copy.start().ready()  # The original does not respond.
+            await until(
+                lambda: "address_changed" in copy.events(), "the copy has replaced the original"
+            )
             paused.send(signal.SIGCONT)
             assert await paused.ended() == 0
             assert f"n2 cannot run at {paused.peer}: it runs at {copy.peer}" in paused.output()
@@ -180,7 +186,9 @@ async def test_of_a_paused_node_and_its_copy_one_is_left(tmp_path: Path) -> None
 
 
 @bounded
-async def test_nodes_that_have_all_moved_find_each_other_by_todays_list(tmp_path: Path) -> None:
+async def test_all_nodes_can_change_their_addresses_at_once_with_a_new_member_list(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as (cluster, clients):
         cluster.kill()
         for node, port in zip(cluster.nodes, free_ports(3), strict=True):
@@ -196,13 +204,13 @@ async def test_nodes_that_have_all_moved_find_each_other_by_todays_list(tmp_path
 
 
 @bounded
-async def test_who_cannot_join_is_told_why(tmp_path: Path) -> None:
+async def test_a_node_that_cannot_join_reports_the_reason(tmp_path: Path) -> None:
     async with serving(tmp_path, 2) as (cluster, _):
         taken = cluster.joining("n7", "--node-id", "n2")
-        assert "'n2' is already a member at" in await refusal(taken)
+        assert "'n2' is already a member at" in await startup_error(taken)
         clients_port = cluster.joining("n5")
         clients_port.words = [*clients_port.words[:-1], cluster[0].client]
-        assert "not its client address" in await refusal(clients_port)
+        assert "not its client address" in await startup_error(clients_port)
         (tmp_path / "other").mkdir()
         with planned(tmp_path / "other", 1) as other:
             await other.start()
@@ -210,7 +218,7 @@ async def test_who_cannot_join_is_told_why(tmp_path: Path) -> None:
             words = list(other[0].words[: list(other[0].words).index("--cluster")])
             other[0].words = [*words, "--join", cluster[0].peer]
             assert re.search(
-                r"belongs to cluster \w+, but .* belongs to cluster", await refusal(other[0])
+                r"belongs to cluster \w+, but .* belongs to cluster", await startup_error(other[0])
             )
         alone = cluster.joining("n6")
         alone.words = [*alone.words[:-1], "127.0.0.1:1"]

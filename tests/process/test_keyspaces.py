@@ -1,4 +1,4 @@
-"""Keyspaces of real nodes: killed in the middle of a change, away, restarted, cleared."""
+"""Keyspaces are created and dropped on real nodes while nodes are killed and restarted."""
 
 import asyncio
 import signal
@@ -33,9 +33,9 @@ from tests.process.harness import (
 
 pytestmark = pytest.mark.slow
 
-# A member that stands still counts as up until the test is done with it.
+# With this timeout, a paused member counts as up for the whole test.
 KNOBS = {"DYNAKV__TIMING__SUSPECT_TIMEOUT_MS": "120000"}
-MAKER = 0  # the place of the member that leads the meta group while all are up
+META_LEADER = 0  # The index of the node that leads the meta group while all nodes are up.
 
 
 async def start(cluster: Cluster, *places: int) -> None:
@@ -49,31 +49,31 @@ async def keyspaces(clients: Clients, place: int) -> Any:
     return await clients[place].ListKeyspaces(keyspaces_pb2.ListKeyspacesRequest(), timeout=2)
 
 
-async def becomes(true: Callable[[], Awaitable[bool]], what: str) -> None:
-    """Wait until a question is answered with yes."""
+async def wait_until_async(condition: Callable[[], Awaitable[bool]], description: str) -> None:
+    """Poll until an async condition returns True. Fail with `description` on timeout."""
     end = time.monotonic() + WITHIN_S
-    while not await true():
-        assert time.monotonic() < end, f"not within {WITHIN_S} s: {what}"
+    while not await condition():
+        assert time.monotonic() < end, f"not within {WITHIN_S} s: {description}"
         await asyncio.sleep(0.05)
 
 
-async def until_epoch(clients: Clients, epoch: int, *places: int) -> list[list[tuple[str, int]]]:
-    """Wait until nodes have the layout of that epoch; return names and ids of their keyspaces."""
+async def wait_for_epoch(clients: Clients, epoch: int, *places: int) -> list[list[tuple[str, int]]]:
+    """Wait until the nodes have this layout epoch. Return each node's keyspace names and IDs."""
     found = []
     for place in places:
 
-        async def has_it(place: int = place) -> bool:
+        async def has_epoch(place: int = place) -> bool:
             return int((await eventually(lambda: keyspaces(clients, place))).epoch) >= epoch
 
-        await becomes(has_it, f"{place} has epoch {epoch}")
+        await wait_until_async(has_epoch, f"{place} has epoch {epoch}")
         seen = await keyspaces(clients, place)
         assert seen.epoch == epoch
         found.append([(k.name, k.keyspace_id) for k in seen.keyspaces])
     return found
 
 
-async def serves(clients: Clients, keyspace: str) -> None:
-    """Write through each node at `all`, and read it through the next."""
+async def assert_keyspace_works(clients: Clients, keyspace: str) -> None:
+    """Write a key through each node at level `all`, and read it through the next node."""
     for place in range(len(clients)):
         put = pb.PutRequest(keyspace=keyspace, key=b"k%d" % place, value=b"v", level=ALL)
         await eventually(lambda: clients[place].Put(put, timeout=5))  # noqa: B023
@@ -83,7 +83,7 @@ async def serves(clients: Clients, keyspace: str) -> None:
 
 
 @bounded
-async def test_a_change_whose_maker_was_killed_in_the_middle_is_finished_by_the_others(
+async def test_a_keyspace_change_completes_although_the_meta_leader_is_killed_during_it(
     tmp_path: Path,
 ) -> None:
     with planned(tmp_path) as cluster:
@@ -91,30 +91,33 @@ async def test_a_change_whose_maker_was_killed_in_the_middle_is_finished_by_the_
         async with Clients(cluster) as clients:
             await clients.until_serving()
             await clients.until_writable()
-            cluster[2].send(signal.SIGSTOP)  # it hears nothing of the change
+            cluster[2].send(signal.SIGSTOP)  # n3 does not receive the change.
             request = keyspaces_pb2.CreateKeyspaceRequest(name="k", groups=8)
-            call = asyncio.ensure_future(refused(clients[MAKER].CreateKeyspace(request)))
-            await until(lambda: "layout_applied" in cluster[MAKER].events(), "n1 has the layout")
+            call = asyncio.ensure_future(refused(clients[META_LEADER].CreateKeyspace(request)))
+            await until(
+                lambda: "layout_applied" in cluster[META_LEADER].events(), "n1 has the layout"
+            )
             cluster.kill()
             error = await call
-            assert retry_of(error) is None, told(error)  # nobody says that nothing was done
+            # The error must not claim that a retry is safe.
+            assert retry_of(error) is None, told(error)
             await start(cluster, 1, 2)
-            await until_epoch(clients, 2, 1, 2)
-            await start(cluster, MAKER)
-            first, *others = await until_epoch(clients, 2, 0, 1, 2)
+            await wait_for_epoch(clients, 2, 1, 2)
+            await start(cluster, META_LEADER)
+            first, *others = await wait_for_epoch(clients, 2, 0, 1, 2)
             assert [name for name, _ in first] == ["default", "k"]
             assert others == [first, first]
-            await serves(clients, "k")
-            made = await eventually(
+            await assert_keyspace_works(clients, "k")
+            created = await eventually(
                 lambda: clients[2].CreateKeyspace(
                     keyspaces_pb2.CreateKeyspaceRequest(name="k2", groups=8), timeout=CALL_S
                 )
             )
-            assert made.epoch == 3
+            assert created.epoch == 3
 
 
 @bounded
-async def test_keyspaces_outlive_their_nodes_and_nothing_is_left_of_dropped_ones(
+async def test_keyspaces_survive_restarts_and_dropped_keyspaces_leave_no_rows(
     tmp_path: Path,
 ) -> None:
     async with serving(tmp_path) as (cluster, clients):
@@ -126,49 +129,53 @@ async def test_keyspaces_outlive_their_nodes_and_nothing_is_left_of_dropped_ones
         await clients[0].CreateKeyspace(
             keyspaces_pb2.CreateKeyspaceRequest(name="single", groups=8, replicas=1), timeout=CALL_S
         )
-        await serves(clients, "k")
-        await serves(clients, "stays")
-        alone = keyspaces_pb2.DropKeyspaceRequest(name="single")
+        await assert_keyspace_works(clients, "k")
+        await assert_keyspace_works(clients, "stays")
+        drop_single = keyspaces_pb2.DropKeyspaceRequest(name="single")
         drop = keyspaces_pb2.DropKeyspaceRequest(name="k")
         for number in (signal.SIGKILL, signal.SIGTERM):
             cluster[2].send(number)
             await cluster[2].ended()
-            await becomes(lambda: sees_down(clients, MAKER, "n3"), "n1 sees that n3 is down")
-            down = await refused(clients[1].DropKeyspace(alone, timeout=CALL_S))
+            await wait_until_async(
+                lambda: sees_down(clients, META_LEADER, "n3"), "n1 sees that n3 is down"
+            )
+            down = await refused(clients[1].DropKeyspace(drop_single, timeout=CALL_S))
             assert down.code() is grpc.StatusCode.UNAVAILABLE
             assert "could still be serving keyspace 'single': n3" in told(down)
             assert retry_of(down) == "safe"
             cluster[2].start()
             await cluster[2].ready()
-            (seen,) = await until_epoch(clients, 4, 2)
+            (seen,) = await wait_for_epoch(clients, 4, 2)
             assert [name for name, _ in seen] == ["default", "k", "single", "stays"]
-            await serves(clients, "k")
-        await eventually(lambda: clients[1].DropKeyspace(alone, timeout=CALL_S))
+            await assert_keyspace_works(clients, "k")
+        await eventually(lambda: clients[1].DropKeyspace(drop_single, timeout=CALL_S))
         cluster[2].send(signal.SIGKILL)
         await cluster[2].ended()
-        await becomes(lambda: sees_down(clients, MAKER, "n3"), "n1 sees that n3 is down")
+        await wait_until_async(
+            lambda: sees_down(clients, META_LEADER, "n3"), "n1 sees that n3 is down"
+        )
         dropped = await eventually(lambda: clients[1].DropKeyspace(drop, timeout=CALL_S))
         assert dropped.epoch == 6
         cluster[2].start()
         await cluster[2].ready()
-        await until_epoch(clients, 6, 2)
+        await wait_for_epoch(clients, 6, 2)
         gone = await refused(clients[0].Get(pb.GetRequest(keyspace="k", key=b"k0"), timeout=5))
         assert "keyspace 'k' does not exist; there are: default, stays" in told(gone)
         again = await clients[0].CreateKeyspace(create, timeout=CALL_S)
         assert again.keyspace_id != dropped.keyspace_id
         assert not (await clients[1].Get(pb.GetRequest(keyspace="k", key=b"k0"), timeout=5)).found
-        await serves(clients, "k")
+        await assert_keyspace_works(clients, "k")
         await clients[2].DropKeyspace(drop, timeout=CALL_S)
         kept = {k.keyspace_id for k in (await keyspaces(clients, 0)).keyspaces}
         assert len(kept) == 2
-        kept |= of_meta_group(cluster)
+        kept |= meta_keyspace_ids(cluster)
         for place in range(3):
 
             async def cleared(place: int = place) -> bool:
                 return await keyspaces_on_disk(cluster, clients, place) <= kept
 
-            await becomes(cleared, f"{place} has rows of {kept} only")
-        await serves(clients, "stays")
+            await wait_until_async(cleared, f"{place} has rows of {kept} only")
+        await assert_keyspace_works(clients, "stays")
 
 
 async def sees_down(clients: Clients, place: int, node_id: str) -> bool:
@@ -177,8 +184,8 @@ async def sees_down(clients: Clients, place: int, node_id: str) -> bool:
     return bool(state == ring_pb2.MEMBER_STATE_DOWN)
 
 
-def of_meta_group(cluster: Cluster) -> set[int]:
-    """Return under which ids the rows of the group lie that decides layouts."""
+def meta_keyspace_ids(cluster: Cluster) -> set[int]:
+    """Return the IDs of the keyspaces in which the meta group stores its rows."""
     connection = sqlite3.connect(f"file:{cluster[0].data_dir / 'dynakv.db'}?mode=ro", uri=True)
     try:
         ((raw,),) = connection.execute("SELECT layout FROM identity").fetchall()
@@ -190,8 +197,9 @@ def of_meta_group(cluster: Cluster) -> set[int]:
 
 
 async def keyspaces_on_disk(cluster: Cluster, clients: Clients, place: int) -> set[int]:
-    """Return the ids of the keyspaces, hidden ones too, of which a node's database has rows."""
-    request = node_status_pb2.GetNodeStatusRequest()  # counts rows, and so moves all of them there
+    """Return the IDs of all keyspaces, including system keyspaces, that have rows on a node."""
+    # The status request counts rows, which flushes the commit log into the database.
+    request = node_status_pb2.GetNodeStatusRequest()
     await eventually(lambda: clients[place].GetNodeStatus(request, timeout=5))
     database = cluster[place].data_dir / "dynakv.db"
     connection = sqlite3.connect(f"file:{database}?mode=ro", uri=True)

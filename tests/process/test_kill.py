@@ -1,4 +1,4 @@
-"""kill -9 under load: of one node, of all nodes at once."""
+"""One node, or all nodes at once, are killed with SIGKILL under load."""
 
 import asyncio
 import time
@@ -31,7 +31,7 @@ from tests.process.history import (
 
 pytestmark = pytest.mark.slow
 
-WQ = 2  # of N=3
+WQ = 2  # With N=3.
 ROUNDS = 4
 
 
@@ -40,7 +40,7 @@ def assert_nothing_broken(found: list[str]) -> None:
 
 
 @bounded
-async def test_killing_one_node_loses_nothing_and_fails_only_what_was_under_way_there(
+async def test_killing_one_node_loses_no_write_and_fails_only_its_calls_in_flight(
     tmp_path: Path,
 ) -> None:
     victim = 2
@@ -55,8 +55,8 @@ async def test_killing_one_node_loses_nothing_and_fails_only_what_was_under_way_
             cluster[victim].start()
             await cluster[victim].ready()
             await load.until_acknowledged(300)
-        # Every call to another node succeeded, before, during and after; every client of the
-        # victim lost the one call that was under way (or was sent before it knew), no more.
+        # All calls to the other nodes succeeded. Each worker of the killed node lost at most one
+        # call, which was in flight or was sent before the worker noticed the failure.
         assert_nothing_broken(failures(history, lambda o: o.node != victim))
         assert_nothing_broken(failures(history, lambda o: o.ended < killed_at))
         assert 1 <= len(failures(history, lambda o: o.node == victim)) <= WORKERS_PER_NODE
@@ -71,14 +71,14 @@ async def test_killing_one_node_loses_nothing_and_fails_only_what_was_under_way_
         assert_nothing_broken(violations(history))
 
 
-def assert_on_wq_disks(cluster: Cluster, history: list[Operation], scratch: Path) -> None:
+def assert_on_a_quorum_of_disks(cluster: Cluster, history: list[Operation], scratch: Path) -> None:
     scratch.mkdir()
     disks = [stamps_on_disk(n.data_dir, scratch / n.node_id) for n in cluster.nodes]
     assert_nothing_broken(missing_on_disks(history, disks, WQ))
 
 
 @bounded
-async def test_killing_all_nodes_at_once_loses_nothing_acknowledged(tmp_path: Path) -> None:
+async def test_killing_all_nodes_at_once_loses_no_acknowledged_write(tmp_path: Path) -> None:
     async with serving(tmp_path) as (cluster, clients):
         history: list[Operation] = []
         for turn in range(ROUNDS):
@@ -88,7 +88,7 @@ async def test_killing_all_nodes_at_once_loses_nothing_acknowledged(tmp_path: Pa
                 await load.until_over()
             history += load.history
             assert any(o.outcome is Outcome.UNKNOWN for o in load.history)
-            assert_on_wq_disks(cluster, history, tmp_path / f"copies-{turn}")
+            assert_on_a_quorum_of_disks(cluster, history, tmp_path / f"copies-{turn}")
             await cluster.start()
             await clients.until_serving(level=QUORUM)
             await read_everything(clients, history, QUORUM)
@@ -99,7 +99,7 @@ async def test_killing_all_nodes_at_once_loses_nothing_acknowledged(tmp_path: Pa
 
 
 @bounded
-async def test_writes_that_cannot_reach_all_are_decided_long_before_their_deadline(
+async def test_writes_at_level_all_fail_long_before_their_deadline_if_a_node_is_down(
     tmp_path: Path,
 ) -> None:
     deadline_s = 60

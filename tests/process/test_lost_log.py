@@ -1,4 +1,4 @@
-"""Nobody takes the log of a node any more: it goes on, and still ends when its disk fails."""
+"""The process that reads a node's log exits. The node still serves, and halts on a disk error."""
 
 import os
 import resource
@@ -14,12 +14,14 @@ pytestmark = pytest.mark.slow
 
 EXIT_SOFTWARE = 70
 
-# As `dynakv start 2> >(tee)`, which here writes into the log that the tests read.
+# Like `dynakv start 2> >(tee)`. The output of tee goes to the log file that the test reads.
 TEE = ("bash", "-c", 'exec 2> >(exec tee); echo $! >"$0"; exec "$@"')
 
 
 @bounded
-async def test_a_node_whose_log_is_lost_serves_and_halts_as_ever(tmp_path: Path) -> None:
+async def test_a_node_with_a_closed_log_pipe_still_serves_and_halts_on_a_disk_error(
+    tmp_path: Path,
+) -> None:
     pid_file = tmp_path / "tee.pid"
     with planned(tmp_path) as cluster:
         cluster[0].start(prefix=[*TEE, str(pid_file)])
@@ -27,14 +29,14 @@ async def test_a_node_whose_log_is_lost_serves_and_halts_as_ever(tmp_path: Path)
         async with Clients(cluster) as clients:
             await clients.until_writable()
             os.kill(int(pid_file.read_text()), signal.SIGKILL)
-            cluster[2].kill()  # which the node wants to say
-            await until(lambda: "peer_down" in cluster[1].events(), "n2 misses n3")
+            cluster[2].kill()  # n1 tries to log this event.
+            await until(lambda: "peer_down" in cluster[1].events(), "n2 sees that n3 is down")
             for number in range(200):
                 put = pb.PutRequest(key=b"%d" % number, value=b"v", level=QUORUM)
                 await clients[0].Put(put, timeout=10)
             cluster[2].start()
-            await clients.until_writable()  # only where the node saw that n3 went and came
-            # From now on its files cannot grow.
+            await clients.until_writable()  # Succeeds only if n1 has detected that n3 is back.
+            # From now on, the files of n1 cannot grow.
             resource.prlimit(cluster[0].pid, resource.RLIMIT_FSIZE, (1, 1))
             put = pb.PutRequest(key=b"large", value=bytes(1 << 20), level=QUORUM)
             await clients[1].Put(put, timeout=10)

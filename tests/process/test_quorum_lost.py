@@ -1,4 +1,4 @@
-"""Three of five nodes are gone for good: the other two go on with all that they hold."""
+"""`dynakv unsafe-recover` lets a minority of nodes continue after the others are permanently lost."""
 
 import asyncio
 import functools
@@ -41,23 +41,23 @@ KNOBS = {
 }
 KEYS = [b"k%d" % i for i in range(100)]
 COUNTERS = [b"c%d" % i for i in range(24)]
-TIMES = 3
+INCREMENTS = 3
 
 
 async def fill(clients: Clients) -> None:
-    """Write every key and count with every counter, all of it acknowledged."""
+    """Write every key and increment every counter. All these writes are acknowledged."""
     issued_ms = (await clients[0].Handshake(pb.HandshakeRequest())).wall_ms
     for i, key in enumerate(KEYS):
         put = pb.PutRequest(key=key, value=b"v" + key)
         await eventually(functools.partial(clients[i % 5].Put, put, timeout=5))
     for client, key in enumerate(COUNTERS, 1):
-        for sequence in range(1, TIMES + 1):
+        for sequence in range(1, INCREMENTS + 1):
             request = increment(key, client, sequence, issued_ms)
             await eventually(functools.partial(clients[client % 5].Execute, request, timeout=5))
 
 
 async def run_recover(node: NodeProcess, *words: str) -> str:
-    """Run `dynakv unsafe-recover` on a node's directory and return what it says."""
+    """Run `dynakv unsafe-recover` on a node's data directory, and return its stderr."""
     command = ["-m", "dynakv", "unsafe-recover", "--data-dir", str(node.data_dir), *words]
     running = await asyncio.create_subprocess_exec(
         sys.executable, *command, stderr=asyncio.subprocess.PIPE
@@ -68,7 +68,7 @@ async def run_recover(node: NodeProcess, *words: str) -> str:
 
 
 def rows_of(node: NodeProcess, keyspace: Keyspace) -> dict[bytes, bytes]:
-    """Return what lies in a node's database of a keyspace; its log was replayed."""
+    """Return a keyspace's keys and values from a database whose commit log has been replayed."""
     connection = sqlite3.connect(node.data_dir / "dynakv.db")
     try:
         found = connection.execute(
@@ -93,37 +93,37 @@ async def create(clients: Clients, place: int, name: str) -> None:
     await eventually(functools.partial(clients[place].CreateKeyspace, request, timeout=5))
 
 
-async def everything_held_is_read(
+async def assert_surviving_data_is_readable(
     cluster: Cluster, clients: Clients, before: unsafe_recovery.DirectoryState
 ) -> None:
-    """Read all that the survivors hold through both, from the first answers on."""
+    """Assert that all data on the disks of the two survivors can be read through both of them."""
     data, log = before.layout.keyspaces
-    held = rows_of(cluster[0], data) | rows_of(cluster[1], data)
-    held.pop(b"harness:probe", None)
-    assert len(held) > len(KEYS) // 2
+    stored = rows_of(cluster[0], data) | rows_of(cluster[1], data)
+    stored.pop(b"harness:probe", None)
+    assert len(stored) > len(KEYS) // 2
     for place in (0, 1):
-        for key, value in held.items():
+        for key, value in stored.items():
             found = await get(clients, place, key)
             assert found.value == value == b"v" + key, key
-    counted = [rows_of(node, log) for node in cluster.nodes[:2]]
-    whole = 0
+    counter_rows = [rows_of(node, log) for node in cluster.nodes[:2]]
+    intact_reads = 0
     for key in COUNTERS:
         group = token_of(key, hash_tags=False) >> group_shift(len(log.placement))
-        left = {"n1", "n2"}.intersection(log.placement[group])
+        survivors = {"n1", "n2"}.intersection(log.placement[group])
         for place in (0, 1):
             found = await get(clients, place, key, "log")
-            if len(left) == 2:  # a majority of its replicas
-                whole += 1
-                assert found.value == b"%d" % TIMES
-            elif left:
-                assert int(found.value or 0) >= max(int(rows.get(key, 0)) for rows in counted)
+            if len(survivors) == 2:  # A majority of the group's replicas survived.
+                intact_reads += 1
+                assert found.value == b"%d" % INCREMENTS
+            elif survivors:
+                assert int(found.value or 0) >= max(int(rows.get(key, 0)) for rows in counter_rows)
             else:
                 assert not found.found
-    assert whole
+    assert intact_reads
 
 
 @bounded
-async def test_a_client_that_runs_goes_on_with_the_survivors(tmp_path: Path) -> None:
+async def test_a_running_client_reconnects_to_the_survivor(tmp_path: Path) -> None:
     with planned(tmp_path, 3) as cluster:
         await cluster.start(KNOBS)
         async with Clients(cluster) as clients, AsyncClient(cluster[2].client) as running:
@@ -134,7 +134,8 @@ async def test_a_client_that_runs_goes_on_with_the_survivors(tmp_path: Path) -> 
             cluster.kill()
             with pytest.raises(RefusedError):
                 await running.get("k", timeout=1)
-            assert len(router.endpoints) == 1  # that which was given, of a node that is lost
+            # Only the configured endpoint is left, and that node is lost.
+            assert len(router.endpoints) == 1
             await run_recover(cluster[0], "--lost", "n2,n3", "--accept-loss")
             await cluster[0].start(env=KNOBS).ready()
             await clients.until_serving([0], QUORUM)
@@ -143,7 +144,7 @@ async def test_a_client_that_runs_goes_on_with_the_survivors(tmp_path: Path) -> 
 
 
 @bounded
-async def test_two_of_five_go_on_with_all_that_they_hold_and_a_lost_one_is_foreign(
+async def test_two_of_five_nodes_continue_with_their_data_and_reject_a_lost_node_that_returns(
     tmp_path: Path,
 ) -> None:
     with planned(tmp_path, 5) as cluster:
@@ -175,14 +176,14 @@ async def test_two_of_five_go_on_with_all_that_they_hold_and_a_lost_one_is_forei
         (file,) = cluster[0].data_dir.glob("recovery-*")
         await run_recover(cluster[1], "--layout", str(file), "--accept-loss")
 
-        for node in cluster.nodes[:2]:  # by the command line of before
+        for node in cluster.nodes[:2]:  # The command lines are unchanged.
             node.start(env=KNOBS)
         for node in cluster.nodes[:2]:
             await node.ready()
         async with Clients(cluster) as clients:
-            await everything_held_is_read(cluster, clients, before)
+            await assert_surviving_data_is_readable(cluster, clients, before)
             await ring.over(clients[0], {"n1", "n2"})
-            await everything_held_is_read(cluster, clients, before)
+            await assert_surviving_data_is_readable(cluster, clients, before)
             for i, key in enumerate(KEYS):
                 put = pb.PutRequest(key=key, value=b"again", level=ALL)
                 await eventually(functools.partial(clients[i % 2].Put, put, timeout=5))
@@ -199,19 +200,20 @@ async def test_two_of_five_go_on_with_all_that_they_hold_and_a_lost_one_is_forei
             cluster[2].start(env=KNOBS)
             await cluster[2].ready()
             await until(
-                lambda: "peer_incompatible" in cluster[2].events(), "n3 is told that it is foreign"
+                lambda: "peer_incompatible" in cluster[2].events(),
+                "n3 logs that its peers are incompatible",
             )
             await refused(clients[2].Put(pb.PutRequest(key=KEYS[0], value=b"old"), timeout=3))
             assert (await get(clients, 0, KEYS[0])).value == b"again"
             assert (await ring.state_of(clients[0])).epoch == epoch
             cluster[2].kill()
 
-            shutil.rmtree(cluster[2].data_dir)  # it joins as a new node, which may have its name
+            shutil.rmtree(cluster[2].data_dir)  # n3 joins as a new node, and may reuse its old ID.
             words = cluster[2].words[: list(cluster[2].words).index("--cluster")]
             words = [*words, "--join", cluster[0].peer, "--auto"]
             await cluster[2].start(env=KNOBS, words=words).ready()
             await ring.over(clients[0], {"n1", "n2", "n3"})
-            cluster[0].kill()  # the new one has everything
+            cluster[0].kill()  # From now on, every quorum needs the new node.
             for key in KEYS:
                 assert (await get(clients, 2, key)).value == b"again"
             for key in COUNTERS:

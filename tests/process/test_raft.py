@@ -1,4 +1,4 @@
-"""Claims about real nodes with a keyspace in Raft mode: exactly once, through kills."""
+"""A Raft keyspace on real nodes applies every request exactly once, even when nodes are killed."""
 
 import asyncio
 import functools
@@ -27,24 +27,28 @@ def increment(key: bytes, client: int, sequence: int, issued_ms: int) -> pb.Exec
     return pb.ExecuteRequest(keyspace="log", batch=batch)
 
 
-async def leads_once_asked(clients: Clients, place: int) -> None:
-    """Let a node take the leadership of group 0, and wait until every node says that it has it.
+async def transfer_leadership(clients: Clients, place: int) -> None:
+    """Transfer the leadership of group 0 to a node, and wait until all nodes report it as leader.
 
-    A node that was asked during an election may have asked who leads no more.
+    The transfer is retried, because during an election the request can go to a former leader.
     """
     take = raft_pb2.TakeLeadershipRequest(keyspace="log", group=0)
-    shown = raft_pb2.ListRaftGroupsRequest(keyspace="log")
+    list_groups = raft_pb2.ListRaftGroupsRequest(keyspace="log")
     while True:
-        told = await eventually(functools.partial(clients[place].TakeLeadership, take, timeout=3))
-        lists = [await clients[i].ListRaftGroups(shown, timeout=3) for i in range(3)]
+        response = await eventually(
+            functools.partial(clients[place].TakeLeadership, take, timeout=3)
+        )
+        lists = [await clients[i].ListRaftGroups(list_groups, timeout=3) for i in range(3)]
         leaders = {one.leader for each in lists for one in each.groups if one.group == 0}
-        if leaders == {told.node_id}:
+        if leaders == {response.node_id}:
             return
         await asyncio.sleep(0.05)
 
 
 @bounded_by(150)
-async def test_every_increment_counts_once_though_nodes_are_killed(tmp_path: Path) -> None:
+async def test_every_increment_is_applied_exactly_once_while_nodes_are_killed(
+    tmp_path: Path,
+) -> None:
     random = Random(5)
     with planned(tmp_path) as cluster:
         configured(cluster, tmp_path)
@@ -61,7 +65,7 @@ async def test_every_increment_counts_once_though_nodes_are_killed(tmp_path: Pat
                         lambda r=request: clients[random.randrange(3)].Execute(r, timeout=3)  # type: ignore[misc]
                     )
 
-            async def trouble() -> None:
+            async def kill_each_node() -> None:
                 for place in (0, 1, 2):
                     await asyncio.sleep(1.5)
                     cluster[place].kill()
@@ -69,7 +73,7 @@ async def test_every_increment_counts_once_though_nodes_are_killed(tmp_path: Pat
                     cluster[place].start()
                     await cluster[place].ready()
 
-            await asyncio.gather(trouble(), *(count(number) for number in range(CLIENTS)))
+            await asyncio.gather(kill_each_node(), *(count(number) for number in range(CLIENTS)))
             for place in range(3):
                 request = pb.GetRequest(keyspace="log", key=b"counter")
                 found = await eventually(functools.partial(clients[place].Get, request, timeout=3))
@@ -81,23 +85,27 @@ async def test_every_increment_counts_once_though_nodes_are_killed(tmp_path: Pat
             found = await eventually(functools.partial(clients[1].Get, request, timeout=3))
             assert found.value == b"%d" % (CLIENTS * INCREMENTS)
             for place in (2, 0, 1):
-                await leads_once_asked(clients, place)
+                await transfer_leadership(clients, place)
             found = await eventually(functools.partial(clients[0].Get, request, timeout=3))
             assert found.value == b"%d" % (CLIENTS * INCREMENTS)
 
 
-async def whole(clients: Clients, place: int) -> None:
-    """Wait until a node is a voter of all groups again, and knows of their leaders."""
-    shown = raft_pb2.ListRaftGroupsRequest(keyspace="log")
+async def wait_until_voter(clients: Clients, place: int) -> None:
+    """Wait until a node is a voter in all shard groups again and knows their leaders."""
+    request = raft_pb2.ListRaftGroupsRequest(keyspace="log")
     while True:
-        told = await eventually(functools.partial(clients[place].ListRaftGroups, shown, timeout=3))
-        if len(told.groups) == 4 and all(one.leader and not one.reason for one in told.groups):
+        response = await eventually(
+            functools.partial(clients[place].ListRaftGroups, request, timeout=3)
+        )
+        if len(response.groups) == 4 and all(
+            one.leader and not one.reason for one in response.groups
+        ):
             return
         await asyncio.sleep(0.1)
 
 
 @bounded_by(150)
-async def test_a_node_that_lost_its_directory_is_a_voter_again_and_nothing_is_lost(
+async def test_a_node_that_lost_its_directory_becomes_a_voter_again_without_data_loss(
     tmp_path: Path,
 ) -> None:
     with planned(tmp_path) as cluster:
@@ -119,15 +127,16 @@ async def test_a_node_that_lost_its_directory_is_a_voter_again_and_nothing_is_lo
                     )
 
             await count(20, (0, 1, 2))
-            await asyncio.sleep(6)  # everybody has bound everybody's directory
+            # Let every node record the incarnation of every peer's directory.
+            await asyncio.sleep(6)
             cluster[2].kill()
             shutil.rmtree(cluster[2].data_dir)
             await count(20, (0, 1))
             cluster[2].start()
             await cluster[2].ready()
             await count(20, (0, 1))
-            await whole(clients, 2)
-            # The one that came back makes a majority with either of the others.
+            await wait_until_voter(clients, 2)
+            # The wiped node now forms a majority with either of the other nodes.
             cluster[1].kill()
             await count(20, (0, 2))
             request = pb.GetRequest(keyspace="log", key=b"counter")

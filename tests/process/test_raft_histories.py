@@ -1,4 +1,4 @@
-"""Claims about what clients of real nodes in Raft mode see: one copy of each key."""
+"""Client histories of a Raft keyspace on real nodes are linearizable, and a mutant is detected."""
 
 from random import Random
 
@@ -10,11 +10,11 @@ from tests.process.raft_histories import Judged, Plan, histories
 
 pytestmark = pytest.mark.slow
 
-FOUND_WITHIN = 10  # histories; four of five find it
+HISTORIES_MAX = 10  # About four of five histories expose the mutant.
 
 
 @bounded_by(200)
-async def test_histories_of_clients_are_linearizable() -> None:
+async def test_client_histories_are_linearizable() -> None:
     judged = [one async for one in histories(Plan(4, Random(1)))]
     assert [one.outcome for one in judged] == [Outcome.LINEARIZABLE] * 4, "\n".join(
         map(str, judged)
@@ -23,9 +23,9 @@ async def test_histories_of_clients_are_linearizable() -> None:
 
 
 @bounded_by(200)
-async def test_a_leader_that_reads_without_a_quorum_is_caught() -> None:
+async def test_a_leader_that_serves_reads_without_a_quorum_is_detected() -> None:
     plan = Plan(
-        FOUND_WITHIN,
+        HISTORIES_MAX,
         Random(2),
         troubles=["cut"],
         broken="leads_without_quorum",

@@ -1,4 +1,4 @@
-"""Claims about real nodes in Raft mode without all of them: with a majority on, else refused."""
+"""A Raft keyspace on real nodes serves requests with a majority, and refuses them without one."""
 
 import functools
 from pathlib import Path
@@ -17,23 +17,25 @@ GET = pb.GetRequest(keyspace=KEYSPACE, key=b"counter")
 
 
 async def leader_of(clients: Clients, key_group: int, places: list[int]) -> int:
-    """Return the place of the node that these say leads a group, once they say one."""
-    shown = raft_pb2.ListRaftGroupsRequest(keyspace=KEYSPACE)
+    """Wait until the given nodes agree on the leader of a shard group, and return its index."""
+    request = raft_pb2.ListRaftGroupsRequest(keyspace=KEYSPACE)
 
-    async def look() -> int:
-        lists = [await clients[p].ListRaftGroups(shown, timeout=3) for p in places]
+    async def query_leader() -> int:
+        lists = [await clients[p].ListRaftGroups(request, timeout=3) for p in places]
         (leader,) = {o.leader for each in lists for o in each.groups if o.group == key_group}
         return int(leader.removeprefix("n")) - 1
 
     while True:
         try:
-            return await look()
+            return await query_leader()
         except ValueError:
             continue
 
 
 @bounded_by(150)
-async def test_five_nodes_go_on_without_two_and_refuse_without_three(tmp_path: Path) -> None:
+async def test_five_nodes_tolerate_two_failures_and_refuse_requests_after_three(
+    tmp_path: Path,
+) -> None:
     with planned(tmp_path, 5) as cluster:
         configured(cluster, tmp_path, groups=1, replicas=5)
         await cluster.start()
@@ -46,25 +48,25 @@ async def test_five_nodes_go_on_without_two_and_refuse_without_three(tmp_path: P
             for _ in range(20):
                 await kv.increment("counter")
             first = await leader_of(clients, 0, [0, 1, 2, 3, 4])
-            gone = [first, (first + 1) % 5]
-            for place in gone:
+            killed = [first, (first + 1) % 5]
+            for place in killed:
                 cluster[place].kill()
-            left = [place for place in range(5) if place not in gone]
+            survivors = [place for place in range(5) if place not in killed]
             for _ in range(20):
                 await kv.increment("counter")
-            for place in left:
+            for place in survivors:
                 found = await eventually(functools.partial(clients[place].Get, GET, timeout=3))
                 assert found.value == b"40"
-            cluster[left.pop()].kill()
-            for place in left:
-                await is_refused(clients, place)
-            cluster[gone[0]].start()
-            await cluster[gone[0]].ready()
+            cluster[survivors.pop()].kill()
+            for place in survivors:
+                await assert_refuses_requests(clients, place)
+            cluster[killed[0]].start()
+            await cluster[killed[0]].ready()
             assert await kv.increment("counter") == 41
 
 
 @bounded_by(150)
-async def test_the_minority_side_refuses_within_the_deadline_and_the_majority_goes_on(
+async def test_a_partitioned_leader_refuses_within_the_deadline_and_the_majority_continues(
     tmp_path: Path,
 ) -> None:
     with planned(tmp_path) as cluster:
@@ -75,27 +77,28 @@ async def test_the_minority_side_refuses_within_the_deadline_and_the_majority_go
             everywhere = [node.client for node in cluster.nodes]
             async with AsyncClient(everywhere, keyspace=KEYSPACE, timeout=20) as kv:
                 await kv.increment("counter")
-                alone = await leader_of(clients, 0, [0, 1, 2])
-            others = [place for place in range(3) if place != alone]
+                isolated = await leader_of(clients, 0, [0, 1, 2])
+            others = [place for place in range(3) if place != isolated]
             names = [cluster[place].node_id for place in others]
-            links.cut([cluster[alone].node_id], names)
-            links.cut(names, [cluster[alone].node_id])
-            await is_refused(clients, alone)
-            there = [cluster[place].client for place in others]
-            async with AsyncClient(there, keyspace=KEYSPACE, timeout=20) as kv:
+            links.cut([cluster[isolated].node_id], names)
+            links.cut(names, [cluster[isolated].node_id])
+            await assert_refuses_requests(clients, isolated)
+            majority = [cluster[place].client for place in others]
+            async with AsyncClient(majority, keyspace=KEYSPACE, timeout=20) as kv:
                 assert await kv.increment("counter") == 2
-            await is_refused(clients, alone)
+            await assert_refuses_requests(clients, isolated)
             links.heal()
-            found = await eventually(functools.partial(clients[alone].Get, GET, timeout=3))
+            found = await eventually(functools.partial(clients[isolated].Get, GET, timeout=3))
             assert found.value == b"2"
 
 
-async def is_refused(clients: Clients, place: int) -> None:
-    """Check that a node takes no write and answers no linearizable read, and says so in time."""
+async def assert_refuses_requests(clients: Clients, place: int) -> None:
+    """Assert that a node refuses a write and a linearizable read before the client's deadline."""
     put = pb.PutRequest(keyspace=KEYSPACE, key=b"refused", value=b"x")
     for call in (
         clients[place].Put(put, timeout=DEADLINE_S),
         clients[place].Get(GET, timeout=DEADLINE_S),
     ):
         error = await refused(call)
-        assert "group 0 of keyspace log" in told(error)  # the node's words, not the caller's clock
+        # The node sent this error; the client did not time out.
+        assert "group 0 of keyspace log" in told(error)

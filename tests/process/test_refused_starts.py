@@ -1,4 +1,4 @@
-"""What a user sees of a node that will not start: an exit code and one line; nothing is lost."""
+"""A node that cannot start exits with a specific code and a one-line message, and loses no data."""
 
 import os
 import re
@@ -31,20 +31,20 @@ pytestmark = pytest.mark.slow
 FAILED, USAGE = 1, 64
 
 
-async def assert_refused(
+async def assert_start_fails(
     node: NodeProcess,
     code: int,
     sentence: str,
-    *more: str,
+    *extra: str,
     words: Sequence[str] | None = None,
     env: Mapping[str, str] | None = None,
     prefix: Sequence[str] = (),
 ) -> None:
-    """Start the node and fail unless it ends with this code and this one line (a regex).
+    """Start a node, and assert that it exits with `code` and one line that matches `pattern`.
 
-    Lines of its log (it may have met its peers already) are no lines for the user.
+    JSON log lines are ignored. The node may have logged events, such as contact with its peers.
     """
-    node.start(*more, words=words, env=env, prefix=prefix)
+    node.start(*extra, words=words, env=env, prefix=prefix)
     found = await node.ended()
     assert found == code, node.output()
     lines = [line for line in node.output().splitlines() if not line.startswith("{")]
@@ -53,43 +53,44 @@ async def assert_refused(
 
 
 @bounded
-async def test_a_port_in_use_is_named_with_its_purpose(tmp_path: Path) -> None:
+async def test_a_port_in_use_is_reported_with_its_purpose(tmp_path: Path) -> None:
     with planned(tmp_path, 2) as cluster:
         first, second = cluster.nodes
         await first.start().ready()
         for flag, purpose in (("--listen-client", "clients"), ("--listen-peer", "peers")):
             sentence = (
                 rf"dynakv: cannot listen on {re.escape(first.client)} for {purpose}: another "
-                rf"process uses the port, or the address does not belong to this machine. .* with {flag}"
+                rf"process uses the port, or the address does not belong to this machine. "
+                rf".* with {flag}"
             )
-            await assert_refused(second, FAILED, sentence, flag, first.client)
-        await second.start().ready()  # the refusals left nothing behind
+            await assert_start_fails(second, FAILED, sentence, flag, first.client)
+        await second.start().ready()  # The failed starts left no state behind.
 
 
 @bounded
-async def test_a_directory_serves_one_process_and_one_node_only(tmp_path: Path) -> None:
+async def test_a_data_directory_cannot_be_used_by_a_second_process_or_another_node(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path, 2) as (cluster, clients):
         first, second = cluster.nodes
         put = pb.PutRequest(key=b"k", value=b"v", level=ALL)
         stamp = (await clients[0].Put(put, timeout=10)).stamp
-        where = re.escape(str(first.data_dir))
+        data_dir = re.escape(str(first.data_dir))
         twin = NodeProcess(first.node_id, tmp_path / "twin")
         (tmp_path / "twin").mkdir()
         twin.words = [*first.words, "--listen-client", twin.client]
         sentence = (
-            rf"dynakv: node n1 cannot start: data directory {where} is in use by process"
-            rf" {first.pid} \(it holds {where}/lock\)"
+            rf"dynakv: node n1 cannot start: data directory {data_dir} is in use by process"
+            rf" {first.pid} \(it holds {data_dir}/lock\)"
         )
         try:
-            await assert_refused(twin, FAILED, sentence)
+            await assert_start_fails(twin, FAILED, sentence)
         finally:
             twin.kill()
-        await clients.until_serving()  # the first one does not mind
+        await clients.until_serving()  # The original node is not affected.
         cluster.kill()
-        sentence = (
-            rf"dynakv: node n2 cannot start: data directory {where} belongs to node 'n1', not 'n2'"
-        )
-        await assert_refused(second, FAILED, sentence, "--data-dir", str(first.data_dir))
+        sentence = rf"dynakv: node n2 cannot start: data directory {data_dir} belongs to node 'n1', not 'n2'"
+        await assert_start_fails(second, FAILED, sentence, "--data-dir", str(first.data_dir))
         await cluster.start()
         await clients.until_serving()
         found = await clients[0].Get(pb.GetRequest(key=b"k", level=ALL), timeout=10)
@@ -97,7 +98,7 @@ async def test_a_directory_serves_one_process_and_one_node_only(tmp_path: Path) 
 
 
 @bounded
-async def test_a_newer_format_is_refused_and_not_touched(tmp_path: Path) -> None:
+async def test_a_database_in_a_newer_format_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
     async with serving(tmp_path, 1) as (cluster, clients):
         node = cluster[0]
         await clients[0].Put(pb.PutRequest(key=b"k", value=b"v"), timeout=10)
@@ -109,7 +110,7 @@ async def test_a_newer_format_is_refused_and_not_touched(tmp_path: Path) -> None
             rf"dynakv: node n1 cannot start: database {re.escape(str(database))} has format 99, "
             rf"and this version of DynaKV reads up to format {FORMAT}"
         )
-        await assert_refused(node, FAILED, sentence)
+        await assert_start_fails(node, FAILED, sentence)
         assert database.read_bytes() == before
         set_format(database, FORMAT)
         await node.start().ready()
@@ -125,23 +126,23 @@ def set_format(database: Path, number: int) -> None:
 
 @pytest.mark.parametrize("mode", [0o500, 0], ids=["read-only", "closed"])
 @bounded
-async def test_a_directory_without_permission_is_refused(tmp_path: Path, mode: int) -> None:
+async def test_a_data_directory_without_permissions_is_rejected(tmp_path: Path, mode: int) -> None:
     prefix: list[str] = []
-    if os.geteuid() == 0:  # to whom permissions say nothing, unless this capability is taken away
+    if os.geteuid() == 0:  # Root ignores permissions unless these capabilities are dropped.
         if shutil.which("setpriv") is None:
-            pytest.skip("root ignores permissions, and there is no setpriv to change that")
+            pytest.skip("root ignores file permissions, and setpriv is not installed")
         prefix = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
     with planned(tmp_path, 1) as cluster:
         node = cluster[0]
         node.data_dir.mkdir()
         node.data_dir.chmod(mode)
-        where = re.escape(str(node.data_dir))
+        data_dir = re.escape(str(node.data_dir))
         sentence = (
-            rf"dynakv: node n1 cannot start: data directory {where} cannot be read and written:"
+            rf"dynakv: node n1 cannot start: data directory {data_dir} cannot be read and written:"
             r" Permission denied"
         )
         try:
-            await assert_refused(node, FAILED, sentence, prefix=prefix)
+            await assert_start_fails(node, FAILED, sentence, prefix=prefix)
             node.data_dir.chmod(0o700)
             assert list(node.data_dir.iterdir()) == []
             await node.start(prefix=prefix).ready()
@@ -150,7 +151,7 @@ async def test_a_directory_without_permission_is_refused(tmp_path: Path, mode: i
 
 
 @bounded
-async def test_the_member_list_counts_for_a_new_directory_only(tmp_path: Path) -> None:
+async def test_the_member_list_only_initializes_a_new_data_directory(tmp_path: Path) -> None:
     async with serving(tmp_path) as (cluster, clients):
         put = pb.PutRequest(key=b"k", value=b"v", level=ALL)
         await clients[0].Put(put, timeout=10)
@@ -163,8 +164,8 @@ async def test_the_member_list_counts_for_a_new_directory_only(tmp_path: Path) -
             r"dynakv: node n1 cannot start: data directory .* 'n4' is in the configured member"
             r" list, but the cluster's members are n1, n2, n3\. Editing the list .* --join\. .*"
         )
-        await assert_refused(node, FAILED, sentence, words=longer)
-        without = longer[: longer.index("--listen-peer")]  # as it says, and no address either
+        await assert_start_fails(node, FAILED, sentence, words=longer)
+        without = longer[: longer.index("--listen-peer")]  # No member list and no peer address.
         await node.start(words=without).ready()
         assert next(e["peer"] for e in node.logged() if e["event"] == "ready") == node.peer
         await clients.until_serving()
@@ -178,22 +179,27 @@ async def test_the_member_list_counts_for_a_new_directory_only(tmp_path: Path) -
 
 
 @bounded
-async def test_nodes_with_differing_member_lists_do_not_serve_each_other(tmp_path: Path) -> None:
+async def test_nodes_with_different_member_lists_reject_each_other(tmp_path: Path) -> None:
     with planned(tmp_path) as cluster:
-        first, second, odd = cluster.nodes
+        first, second, misconfigured = cluster.nodes
         first.start()
         second.start()
-        odd.start(words=cluster.words_of(odd, f"{cluster.members()},east"))
-        for node, stranger in ((first, odd), (second, odd), (odd, first), (odd, second)):
+        misconfigured.start(words=cluster.words_of(misconfigured, f"{cluster.members()},east"))
+        for node, peer in (
+            (first, misconfigured),
+            (second, misconfigured),
+            (misconfigured, first),
+            (misconfigured, second),
+        ):
             await until(
-                lambda node=node, stranger=stranger: any(  # type: ignore[misc]
-                    e["event"] == "peer_incompatible" and e["peer"] == stranger.node_id
+                lambda node=node, peer=peer: any(  # type: ignore[misc]
+                    e["event"] == "peer_incompatible" and e["peer"] == peer.node_id
                     for e in node.logged()
                 ),
-                f"{node.node_id} says that {stranger.node_id} is foreign",
+                f"{node.node_id} logs that {peer.node_id} is incompatible",
             )
         async with Clients(cluster) as clients:
-            # Two of three agree, and are a quorum; the third is none, in nobody's eyes.
+            # The two nodes with the same list form a quorum. The third is never part of one.
             await clients.until_serving([0, 1], level=QUORUM)
             for number in range(30):
                 key = b"k%d" % number
@@ -209,11 +215,11 @@ async def test_nodes_with_differing_member_lists_do_not_serve_each_other(tmp_pat
             found = await clients[0].Get(pb.GetRequest(key=b"refused"), timeout=10)
             assert not found.found
         cluster.kill()
-        assert stamps_on_disk(odd.data_dir, tmp_path / "copy") == {}
+        assert stamps_on_disk(misconfigured.data_dir, tmp_path / "copy") == {}
 
 
 @bounded
-async def test_a_wrong_configuration_is_exit_code_64_with_a_hint(tmp_path: Path) -> None:
+async def test_an_invalid_configuration_exits_with_code_64_and_a_hint(tmp_path: Path) -> None:
     with planned(tmp_path, 2) as cluster:
         node = cluster[0]
         file = tmp_path / "node.toml"
@@ -230,20 +236,20 @@ async def test_a_wrong_configuration_is_exit_code_64_with_a_hint(tmp_path: Path)
         ):
             file.write_text(text)
             complaint = rf"dynakv: \S+ = .* \({re.escape(str(file))}\): {sentence}"
-            await assert_refused(node, USAGE, complaint, "--config", str(file))
-        await assert_refused(
+            await assert_start_fails(node, USAGE, complaint, "--config", str(file))
+        await assert_start_fails(
             node,
             USAGE,
             r'dynakv: node.id = "n9" \(--node-id\): is not in cluster.members, which are n1, n2',
             *("--node-id", "n9"),
         )
-        await assert_refused(
+        await assert_start_fails(
             node,
             USAGE,
             r"dynakv: timing.suspects_ms = \"4\" \(DYNAKV__TIMING__SUSPECTS_MS\): unknown key; .*",
             env={"DYNAKV__TIMING__SUSPECTS_MS": "4"},
         )
-        await assert_refused(
+        await assert_start_fails(
             node,
             USAGE,
             r'dynakv: listen.client = "0.0.0.0:18000" \(--listen-client\): listens beyond .*',

@@ -1,4 +1,4 @@
-"""A node that was away becomes equal to the others, row by row, though no client reads anything."""
+"""Anti-entropy brings a node that was down up to date, row by row, without any client reads."""
 
 import asyncio
 import signal
@@ -18,8 +18,8 @@ from tests.process.history import Load
 
 pytestmark = pytest.mark.slow
 
-AWAY = 2  # the place of the node that goes
-# No hints, and rounds only when a node starts: nothing seen here comes from anything else.
+AWAY = 2  # The index of the node that is stopped.
+# Hints are off, and anti-entropy runs only at startup or on request, so nothing else repairs rows.
 KNOBS = {
     "DYNAKV__HINTS__BYTES_MAX": "0",
     "DYNAKV__REPAIR__INTERVAL_MS": "3600000",
@@ -28,9 +28,10 @@ KNOBS = {
 
 
 def rows_of(data_dir: Path, scratch: Path) -> dict[bytes, tuple[Any, ...]]:
-    """Return every row that clients wrote to a node that does not run, by its key.
+    """Return the rows that clients wrote to a stopped node, by key.
 
-    Theirs is the largest keyspace; the few rows of others are of the group that decides layouts.
+    The clients' keyspace is the one with the most rows. The few other rows belong to the meta
+    group.
     """
     scratch.mkdir()
     for name in ("dynakv.db", "dynakv.db-wal"):
@@ -40,12 +41,12 @@ def rows_of(data_dir: Path, scratch: Path) -> dict[bytes, tuple[Any, ...]]:
     try:
         columns = [row[1] for row in connection.execute("PRAGMA table_info(records)")]
         wanted = [name for name in columns if name not in {"id", "rowid"}]
-        place, keyspace = wanted.index("key"), wanted.index("keyspace")
+        key_column, keyspace_column = wanted.index("key"), wanted.index("keyspace")
         rows = connection.execute(f"SELECT {', '.join(wanted)} FROM records").fetchall()
     finally:
         connection.close()
-    ((largest, _),) = Counter(row[keyspace] for row in rows).most_common(1)
-    return {row[place]: row for row in rows if row[keyspace] == largest}
+    ((largest, _),) = Counter(row[keyspace_column] for row in rows).most_common(1)
+    return {row[key_column]: row for row in rows if row[keyspace_column] == largest}
 
 
 async def start(cluster: Cluster, place: int) -> None:
@@ -59,11 +60,11 @@ async def counters(clients: Clients, place: int) -> dict[str, int]:
     return dict(status.counters)
 
 
-async def arrived(clients: Clients) -> int:
-    """Return how many records came to the node that was away, whichever side brought them."""
+async def count_repaired_records(clients: Clients) -> int:
+    """Return how many records repair has copied to the returning node, in either direction."""
     fetched = (await counters(clients, AWAY))["repair_records_in"]
-    brought = [(await counters(clients, place))["repair_records_out"] for place in (0, 1)]
-    return fetched + sum(brought)
+    pushed = [(await counters(clients, place))["repair_records_out"] for place in (0, 1)]
+    return fetched + sum(pushed)
 
 
 async def admin(*words: str, cluster: Cluster) -> tuple[int, str]:
@@ -79,7 +80,7 @@ async def admin(*words: str, cluster: Cluster) -> tuple[int, str]:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 @bounded
-async def test_a_node_that_was_away_under_writes_becomes_equal_without_reads(
+async def test_manual_repair_makes_a_node_that_missed_writes_equal_to_its_peers(
     tmp_path: Path, number: signal.Signals
 ) -> None:
     with planned(tmp_path) as cluster:
@@ -117,7 +118,9 @@ async def test_a_node_that_was_away_under_writes_becomes_equal_without_reads(
 
 
 @bounded
-async def test_a_node_that_was_away_becomes_equal_by_itself(tmp_path: Path) -> None:
+async def test_anti_entropy_at_startup_makes_a_node_that_missed_writes_equal_to_its_peers(
+    tmp_path: Path,
+) -> None:
     with planned(tmp_path) as cluster:
         for place in range(3):
             cluster[place].start(env=KNOBS)
@@ -133,7 +136,7 @@ async def test_a_node_that_was_away_becomes_equal_by_itself(tmp_path: Path) -> N
             await start(cluster, AWAY)
 
             end = time.monotonic() + 60
-            while await arrived(clients) < 200:
+            while await count_repaired_records(clients) < 200:
                 assert time.monotonic() < end
                 await asyncio.sleep(0.1)
         for node in cluster.nodes:

@@ -1,7 +1,7 @@
-"""The ring changes again and again under a quorum load while nodes are killed: nothing is lost.
+"""The ring changes repeatedly under quorum load while nodes are killed, and no write is lost.
 
-Every request is repeated, through another node, until it succeeds; one that does not within a
-client's deadline counts as a failure. Reads may never go backwards (`history.violations`).
+A failed request is retried through another node. If it does not succeed within the client's
+deadline, the test fails. Reads must never go backwards (see `violations` in `history.py`).
 """
 
 import asyncio
@@ -27,21 +27,21 @@ from tests.process.history import (
 
 pytestmark = pytest.mark.slow
 
-CHANGES = 20  # joins and leaves, in turn
-WORKERS = 2  # of each node that serves clients
-# Few groups make a change short, and comparisons do not pause: what counts here is how often.
+CHANGES = 20  # Joins and leaves alternate.
+WORKERS = 2  # Per node that serves clients.
+# Few shard groups and unthrottled repair keep each change short, so the test can make many.
 KNOBS = {
     "DYNAKV__KEYSPACES": '[{"name": "default", "groups": 16}]',
     "DYNAKV__REPAIR__PAUSE_MS": "0",
 }
 
 
-class Patient(Load):
-    """Clients that repeat what fails until it succeeds, through one node after the other."""
+class RetryingLoad(Load):
+    """A workload that retries each failed request on the next node until it succeeds."""
 
     def __init__(self, clients: Clients, seed: int) -> None:
         super().__init__(clients, seed, range(3))
-        self.unhealed: list[Operation] = []
+        self.timed_out: list[Operation] = []
         self.longest_s = 0.0
 
     async def _work(self, home: int, number: int) -> None:
@@ -50,32 +50,34 @@ class Patient(Load):
         while not self._stopping and number < WORKERS:
             key = b"key-%03d" % random.randrange(KEYS)
             kind = random.choices(("put", "delete", "get"), (6, 1, 3))[0]
-            began, node = time.monotonic(), home
+            started_at, node = time.monotonic(), home
             while True:
                 count += 1
                 value = b"%d/%d/%d/%d" % (self._seed, home, number, count)
                 done = await perform(self._clients, self.history, kind, key, node, value)
-                took_s = time.monotonic() - began
+                elapsed_s = time.monotonic() - started_at
                 if done.outcome is Outcome.OK:
-                    self.longest_s = max(self.longest_s, took_s)
+                    self.longest_s = max(self.longest_s, elapsed_s)
                     break
-                if took_s > CALL_S:
-                    self.unhealed.append(done)
+                if elapsed_s > CALL_S:
+                    self.timed_out.append(done)
                     break
                 node = (node + 1) % 3
                 await asyncio.sleep(0.02)
-            await asyncio.sleep(0.01)  # the nodes share two cores with this load
+            await asyncio.sleep(0.01)  # Leave CPU time for the nodes.
 
 
-def assert_right(load: Patient) -> None:
+def assert_no_failures(load: RetryingLoad) -> None:
     found = violations(load.history)
     assert not found, f"{len(found)} violations, the first:\n" + "\n".join(found[:10])
-    assert not load.unhealed, f"{len(load.unhealed)} were never healed: {load.unhealed[:3]}"
+    assert not load.timed_out, (
+        f"{len(load.timed_out)} requests never succeeded: {load.timed_out[:3]}"
+    )
     assert load.acknowledged() > 100
 
 
 async def kill_one(cluster: Cluster, clients: Clients, random: Random) -> None:
-    """Kill a node wherever it is at, start it again, and wait until all serve."""
+    """Kill a random node, restart it, and wait until all nodes accept writes."""
     running = [node for node in cluster.nodes if node.running]
     victim = random.choice(running)
     victim.kill()
@@ -88,7 +90,7 @@ async def test_twenty_joins_and_leaves_under_load_and_kills_lose_nothing(tmp_pat
     random = Random(7)
     async with serving(tmp_path, env=KNOBS) as (cluster, clients):
         members = {"n1", "n2", "n3"}
-        async with Patient(clients, seed=1) as load:
+        async with RetryingLoad(clients, seed=1) as load:
             for change in range(CHANGES):
                 if change % 2 == 0:
                     new = cluster.joining(f"n{4 + change}", "--auto", via=random.randrange(3))
@@ -105,13 +107,13 @@ async def test_twenty_joins_and_leaves_under_load_and_kills_lose_nothing(tmp_pat
                 if change % 2:
                     assert await cluster.nodes.pop().ended() == 0
         await read_everything(clients, load.history, QUORUM)
-        assert_right(load)
+        assert_no_failures(load)
 
 
 @bounded_by(150)
 async def test_a_killed_node_is_replaced_under_load(tmp_path: Path) -> None:
     async with serving(tmp_path, env=KNOBS) as (cluster, clients):
-        async with Patient(clients, seed=2) as load:
+        async with RetryingLoad(clients, seed=2) as load:
             await load.until_acknowledged(100)
             cluster[0].kill()
             new = cluster.joining("n4", via=1).start(env=KNOBS)
@@ -120,16 +122,16 @@ async def test_a_killed_node_is_replaced_under_load(tmp_path: Path) -> None:
             await ring.apply(clients[1], ring.Change(replace=replaced))
             await new.ready()
             await ring.over(clients[1], {"n2", "n3", "n4"})
-            cluster[1].kill()  # the new one is needed now
+            cluster[1].kill()  # From now on, every quorum needs the new node.
             await load.until_acknowledged(100)
             await cluster[1].start(env=KNOBS).ready()
         await clients.until_serving([1, 2], level=QUORUM)
         await read_everything(clients, load.history, QUORUM, nodes=[1, 2])
-        assert_right(load)
+        assert_no_failures(load)
 
 
 @bounded_by(150)
-async def test_counters_of_a_raft_keyspace_stay_exact_while_members_come_and_go(
+async def test_raft_counters_stay_exact_while_nodes_join_and_leave(
     tmp_path: Path,
 ) -> None:
     keyspaces = '[{"name": "default", "groups": 4}, {"name": "log", "mode": "raft", "groups": 2}]'
@@ -138,7 +140,7 @@ async def test_counters_of_a_raft_keyspace_stay_exact_while_members_come_and_go(
         over = asyncio.Event()
 
         async def count(key: str) -> None:
-            """Increment without a pause; who counts alone sees each number once, in order."""
+            """Increment a key continuously. As its only writer, expect consecutive numbers."""
             endpoints = [node.client for node in cluster.nodes[:3]]
             async with AsyncClient(endpoints, keyspace="log", timeout=30) as client:
                 for number in itertools.count(1):

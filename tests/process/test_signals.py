@@ -1,4 +1,4 @@
-"""SIGTERM drains, a second one does not wait; SIGSTOP is a node that answers nobody for a while."""
+"""SIGTERM drains a node, a second SIGTERM stops it at once, and SIGSTOP makes it unresponsive."""
 
 import asyncio
 import signal
@@ -37,12 +37,12 @@ pytestmark = pytest.mark.slow
 KEY, VALUE = b"under way", b"held up"
 
 
-async def held_put(cluster: Cluster, clients: Clients) -> "asyncio.Task[Any]":
-    """Return a put at `all` that node 0 has and that waits for node 2, which is stopped."""
+async def start_blocked_put(cluster: Cluster, clients: Clients) -> "asyncio.Task[Any]":
+    """Pause node 2, and return a put at level `all` through node 0 that is waiting for it."""
     cluster[2].send(signal.SIGSTOP)
     request = pb.PutRequest(key=KEY, value=VALUE, level=ALL)
     put: asyncio.Task[Any] = asyncio.ensure_future(clients[0].Put(request, timeout=20))
-    # Once another replica has the value, the coordinator had the put.
+    # When another replica has the value, the coordinator must have received the put.
     local = pb.GetRequest(key=KEY, level=ring_pb2.LEVEL_ONE)
     found = None
     while found is None or not found.found:
@@ -52,9 +52,11 @@ async def held_put(cluster: Cluster, clients: Clients) -> "asyncio.Task[Any]":
 
 
 @bounded
-async def test_sigterm_ends_a_node_after_its_calls_and_a_restart_serves(tmp_path: Path) -> None:
+async def test_sigterm_stops_a_node_after_its_calls_finish_and_the_node_can_restart(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as (cluster, clients):
-        put = await held_put(cluster, clients)
+        put = await start_blocked_put(cluster, clients)
         cluster[0].send(signal.SIGTERM)
         await until(lambda: "draining" in cluster[0].events(), "the node drains")
         assert not put.done()
@@ -73,17 +75,18 @@ async def test_sigterm_ends_a_node_after_its_calls_and_a_restart_serves(tmp_path
 
 
 @bounded
-async def test_a_second_sigterm_does_not_wait_for_the_calls(tmp_path: Path) -> None:
+async def test_a_second_sigterm_does_not_wait_for_calls_in_flight(tmp_path: Path) -> None:
     async with serving(tmp_path) as (cluster, clients):
         known = await clients[0].Put(pb.PutRequest(key=b"known", value=b"x", level=ALL), timeout=5)
-        put = await held_put(cluster, clients)
+        put = await start_blocked_put(cluster, clients)
         cluster[0].send(signal.SIGTERM)
         await until(lambda: "draining" in cluster[0].events(), "the node drains")
         assert not put.done()
         cluster[0].send(signal.SIGTERM)
         assert await cluster[0].ended() == 128 + signal.SIGTERM
         error = await refused(put)
-        assert retry_of(error) is None, told(error)  # nobody could say: unknown to the client
+        # The node sent no response, so the outcome is unknown.
+        assert retry_of(error) is None, told(error)
         cluster[2].send(signal.SIGCONT)
         cluster[0].start()
         await clients.until_serving()
@@ -92,7 +95,9 @@ async def test_a_second_sigterm_does_not_wait_for_the_calls(tmp_path: Path) -> N
 
 
 @bounded
-async def test_a_drain_under_load_ends_cleanly_and_fails_no_call_elsewhere(tmp_path: Path) -> None:
+async def test_a_drain_under_load_exits_cleanly_and_fails_no_call_on_other_nodes(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as (cluster, clients):
         async with Load(clients, seed=3) as load:
             await load.until_acknowledged(300)
@@ -100,11 +105,11 @@ async def test_a_drain_under_load_ends_cleanly_and_fails_no_call_elsewhere(tmp_p
             cluster[0].send(signal.SIGTERM)
             assert await cluster[0].ended() == 0
             await load.until_acknowledged(300)
-        assert not {"halted"} & set(cluster[0].events()), "a drain is no failing disk"
+        assert not {"halted"} & set(cluster[0].events()), "a drain must not be logged as a halt"
         assert failures(load.history, lambda o: o.node != 0) == []
         assert failures(load.history, lambda o: o.ended < signalled_at) == []
-        # What meets the closing door on its way is lost, at most one call a client; gRPC gives it
-        # one of these codes, and neither comes with an ErrorInfo.
+        # A call that arrives while the listener closes fails, at most once per worker. gRPC reports
+        # one of these two codes, without an ErrorInfo.
         lost = failures(load.history, lambda o: o.node == 0)
         assert len(lost) <= WORKERS_PER_NODE
         assert all("UNAVAILABLE" in line or "CANCELLED" in line for line in lost), lost
@@ -114,26 +119,26 @@ async def test_a_drain_under_load_ends_cleanly_and_fails_no_call_elsewhere(tmp_p
         assert violations(load.history) == []
 
 
-def misses(node: NodeProcess, peer: NodeProcess) -> bool:
-    """Say whether the node's latest word on the peer is that it is down."""
-    words = [e["event"] for e in node.logged() if e.get("peer") == peer.node_id]
-    return [word for word in words if word in ("peer_up", "peer_down")][-1:] == ["peer_down"]
+def sees_down(node: NodeProcess, peer: NodeProcess) -> bool:
+    """Return True if the node's latest log event about the peer's state is `peer_down`."""
+    events = [e["event"] for e in node.logged() if e.get("peer") == peer.node_id]
+    return [event for event in events if event in ("peer_up", "peer_down")][-1:] == ["peer_down"]
 
 
 @bounded
-async def test_a_stopped_node_delays_the_others_calls_and_fails_none(tmp_path: Path) -> None:
+async def test_a_paused_node_fails_no_quorum_request_on_other_nodes(tmp_path: Path) -> None:
     victim = 1
     others = [0, 2]
     async with serving(tmp_path) as (cluster, clients):
         async with Load(clients, seed=4, nodes=others) as load:
             await load.until_acknowledged(200)
             cluster[victim].send(signal.SIGSTOP)
-            # At once, by hedged reads and by the two disks that do confirm ...
+            # Requests continue immediately, thanks to hedged reads and the other two replicas.
             await load.until_acknowledged(200)
-            # ... and beyond the moment at which the others have noticed.
+            # They also continue after the other nodes have marked the paused node as down.
             await until(
-                lambda: all(misses(cluster[place], cluster[victim]) for place in others),
-                "the others miss the stopped node",
+                lambda: all(sees_down(cluster[place], cluster[victim]) for place in others),
+                "the other nodes see that the paused node is down",
             )
             await load.until_acknowledged(200)
             needs_all = pb.PutRequest(key=b"all", value=b"x", level=ALL)
