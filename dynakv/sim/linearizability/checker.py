@@ -1,26 +1,27 @@
-"""Is a recorded history linearizable? A search for one order in which a single copy could have
-answered as the clients saw it.
+"""Decide whether a recorded history of client operations is linearizable.
 
-The algorithm of Wing and Gong ("Testing and Verifying Concurrent Objects", JPDC 1993) with Lowe's
-memoised configurations ("Testing for linearizability", CCPE 2017): operations are placed one by
-one, each before the first answer of one that is not placed yet; what was placed and the state that
-came of it is remembered, so that no configuration is searched twice. Keys are judged one by one
-(linearizability is local: Herlihy and Wing, TOPLAS 1990).
+The checker searches for a sequential order in which a single copy of the data would have given the
+recorded responses. It uses the algorithm of Wing and Gong ("Testing and Verifying Concurrent
+Objects", JPDC 1993) with Lowe's memoization ("Testing for linearizability", CCPE 2017). The search
+places one operation at a time, choosing among those that started before any unplaced operation
+ended. It caches each set of placed operations with the resulting state, so it never explores a
+configuration twice. Keys are checked separately, because linearizability is a local property
+(Herlihy and Wing, TOPLAS 1990).
 
-An operation of unknown outcome may take effect at any moment after it was asked for, or never. The
-search need not place it, and leaving it out is tried first. If there is an order at all, there is
-one with the fewest of them, each as late as it can be, and only such are searched:
+An operation with an unknown outcome may take effect at any time after its start, or never. The
+search first tries to leave it out. If any valid order exists, then one exists that uses as few such
+operations as possible, each as late as possible. These rules restrict the search to those orders:
 
-* of several that ask for the same, the eldest is placed first;
-* one is placed only where it changes the state, and where what comes next needs that: it could not
-  be next without it, or would lead elsewhere, and could not just as well come before it;
-* what was placed is remembered by its answered operations and the state. Reached again with more of
-  the others spent, it is not searched again.
+* Among equal unknown operations, the earliest is placed first.
+* An unknown operation is placed only if it changes the state and the next operation depends on it.
+  That means that the next operation would be impossible or have another result without it, and
+  could not equally well come before it.
+* A configuration is skipped if the same completed operations and state were reached before with a
+  subset of its unknown operations.
 
-A search that needs more steps than its bound is `unknown`, and unknown is not a pass. What is
-recorded for it has at most ten clients a key, which keeps it far below. This checker stands outside
-the system: it knows the recorded history (`sim/linearizability/history.py`) and a model
-(`sim/linearizability/models.py`), nothing of a node.
+A search that exceeds its step limit has the outcome `unknown`, which is not a pass. Our histories
+have at most ten clients per key, which normally keeps the search far below the limit. The checker
+needs only a history (`history.py`) and a model (`models.py`), and has no access to any node.
 
     python -m dynakv.sim.linearizability.checker --model cas-register FILE ...
 """
@@ -36,11 +37,11 @@ from dynakv.sim.linearizability import formats
 from dynakv.sim.linearizability.history import Operation
 from dynakv.sim.linearizability.models import IMPOSSIBLE, MODELS, Model, State, narrowed
 
-STEPS_MAX: Final = 5_000_000  # per key: some seconds
+STEPS_MAX: Final = 5_000_000  # limit per key; takes a few seconds
 
 
 class Outcome(Enum):
-    """What is known of one key's history."""
+    """The result of the search: linearizable, not linearizable, or undecided within the limit."""
 
     LINEARIZABLE = "linearizable"
     NOT = "not"
@@ -49,7 +50,7 @@ class Outcome(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The outcome for one key; `steps` is how often the model was asked."""
+    """The outcome for one key. `steps` is the number of operations tried against the model."""
 
     key: str
     outcome: Outcome
@@ -66,7 +67,16 @@ class Verdict:
 def check(
     operations: Iterable[Operation], model: Model, *, steps_max: int = STEPS_MAX
 ) -> list[Verdict]:
-    """Return the verdict of every key, in the order in which the keys first occur."""
+    """Check a history, and return one verdict per key in order of first occurrence.
+
+    Args:
+        operations: The operations of all clients, on any number of keys.
+        model: The sequential specification of one key.
+        steps_max: Number of steps per key after which the outcome is `UNKNOWN`.
+
+    Raises:
+        ValueError: The history contains an operation that the model does not have.
+    """
     by_key: dict[str, list[Operation]] = {}
     for operation in operations:
         by_key.setdefault(operation.key, []).append(operation)
@@ -76,7 +86,7 @@ def check(
 
 
 def overall(verdicts: Sequence[Verdict]) -> Outcome:
-    """Return one outcome for all keys: one bad key is enough, then one unknown."""
+    """Combine the verdicts of all keys. `NOT` takes precedence over `UNKNOWN`."""
     found = [verdict.outcome for verdict in verdicts]
     for outcome in (Outcome.NOT, Outcome.UNKNOWN):
         if outcome in found:
@@ -85,7 +95,7 @@ def overall(verdicts: Sequence[Verdict]) -> Outcome:
 
 
 def passes(verdicts: Sequence[Verdict]) -> bool:
-    """Say whether every key is proven linearizable; unknown counts as failed."""
+    """Return true if every key is proven linearizable. An unknown outcome is a failure."""
     return overall(verdicts) is Outcome.LINEARIZABLE
 
 
@@ -101,11 +111,11 @@ def _check_key(key: str, operations: list[Operation], model: Model, steps_max: i
 
 
 class _Search:
-    """One depth-first search over the operations of one key.
+    """A depth-first search over the operations of one key.
 
-    Invocations and answers stand in a doubly linked list in order of time; an invocation at the
-    very moment of an answer counts as before it, since the two may have overlapped. Placing an
-    operation takes its events out of the list, going back puts them in again.
+    Invocations and responses form a doubly linked list in time order. An invocation at the same
+    time as a response sorts first, because the two operations may have overlapped. Placing an
+    operation unlinks its two events, and backtracking links them in again.
     """
 
     def __init__(self, operations: Sequence[Operation], model: Model) -> None:
@@ -120,7 +130,7 @@ class _Search:
             [(o.started, 0, index) for index, o in enumerate(self._completed)]
             + [(o.ended or 0, 1, index) for index, o in enumerate(self._completed)]
         )
-        # Event 0 is the head of the list, the last is its end.
+        # The first and the last event are sentinels.
         self._place = [-1, *(index for _, _, index in events), -1]
         self._at = [0, *(at for at, _, _ in events), 0]
         self._ends = [True, *(ends == 1 for _, ends, _ in events), True]
@@ -131,14 +141,14 @@ class _Search:
         for event in range(1, self._end):
             side = self._return if self._ends[event] else self._call
             side[self._place[event]] = event
-        # What was reached: (answered operations placed, state, state before an open one) to the
-        # sets of open ones spent, none of which contains another.
+        # The cache maps (completed operations placed, state, state before a trailing unknown
+        # operation) to the sets of unknown operations used to get there. No set contains another.
         self._seen: dict[tuple[int, State, State], list[int]] = {}
         self._best = -1
         self._stuck: Operation | None = None
 
     def run(self, steps_max: int) -> Outcome:
-        """Return the outcome; UNKNOWN after `steps_max` questions to the model."""
+        """Search until the outcome is decided, or return `UNKNOWN` after `steps_max` steps."""
         complete = (1 << len(self._completed)) - 1
         path = [_Node(0, 0, self._initial, _NOTHING)]
         while path[-1].placed != complete:
@@ -160,11 +170,11 @@ class _Search:
         return Outcome.LINEARIZABLE
 
     def stuck_at(self) -> str:
-        """Describe the operation whose answer the longest order could not explain."""
+        """Describe the operation whose response the longest valid order could not explain."""
         return str(self._stuck) if self._stuck else "an empty history"
 
     def _candidates(self, node: "_Node") -> Iterator["_Node"]:
-        """Yield what may come next. The list may change meanwhile, as long as it is restored."""
+        """Yield the possible next nodes. The caller must restore the list before it resumes."""
         event = self._next[0]
         while not self._ends[event]:
             index = self._place[event]
@@ -190,18 +200,20 @@ class _Search:
                     yield child
 
     def _after(self, node: "_Node", operation: Operation) -> State:
-        """Return the state after an operation; IMPOSSIBLE also where another order is as good."""
+        """Return the state after an operation, or `IMPOSSIBLE` if it is invalid or redundant here."""
         self.steps += 1
         after = self._step(node.state, operation)
         if node.before is _NOTHING or after is IMPOSSIBLE:
             return after
-        # The last one placed was an open one: does this one need it?
+        # The last placed operation has an unknown outcome, so this one must depend on it.
         without = self._step(node.before, operation)
         as_good_before = without == node.before and after == node.state
         return IMPOSSIBLE if without == after or as_good_before else after
 
     def _is_new(self, node: "_Node") -> bool:
-        """Remember a node; False where it was reached before with no more open ones spent."""
+        """Cache a node. Return false if it was reached before with a subset of its unknown
+        operations.
+        """
         used_unknown = self._seen.setdefault((node.placed, node.state, node.before), [])
         if any(known & node.used_unknown == known for known in used_unknown):
             return False
@@ -237,21 +249,21 @@ _NOTHING: Final = object()
 
 @dataclass(slots=True)
 class _Node:
-    """An order of some operations: which, and where it led."""
+    """A node of the search: a set of placed operations and the state that they produce."""
 
-    placed: int  # answered operations, as bits
-    used_unknown: int  # open ones
+    placed: int  # bit set of completed operations
+    used_unknown: int  # bit set of operations with an unknown outcome
     state: State
-    before: State  # the state before the last one if that is an open one, else _NOTHING
-    completed: int = -1  # the last one if it is an answered one
+    before: State  # the state before the last operation if its outcome is unknown, else _NOTHING
+    completed: int = -1  # index of the last operation if it is a completed one
     candidates: "Iterator[_Node] | None" = None
 
 
 def _find_previous_equal(operations: Sequence[Operation]) -> list[int]:
-    """Return, per operation of unknown outcome, the place of the one before that asks the same.
+    """Return for each unknown operation the index of the previous equal one, or -1.
 
-    -1: there is none. Whatever order places the younger first, or only the younger, is as good with
-    the two exchanged: the elder was asked for even earlier, and neither has an end.
+    The search places equal operations in this order only. Any other order works just as well with
+    the two swapped, because the earlier one started first and neither has an end.
     """
     last: dict[tuple[str, State], int] = {}
     indexes = []
@@ -263,13 +275,14 @@ def _find_previous_equal(operations: Sequence[Operation]) -> list[int]:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Judge files; exit 1 unless all are linearizable."""
+    """Check history files, and exit with status 1 unless all are linearizable."""
     parser = argparse.ArgumentParser(
-        prog="python -m dynakv.sim.linearizability.checker", description="Judge recorded histories."
+        prog="python -m dynakv.sim.linearizability.checker",
+        description="Check whether recorded histories are linearizable.",
     )
     parser.add_argument("files", nargs="+", type=Path)
-    parser.add_argument("--model", choices=MODELS, help="default: what the file's form implies")
-    parser.add_argument("--steps", type=int, default=STEPS_MAX, help="bound on each key's search")
+    parser.add_argument("--model", choices=MODELS, help="default: inferred from the file")
+    parser.add_argument("--steps", type=int, default=STEPS_MAX, help="search step limit per key")
     options = parser.parse_args(arguments)
     outcomes = []
     for file in options.files:

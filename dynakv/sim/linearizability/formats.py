@@ -1,14 +1,14 @@
-"""Recorded histories in the forms in which others publish them, and in ours.
+"""Readers for history files, in our own format and in two formats that other projects publish.
 
-* Jepsen's log of a compare-and-set register (`*.log`):
-  `INFO  jepsen.util - 3  :invoke  :cas  [3 0]`. One register for the whole file. A cas whose
-  `:fail` repeats its arguments found another value; a `:fail` with a reason such as `:timed-out`
-  did nothing. Lines of no client are passed over.
-* Clojure maps of an append object per key (`*.txt`):
-  `{:process 0, :type :invoke, :f :append, :key "0", :value "x 0 0 y"}`.
-* JSON lines (anything else), see `sim/linearizability/history.py`.
+* `*.log`: a Jepsen log of one compare-and-set register, with lines such as `INFO  jepsen.util - 3
+  :invoke  :cas  [3 0]`. A `:fail` of a cas that repeats its arguments means a mismatch. A `:fail`
+  with a reason, such as `:timed-out`, had no effect. Lines that do not belong to a client are
+  ignored.
+* `*.txt`: Clojure maps of operations on one appendable string per key, such as `{:process 0, :type
+  :invoke, :f :append, :key "0", :value "x 0 0 y"}`.
+* Any other suffix: JSON lines, as described in `sim/linearizability/history.py`.
 
-The first two have no times: the order of their lines is the clock.
+The first two formats have no timestamps, so the line number serves as the time.
 """
 
 import re
@@ -31,7 +31,12 @@ _MAP: Final = re.compile(
 
 
 def read(path: Path) -> tuple[list[Operation], Model]:
-    """Return a file's operations and the model that they are of. Raises UsageError, OSError."""
+    """Read a history file, and return its operations and the model that applies to them.
+
+    Raises:
+        UsageError: The file is malformed.
+        OSError: The file cannot be read.
+    """
     with path.open(encoding="utf-8") as lines:
         try:
             if path.suffix in _FORMATS:
@@ -44,13 +49,13 @@ def read(path: Path) -> tuple[list[Operation], Model]:
 
 
 def jepsen(lines: Iterable[str]) -> Iterator[Event]:
-    """Yield the events of a register's log."""
+    """Parse the lines of a Jepsen register log into events."""
     for number, line in enumerate(lines, 1):
         if _CLIENT.search(line) is None:
             continue
         match = _JEPSEN.fullmatch(line)
         if match is None:
-            raise UsageError(f"line {number} is no event of a register's log: {line.strip():.80}")
+            raise UsageError(f"line {number} is not a Jepsen register event: {line.strip():.80}")
         process, kind, f, text = match.groups()
         if text.startswith(":"):
             yield Event(int(process), kind, f, "", None, number, error=text[1:])
@@ -68,17 +73,17 @@ def _value(text: str, number: int) -> Hashable:
             return int(old), int(new)
         return int(text)
     except ValueError:
-        raise UsageError(f"line {number}: {text!r} is no value of a register") from None
+        raise UsageError(f"line {number}: {text!r} is not a register value") from None
 
 
 def maps(lines: Iterable[str]) -> Iterator[Event]:
-    """Yield the events of an append object's maps."""
+    """Parse lines with Clojure maps of get, put and append operations into events."""
     for number, line in enumerate(lines, 1):
         if not line.strip():
             continue
         match = _MAP.fullmatch(line)
         if match is None:
-            raise UsageError(f"line {number} is no event of an append object: {line.strip():.80}")
+            raise UsageError(f"line {number} is not a get, put or append event: {line.strip():.80}")
         process, kind, f, key, value = match.groups()
         yield Event(int(process), kind, f, key, value, number)
 

@@ -1,17 +1,18 @@
-"""Histories of clients: JSON lines on one monotonic clock, and the operations they tell of.
+"""Client histories: their JSON lines format, a recorder, and the conversion to operations.
 
-One event a line: `{"process": 3, "type": "invoke", "f": "write", "key": "k1", "value": "3/17",
-"t_mono_ns": 1234, "node": "n2", "stamp": null, "error": null}`. A client (`process`) asks for one
-thing at a time. Its `invoke` is followed by
+Each line is one event, and all events use the same monotonic clock: `{"process": 3, "type":
+"invoke", "f": "write", "key": "k1", "value": "3/17", "t_mono_ns": 1234, "node": "n2", "stamp":
+null, "error": null}`. As in Jepsen, a client (`process`) runs one operation at a time, and each
+`invoke` is followed by one of these events:
 
-* `ok`    with what was read in `value`;
-* `fail`  where certainly nothing was done. A cas that found another value is a `fail` with the
-          error `mismatch`: it did nothing, but it saw something;
-* `info`  where the outcome is unknown: a timeout, or any error after sending. Never `fail` then.
-          The same holds for an `invoke` that nothing follows.
+* `ok`: The operation succeeded. For a read, `value` is the result.
+* `fail`: The operation certainly had no effect. A cas that found another value is a `fail` with the
+  error `mismatch`, and still counts as an observation.
+* `info`: The outcome is unknown, for example after a timeout or any error after sending. An
+  `invoke` without a following event means the same.
 
-Every value written to a key is unique, so that a read names its write, and a key has at most ten
-clients, since the search for an order is exponential in them: the recorder insists on both.
+The recorder enforces two rules. Every value written to a key is unique, so that a read identifies
+its write. A key has at most ten clients, because the search is exponential in their number.
 """
 
 import json
@@ -29,7 +30,7 @@ CLIENTS_MAX: Final = 10  # per key
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One line of a history; `at` is a moment on the history's one clock."""
+    """One line of a history. `at` is a time on the clock that all events share."""
 
     process: int
     type: str
@@ -43,20 +44,20 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """What a client asked for and what it learned.
+    """One client operation with its arguments, its time interval and its result.
 
-    Invariant: `ended` is None exactly where the outcome is unknown; then `result` means nothing.
+    Invariant: `ended` is None exactly if the outcome is unknown. `result` is then meaningless.
     """
 
     process: int
     f: str
     key: str
-    value: Hashable  # asked for
+    value: Hashable  # the argument, such as the value to write
     started: int
     ended: int | None = None
     result: Hashable = None
     mismatch: bool = False  # a cas that found another value
-    order: int = 0  # among those asked for at the same moment
+    order: int = 0  # breaks ties between operations that started at the same time
     node: str = ""
 
     def __str__(self) -> str:
@@ -70,23 +71,26 @@ class Operation:
 
 
 def operations(events: Iterable[Event]) -> list[Operation]:
-    """Return the operations of a history, those that certainly failed left out.
+    """Pair invocations with their results, and omit the operations that certainly failed.
 
-    Events of one process must come in its order. Raises UsageError where they are at odds.
+    Raises:
+        UsageError: The events of a process are out of order or do not match each other.
     """
     pending: dict[int, tuple[int, Event]] = {}
     found: list[Operation] = []
     for order, event in enumerate(events):
         if event.type == "invoke":
             if event.process in pending:
-                raise UsageError(f"event {order + 1}: process {event.process} asks twice at once")
+                raise UsageError(
+                    f"event {order + 1}: process {event.process} already has a pending operation"
+                )
             pending[event.process] = order, event
             continue
         if event.process not in pending:
-            raise UsageError(f"event {order + 1}: process {event.process} had asked for nothing")
+            raise UsageError(f"event {order + 1}: process {event.process} has no pending operation")
         order_index, invoke = pending.pop(event.process)
         if (event.f, event.key) != (invoke.f, invoke.key) or event.at < invoke.at:
-            raise UsageError(f"event {order + 1}: {event} is no answer to {invoke}")
+            raise UsageError(f"event {order + 1}: {event} does not match {invoke}")
         mismatch = event.type == "fail" and event.f == "cas" and event.error == MISMATCH
         if event.type != "fail" or mismatch:
             ended = None if event.type == "info" else event.at
@@ -115,13 +119,13 @@ def _operation(
 
 
 def parsed(lines: Iterable[str]) -> Iterator[Event]:
-    """Yield the events of JSON lines. Raises UsageError with the number of a bad line."""
+    """Parse JSON lines into events. Raise `UsageError` with the number of a malformed line."""
     for number, line in enumerate(lines, 1):
         if line.strip():
             try:
                 yield _event(json.loads(line))
             except (ValueError, KeyError, TypeError, AttributeError) as error:
-                problem = f"no {error}" if isinstance(error, KeyError) else error
+                problem = f"missing field {error}" if isinstance(error, KeyError) else error
                 raise UsageError(f"line {number} is not an event: {problem}") from None
 
 
@@ -131,9 +135,9 @@ def _event(fields: dict[str, Any]) -> Event:
     if not isinstance(process, int) or not isinstance(at, int):
         raise TypeError("process and t_mono_ns must be integers")
     if kind not in TYPES:
-        raise ValueError(f"type {kind!r} is none of {', '.join(TYPES)}")
+        raise ValueError(f"type {kind!r} is not one of {', '.join(TYPES)}")
     if not isinstance(f, str) or not isinstance(key, str):
-        raise TypeError("f and key must be texts")
+        raise TypeError("f and key must be strings")
     value = frozen(fields.get("value"))
     return Event(
         process, kind, f, key, value, at, fields.get("node") or "", fields.get("error") or ""
@@ -141,19 +145,19 @@ def _event(fields: dict[str, Any]) -> Event:
 
 
 def frozen(value: Any) -> Hashable:
-    """Return a JSON value as one that can be compared and kept: lists become tuples."""
+    """Convert a JSON value to a hashable one, by turning lists into tuples."""
     if isinstance(value, list):
         return tuple(frozen(one) for one in value)
     if value is None or isinstance(value, str | int):
         return value
-    raise TypeError(f"value {value!r:.40} must be a text, a whole number, null, or a list of these")
+    raise TypeError(f"value {value!r:.40} must be a string, an integer, null, or a list of these")
 
 
 class Recorder:
-    """Writes a history down while it happens; one for all clients of a process."""
+    """Writes the events of all clients in one OS process to a history file as they happen."""
 
     def __init__(self, out: TextIO, clock: Callable[[], int]) -> None:
-        """`clock` returns monotonic ns, the same for all that write to one history."""
+        """Record to `out`. `clock` returns monotonic nanoseconds and is shared by all clients."""
         self._out = out
         self._clock = clock
         self._pending: dict[int, tuple[str, str, str]] = {}
@@ -161,16 +165,20 @@ class Recorder:
         self._clients: dict[str, set[int]] = {}
 
     def invoke(self, process: int, f: str, key: str, value: Any = None, node: str = "") -> None:
-        """Call right before sending.
+        """Record the start of an operation. Call this just before sending the request.
 
-        Raises ValueError for a value that was written to the key before, and for too many clients.
+        Raises:
+            ValueError: The process already has a pending operation, the value was written to the
+                key before, or the key has too many clients.
         """
         if process in self._pending:
-            raise ValueError(f"process {process} asks twice at once")
+            raise ValueError(f"process {process} already has a pending operation")
         clients = self._clients.setdefault(key, set())
         clients.add(process)
         if len(clients) > CLIENTS_MAX:
-            raise ValueError(f"key {key!r} has {len(clients)} clients of at most {CLIENTS_MAX}")
+            raise ValueError(
+                f"key {key!r} has {len(clients)} clients, but the limit is {CLIENTS_MAX}"
+            )
         if f in WRITES:
             written = key, frozen(value[1] if f == "cas" else value)
             if written in self._written:
@@ -180,17 +188,17 @@ class Recorder:
         self._write(process, "invoke", value, None, None)
 
     def ok(self, process: int, value: Any = None, stamp: Any = None) -> None:
-        """Call right after the answer; `value` is what was read."""
+        """Record a success just after the response has arrived. `value` is the result of a read."""
         self._write(process, "ok", value, stamp, None)
         del self._pending[process]
 
     def fail(self, process: int, error: str) -> None:
-        """Certainly nothing was done."""
+        """Record that the pending operation certainly had no effect."""
         self._write(process, "fail", None, None, error)
         del self._pending[process]
 
     def info(self, process: int, error: str) -> None:
-        """Nobody knows: a timeout, or an error after sending."""
+        """Record that the outcome is unknown, after a timeout or an error after sending."""
         self._write(process, "info", None, None, error)
         del self._pending[process]
 

@@ -1,8 +1,8 @@
-"""What one copy of a key would answer: the models that histories are judged by.
+"""Sequential specifications of one key, against which histories are checked.
 
-A model is a state and a function from (state, operation) to the next state, or IMPOSSIBLE where a
-single copy could not have answered so. Names of operations are those of recorded histories: `read`
-and `get` are the same, so are `write` and `put`.
+A model has an initial state and a function from a state and an operation to the next state. The
+function returns `IMPOSSIBLE` if a single copy of the data could not have given the recorded result.
+`get` is a synonym of `read`, and `put` is a synonym of `write`.
 """
 
 from bisect import bisect_left
@@ -21,12 +21,12 @@ class _Impossible:
 
 
 IMPOSSIBLE: Final = _Impossible()
-_UNREAD: Final = object()  # any text that no read of the history begins with
+_UNREAD: Final = object()  # stands for every string that is not a prefix of any read result
 
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """A kind of object. Invariant: `step` depends on nothing but its arguments."""
+    """The specification of one data type. Invariant: `step` is a pure function."""
 
     name: str
     initial: State
@@ -34,10 +34,10 @@ class Model:
 
 
 def narrowed(model: Model, operations: Sequence[Operation]) -> Model:
-    """Return a model that judges these operations alike, perhaps with fewer states.
+    """Return a model that gives the same verdict for these operations but may have fewer states.
 
-    n appends at a time make n! texts. Those that no read begins with cannot be told apart: none is
-    read, whatever is appended, until a put replaces it. So they are one state.
+    n concurrent appends can produce n! strings. A string that is not a prefix of any read result
+    can never be read until a put replaces it, so all such strings are merged into one state.
     """
     if model is not APPEND:
         return model
@@ -58,7 +58,7 @@ def narrowed(model: Model, operations: Sequence[Operation]) -> Model:
 
 
 def _register(state: State, operation: Operation) -> State:
-    """read -> value or None; write value; delete."""
+    """Apply a read, write or delete to a register, whose state is a value or None."""
     match operation.f:
         case "read" | "get":
             return state if operation.ended is None or operation.result == state else IMPOSSIBLE
@@ -71,7 +71,7 @@ def _register(state: State, operation: Operation) -> State:
 
 
 def _cas_register(state: State, operation: Operation) -> State:
-    """Besides: cas (old, new), which was answered by done, or by `mismatch`."""
+    """Apply a register operation or a compare-and-set, whose value is the pair (old, new)."""
     if operation.f != "cas":
         return _register(state, operation)
     if not isinstance(operation.value, tuple) or len(operation.value) != 2:
@@ -82,12 +82,12 @@ def _cas_register(state: State, operation: Operation) -> State:
         return IMPOSSIBLE if state == old else state
     if state == old:
         return new
-    # Of unknown outcome: it came to nothing, which needs no place in the order.
+    # If the outcome is unknown, the cas may have found a mismatch and had no effect.
     return state if operation.ended is None else IMPOSSIBLE
 
 
 def _append(state: State, operation: Operation) -> State:
-    """append text to a text; get -> all of it; put replaces it. Nothing is as good as no text."""
+    """Apply an append, read or write to a string. A missing value equals the empty string."""
     match operation.f:
         case "append":
             return _text(state) + _text(operation.value)
@@ -102,7 +102,7 @@ def _append(state: State, operation: Operation) -> State:
 
 
 def _list_append(state: State, operation: Operation) -> State:
-    """append an element to a list; get -> all of them; put replaces them. No list is as empty."""
+    """Apply an append, read or write to a list. A missing value equals the empty list."""
     elements = _elements(state)
     match operation.f:
         case "append":
@@ -118,7 +118,7 @@ def _list_append(state: State, operation: Operation) -> State:
 
 
 def _counter(state: State, operation: Operation) -> State:
-    """incr amount -> what it came to; read -> the number or None. None is as good as 0."""
+    """Apply a read, or an increment that returns the new value. A missing value counts as 0."""
     assert state is None or isinstance(state, int)
     match operation.f:
         case "incr":

@@ -1,1 +1,4 @@
-"""Whole runs: environment, faults, workload and checkers put together."""
+"""Complete simulations, which combine the environment, faults, workloads and checkers.
+
+Read `base.py` first. This package may import all other packages of the simulator.
+"""

@@ -1,4 +1,4 @@
-"""What every run is made of, whatever its keyspace's mode: machines, network, faults; its result.
+"""The parts that all simulations share: machines, network, fault injector and result.
 
 As in production, the nodes gossip, a meta group manages the layout, and every peer message is
 encoded and decoded. Each machine, the network, the workload and each kind of fault has its own
@@ -22,12 +22,16 @@ from dynakv.sim.env.time import SECOND, EventQueue, MachineClock
 from dynakv.sim.env.trace import Trace
 from dynakv.sim.faults.injector import FaultInjector
 
-OK_SHARE_MIN = 0.15  # of entries: below this a run says nothing
+OK_SHARE_MIN = 0.15  # a run in which a smaller share of entries succeeds proves nothing
 
 
 @dataclass
 class SimResult:
-    """What a run came to. Empty `violation`: every invariant held under enough load."""
+    """The result of a simulation.
+
+    `violation` is empty if all invariants held under enough load. Otherwise it is the message of
+    the first violation, and `rule` is the name of the invariant.
+    """
 
     params: SimParams
     trace_hash: str
@@ -42,10 +46,10 @@ class SimResult:
 
 
 class Simulation:
-    """Processes with one keyspace, `default`, and their faults; subclasses run and judge."""
+    """A cluster with one keyspace, `default`. Subclasses add the workload and the checkers."""
 
     def __init__(self, params: SimParams, mode: Mode) -> None:
-        """Build the machines of these knobs; nothing runs yet."""
+        """Build the machines, the network and the fault injector. No node is started yet."""
         self.params = params
         self.events = EventQueue()
         self.trace = Trace(self.events)
@@ -58,9 +62,10 @@ class Simulation:
         self.keyspace = layout.keyspaces[0]
         raw = encode(layout)
         self.machines = [self._process(name, raw) for name in names]
-        # Those that are part of the cluster, in order of their names; a list that may change.
+        # The machines that are switched on, sorted by name. The ring operator changes this list.
         self.processes = self.machines[: params.nodes]
-        self.members = list(self.processes)  # those that the layout names; others may go on a while
+        # The members of the layout. A removed machine may stay in `processes` for a while.
+        self.members = list(self.processes)
         for spare in self.machines[params.nodes :]:
             spare.off = True
         self._by_name = {process.name: process for process in self.machines}
@@ -76,15 +81,15 @@ class Simulation:
         )
 
     def run(self) -> None:
-        """Run to the end; raises Violation."""
+        """Run the simulation to its end, or raise `Violation`."""
         raise NotImplementedError
 
     def result(self, violation: Violation | None) -> SimResult:
-        """Return what the run came to so far."""
+        """Return the result of the simulation up to now."""
         raise NotImplementedError
 
     def _watch(self, disk: Disk) -> Callable[[str, list[Record]], None]:
-        """Return what is shown the records that the process on this disk sends to be saved."""
+        """Return the callback for the records that the node on this disk sends to replicas."""
         del disk
         return _ignore_records
 
@@ -94,7 +99,7 @@ class Simulation:
         offset_ms = random.randint(-params.offset_ms, params.offset_ms)
         drift_ppm = random.randint(-params.drift_ppm, params.drift_ppm)
         clock = MachineClock(self.events, offset_ms, drift_ppm)
-        incarnation = random.getrandbits(64) | 1 << 63  # above every client's writer
+        incarnation = random.getrandbits(64) | 1 << 63  # above the writer IDs of all clients
         disk = Disk(name, incarnation, layout)
         watch = self._watch(disk)
         return Process(name, self.events, random, self.trace, params, disk, clock, watch)
@@ -109,20 +114,20 @@ class Simulation:
         self.events.run_until(self.events.now_us + span_us)
 
     def _begin(self) -> int:
-        """Start every process, give them a second; return when the faults end, in us."""
+        """Start all nodes and run for a second. Return the time at which the faults will end."""
         for process in self.processes:
             process.start()
         self._run_for(SECOND)
         return self.events.now_us + self.params.seconds * SECOND
 
     def _restart_all(self) -> None:
-        """Start every process anew: what is read next comes from the disks."""
+        """Restart all nodes, so that the next reads come from their disks."""
         for process in self.processes:
             process.crash("restart")
             process.start()
 
     def _require_load(self, counts: dict[str, int], ok_per_s_min: int) -> None:
-        """A run with too little load proves nothing, and says so."""
+        """Raise `Violation` if too few requests succeeded for the run to prove anything."""
         ok = counts.get("ok", 0)
         failed = sum(count for name, count in counts.items() if name.startswith("failed"))
         if ok < ok_per_s_min * self.params.seconds or ok < OK_SHARE_MIN * (ok + failed):
@@ -150,7 +155,7 @@ class Simulation:
 
 
 def run_simulation(simulation: Simulation) -> SimResult:
-    """Run a universe and return what it came to; never raises Violation."""
+    """Run a simulation and return its result. A violation is returned, not raised."""
     try:
         simulation.run()
     except Violation as violation:

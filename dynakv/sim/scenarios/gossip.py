@@ -1,10 +1,9 @@
-"""Gossip among many members in one process: `python -m dynakv.sim.scenarios.gossip` prints its
-figures.
+"""Measure gossip failure detection in clusters of up to 200 members, and print a table.
 
-Only the failure detector runs here, not the nodes around it: so 200 members fit. Messages are
-delayed and lost, members are killed, paused, started again and cut off from each other; one
-`Random(seed)` decides, and the same seed gives the same run. Bytes are those of the messages as
-MessagePack, one reply to each question; the frames of a connection come on top.
+This simulation runs only the SWIM failure detector and no full nodes, which is why it scales to so
+many members. Messages are delayed and lost, and members can be killed, paused, restarted and
+partitioned. The same seed gives the same run. Byte counts are the MessagePack sizes of requests and
+responses, without the framing of a connection.
 """
 
 import argparse
@@ -30,7 +29,10 @@ Event = Callable[[], None]
 
 
 class StateChange(Struct, frozen=True):
-    """A change of mind: who, when, of whom, to what, and whether that one was up and reachable."""
+    """A change in the gossip state that `observer` has for `subject`.
+
+    `false_positive` is true if the subject was up and reachable at that time.
+    """
 
     at_ms: int
     observer: str
@@ -40,21 +42,21 @@ class StateChange(Struct, frozen=True):
 
 
 class _Process:
-    """One member as the world sees it."""
+    """One simulated member: its failure detector, its faults and its byte counts."""
 
     def __init__(self, gossip: Swim) -> None:
         self.gossip = gossip
-        self.run_id = 0  # rises with every start
+        self.run_id = 0  # incremented at every restart
         self.up = True
         self.paused_until_ms = 0
-        self.woken_ms = -1  # when its next tick is scheduled
-        self.side = 0  # of a partition
+        self.woken_ms = -1  # time of the next scheduled tick
+        self.side = 0  # only members on the same side of a partition reach each other
         self.sent_bytes = 0
         self.sync_bytes = 0
 
 
 class GossipSimulation:
-    """Members `m0`, `m1`, ... and the network between them."""
+    """The members `m0`, `m1` and so on, and the network between them."""
 
     def __init__(
         self,
@@ -63,10 +65,10 @@ class GossipSimulation:
         loss_percent: int = LOSS_PERCENT,
         times: GossipIntervals | None = None,
     ) -> None:
-        """Start them all at 0 ms."""
+        """Start `count` members at time 0."""
         self.now_ms = 0
         self.state_changes: list[StateChange] = []
-        self.random = Random(seed)  # noqa: S311  not a secret: a universe that can be repeated
+        self.random = Random(seed)  # noqa: S311  - must be reproducible
         self.loss_percent = loss_percent
         self.names = [f"m{i}" for i in range(count)]
         self._times = times or GossipIntervals()
@@ -78,7 +80,7 @@ class GossipSimulation:
             self._wake(name)
 
     def run(self, ms: int) -> None:
-        """Let so much time pass."""
+        """Run the simulation for `ms` virtual milliseconds."""
         end_ms = self.now_ms + ms
         while self._events and self._events[0][0] <= end_ms:
             self.now_ms, _, event = heapq.heappop(self._events)
@@ -86,11 +88,11 @@ class GossipSimulation:
         self.now_ms = end_ms
 
     def kill(self, name: str) -> None:
-        """Stop a member without a word."""
+        """Stop a member without notifying the others."""
         self.processes[name].up = False
 
     def start(self, name: str, cluster_id: int = 7) -> None:
-        """Start a member anew; it remembers nothing."""
+        """Restart a member with empty gossip state."""
         process = self.processes[name]
         self._cluster[name] = cluster_id
         process.gossip = self._gossip(name)
@@ -99,17 +101,17 @@ class GossipSimulation:
         self._wake(name)
 
     def pause(self, name: str, ms: int) -> None:
-        """Let a member do nothing for a while; what arrives meanwhile waits."""
+        """Suspend a member for `ms` milliseconds. Incoming messages are queued meanwhile."""
         self.processes[name].paused_until_ms = self.now_ms + ms
 
     def split(self, names: Iterable[str]) -> None:
-        """Cut these members off from the others; none: heal."""
+        """Partition the given members from all others. An empty list heals the partition."""
         options = frozenset(names)
         for name, process in self.processes.items():
             process.side = int(name in options)
 
     def states_of(self, name: str) -> list[Liveness]:
-        """Return what the running members believe of one of them."""
+        """Return the state that each other running member has for the named member."""
         return [
             process.gossip.states()[name]
             for other, process in self.processes.items()
@@ -132,7 +134,7 @@ class GossipSimulation:
         return gossip
 
     def _at(self, at_ms: int, name: str, event: Event) -> None:
-        """Run an event in a member, unless it was stopped; later if it is paused then."""
+        """Schedule an event on a member. A pause delays the event, and a stop cancels it."""
         process = self.processes[name]
         run_id = process.run_id
 
@@ -148,7 +150,7 @@ class GossipSimulation:
         self._sequence += 1
 
     def _wake(self, name: str) -> None:
-        """Schedule the next tick, unless one is scheduled that comes before it is due."""
+        """Schedule the next tick of a member, unless an earlier one is already scheduled."""
         process = self.processes[name]
         due_ms = max(self.now_ms + 1, process.gossip.wake_at())
         if self.now_ms < process.woken_ms <= due_ms:
@@ -212,20 +214,20 @@ class GossipSimulation:
 
 
 class GossipStats(Struct, frozen=True):
-    """What was seen of one size. Times from the death to the verdict, in milliseconds."""
+    """The measurements for one cluster size. Detection times start at the member's death."""
 
     members: int
-    first_ms: list[int]  # of each death: until the first member took it for dead
-    all_ms: list[int]  # until the last one did
-    member_s: int  # seconds of members that were watched without any death
-    suspected: int  # members that were up, as seen by single others
-    declared: int  # taken for dead although they were up
-    bytes_s: float  # sent by one member each second, without the syncs
+    first_ms: list[int]  # for each death, the time until the first member declared it
+    all_ms: list[int]  # for each death, the time until the last member declared it
+    member_s: int  # member-seconds observed without any death
+    suspected: int  # times that a member suspected a healthy one
+    declared: int  # times that a member declared a healthy one dead
+    bytes_s: float  # bytes that a member sends per second, without push-pull syncs
     sync_bytes_s: float
 
 
 def measure(count: int, seed: int, quiet_s: int, deaths: int) -> GossipStats:
-    """Return the figures of one size: a quiet time with loss only, then some deaths."""
+    """Measure one cluster size: `quiet_s` seconds with message loss only, then `deaths` deaths."""
     simulation = GossipSimulation(count, seed)
     simulation.run(10_000)
     for process in simulation.processes.values():
@@ -266,7 +268,7 @@ def measure(count: int, seed: int, quiet_s: int, deaths: int) -> GossipStats:
 
 
 def format_table(found: Sequence[GossipStats]) -> list[str]:
-    """Return the figures as a table in Markdown."""
+    """Format the measurements as the lines of a Markdown table."""
     head = (
         "members | deaths seen by all | first verdict, median (max) s | all, median (max) s"
         " | suspected while up | declared dead while up | member hours | bytes/s | sync bytes/s"
@@ -287,7 +289,7 @@ def _spread(times_ms: Sequence[int]) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Print the table."""
+    """Measure each requested cluster size and print the table."""
     parser = argparse.ArgumentParser(
         prog="python -m dynakv.sim.scenarios.gossip", description=__doc__
     )

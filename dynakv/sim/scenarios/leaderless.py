@@ -1,19 +1,17 @@
-"""One run: a cluster under faults and load, then healed; safety always, convergence at the end.
+"""Simulations of a leaderless keyspace, with a fixed ring or with ring changes.
 
-The order of the end matters. First everything heals and what is under way ends. Then the replicas
-must become equal by themselves: rows, hash trees, nothing damaged, while no client asks for
-anything. Then every key is read at the level `all`, at nodes whose caches are warm; then every
-process is killed and started again, so that the second round of reads comes from the disks. At last
-rows are compared once more, and every hash tree with one made from the rows of its disk.
+A simulation first runs load under faults, and checks safety after every event. It then goes through
+these steps, whose order matters:
 
-One run in which members come and go: all that `sim/scenarios/leaderless.py` does and judges, and
-L11.
+1. All faults are healed, and requests in flight finish.
+2. The replicas must converge without any client request: equal rows, equal Merkle trees, and no
+   corrupt rows.
+3. Every key is read at consistency level `all`, while the caches are warm.
+4. All nodes restart and every key is read again, now from the disks.
+5. The rows are compared once more, and each Merkle tree is compared with the rows on its disk.
 
-    python -m dynakv.sim --ring --seed 7
-
-When everything heals, changes of the ring that are under way must come to their end by themselves,
-and machines that burnt be replaced; then the replicas of that moment must be equal, and nobody else
-hold anything.
+With `--ring`, nodes also join and leave (invariant L11). After healing, the ring changes must
+finish and destroyed machines must be replaced. Only the final replicas may then hold any rows.
 """
 
 from collections.abc import Callable, Iterable
@@ -37,18 +35,18 @@ from dynakv.sim.workloads.keyspaces import KEY_PREFIX, LAYOUT_SYNC_S_MAX, Keyspa
 from dynakv.sim.workloads.leaderless import LeaderlessWorkload
 from dynakv.sim.workloads.topology import RingOperator
 
-DRAIN_S = 8  # what was under way when the faults ended is over by then
-RECOVERY_S_MAX = 30  # after this every node serves, every row is healed, every key was read
+DRAIN_S = 8  # time after healing in which the requests in flight finish
+RECOVERY_S_MAX = 30  # time limit for each recovery step after healing
 RING_CHANGE_S_MAX = 60  # time after healing in which all ring changes must finish
 _READ_KEYS = 50
-OK_PER_S_MIN = 10  # of entries: below this a run says nothing
+OK_PER_S_MIN = 10  # a run with fewer successful entries per second proves nothing
 
 
 class LeaderlessSimulation(Simulation):
-    """Everything of one run."""
+    """A simulation of a leaderless keyspace on a fixed set of nodes."""
 
     def __init__(self, params: SimParams) -> None:
-        """Build the universe of these knobs."""
+        """Build the cluster, the workloads and the checkers."""
         self.checker = LeaderlessChecker(params.clock_error_ms, params.gc_grace_ms)
         super().__init__(params, Mode.LEADERLESS)
         self._shift = group_shift(params.groups)
@@ -70,11 +68,11 @@ class LeaderlessSimulation(Simulation):
             process.disk.on_written = partial(self._on_written, process.name)
 
     def is_below_gc_watermark(self, key: bytes, time: int) -> bool:
-        """Say whether a stamp of a key is as old as what its group has collected."""
+        """Return true if a timestamp is at or below the GC watermark of the key's shard group."""
         return time <= self.purge_checker.watermark(token_of(key, hash_tags=False) >> self._shift)
 
     def _on_delayed_write(self, write: ReplicaWriteRequest) -> None:
-        """A coordinator that had been paused sends what it had stamped before."""
+        """Count the records of a delayed write that are below the GC watermark by now."""
         late = sum(
             self.is_below_gc_watermark(r.key, max(r.value_time, r.expiry_time))
             for r in write.records
@@ -95,14 +93,14 @@ class LeaderlessSimulation(Simulation):
     # --- the run -----------------------------------------------------------------------------
 
     def run(self) -> None:
-        """Run to the end; raises Violation."""
+        """Run the simulation to its end, or raise `Violation`."""
         self._run_with_faults()
         self._heal()
         self._converge()
         self._read_everything("warm")
         self._restart_all()
         self._read_everything("cold")
-        self._run_for(3 * SECOND)  # repairs of the last reads
+        self._run_for(3 * SECOND)  # lets the read repairs of the last reads finish
         self._compare_rows()
         self._check_trees()
         self.keyspaces.check_final_state()
@@ -116,11 +114,11 @@ class LeaderlessSimulation(Simulation):
         self.events.run_until(end_us)
 
     def _start_operators(self, end_us: int) -> None:
-        """Let operators change the layout until that moment."""
+        """Start the operators, which change the layout until `end_us`."""
         self.keyspaces.run(end_us)
 
     def _wait_for_changes(self) -> None:
-        """Wait for changes that take longer than a layout; here there are none."""
+        """Wait for ring changes to finish. A simulation with a fixed ring has none."""
 
     def _heal(self) -> None:
         self.workload.healed = True
@@ -143,9 +141,9 @@ class LeaderlessSimulation(Simulation):
         self.hint_checker.check_hint_counts()
 
     def _converge(self) -> None:
-        """L2: without any client's help all replicas become equal, and their trees say so."""
+        """Check L2: all replicas and their Merkle trees become equal without client requests."""
         began_us = self.events.now_us
-        # What no hint was kept for, since nobody was heard to have it, waits for a comparison.
+        # A write that no replica acknowledged gets no hint, so it has to wait for anti-entropy.
         compared_s = 2 * self.params.repair_interval_ms // 1000
         seconds_max = max(RECOVERY_S_MAX, compared_s) + self._repair_s()
         while True:
@@ -160,16 +158,16 @@ class LeaderlessSimulation(Simulation):
         self.workload.count("ms to converge", (self.events.now_us - began_us) // 1000)
 
     def _repair_s(self) -> int:
-        """Return what the pages take that bring a whole node what it lacks, in seconds."""
+        """Estimate the seconds that repair needs to transfer all rows of one node."""
         params = self.params
         rows = max(len(process.disk.rows) for process in self.processes)
         page_ms = params.repair_pause_ms + 2 * params.delay_ms + params.read_ms + params.commit_ms
         return rows // params.repair_page_rows * page_ms // 1000
 
     def _check_trees(self) -> None:
-        """Every tree that is known stands for the rows on its disk, and never did not.
+        """Check that every Merkle tree matches the rows on its disk, and that no rebuild disagreed.
 
-        Collection goes on: a tree may follow its disk by the time of a reply, not for long.
+        Tombstone GC is still running, so a tree may briefly lag behind its disk.
         """
         for _ in range(30):
             wrong = self.convergence_checker.find_wrong_trees()
@@ -179,7 +177,7 @@ class LeaderlessSimulation(Simulation):
         raise Violation("trees", "\n    ".join(wrong))
 
     def _read_everything(self, round_name: str) -> None:
-        """Read every key at `all` until it succeeds, with a probe at every node."""
+        """Read every key and write through every node at level `all`, retrying until all succeed."""
         end_us = self.events.now_us + RECOVERY_S_MAX * SECOND
         self._unread = dict.fromkeys(self.checker.keys)
         probes = [b"probe-%s-%d" % (round_name.encode(), i) for i in range(len(self.processes))]
@@ -188,8 +186,9 @@ class LeaderlessSimulation(Simulation):
             if self.events.now_us >= end_us:
                 raise Violation(
                     "L2",
-                    f"{RECOVERY_S_MAX} s after healing, {round_name}: nodes {list(unwritten)} take"
-                    f" no write, keys {list(self._unread)[:5]} of {len(self._unread)} unread",
+                    f"{RECOVERY_S_MAX} s after healing ({round_name} caches): writes through nodes"
+                    f" {list(unwritten)} fail, and {len(self._unread)} keys cannot be read,"
+                    f" such as {list(self._unread)[:5]}",
                 )
             for i in unwritten:
                 self._probe(i, probes[i], unwritten)
@@ -222,7 +221,7 @@ class LeaderlessSimulation(Simulation):
     # --- the end -----------------------------------------------------------------------------
 
     def _compare_rows(self) -> None:
-        """L2: all replicas of a key hold the same row, and L1, L3: nothing below the floors."""
+        """Check that all replicas of a key have the same row (L2), and that it is current (L1, L3)."""
         for key in self.checker.keys:
             group = token_of(key, hash_tags=False) >> self._shift
             row_key = (int(self.keyspace.keyspace_id), group, key)
@@ -242,7 +241,7 @@ class LeaderlessSimulation(Simulation):
             self.checker.ended(key, first, self.events.now_us)
 
     def result(self, violation: Violation | None) -> SimResult:
-        """Return what the run came to so far."""
+        """Return the result of the simulation up to now."""
         faults = dict(self.faults.counts)
         faults["suppressed by the fault budget"] = self.faults.suppressed
         self.workload.count("reads checked", self.checker.checked_reads)
@@ -257,27 +256,28 @@ class LeaderlessSimulation(Simulation):
 
 
 def simulate(params: SimParams) -> SimResult:
-    """Run one universe and return what it came to; never raises Violation."""
+    """Run a leaderless simulation and return its result. A violation is returned, not raised."""
     return run_simulation(LeaderlessSimulation(params))
 
 
 def _unless_purgeable(row: Record | None, watermark: int) -> Record | None:
-    """Return a row, but for one that may be dropped at any time: that counts as none."""
+    """Return the row, or None if GC may purge it at any moment."""
     return None if row is None or is_purgeable(row, watermark) else row
 
 
 class RingSimulation(LeaderlessSimulation):
-    """Everything of one run."""
+    """A simulation of a leaderless keyspace in which nodes join and leave."""
 
     def __init__(self, params: SimParams) -> None:
-        """Build the universe of these knobs."""
+        """Add the ring operator and the topology checker to the leaderless simulation."""
         super().__init__(params)
         self.topology_checker = TopologyChecker(self.placement)
         self.operator = RingOperator(
             self.workload, self.placement, self.members, self.faults.may_lose_data
         )
-        # Of a group on the move, with one replica more, an explicit r below its majority may miss
-        # what was acknowledged. An explicit w is a quorum from the Wq of the keyspace on.
+        # A group in transition has one more replica, so an explicit `r` counts as a quorum only if
+        # it is a majority of N + 1. An explicit `w` counts if it reaches the keyspace's write
+        # quorum.
         most = params.replicas + 1
         self.workload.n, self.workload.read_quorum = most, majority(most)
         self.workload.write_quorum = majority(params.replicas)
@@ -287,7 +287,7 @@ class RingSimulation(LeaderlessSimulation):
         self.operator.run(end_us)
 
     def _wait_for_changes(self) -> None:
-        """L11: every change comes to its end, in pages that take their time."""
+        """Check L11: every ring change finishes, with extra time allowed for streaming."""
         began_us = self.events.now_us
         seconds_max = RING_CHANGE_S_MAX + self._repair_s()
         while not self.operator.is_done():
@@ -303,13 +303,13 @@ class RingSimulation(LeaderlessSimulation):
         first = keyspace.transitions[0] if keyspace.transitions else None
         replicas = keyspace.placement[first.group] if first else ()
         return (
-            f"epoch {layout.epoch}, members {[m.node_id for m in layout.members]}, on disks"
-            f" {epochs}, {len(keyspace.transitions)} groups move, one is {first} to {replicas};"
-            f" the change is {layout.change}"
+            f"epoch {layout.epoch}, members {[m.node_id for m in layout.members]}, epochs on disk"
+            f" {epochs}; {len(keyspace.transitions)} groups are in transition, such as {first}"
+            f" to {replicas}; the change is {layout.change}"
         )
 
     def result(self, violation: Violation | None) -> SimResult:
-        """Return what the run came to so far."""
+        """Return the result of the simulation up to now."""
         for name, count in self.topology_checker.counts.items():
             self.workload.count(name, count)
         self.workload.count("rows handed off", self.purge_checker.handed_off)
@@ -317,5 +317,5 @@ class RingSimulation(LeaderlessSimulation):
 
 
 def simulate_ring(params: SimParams) -> SimResult:
-    """Run one universe and return what it came to; never raises Violation."""
+    """Run a leaderless simulation with ring changes, and return its result."""
     return run_simulation(RingSimulation(params))

@@ -1,18 +1,14 @@
-"""One run in Raft mode: groups under faults and load, judged after every event, then healed.
+"""Simulations of a Raft keyspace, with a fixed ring or with ring changes.
 
-    python -m dynakv.sim --raft --seed 7
+A simulation runs load under faults, and checks Raft's safety properties after every event. After
+healing, every group must elect a leader within ten election timeouts, every node must serve
+requests, and all replicas must apply the same entries. The history of each key must be
+linearizable. A stale read must not return a value that was overwritten longer ago than the read's
+maximum age.
 
-At the end everything heals: every group must have a leader within ten election timeouts, every node
-must serve, all replicas must have applied the same, and what the clients saw must be linearizable,
-key by key. A stale read must not show what was replaced longer ago than it accepted.
-
-One run in Raft mode in which members come and go: all that `sim/scenarios/raft.py` judges, and L11.
-
-    python -m dynakv.sim --raft --ring --seed 7
-
-When everything heals, changes of the ring that are under way must come to their end by themselves;
-then the members of every group must be exactly the replicas of that moment, and nobody else hold
-anything of it.
+With `--ring`, nodes also join and leave (invariant L11). After healing, the ring changes must
+finish, the voters of each group must be exactly its replicas in the layout, and no other node may
+hold any of its rows.
 """
 
 from dynakv.core.statemachine.commands import Put
@@ -39,18 +35,18 @@ from dynakv.sim.workloads.raft import Attempt, RaftWorkload, StaleRead
 from dynakv.sim.workloads.topology import RingOperator
 
 MODELS = {"r": CAS_REGISTER, "a": APPEND, "c": COUNTER}
-ELECTION_TIMEOUTS = 10  # after healing, each of up to 2 * RAFT_ELECTION_TICKS ticks
+ELECTION_TIMEOUTS = 10  # time to elect leaders after healing; a timeout is up to 20 ticks
 DRAIN_S = 8
 RECOVERY_S_MAX = 30
 RING_CHANGE_S_MAX = 60  # time after healing in which all ring changes must finish
-OK_PER_S_MIN = 5  # clients wait for each answer: fewer than in the other modes
+OK_PER_S_MIN = 5  # lower than in leaderless mode, because each client waits for its response
 
 
 class RaftSimulation(Simulation):
-    """Everything of one run."""
+    """A simulation of a Raft keyspace on a fixed set of nodes."""
 
     def __init__(self, params: SimParams) -> None:
-        """Build the universe of these knobs."""
+        """Build the cluster, the workload and the checker."""
         super().__init__(params, Mode.RAFT)
         self.checker = RaftChecker(int(self.keyspace.keyspace_id), self.machines)
         self.network.on_send = self.checker.check_frame
@@ -60,7 +56,7 @@ class RaftSimulation(Simulation):
     # --- the run -----------------------------------------------------------------------------
 
     def run(self) -> None:
-        """Run to the end; raises Violation."""
+        """Run the simulation to its end, or raise `Violation`."""
         end_us = self._begin()
         self.workload.run()
         self.faults.run()
@@ -78,7 +74,7 @@ class RaftSimulation(Simulation):
         self.workload.healed = True
         self.faults.heal()
         began_us = self.events.now_us
-        # The trust in clocks and the last slow commits first: they are no matter of elections.
+        # One extra second lets clocks get back in sync and the last slow commits finish.
         ticks = 2 * 10 * ELECTION_TIMEOUTS
         within_us = ticks * self.params.raft_tick_ms * MS + SECOND
         while missing := self._groups_without_leader():
@@ -96,14 +92,18 @@ class RaftSimulation(Simulation):
         return [group for group in range(self.params.groups) if (keyspace_id, group) not in led]
 
     def _serve_everywhere(self, round_name: str) -> None:
-        """Every node takes a write and reads it back, in every group that it meets."""
+        """Check that two keys can be written and read back through every node."""
         left = dict.fromkeys(
             (node, probe) for node in range(len(self.processes)) for probe in (0, 1)
         )
         end_us = self.events.now_us + RECOVERY_S_MAX * SECOND
         while left:
             if self.events.now_us >= end_us:
-                raise Violation("raft availability", f"{round_name}: not served: {list(left)}")
+                raise Violation(
+                    "raft availability",
+                    f"these (node, probe) pairs were not served with {round_name} caches: "
+                    f"{list(left)}",
+                )
             for node, probe in left:
                 self._probe(node, probe, left)
             self._run_for(SECOND)
@@ -140,7 +140,7 @@ class RaftSimulation(Simulation):
             self._check_stale_read(stale)
 
     def _check_stale_read(self, stale: StaleRead) -> None:
-        """Nobody overwrote what was shown longer ago than the read accepted."""
+        """Check that a stale read's value was not overwritten longer ago than its maximum age."""
         if stale.key[0] != "r":
             return
         slack_ms = 2 * self.params.clock_error_ms
@@ -151,7 +151,9 @@ class RaftSimulation(Simulation):
             deleted = any(operation.f == "delete" for operation in of_key)
             early = [w for w in writes if w.f == "write" and (w.ended or 0) < since_us]
             if early and not deleted:
-                raise Violation("raft staleness", f"{stale.key} shows nothing, after {early[0]}")
+                raise Violation(
+                    "raft staleness", f"a read found no {stale.key} long after {early[0]}"
+                )
             return
         shown = [
             w for w in writes if w.f in ("write", "cas") and _written_value(w.value) == stale.value
@@ -162,10 +164,12 @@ class RaftSimulation(Simulation):
                 over = later.f in ("write", "delete") and later.started > write.ended
                 assert later.ended is not None
                 if over and later.ended < since_us:
-                    raise Violation("raft staleness", f"{stale.key} shows {write}, after {later}")
+                    raise Violation(
+                        "raft staleness", f"a read of {stale.key} saw {write} long after {later}"
+                    )
 
     def _wait_until_equal(self) -> None:
-        """All replicas of a group become equal: the same index, the same rows."""
+        """Wait until all replicas of each group have applied the same log index."""
         for _ in range(RECOVERY_S_MAX):
             unequal = [g for g in range(self.params.groups) if len(self._applied(g)) > 1]
             if not unequal:
@@ -182,7 +186,7 @@ class RaftSimulation(Simulation):
         return applied
 
     def result(self, violation: Violation | None) -> SimResult:
-        """Return what the run came to so far."""
+        """Return the result of the simulation up to now."""
         checker, counts = self.checker, self.workload.counts
         counts["elections"] = checker.elections
         counts["equal states"] = checker.states_compared
@@ -191,7 +195,7 @@ class RaftSimulation(Simulation):
 
 
 def simulate_raft(params: SimParams) -> SimResult:
-    """Run one universe and return what it came to; never raises Violation."""
+    """Run a Raft simulation and return its result. A violation is returned, not raised."""
     return run_simulation(RaftSimulation(params))
 
 
@@ -204,16 +208,16 @@ def _written_value(value: object) -> object:
 
 
 class RaftRingSimulation(RaftSimulation):
-    """Everything of one run."""
+    """A simulation of a Raft keyspace in which nodes join and leave."""
 
     def __init__(self, params: SimParams) -> None:
-        """Build the universe of these knobs."""
+        """Add the ring operator and the topology checker to the Raft simulation."""
         super().__init__(params)
         self.topology_checker = TopologyChecker(self.placement)
         self.operator = RingOperator(self.workload, self.placement, self.members, self._may_destroy)
 
     def _may_destroy(self, _: Process) -> bool:
-        """Say whether a machine may be lost: while every member of every group knows all."""
+        """Return true if a machine may be destroyed, which requires all members to be voters."""
         keyspace_id = int(self.keyspace.keyspace_id)
         return all(
             is_full_member(process, keyspace_id, self.processes) for process in self.processes
@@ -235,11 +239,11 @@ class RaftRingSimulation(RaftSimulation):
         self.topology_checker.check_final_state()
 
     def _unfinished(self) -> str:
-        """Return what of the changes is not done yet, empty if nothing."""
+        """Describe a part of the ring changes that is unfinished, or return "" if all are done."""
         layout, keyspace = self.placement.layout, self.placement.keyspace
         if not self.operator.is_done():
             running = [process.name for process in self.processes]
-            return f"epoch {layout.epoch}, {running} are on, the change is {layout.change}"
+            return f"epoch {layout.epoch}, {running} are running, the change is {layout.change}"
         groups = [
             group
             for process in self.processes
@@ -260,12 +264,12 @@ class RaftRingSimulation(RaftSimulation):
         return ""
 
     def result(self, violation: Violation | None) -> SimResult:
-        """Return what the run came to so far."""
+        """Return the result of the simulation up to now."""
         for name, count in self.topology_checker.counts.items():
             self.workload.count_by(name, count)
         return super().result(violation)
 
 
 def simulate_raft_ring(params: SimParams) -> SimResult:
-    """Run one universe and return what it came to; never raises Violation."""
+    """Run a Raft simulation with ring changes, and return its result."""
     return run_simulation(RaftRingSimulation(params))

@@ -1,1 +1,5 @@
-"""Simulated clients and operators."""
+"""Simulated clients, and simulated operators who change keyspaces and the ring.
+
+Read `leaderless.py` first. Within the simulator, this package imports `checkers`, `env` and
+`linearizability`.
+"""

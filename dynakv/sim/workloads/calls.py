@@ -1,4 +1,8 @@
-"""One call of one client: what it asked, what the door still owes it, what reached it."""
+"""One client request to a leaderless keyspace, from sending it to receiving the response.
+
+A response can arrive in several parts, each for some entries of the request. This module checks the
+invariant "responses": a running node responds to every entry exactly once.
+"""
 
 from collections.abc import Callable, Sequence
 from random import Random
@@ -22,11 +26,12 @@ from dynakv.sim.env.process import Process
 from dynakv.sim.env.time import EventQueue
 from dynakv.sim.env.trace import Trace
 
-KeyedRequest = PutRequest | GetRequest | ExpireRequest  # a list has no keys and one entry
+# a list request has no keys, and counts as one entry
+KeyedRequest = PutRequest | GetRequest | ExpireRequest
 
 
 class RequestState:
-    """A message, and what the client and the checker keep of it."""
+    """A client request, its reads and writes for the checker, and the results so far."""
 
     __slots__ = (
         "applied",
@@ -54,7 +59,7 @@ class RequestState:
         strong: bool,
         callback: "Callable[[Call], None] | None",
     ) -> None:
-        """Hold what is parallel to the message's keys; `then` runs when the call is over."""
+        """Wrap a message. `writes` and `reads` match its keys; `callback` runs when it ends."""
         self.kind = kind
         self.message = message
         self.writes = writes
@@ -62,8 +67,8 @@ class RequestState:
         self.strong = strong
         self.callback = callback
         self.attempt = 1
-        self.retried = False  # after an unknown outcome, with the same stamps
-        self.succeeded = 0  # entries
+        self.retried = False  # has client stamps, so it is retried after an unknown outcome
+        self.succeeded = 0  # number of entries
         self.found: dict[int, Record | None] = {}
         self.keys = [] if isinstance(message, ListRequest) else message.keys
         self.entries = len(self.keys) or 1
@@ -95,7 +100,7 @@ class CallOwner(Protocol):
 
 
 class Call:
-    """The path of one message to one process and of the parts of its answer back."""
+    """Carries one request to a process, and the parts of its response back to the client."""
 
     __slots__ = (
         "_arrived",
@@ -109,23 +114,24 @@ class Call:
     )
 
     def __init__(self, workload: CallOwner, request: RequestState, process: Process) -> None:
-        """Prepare; `arrive` hands the message over."""
+        """Prepare the call. `arrive` delivers the request."""
         self.workload = workload
         self.request = request
         self.process = process
-        self._unanswered = dict.fromkeys(range(request.entries))  # by the process
-        self._unreceived = dict(self._unanswered)  # as the client sees it
+        # entries that the node has not responded to
+        self._unanswered = dict.fromkeys(range(request.entries))
+        self._unreceived = dict(self._unanswered)  # entries for which the client has no response
         self._arrived = False
         self._run_id = 0
         self._pauses = 0
 
     @property
     def ok(self) -> bool:
-        """Whether every entry succeeded."""
+        """True if every entry succeeded."""
         return self.request.succeeded == self.request.entries
 
     def arrive(self) -> None:
-        """Stand at the door of the process."""
+        """Deliver the request to the process."""
         process = self.process
         self._arrived = True
         self._run_id = process.run_id
@@ -133,7 +139,7 @@ class Call:
         process.client(self.request.message, self)
 
     def handle_response(self, response: object) -> bool:
-        """Take a part of the answer at the door; the client may hear of it."""
+        """Send a part of the response to the client, or lose it. Return true after the last part."""
         assert isinstance(
             response, PutResponse | GetResponse | ExpireResponse | ListResponse | ErrorResponse
         )
@@ -141,12 +147,13 @@ class Call:
             if entry not in self._unanswered:
                 raise Violation(
                     "responses",
-                    f"{self.process.name} answers entry {entry} of {self.request.message} twice",
+                    f"{self.process.name} responded twice to entry {entry} of "
+                    f"{self.request.message}",
                 )
             del self._unanswered[entry]
         workload = self.workload
         workload.trace.add(
-            f"{self.process.name} answers {type(response).__name__} {response.entries}"
+            f"{self.process.name} responds {type(response).__name__} {response.entries}"
         )
         lost = workload.random.random() < workload.params.response_loss_share
         if workload.healed or not lost:
@@ -156,18 +163,23 @@ class Call:
         return not self._unanswered
 
     def handle_disconnect(self) -> None:
-        """The process died."""
+        """Let the client notice, after a network delay, that the process has crashed."""
         if self._unreceived:
             self.workload.events.after(self.workload.client_delay_us(), self.give_up)
 
     def give_up(self) -> None:
-        """End the call as a client does that waited long enough."""
+        """Time out the call. The outcome of all entries without a response is unknown.
+
+        Raises:
+            Violation: The node ran without interruption but did not respond to every entry.
+        """
         process = self.process
         served = self._arrived and self._run_id == process.run_id and process.node is not None
         if self._unanswered and served and not process.paused and self._pauses == process.pauses:
             raise Violation(
                 "responses",
-                f"{process.name} never answered entries {list(self._unanswered)} of {self.request.message}",
+                f"{process.name} never responded to entries {list(self._unanswered)}"
+                f" of {self.request.message}",
             )
         if self._unreceived:
             entries = list(self._unreceived)

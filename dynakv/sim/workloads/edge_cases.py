@@ -1,8 +1,8 @@
-"""Short scripts, each on a key of its own, that lead it into a corner where stores go wrong.
+"""Short client scripts that each drive a fresh key into a known edge case.
 
-A story is a generator: it yields a pause in milliseconds, or a step that sends a call and resumes
-with that call when it is over. The checker needs no hint what a story is about: on a key that few
-writes touch, it can decide what a busy key leaves open.
+A script is a generator. It yields either a pause in milliseconds or a step that sends a request,
+and resumes with the finished call. Scripts contain no assertions. Few writes touch a script's key,
+so the general checker can decide cases that would be ambiguous on a busy key.
 """
 
 from collections.abc import Callable, Generator, Sequence
@@ -67,9 +67,9 @@ class ScriptClient(CallOwner, Protocol):
 
 
 def run_script(script: Script, workload: ScriptClient) -> None:
-    """Run a story to its end, beginning now; what is left of it when everything heals is not told.
+    """Start a script now, and run it until it ends or the faults are healed.
 
-    Else its last write may be under way when the replicas are compared at the end of the run.
+    The script stops at healing so that no write is in flight when the replicas are compared.
     """
 
     def resume(call: Call | None) -> None:
@@ -100,19 +100,19 @@ def _get(workload: ScriptClient, key: bytes, **options: ConsistencyLevel | int) 
 
 
 def _reads(workload: ScriptClient, key: bytes, count: int) -> Script:
-    """Read at different nodes, one after the other."""
+    """Read a key through several nodes, one after the other."""
     first = workload.random.randrange(len(workload.processes))
     for i in range(count):
         yield _get(workload, key, node=first + i)
 
 
 def _expiry_wait_ms(workload: ScriptClient, ttl_ms: int) -> int:
-    """Return a pause after which nobody may still think that a TTL runs."""
+    """Return a pause after which a TTL has expired according to every node's clock."""
     return ttl_ms + 2 * workload.params.clock_error_ms + 600
 
 
 def expire_after_expiry(workload: ScriptClient, key: bytes) -> Script:
-    """Persist or extend a value that has expired: it must stay gone."""
+    """Persist or extend a value that has already expired. It must stay expired."""
     ttl_ms = 100 + workload.random.randrange(400)
     yield _put(workload, Write(key, workload.value(), ttl_ms=ttl_ms))
     yield _expiry_wait_ms(workload, ttl_ms)
@@ -122,7 +122,7 @@ def expire_after_expiry(workload: ScriptClient, key: bytes) -> Script:
 
 
 def keep_past_expiry(workload: ScriptClient, key: bytes) -> Script:
-    """Write with a kept expiry after it has passed: the new value has no deadline."""
+    """Write with `keep_ttl` after the old expiry has passed. The new value must not expire."""
     ttl_ms = 50 + workload.random.randrange(200)
     yield _put(workload, Write(key, workload.value(), ttl_ms=ttl_ms))
     yield _expiry_wait_ms(workload, ttl_ms)
@@ -131,7 +131,7 @@ def keep_past_expiry(workload: ScriptClient, key: bytes) -> Script:
 
 
 def sliding_expiry(workload: ScriptClient, key: bytes) -> Script:
-    """Move the expiry between writes that keep it."""
+    """Alternate between changing the expiry and writing values that keep it."""
     yield _put(workload, Write(key, workload.value(), ttl_ms=60_000))
     for _ in range(2):
         moved = Write(key, changes="expire", ttl_ms=workload.random.choice((0, 30_000, 90_000)))
@@ -143,7 +143,7 @@ def sliding_expiry(workload: ScriptClient, key: bytes) -> Script:
 
 
 def reads_around_expiry(workload: ScriptClient, key: bytes) -> Script:
-    """Read a short-lived value everywhere, before and after its end."""
+    """Read a value with a short TTL before and after it expires."""
     ttl_ms = 100 + workload.random.randrange(300)
     yield _put(workload, Write(key, workload.value(), ttl_ms=ttl_ms))
     for _ in range(3):
@@ -158,7 +158,7 @@ def reads_around_expiry(workload: ScriptClient, key: bytes) -> Script:
 
 
 def timestamp_tie(workload: ScriptClient, key: bytes) -> Script:
-    """Two clients stamp with one reading; their writers decide, everywhere alike."""
+    """Write two values with the same timestamp. The writer ID must break the tie everywhere."""
     random = workload.random
     writers = random.sample(range(1 << 20, 1 << 21), 2)
     time = make_timestamp(workload.wall_ms(), random.randrange(4))
@@ -169,7 +169,7 @@ def timestamp_tie(workload: ScriptClient, key: bytes) -> Script:
 
 
 def out_of_order_stamps(workload: ScriptClient, key: bytes) -> Script:
-    """A write arrives after one that is stamped later, by its counter only."""
+    """Send a write after a newer one whose timestamp differs only in the logical counter."""
     random = workload.random
     writer = random.randrange(1 << 20, 1 << 21)
     wall_ms, counter = workload.wall_ms(), random.randrange(100)
@@ -180,7 +180,7 @@ def out_of_order_stamps(workload: ScriptClient, key: bytes) -> Script:
 
 
 def partial_write(workload: ScriptClient, key: bytes) -> Script:
-    """A write that reaches few replicas, read again and again: no read may take it back."""
+    """Read a write with W=1 repeatedly. Once a read has returned it, all later reads must."""
     random = workload.random
     yield _put(workload, Write(key, workload.value()))
     for _ in range(2):
@@ -193,7 +193,7 @@ def partial_write(workload: ScriptClient, key: bytes) -> Script:
 
 
 def concurrent_writes_and_reads(workload: ScriptClient, key: bytes) -> Script:
-    """Writes and reads of one key cross each other on their ways: replicas differ all the time."""
+    """Overlap writes and reads of one key, so that its replicas differ most of the time."""
     random, nodes = workload.random, len(workload.processes)
     yield _put(workload, Write(key, workload.value()))
     for _ in range(4):
@@ -205,7 +205,7 @@ def concurrent_writes_and_reads(workload: ScriptClient, key: bytes) -> Script:
 
 
 def repeated_key(workload: ScriptClient, key: bytes) -> Script:
-    """One key several times in one message: entries apply in order."""
+    """Write one key several times in one request. The entries must be applied in order."""
     values = [Write(key, workload.value()) for _ in range(3)]
     if workload.random.random() < 0.5:
         values.append(Write(key))
@@ -214,7 +214,7 @@ def repeated_key(workload: ScriptClient, key: bytes) -> Script:
 
 
 def reads_during_writes(workload: ScriptClient, key: bytes) -> Script:
-    """Reads of all kinds while writes of the same key are under way at the same node."""
+    """Read a key through a node while that node is writing it."""
     random = workload.random
     node = random.randrange(len(workload.processes))
     yield _put(workload, Write(key, workload.value()))
@@ -225,7 +225,7 @@ def reads_during_writes(workload: ScriptClient, key: bytes) -> Script:
 
 
 def simultaneous_clients(workload: ScriptClient, key: bytes) -> Script:
-    """Several clients turn to one node at one moment, for the same key and others."""
+    """Send several requests for the same few keys to one node at the same time."""
     random = workload.random
     node = random.randrange(len(workload.processes))
     for _ in range(3):
@@ -240,7 +240,7 @@ def simultaneous_clients(workload: ScriptClient, key: bytes) -> Script:
 
 
 def reads_during_quorum_writes(workload: ScriptClient, key: bytes) -> Script:
-    """Quorum writes; reads while each is under way, and everywhere when it is acknowledged."""
+    """Read a key during each quorum write, and through every node once it is acknowledged."""
     random, nodes = workload.random, len(workload.processes)
 
     def read_everywhere(call: Call) -> None:
@@ -258,7 +258,7 @@ def reads_during_quorum_writes(workload: ScriptClient, key: bytes) -> Script:
 
 
 def delete_then_expire(workload: ScriptClient, key: bytes) -> Script:
-    """A deleted key stays deleted, and comes back only by a new write."""
+    """Delete a key and then remove its expiry. The key must stay deleted."""
     yield _put(workload, Write(key, workload.value()))
     yield _put(workload, Write(key))
     yield from _reads(workload, key, 2)
@@ -267,18 +267,18 @@ def delete_then_expire(workload: ScriptClient, key: bytes) -> Script:
 
 
 def _gc_wait_ms(workload: ScriptClient) -> int:
-    """Return a pause after which what was written before it may have been collected."""
+    """Return a pause after which GC has probably purged the tombstones written before it."""
     params = workload.params
     return params.gc_grace_ms + params.clock_error_ms + 3 * params.gc_interval_ms
 
 
 def retry_after_gc(workload: ScriptClient, key: bytes) -> Script:
-    """A client whose write was deleted and collected meanwhile sends it once more, late."""
+    """Retry a write with its old stamp after the key was deleted and the tombstone purged."""
     random = workload.random
     write = Write(key, workload.value())
     workload.stamp([write])
     yield _put(workload, write)
-    if write.refused:  # it was certainly not done, and is not sent again
+    if write.refused:  # the write was certainly not applied, so a client would not retry it
         return
     yield _put(workload, Write(key))
     yield _gc_wait_ms(workload)
@@ -292,7 +292,7 @@ def retry_after_gc(workload: ScriptClient, key: bytes) -> Script:
 
 
 def partial_write_then_delete(workload: ScriptClient, key: bytes) -> Script:
-    """A value lies on few replicas, its deletion on others, and nobody reads it for long."""
+    """Write with W=1, delete through another node, and read only rarely while GC runs."""
     random = workload.random
     nodes = len(workload.processes)
     yield _put(workload, Write(key, workload.value()))
@@ -308,7 +308,7 @@ def partial_write_then_delete(workload: ScriptClient, key: bytes) -> Script:
 
 
 def access_during_gc(workload: ScriptClient, key: bytes) -> Script:
-    """A deleted key is read, listed and written again while its tombstone is being collected."""
+    """Read and rewrite a deleted key while its tombstone is being purged."""
     random, nodes = workload.random, len(workload.processes)
     yield _put(workload, Write(key, workload.value()))
     yield _put(workload, Write(key))
@@ -326,7 +326,7 @@ def access_during_gc(workload: ScriptClient, key: bytes) -> Script:
 
 
 def future_stamp(workload: ScriptClient, key: bytes) -> Script:
-    """A stamp beyond the clock bound is refused, and a proper write still wins."""
+    """Write with a stamp too far in the future. It must be rejected and not hide later writes."""
     early = Write(key, workload.value())
     workload.stamp([early], in_future=True)
     yield _put(workload, early)
@@ -336,7 +336,7 @@ def future_stamp(workload: ScriptClient, key: bytes) -> Script:
 
 
 def idle_key(workload: ScriptClient, key: bytes) -> Script:
-    """A value that nobody reads or writes for long, while its group may move."""
+    """Write a key and leave it alone for seconds, so that read repair cannot hide a lost write."""
     yield _put(workload, Write(key, workload.value()))
     yield workload.random.randrange(4_000)
     yield from _reads(workload, key, 6)
@@ -362,5 +362,6 @@ SCRIPTS: tuple[Callable[[ScriptClient, bytes], Script], ...] = (
     access_during_gc,
     future_stamp,
 )
-# Told only where they are named: more in the list would change the universes of all seeds.
+# These scripts run only if `SimParams.scripts` names them. Adding them to the default list would
+# change the run of every seed.
 OPTIONAL_SCRIPTS = (idle_key,)

@@ -1,15 +1,17 @@
-"""Keyspaces that come and go during a run, what clients do in them, and what must hold.
+"""An operator who creates, alters and drops keyspaces, and the clients that use them.
 
-An operator creates, alters and drops a few names over and over, through any process, while the one
-that makes the changes is killed now and then in the middle. Clients write and read under these
-names meanwhile. Every key is written once, so that a read has one right answer. Every change names
-the epoch that it is for, so that one of unknown outcome is void once a later one is acknowledged.
+The operator reuses a few names and sends each change to a random node. The meta leader is sometimes
+crashed during a change. Clients write each key only once, so a read has exactly one correct result.
+Every change is conditional on an epoch, so a change with an unknown outcome cannot be applied after
+a later one has been acknowledged.
 
-Rules: "K1" a keyspace that was made again shows nothing of its predecessor, and a dropped one
-nothing at all; "K2" what was acknowledged in a keyspace is there until it is dropped, and every
-node knows a keyspace whose creation was acknowledged; "L10" an epoch stands for one layout, no disk
-goes back to an older one, all agree after the healing, and nothing of dropped keyspaces is left on
-any disk.
+This module also checks three invariants:
+
+* K1: A dropped keyspace serves no reads, and a recreated one has no data of its predecessor.
+* K2: Acknowledged writes remain until the keyspace is dropped. Every node knows a keyspace once its
+  creation has been acknowledged.
+* L10: There is one layout per epoch, and no disk returns to an older one. After healing, all nodes
+  have the same layout and no rows of dropped keyspaces.
 """
 
 from collections.abc import Callable, Sequence
@@ -40,34 +42,35 @@ from dynakv.sim.env.time import MS, SECOND, EventQueue
 from dynakv.sim.env.trace import Trace
 from dynakv.sim.workloads.leaderless import LeaderlessWorkload
 
-KEY_PREFIX = b"churn/"  # begins every key here, and none of the other workload
-LAYOUT_SYNC_S_MAX = 30  # after the healing
+KEY_PREFIX = b"churn/"  # distinguishes these keys from those of the main workload
+LAYOUT_SYNC_S_MAX = 30  # time after healing in which all nodes must have the same layout
 _NAMES = ("k0", "k1", "k2")
 _POLL_US = 500 * MS
 _DATA_PER_CHANGE = 15
 _TIMEOUT_MS = 2_500
 _GIVE_UP_US = 3 * SECOND
-_PROBES = 4  # of what a dropped keyspace held
-_RECREATE_SHARE = 0.5  # of drops after which the name is used again at once
-_CRASH_SHARE = 0.3  # of changes during which their maker is killed
+_PROBES = 4  # number of old keys to read after a drop or a recreation
+_RECREATE_SHARE = 0.5  # drops after which the keyspace is recreated at once
+_CRASH_SHARE = 0.3  # changes during which the meta leader crashes
 
 
 class _KeyspaceState:
-    """What clients know for certain of one name."""
+    """The facts about one keyspace name of which the clients are certain."""
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.present: bool | None = False  # None: a change has an unknown outcome
-        self.create_requested_us = 0  # when the creation of the present keyspace was asked for ...
-        self.create_acked_us = 0  # ... and when it was acknowledged; 0: not known to be there
-        self.drop_acked_us = 0  # a drop was acknowledged; 0: a creation was asked for since
-        self.drops = 0  # asked for so far
+        self.present: bool | None = False  # None while the outcome of a change is unknown
+        self.create_requested_us = 0
+        self.create_acked_us = 0  # 0 unless the keyspace certainly exists
+        self.drop_acked_us = 0  # 0 if a creation has been requested since the drop
+        self.drops = 0  # number of drops requested so far
         self.creations = 0
-        self.written: dict[bytes, tuple[int, int, int]] = {}  # key: asked, acknowledged, drops
+        # key -> (time of the request, time of the acknowledgement, `drops` at the request)
+        self.written: dict[bytes, tuple[int, int, int]] = {}
 
 
 class _Call:
-    """One message on its way, and the one answer to it."""
+    """One request in flight, which gets at most one response."""
 
     def __init__(
         self,
@@ -83,24 +86,24 @@ class _Call:
         process.client(self._message, self)
 
     def handle_response(self, response: object) -> bool:
-        """Hear of the answer a little later, unless it is lost."""
+        """Pass the response to the client after a network delay, unless it is lost."""
         load = self._load
         if load.random.random() >= load.workload.params.response_loss_share:
             load.events.after(load.workload.client_delay_us(), self.end, response)
         return True
 
     def handle_disconnect(self) -> None:
-        """The process died: nobody says so."""
+        """Do nothing. The client notices a crash only through its timeout."""
 
     def end(self, response: object) -> None:
-        """Take the answer, or None where none came in time."""
+        """Run the callback once, with the response or with None after a timeout."""
         on_response, self._on_response = self._on_response, None
         if on_response is not None:
             on_response(response)
 
 
 class KeyspaceWorkload:
-    """The operator, the clients and the judge."""
+    """Changes keyspaces, reads and writes in them, and checks the results."""
 
     def __init__(
         self,
@@ -110,21 +113,22 @@ class KeyspaceWorkload:
         processes: Sequence[Process],
         seed: int,
     ) -> None:
-        """Prepare; nothing happens before `run`."""
+        """Prepare the workload. Nothing happens before `run`."""
         self.events = events
         self.workload = workload
         self.random = random_stream(seed, "keyspace_operator")
         self._trace = trace
         self._processes = processes
         self._names = {name: _KeyspaceState(name) for name in _NAMES}
-        self._layouts: dict[int, bytes] = {}  # epoch -> the one layout that it stands for
-        self._epochs: dict[tuple[str, int], int] = {}  # on each disk, however often set back
+        self._layouts: dict[int, bytes] = {}  # epoch -> encoded layout
+        # (node, rollback count) -> highest epoch seen on that disk
+        self._epochs: dict[tuple[str, int], int] = {}
         self._decoded: dict[bytes, Layout] = {}
         self._until_us = 0
         self._keys = 0
 
     def run(self, until_us: int) -> None:
-        """Let changes and calls happen until that moment."""
+        """Start changes and client requests at random times until `until_us`."""
         self._until_us = until_us
         self._poll_disks()
         if self.workload.params.keyspace_changes_per_s:
@@ -173,7 +177,8 @@ class KeyspaceWorkload:
         counts = (name.creations, name.drops)
 
         def created() -> None:
-            if counts == (name.creations, name.drops):  # nothing else is under way
+            # no other change of this keyspace has been requested since
+            if counts == (name.creations, name.drops):
                 name.present, name.create_requested_us, name.create_acked_us = (
                     True,
                     requested_us,
@@ -198,7 +203,7 @@ class KeyspaceWorkload:
         self._request_change(DropKeyspace(name.name, self._epoch(), _TIMEOUT_MS), name, dropped)
 
     def _after_drop(self, name: _KeyspaceState) -> None:
-        """Ask at once for what was there, or use the name again while disks are being cleared."""
+        """Read old keys at once, or recreate the keyspace while its rows are still being removed."""
         if self.events.now_us >= self._until_us:
             return
         if self.random.random() < _RECREATE_SHARE:
@@ -207,7 +212,7 @@ class KeyspaceWorkload:
         self._probe(name)
 
     def _probe(self, name: _KeyspaceState) -> None:
-        """Ask for what a former keyspace of this name held."""
+        """Read some keys that were written to an earlier keyspace with this name."""
         for key in list(name.written)[-_PROBES:]:
             self._get(name, key)
 
@@ -229,7 +234,7 @@ class KeyspaceWorkload:
             if isinstance(response, ChangeResponse):
                 done()
 
-        self._trace.add(f"operator asks {kind} {name.name}")
+        self._trace.add(f"operator requests {kind} {name.name}")
         self._send(change, on_response)
 
     def _epoch(self) -> int:
@@ -264,7 +269,7 @@ class KeyspaceWorkload:
 
     def _get(self, name: _KeyspaceState, key: bytes) -> None:
         requested_us = self.events.now_us
-        # Judged by what was certain when it was asked for; what changed since excuses nothing else.
+        # Capture what is certain now, so that the check can detect changes during the read.
         create_requested_us, create_acked_us, drops = (
             name.create_requested_us,
             name.create_acked_us,
@@ -282,13 +287,13 @@ class KeyspaceWorkload:
             (record,) = response.records
             value = None if record is None else record.value
             if dropped_us and name.drop_acked_us == dropped_us:
-                raise Violation("K1", f"keyspace {name.name} is dropped, and answers {key!r}")
+                raise Violation("K1", f"dropped keyspace {name.name} served a read of {key!r}")
             put_us, stored_us, put_drops = name.written[key]
             if exists and stored_us < create_requested_us and value is not None:
                 raise Violation(
                     "K1",
-                    f"keyspace {name.name} was made again at {create_requested_us} us, and shows {key!r} of"
-                    f" before, stored at {stored_us} us",
+                    f"keyspace {name.name} was recreated at {create_requested_us} us, but returned"
+                    f" {key!r}, which was stored at {stored_us} us",
                 )
             same_keyspace = (
                 put_drops == drops and put_us > create_acked_us and stored_us < requested_us
@@ -298,7 +303,7 @@ class KeyspaceWorkload:
 
         self._send(GetRequest(name.name, [key], timeout_ms=_TIMEOUT_MS), on_response)
 
-    # --- the judge ---------------------------------------------------------------------------
+    # --- checks of the disks -----------------------------------------------------------------
 
     def _poll_disks(self) -> None:
         if self.events.now_us < self._until_us:
@@ -316,14 +321,14 @@ class KeyspaceWorkload:
         for process in self._processes:
             epoch = self._layout_of(process).epoch
             if self._layouts.setdefault(epoch, process.disk.layout) != process.disk.layout:
-                raise Violation("L10", f"{process.name} has another layout of epoch {epoch}")
+                raise Violation("L10", f"{process.name} has a different layout for epoch {epoch}")
             disk = process.name, process.disk.rollback_count
             if epoch < self._epochs.get(disk, 0):
                 raise Violation("L10", f"{process.name} went back to layout epoch {epoch}")
             self._epochs[disk] = epoch
 
     def layouts_agree(self) -> bool:
-        """Say whether every process has the same layout in force and on disk."""
+        """Return true if all processes have the same layout, both in memory and on disk."""
         self._check_disks()
         return len({process.disk.layout for process in self._processes}) == 1 and all(
             process.node is not None and layout.encode(process.node.layout) == process.disk.layout
@@ -335,20 +340,22 @@ class KeyspaceWorkload:
         return {process.name: self._layout_of(process).epoch for process in self._processes}
 
     def check_final_state(self) -> None:
-        """Raise Violation where the layouts differ, or rows of dropped keyspaces are left."""
+        """Raise `Violation` if layouts differ or rows of dropped keyspaces remain."""
         if not self.layouts_agree():
             raise Violation("L10", f"layouts differ at the end: epochs {self.epochs()}")
         for process in self._processes:
             kept = ids_with_rows(self._layout_of(process))
             left = [row_key for row_key in process.disk.rows if row_key[0] not in kept]
             if left:
-                raise Violation("L10", f"{process.name} keeps {len(left)} rows of the dropped")
+                raise Violation(
+                    "L10", f"{process.name} still has {len(left)} rows of dropped keyspaces"
+                )
         self.workload.count("layouts", len(self._layouts))
 
 
 def _check_keyspace_known(name: _KeyspaceState, response: object) -> None:
-    """Raise Violation where a node does not know a keyspace that is certainly there."""
+    """Raise `Violation` if a node rejected a request for a keyspace that certainly exists."""
     if isinstance(response, ErrorResponse) and response.failure.kind is ErrorKind.INVALID:
         raise Violation(
-            "K2", f"keyspace {name.name} is made, and refused: {response.failure.reason}"
+            "K2", f"keyspace {name.name} exists, but a node rejected it: {response.failure.reason}"
         )

@@ -1,8 +1,8 @@
-"""Clients: calls with many keys to any node, retries with the same stamp, and follow-up reads.
+"""The clients of a leaderless keyspace: random requests, retries and follow-up reads.
 
-A client learns of a call what a real one would: parts of an answer, a broken connection, or
-nothing. What it then knows goes to the checker. `sim/workloads/edge_cases.py` adds scripts that
-lead single keys into known corners; both begin here, in one stream of arrivals.
+A simulated client observes only what a real one would: parts of a response, a lost connection, or a
+timeout. It reports these to the checker. Random requests and the scripts of
+`sim/workloads/edge_cases.py` start from the same stream of arrivals.
 """
 
 from collections.abc import Callable, Sequence
@@ -35,13 +35,13 @@ from dynakv.sim.workloads.calls import Call, KeyedRequest, RequestState
 
 _CLIENTS = 8
 _RETRIES_MAX = 3
-_FUTURE_STAMP_SHARE = 0.01  # of client-stamped calls: they must be refused
-_STAMPED_SHARE = 0.2  # of puts: the client chose the stamp
-_TIE_SHARE = 0.3  # of client stamps: their counter is 0, so that clients meet in one reading
+_FUTURE_STAMP_SHARE = 0.01  # client-stamped requests that are too far in the future
+_STAMPED_SHARE = 0.2  # puts whose stamps the client chooses
+_TIE_SHARE = 0.3  # client stamps with counter 0, so that different clients tie
 
 
 class LeaderlessWorkload:
-    """All clients of one run."""
+    """All clients of one simulation of a leaderless keyspace."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class LeaderlessWorkload:
         processes: Sequence[Process],
         quorums: tuple[int, int, int],
     ) -> None:
-        """Send to `processes`; `quorums` are n, rq and wq of the keyspace."""
+        """Create clients of `processes`. `quorums` is (N, R, W) of the keyspace."""
         self.events = events
         self.random = random
         self.trace = trace
@@ -62,8 +62,8 @@ class LeaderlessWorkload:
         self.processes = processes
         self.n, self.read_quorum, self.write_quorum = quorums
         self.counts: dict[str, int] = {}
-        self.healed = False  # the network to the clients is whole
-        # Says whether a stamp of a key is as old as what was collected in its group.
+        self.healed = False  # if true, no client request or response is lost
+        # Returns true if a timestamp is at or below the GC watermark of the key's shard group.
         self.is_below_gc_watermark: Callable[[bytes, int], bool] = lambda *_: False
         wanted = params.scripts
         known = (*edge_cases.SCRIPTS, *edge_cases.OPTIONAL_SCRIPTS)
@@ -72,7 +72,7 @@ class LeaderlessWorkload:
         self._until_us = 0
         self._values = 0
         self._script_count = 0
-        # A story makes about six calls, and reads that follow up are followed up themselves.
+        # A script makes about six calls, and a follow-up read can have its own follow-up.
         calls_per_arrival = (1 + 5 * params.script_share) / (1 - params.reread_share)
         self._arrivals_per_s = params.calls_per_s / calls_per_arrival
         self._kinds = ["put"] * params.put_weight
@@ -80,7 +80,7 @@ class LeaderlessWorkload:
         self._kinds += ["list"] * params.list_weight
 
     def run(self, until_us: int) -> None:
-        """Let calls arrive until that moment."""
+        """Start new requests at random times until `until_us`."""
         self._until_us = until_us
         self._arrive()
 
@@ -113,7 +113,7 @@ class LeaderlessWorkload:
         return [b"key-%d" % int(random.random() * params.keys) for _ in range(count)]
 
     def _random_level(self) -> tuple[ConsistencyLevel | None, int]:
-        """Return a level, or None and an explicit number of replicas."""
+        """Draw a consistency level, or None and an explicit number of replicas."""
         random = self.random
         if random.random() >= self.params.weak_share:
             return (ConsistencyLevel.ALL if random.random() < 0.05 else ConsistencyLevel.QUORUM), 0
@@ -169,7 +169,7 @@ class LeaderlessWorkload:
         return b"v%d." % self._values + b"x" * size
 
     def stamp(self, writes: Sequence[Write], *, in_future: bool = False) -> None:
-        """Give writes the stamps of a client, each its own; `beyond` what clocks may accept."""
+        """Give each write a unique client stamp. With `in_future`, nodes must reject the stamps."""
         random = self.random
         writer = 1 + int(random.random() * _CLIENTS)
         error_ms = self.params.clock_error_ms
@@ -196,7 +196,7 @@ class LeaderlessWorkload:
         node: int | None = None,
         callback: Callable[[Call], None] | None = None,
     ) -> None:
-        """Read keys at a node (None: any)."""
+        """Read keys through the node with index `node`, or through a random one."""
         strong = r >= self.read_quorum if r else level is not ConsistencyLevel.ONE
         monotonic = strong and not r
         now_us = self.events.now_us
@@ -217,7 +217,7 @@ class LeaderlessWorkload:
         previous: bool = False,
         attempt: int = 1,
     ) -> None:
-        """Write or delete keys at a node."""
+        """Write or delete keys through the node with index `node`, or through a random one."""
         stamps = [write.stamp for write in writes if write.stamp is not None]
         assert len(stamps) in {0, len(writes)}
         ttls_ms = [write.ttl_ms for write in writes]
@@ -250,7 +250,7 @@ class LeaderlessWorkload:
         node: int | None = None,
         callback: Callable[[Call], None] | None = None,
     ) -> None:
-        """Change or remove the expiry of keys at a node."""
+        """Change or remove the expiry of keys, through the given node or a random one."""
         strong = self._strong(level, w)
         now_us = self.events.now_us
         begin = self.checker.begin_read
@@ -272,7 +272,7 @@ class LeaderlessWorkload:
         self._send(request, node)
 
     def list_keys(self, limit: int, after: bytes | None = None) -> None:
-        """List a page of the shared keys at any node, and go on behind it."""
+        """List the shared keys after `after` through random nodes, one page at a time."""
         now_us, checker = self.events.now_us, self.checker
         keys = sorted(k for k in checker.keys if k.startswith(b"key-") and k > (after or b""))
         reads = [checker.begin_read(key, now_us, strong=True, monotonic=False) for key in keys]
@@ -312,17 +312,17 @@ class LeaderlessWorkload:
         self.events.after(wait_ms * MS, call.give_up)
 
     def client_delay_us(self) -> int:
-        """Return how long a message between a client and a node travels."""
+        """Draw the network delay between a client and a node."""
         return MS + int(self.random.random() * 4 * MS)
 
     def count(self, name: str, by: int = 1) -> None:
-        """Count something for the summary."""
+        """Add to a counter in the summary of the simulation."""
         self.counts[name] = self.counts.get(name, 0) + by
 
-    # --- what clients learn ------------------------------------------------------------------
+    # --- responses ---------------------------------------------------------------------------
 
     def record_response(self, request: RequestState, response: object) -> None:
-        """Judge one part of an answer that reached its client."""
+        """Check one part of a response that has reached its client."""
         now_us, checker = self.events.now_us, self.checker
         match response:
             case PutResponse(entries):
@@ -349,7 +349,7 @@ class LeaderlessWorkload:
                         request, entries, refused=failure.kind is not ErrorKind.UNKNOWN
                     )
             case _:
-                raise AssertionError(f"no answer to a client: {response}")
+                raise AssertionError(f"unexpected response to a client: {response}")
 
     def _record_put(self, request: RequestState, stored: PutResponse) -> None:
         now_us, checker = self.events.now_us, self.checker
@@ -370,7 +370,10 @@ class LeaderlessWorkload:
     def record_failure(
         self, request: RequestState, entries: Sequence[int], *, refused: bool
     ) -> None:
-        """Writes were refused (`sure`), or their outcome stays unknown; retry what has a stamp."""
+        """Record that writes were refused, or that their outcome is unknown.
+
+        Writes with an unknown outcome are retried if the client chose their stamps.
+        """
         now_us = self.events.now_us
         for i in entries:
             if refused:

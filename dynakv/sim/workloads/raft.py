@@ -1,9 +1,10 @@
-"""Clients of a Raft keyspace: one thing at a time each, and what they saw, for the checkers.
+"""The clients of a Raft keyspace, which record a history for the linearizability checker.
 
-Registers are read, written, deleted and compared and set; texts are appended to; counters are
-incremented. Keys are used for a few seconds each, so that the search for an order stays short. A
-client whose attempt ended without an answer mostly asks again under the same request id, at another
-node: however often that is, it is one operation of the history.
+Each client runs one operation at a time. It reads, writes, deletes and compares-and-sets registers
+(keys that start with "r"), appends to strings ("a") and increments counters ("c"). Each key is used
+for only a few seconds, which keeps the checker's search short. After an unknown outcome a client
+usually retries through a random node with the same request ID. All attempts together count as one
+operation in the history.
 """
 
 from collections.abc import Callable, Sequence
@@ -40,20 +41,21 @@ from dynakv.sim.env.trace import Trace
 from dynakv.sim.linearizability.history import Operation as HistoryOperation
 
 CLIENTS = 8
-KEY_SECONDS = 4  # then other keys are used
-UNKNOWNS_MAX = 6  # outcomes of a key, then another is used: the search is exponential in them
+KEY_SECONDS = 4  # the clients then move on to new keys
+# A key is replaced after this many unknown outcomes, because the search is exponential in them.
+UNKNOWNS_MAX = 6
 ATTEMPTS_MAX = 5
 REFUSAL_KINDS = (ErrorKind.UNAVAILABLE, ErrorKind.EXHAUSTED, ErrorKind.TIMEOUT)
 STALE_MS = (300, 1_000, 5_000)
 
 
 class StaleRead:
-    """A stale read, with what it saw."""
+    """A read that accepts data up to `max_age_ms` old, and its result."""
 
     __slots__ = ("ended_us", "key", "max_age_ms", "started_us", "value")
 
     def __init__(self, key: str, max_age_ms: int, started_us: int) -> None:
-        """Begin to read."""
+        """Record the start of the read."""
         self.key = key
         self.max_age_ms = max_age_ms
         self.started_us = started_us
@@ -62,44 +64,44 @@ class StaleRead:
 
 
 class Attempt:
-    """One message at one process; ends once, whatever happens to it."""
+    """One attempt to send a request. It ends once: by a response, a crash or a timeout."""
 
     __slots__ = ("_ended", "_over")
 
     def __init__(self, ended: Callable[[object | None], None]) -> None:
-        """`ended` gets the reply, or None where nothing was heard."""
+        """Create an attempt that calls `ended` with the response, or with None if there is none."""
         self._ended = ended
         self._over = False
 
     def handle_response(self, response: object) -> bool:
-        """Take the one part of the answer."""
+        """End the attempt with a response."""
         self.end(response)
         return True
 
     def handle_disconnect(self) -> None:
-        """The process died."""
+        """End the attempt without a response, because the process has crashed."""
         self.end(None)
 
     def end(self, response: object | None) -> None:
-        """End, if that did not happen yet."""
+        """End the attempt, unless it has already ended."""
         if not self._over:
             self._over = True
             self._ended(response)
 
 
 class Client:
-    """Asks for one thing after the other."""
+    """A client that runs random operations, one at a time."""
 
     def __init__(self, workload: "RaftWorkload", number: int) -> None:
-        """Prepare a client of its own request ids."""
+        """Create a client with its own session ID."""
         self._workload = workload
-        self._process = number  # in the history: another one after an unknown outcome
+        self._process = number  # process ID in the history; changes after an unknown outcome
         self._client = workload.random.getrandbits(63) | 1
         self._sequence = 0
         self._known: dict[str, object] = {}
 
     def start_operation(self) -> None:
-        """Begin the next operation, unless the workload is over."""
+        """Start a random operation, unless the workload has stopped."""
         workload = self._workload
         if workload.stopped:
             return
@@ -134,7 +136,8 @@ class Client:
             self._execute(key, "delete", None, Delete(raw))
         elif choice < 0.75:
             self._execute(key, "write", value, Put(raw, value.encode()))
-        else:  # two are a bundle, one command: nobody may ever see the first value
+        # Two writes in one request form one command, so the first value must never be visible.
+        else:
             values: list[bytes | None] = [b"overwritten"] if choice > 0.9 else []
             values.append(value.encode())
             self._do(key, "write", value, PutMessage("default", [raw] * len(values), values))
@@ -212,7 +215,7 @@ class Client:
             plain = key.rstrip("+")
             workload.unknowns[plain] = workload.unknowns.get(plain, 0) + 1
             workload.record_operation(self._process, f, key, value, started_us, ended=False)
-            self._process += CLIENTS  # it never asks for anything any more
+            self._process += CLIENTS  # the old process ID stays busy with the unfinished operation
 
     def _record_success(
         self, key: str, f: str, value: object, started_us: int, response: object
@@ -236,12 +239,12 @@ class Client:
                     return
                 mismatch = isinstance(one, ConditionFailed)
                 if not isinstance(one, Applied) and not (mismatch and f == "cas"):
-                    raise Violation("responses", f"{f} {key} came to {one}")
+                    raise Violation("responses", f"{f} {key} had the unexpected result {one}")
                 result = one.number if isinstance(one, Applied) and f == "incr" else None
                 if f in ("write", "cas") and not mismatch:
                     self._known[key] = value[1] if isinstance(value, tuple) else value
             case _:
-                raise Violation("responses", f"{f} {key} was answered by {response}")
+                raise Violation("responses", f"{f} {key} got the unexpected response {response}")
         workload.count("ok")
         workload.record_operation(
             self._process, f, key, value, started_us, ended=True, result=result, mismatch=mismatch
@@ -265,7 +268,7 @@ class Client:
 
 
 class RaftWorkload:
-    """All clients, and the history of what they saw."""
+    """All clients of a Raft keyspace, and the history of their operations."""
 
     def __init__(
         self,
@@ -275,7 +278,7 @@ class RaftWorkload:
         params: SimParams,
         processes: Sequence[Process],
     ) -> None:
-        """Prepare; `run` begins."""
+        """Prepare the workload. Nothing happens before `run`."""
         self.events = events
         self.random = random
         self.stopped = False
@@ -283,7 +286,7 @@ class RaftWorkload:
         self.seen: list[HistoryOperation] = []
         self.stale: list[StaleRead] = []
         self.counts: dict[str, int] = {}
-        self.unknowns: dict[str, int] = {}  # of writes, by key
+        self.unknowns: dict[str, int] = {}  # number of writes with an unknown outcome, by key
         self.trace = trace
         self.params = params
         self.processes = processes
@@ -291,34 +294,34 @@ class RaftWorkload:
         self._orders = 0
 
     def run(self) -> None:
-        """Let every client ask."""
+        """Start all clients."""
         for number in range(CLIENTS):
             self.after_think_time(Client(self, number).start_operation)
 
     def after_think_time(self, action: Callable[[], None]) -> None:
-        """Let a client think."""
+        """Run an action after a random pause that yields the configured request rate."""
         mean_us = CLIENTS * SECOND // self.params.calls_per_s
         self.events.after(int(self.random.expovariate(1 / mean_us)), action)
 
     def value(self) -> str:
-        """Return a value that nobody has written yet."""
+        """Return a value that has never been written."""
         self._values += 1
         return f"v{self._values}"
 
     def wall_ms(self) -> int:
-        """Return what the clients' clocks say."""
+        """Return the wall-clock time of the clients, which is true time."""
         return true_wall_ms(self.events.now_us)
 
     def count(self, name: str) -> None:
-        """Count something for the summary."""
+        """Increment a counter in the summary of the simulation."""
         self.count_by(name, 1)
 
     def count_by(self, name: str, number: int) -> None:
-        """Add a number to the summary."""
+        """Add to a counter in the summary of the simulation."""
         self.counts[name] = self.counts.get(name, 0) + number
 
     def send(self, message: ClientRequest, attempt: Attempt, node: int | None = None) -> None:
-        """Hand a message to some process; at last the attempt ends with nothing heard."""
+        """Send a request to the given node or a random one, and schedule its timeout."""
         process = self.random.choice(self.processes)
         if node is not None:
             process = self.processes[node]
@@ -331,9 +334,10 @@ class RaftWorkload:
         self.events.after(timeout_us, attempt.end, None)
 
     def _oldest_leader(self) -> Process | None:
-        """Return the process that believes that it leads, and of several the one with least right.
+        """Return the process that is in the leader role with the lowest term, if any.
 
-        A read there shows whether a leader makes sure of itself before it answers.
+        That leader may have been deposed, so a read there tests whether it confirms its leadership
+        before it responds.
         """
         claims = [
             (group.raft.member.term, process.name, process)
@@ -345,7 +349,7 @@ class RaftWorkload:
         return min(claims)[2] if claims else None
 
     def client_delay_us(self) -> int:
-        """Return how long a message of a client takes."""
+        """Draw the network delay between a client and a node."""
         return 100 + self.random.randrange(2 * MS)
 
     def record_operation(
@@ -378,12 +382,12 @@ class RaftWorkload:
         self.trace.add(f"client {seen}")
 
     def delivers_response(self) -> bool:
-        """Say whether an answer reaches its client."""
+        """Decide at random whether a response reaches its client."""
         return self.healed or self.random.random() >= self.params.response_loss_share
 
 
 class _ResponseChannel:
-    """Takes the answer at the process; the client hears of it a little later, or never."""
+    """Carries a response from the process to the client, with a delay or a loss."""
 
     __slots__ = ("_attempt", "_workload")
 
@@ -392,12 +396,12 @@ class _ResponseChannel:
         self._attempt = attempt
 
     def handle_response(self, response: object) -> bool:
-        """Take the one part of the answer."""
+        """Schedule the delivery of the response, unless it is lost."""
         if self._workload.delivers_response():
             delay_us = 100 + self._workload.random.randrange(2 * MS)
             self._workload.events.after(delay_us, self._attempt.end, response)
         return True
 
     def handle_disconnect(self) -> None:
-        """The process died."""
+        """End the attempt, because the process has crashed."""
         self._attempt.handle_disconnect()

@@ -1,17 +1,17 @@
-"""An operator who changes the ring during a run, and the hands that switch machines on and off.
+"""An operator who changes the ring, and starts and stops machines to match the layout.
 
-Members join, leave, are replaced, get other weights, one or several at a time, also while a change
-is under way; changes are staged, and reverted half-way. Machines burn: what they held is lost, and
-a new member takes their place. All asks go through any process, as a client's do.
+The operator adds, removes, replaces and reweights members, one or several at a time, even while
+another change is in progress. Some changes are only staged, and some are reverted halfway. Now and
+then a machine is destroyed with its data, and then replaced. Each request goes to a random member.
 
-A machine that a layout has made a member is started on an empty disk with that layout. One that no
-layout has any more goes on for a while, with clients that still ask it, and is then switched off;
-its name may come back later, with an empty disk. Nobody is switched off before another member's
-disk says that it has left. Where the knobs say so (`old_directories`), who was off or cut off when
-it was removed comes back with its directory: that knows of no removal, so nothing refuses it.
+A new member starts on an empty disk with the layout that added it. A removed machine keeps serving
+clients for a while. It is switched off once another member has stored a layout without it, and its
+name may be reused with an empty disk. With `old_directories`, a machine that was down or cut off
+during its removal rejoins with its old data. Its directory has no record of the removal, so it
+starts normally.
 
-Fault budget: one machine burns at a time, while none has forgotten anything, and only where groups
-have three replicas.
+The fault budget allows one destroyed machine at a time, only while no other node has lost data, and
+only if every shard group has at least three replicas.
 """
 
 from collections.abc import Callable, Sequence
@@ -37,15 +37,15 @@ from dynakv.sim.env.time import MS, SECOND, EventQueue
 from dynakv.sim.env.trace import Trace
 
 _RECONCILE_US = 100 * MS
-_MEMBERS_MIN = 3  # fewer hold fewer replicas, and serve less under faults
+_MEMBERS_MIN = 3  # a smaller cluster has fewer replicas and serves too little under faults
 _TIMEOUT_MS = 2_500
-_STOP_DELAY_US_MAX = 5 * SECOND  # at most, of who has left
-_START_DELAY_US_MAX = 2 * SECOND  # at most, until a new member is started
-_DESTROY_SHARE = 0.15  # of changes
+_STOP_DELAY_US_MAX = 5 * SECOND  # until a removed machine is switched off
+_START_DELAY_US_MAX = 2 * SECOND  # until a new member is started
+_DESTROY_SHARE = 0.15  # probability that a machine is destroyed before a change
 
 
 class Clients(Protocol):
-    """Those who use the cluster meanwhile, as far as the operator needs them."""
+    """The part of the leaderless or Raft workload that the ring operator uses."""
 
     events: EventQueue
     trace: Trace
@@ -53,14 +53,14 @@ class Clients(Protocol):
     processes: Sequence[Process]
 
     def count(self, name: str) -> None:
-        """Count something for the summary."""
+        """Increment a counter in the summary of the simulation."""
 
     def client_delay_us(self) -> int:
-        """Return how long a message of a client takes."""
+        """Draw the network delay between a client and a node."""
 
 
 class RingOperator:
-    """Changes the ring until it is calm, then sees to it that every machine is as it should be."""
+    """Requests random ring changes, and keeps the running machines in line with the layout."""
 
     def __init__(
         self,
@@ -69,7 +69,11 @@ class RingOperator:
         members: list[Process],
         may_lose_data: Callable[[Process], bool],
     ) -> None:
-        """`members` is kept up to date, and `workload.processes`, which has all that are on."""
+        """Create the operator.
+
+        It updates two lists in place: `members`, and `workload.processes`, which also includes
+        removed machines that are still running.
+        """
         self._workload = workload
         self._events = workload.events
         self._placement = placement
@@ -78,20 +82,19 @@ class RingOperator:
         self._may_lose_data = may_lose_data
         self._random = random_stream(workload.params.seed, "ring_operator")
         self._destroyed: Process | None = None
-        self._old_directories: dict[
-            str, None
-        ] = {}  # machines that are off and believe to be members
-        self._due_us: dict[str, int] = {}  # when a machine is switched on or off
+        self._old_directories: dict[str, None] = {}  # removed machines that kept their data
+        # time at which each machine is due to be switched on or off
+        self._due_us: dict[str, int] = {}
         self._until_us = 0
 
     def run(self, until_us: int) -> None:
-        """Change the ring until that moment, and go on to tend the machines."""
+        """Change the ring until `until_us`. Machines are still started and stopped after that."""
         self._until_us = until_us
         self._reconcile_machines()
         self._random_change()
 
     def is_done(self) -> bool:
-        """Say whether no change is under way and every machine is as the layout says."""
+        """Return true if no change is in progress and exactly the members are running."""
         layout = self._placement.layout
         names = [str(member.node_id) for member in layout.members]
         running = [process.name for process in self._running]
@@ -100,7 +103,7 @@ class RingOperator:
     # --- machines ----------------------------------------------------------------------------
 
     def _reconcile_machines(self) -> None:
-        """Switch machines on and off, as the newest layout says, a little late."""
+        """Switch machines on and off to match the newest layout, after a random delay."""
         self._events.after(_RECONCILE_US, self._reconcile_machines)
         layout = self._placement.layout
         names = {str(member.node_id) for member in layout.members}
@@ -124,7 +127,7 @@ class RingOperator:
             self._replace_destroyed(layout)
 
     def _admit(self, machine: Process, layout: Layout) -> None:
-        """Start a new member on an empty disk with the layout that has made it one."""
+        """Start a new member, normally on an empty disk with the layout that added it."""
         if machine.name in self._old_directories:
             del self._old_directories[machine.name]
             self._workload.count("machines back with old directories")
@@ -139,7 +142,7 @@ class RingOperator:
         machine.start()
 
     def _removal_is_known(self, machine: Process) -> bool:
-        """Say whether another machine's disk has a layout without this one."""
+        """Return true if another member has stored a layout without this machine."""
         others = (self._placement.layout_of(m) for m in self._members if m is not machine)
         return any(all(m.node_id != machine.name for m in layout.members) for layout in others)
 
@@ -157,7 +160,7 @@ class RingOperator:
             self._destroyed = None
 
     def _destroy_machine(self) -> None:
-        """Lose a machine for good."""
+        """Switch a random member off permanently, if the fault budget allows it."""
         machine = self._random.choice(self._members)
         safe = self._replicas_min(self._placement.layout) >= 3
         if self._destroyed is None and safe and self._may_lose_data(machine):
@@ -167,7 +170,7 @@ class RingOperator:
             machine.crash("destroyed")
 
     def _replicas_min(self, layout: Layout) -> int:
-        """Return how many replicas a group has at least, now or where a change leads it."""
+        """Return the lowest replica count of any shard group, now or after the current change."""
         destinations = () if layout.change is None else layout.change.destinations
         here = self._placement.keyspace_id
         targets = [destination.n for destination in destinations if destination.keyspace_id == here]
@@ -197,7 +200,7 @@ class RingOperator:
                 )
 
     def _random_member_changes(self, layout: Layout) -> tuple[MemberChange, ...]:
-        """Return one to three changes that fit together and to what the ring will be."""
+        """Draw up to three changes that are compatible with each other and with the target ring."""
         random = self._random
         after = layout.members if layout.change is None else layout.change.target_members
         remaining = [member.node_id for member in after]
@@ -218,7 +221,7 @@ class RingOperator:
         return tuple(changes)
 
     def _free(self, layout: Layout) -> list[str]:
-        """Return the machines that no layout knows."""
+        """Return the names of the machines that are neither members nor running."""
         known = {str(member.node_id) for member in layout.members}
         on = {process.name for process in self._running}
         return [m.name for m in self._placement.machines if m.name not in known | on]
@@ -228,19 +231,19 @@ class RingOperator:
         return Member(NodeId(name), f"{name}:1", weight=self._random.choice((1, 1, 2)))
 
     def _replace_destroyed(self, layout: Layout) -> None:
-        """Have a new member take the place of the lost machine; there may be none, or no need."""
+        """Request that the destroyed machine is replaced, or removed if there is no spare."""
         assert self._destroyed is not None
         lost = NodeId(self._destroyed.name)
         after = layout.members if layout.change is None else layout.change.target_members
         if all(member.node_id != lost for member in after):
             return
-        if layout.staged:  # it may be about the same machines
+        if layout.staged:  # the staged changes may involve the same machines
             self._request_change(RevertRing(layout.epoch, _TIMEOUT_MS))
             return
         free = self._free(layout)
         healed = self._events.now_us >= self._until_us
         if not free and len(after) <= _MEMBERS_MIN and not healed:
-            return  # until another machine has been switched off
+            return  # wait until a removed machine becomes a spare
         replaced = Replace(lost, self._new(free)) if free else Leave(lost)
         self._request_change(
             ChangeRing((replaced,), True, if_epoch=layout.epoch, timeout_ms=_TIMEOUT_MS)
@@ -249,21 +252,21 @@ class RingOperator:
     def _request_change(self, change: ChangeRing | RevertRing) -> None:
         workload, kind = self._workload, type(change).__name__
         process = self._random.choice(self._members)
-        workload.trace.add(f"operator asks {process.name} {change}")
+        workload.trace.add(f"operator requests {change} through {process.name}")
         self._events.after(
             workload.client_delay_us(), process.client, change, _ChangeCall(workload, kind)
         )
 
 
 class _ChangeCall:
-    """One change on its way; the layouts show what became of it."""
+    """A ring change request in flight. The operator reads its outcome from the layouts."""
 
     def __init__(self, workload: Clients, kind: str) -> None:
         self._workload = workload
         self._kind = kind
 
     def handle_response(self, response: object) -> bool:
-        """Count what the operator was told."""
+        """Count the response in the summary of the simulation."""
         description = type(response).__name__.lower()
         if isinstance(response, ErrorResponse):
             description = response.failure.kind.value
@@ -273,4 +276,4 @@ class _ChangeCall:
         return True
 
     def handle_disconnect(self) -> None:
-        """The process died: nobody says so."""
+        """Do nothing, because the operator does not wait for responses."""
