@@ -1,4 +1,4 @@
-"""Layouts and machines of universes whose members change, for tests of their judges."""
+"""Helpers that build layouts and machines for the tests of ring changes."""
 
 from random import Random
 
@@ -25,7 +25,7 @@ def member(name: str) -> Member:
 
 
 def machines(names: str = "n1 n2 n3", *, groups: int = 4) -> tuple[Layout, PlacementView]:
-    """Return the first layout of these machines, and them."""
+    """Create stopped machines, and return their first layout and a view of their placement."""
     members = [member(name) for name in names.split()]
     layout = first_layout(members, [KeyspaceSettings("default", groups=groups)])
     events, params = EventQueue(), draw(1, 1)

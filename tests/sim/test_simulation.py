@@ -1,7 +1,6 @@
-"""Claims about whole runs: no violation on many seeds, enough load, the same trace every time.
+"""Complete leaderless simulations violate no invariant, have enough load, and are deterministic.
 
-Source of the figures: many short universes find more than one long one. The longer runs are
-`nightly`.
+Many short simulations find more bugs than one long one. The longer runs are in the nightly tier.
 """
 
 import os
@@ -39,7 +38,7 @@ def test_no_invariant_breaks_in_a_minute(seed: int) -> None:
     assert explain(seed, 60) == ""
 
 
-# What a run is to meet now and then, as its summary counts it.
+# Rare events that the simulations must reach, under the names that the summary uses.
 RARE = (
     "outage of 0.5 x maximum downtime",
     "outage of 1 x maximum downtime",
@@ -56,7 +55,7 @@ RARE = (
 )
 
 
-# What needs several things at a time: looked for where these are frequent.
+# These parameters make it likely that a write is delayed beyond the GC watermark.
 FREQUENT_PAUSES: dict[str, Any] = {
     "faults": ("pause_mid_iteration",),
     "faults_per_s": 0.5,
@@ -68,18 +67,18 @@ FREQUENT_PAUSES: dict[str, Any] = {
 
 
 @pytest.mark.nightly
-def test_a_coordinator_that_stood_still_sends_stamps_that_are_collected_already() -> None:
+def test_paused_coordinator_sends_writes_below_the_gc_watermark() -> None:
     late = "delayed writes below the GC watermark"
     runs = (simulate(replace(draw(seed, 60), **FREQUENT_PAUSES)) for seed in (1, *LONG_SEEDS))
     assert any(result.counts.get(late) for result in runs)
 
 
-# Times away of each length: rarest of all where every fault is drawn.
+# Long outages are rare if all kinds of fault are enabled, so they get their own runs.
 OUTAGES: dict[str, Any] = {"faults": ("long_outage",), "faults_per_s": 0.2}
 
 
 @pytest.mark.nightly
-def test_what_is_rare_happens_within_forty_runs() -> None:
+def test_rare_events_happen_within_forty_runs() -> None:
     missing = dict.fromkeys(RARE)
     outages = [replace(draw(seed, 60), **OUTAGES) for seed in (101, 108, 110)]
     for params in (*outages, *(draw(seed, 60) for seed in LONG_SEEDS)):
@@ -95,7 +94,7 @@ def test_what_is_rare_happens_within_forty_runs() -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
-def test_every_size_of_cluster_serves_without_faults(nodes: int) -> None:
+def test_clusters_of_any_size_serve_requests_without_faults(nodes: int) -> None:
     params = replace(draw(1, 5, nodes), faults=(), loss_share=0.0, response_loss_share=0.0)
     params = replace(
         params, tail_share=0.0, overload_share=0.0, corrupt_share=0.0, short_deadline_share=0.0
@@ -104,11 +103,12 @@ def test_every_size_of_cluster_serves_without_faults(nodes: int) -> None:
     assert result.violation == ""
     assert result.counts["ok"] > 400
     failed = {description for description in result.counts if description.startswith("failed")}
-    # Stamps beyond the bound are invalid, and a node that was just started trusts no clock yet.
+    # Stamps from the future are invalid, and a node that has just started is unavailable until it
+    # has checked its clock.
     assert failed <= {"failed invalid", "failed unavailable"}
 
 
-def test_one_seed_is_one_universe_under_any_hash_seed() -> None:
+def test_trace_does_not_depend_on_the_python_hash_seed() -> None:
     command = [sys.executable, "-m", "dynakv.sim", "--seed", "4", "--minutes", "0.05", "--quiet"]
     hashes = []
     for hash_seed in ("1", "2"):
@@ -125,7 +125,7 @@ def test_one_seed_is_one_universe_under_any_hash_seed() -> None:
     assert int(hashes[0], 16) > 0
 
 
-def test_other_seeds_are_other_universes() -> None:
+def test_different_seeds_give_different_traces() -> None:
     first, second = (simulate(draw(seed, 3)).trace_hash for seed in (8, 9))
     assert first != second
 
@@ -149,20 +149,20 @@ def test_nodes_gossip_and_have_a_meta_group_as_in_production(raft: bool) -> None
             assert len(process.node.gossip_states()) >= 2  # the gossip states of the peers
 
 
-def test_silence_is_no_success() -> None:
+def test_run_with_too_little_load_fails() -> None:
     idle = replace(draw(3, 30), calls_per_s=1, keys_per_call_max=1, script_share=0.0)
     result = simulate(idle)
     assert result.rule == "load"
     assert "too little load" in result.violation
 
 
-def test_clients_meet_in_one_turn() -> None:
+def test_iteration_delay_batches_client_requests() -> None:
     params = replace(draw(1, 5, 3), faults=())
     met = [simulate(replace(params, iteration_ms=iteration_ms)).counts for iteration_ms in (0, 15)]
     assert [counts["iterations with several clients"] > 20 for counts in met] == [False, True]
 
 
-def test_the_command_says_what_it_ran_and_exits_0(capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_prints_a_summary_and_exits_with_0(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "3", "--minutes", "0.05", "--nodes", "3"]) == 0
     printed = capsys.readouterr().out
     assert "seed 3: ok, 3 nodes" in printed
@@ -171,7 +171,7 @@ def test_the_command_says_what_it_ran_and_exits_0(capsys: pytest.CaptureFixture[
     assert int(printed.splitlines()[-1], 16) > 0
 
 
-def test_keyspaces_come_and_go_during_a_run() -> None:
+def test_keyspaces_are_created_and_dropped_during_a_run() -> None:
     params = replace(draw(1, 20, 3), faults=(), loss_share=0.0, response_loss_share=0.0)
     result = simulate(replace(params, keyspace_changes_per_s=2.0))
     assert result.violation == ""

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.sim.checkers.leaderless`: a bad history is called bad, a good one is not."""
+"""The leaderless checker rejects histories that violate an invariant, and accepts others."""
 
 import pytest
 
@@ -28,7 +28,7 @@ def put(
     strong: bool = True,
     ttl_ms: int = 0,
 ) -> Write:
-    """Write under b"k" at that second, acknowledged 10 ms later under that second's stamp."""
+    """Write the key b"k" at the given second, and acknowledge the write 10 ms later."""
     write = Write(b"k", value, ttl_ms=ttl_ms)
     checker.attempt(write, at(second))
     checker.acknowledged(write, stamp(second), at(second) + 10 * MS, strong=strong)
@@ -56,7 +56,7 @@ def expire(checker: LeaderlessChecker, second: float, *, applied: bool) -> None:
     checker.expired(write, pending_read, at(second) + 10 * MS, applied=applied)
 
 
-def test_a_history_without_fault_passes() -> None:
+def test_correct_history_passes() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     read(checker, 1, None)
     put(checker, b"a", 2)
@@ -72,7 +72,7 @@ def test_a_history_without_fault_passes() -> None:
     assert checker.decided_expires == 1
 
 
-def test_l1_a_refused_write_that_surfaces_is_found() -> None:
+def test_l1_reading_a_refused_write_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"a")
     checker.attempt(write, at(1))
@@ -81,31 +81,31 @@ def test_l1_a_refused_write_that_surfaces_is_found() -> None:
         read(checker, 2, record(b"a", 1), strong=False)
 
 
-def test_l1_a_write_refused_after_it_surfaced_is_found() -> None:
+def test_l1_refusing_a_write_that_was_read_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"a")
     checker.attempt(write, at(1))
     read(checker, 1, record(b"a", 1), strong=False)
-    with pytest.raises(Violation, match=r"L1: a refused write was seen before"):
+    with pytest.raises(Violation, match="L1: a write was refused after it had been read or stored"):
         checker.refused(write, at(2))
 
 
-def test_l1_a_refused_write_that_lies_on_a_disk_is_found_whichever_comes_first() -> None:
+def test_l1_storing_a_refused_write_is_a_violation_in_either_order() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"v")
     checker.attempt(write, at(1))
     checker.refused(write, at(2))
-    with pytest.raises(Violation, match="L1: a refused write lies on the disk of n2"):
+    with pytest.raises(Violation, match="L1: a refused write is stored on the disk of n2"):
         checker.stored(b"v", "n2")
     checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"v")
     checker.attempt(write, at(1))
     checker.stored(b"v", "n2")
-    with pytest.raises(Violation, match="L1: a refused write was seen before"):
+    with pytest.raises(Violation, match="L1: a write was refused after it had been read or stored"):
         checker.refused(write, at(2))
 
 
-def test_what_lies_on_a_disk_and_was_not_refused_is_lawful() -> None:
+def test_storing_a_write_that_was_not_refused_passes() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"v")
     checker.attempt(write, at(1))
@@ -114,7 +114,7 @@ def test_what_lies_on_a_disk_and_was_not_refused_is_lawful() -> None:
     checker.unknown(write, at(2))
 
 
-def test_l1_one_refused_attempt_of_several_proves_nothing() -> None:
+def test_l1_write_may_be_visible_if_only_one_attempt_was_refused() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"a", stamp=stamp(1))
     checker.attempt(write, at(1))
@@ -124,8 +124,8 @@ def test_l1_one_refused_attempt_of_several_proves_nothing() -> None:
     read(checker, 4, record(b"a", 1))
 
 
-def test_l1_a_value_that_nobody_wrote_is_found() -> None:
-    with pytest.raises(Violation, match=r"L1: nobody wrote"):
+def test_l1_value_that_was_never_written_is_a_violation() -> None:
+    with pytest.raises(Violation, match=r"L1: no client wrote"):
         read(LeaderlessChecker(ERROR_MS), 1, record(b"made up", 1), strong=False)
 
 
@@ -164,7 +164,7 @@ def test_l7_an_acknowledged_expire_that_is_lost_is_found() -> None:
         read(checker, 6, record(b"a", 2))
 
 
-def test_l7_concurrent_and_weak_reads_may_see_less() -> None:
+def test_l7_concurrent_and_weak_reads_may_return_older_data() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     early = begin(checker, 1)
     put(checker, b"a", 2)
@@ -177,11 +177,11 @@ def test_l5_a_value_returned_past_its_expiry_is_found() -> None:
     put(checker, b"a", 2, ttl_ms=100)
     expiring = record(b"a", 2, EPOCH_MS + 2_100)
     read(checker, 2.1 + ERROR_MS / 1_000 - 0.01, expiring, strong=False)
-    with pytest.raises(Violation, match=r"L5: returned \d+ ms late"):
+    with pytest.raises(Violation, match=r"L5: returned a value \d+ ms after its expiry"):
         read(checker, 2.1 + ERROR_MS / 1_000 + 0.01, expiring, strong=False)
 
 
-def test_l5_a_value_hidden_by_a_spent_deadline_is_found() -> None:
+def test_l5_hiding_a_value_by_an_earlier_expiry_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2, ttl_ms=100)
     write = Write(b"k", b"b", keep_expiry=True)
@@ -190,11 +190,11 @@ def test_l5_a_value_hidden_by_a_spent_deadline_is_found() -> None:
     kept = merge(record(b"a", 2, EPOCH_MS + 2_100), make_value_record(b"k", b"b", *stamp(4)))
     read(checker, 5, kept)
     hidden = merge(record(None, 2, EPOCH_MS + 2_100), make_value_record(b"k", None, *stamp(4)))
-    with pytest.raises(Violation, match=r"L5: hidden although it lives"):
+    with pytest.raises(Violation, match=r"L5: hid a value that has not expired"):
         read(checker, 6, hidden)
 
 
-def test_l5_a_ttl_counted_from_elsewhere_is_found() -> None:
+def test_l5_expiry_that_does_not_match_the_ttl_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2, ttl_ms=10_000)
     with pytest.raises(Violation, match=r"L5: expires at"):
@@ -205,19 +205,19 @@ def test_l5_reviving_an_expired_value_is_found() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2, ttl_ms=100)
     read(checker, 2.01, record(b"a", 2, EPOCH_MS + 2_100))
-    with pytest.raises(Violation, match=r"L5: applied to a value that was gone"):
+    with pytest.raises(Violation, match=r"L5: changed the expiry of a deleted or expired value"):
         expire(checker, 4, applied=True)
 
 
-def test_l5_denying_a_live_value_is_found() -> None:
+def test_l5_reporting_a_live_value_as_missing_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     read(checker, 2.5, record(b"a", 2))
-    with pytest.raises(Violation, match=r"L5: denied a value that lives"):
+    with pytest.raises(Violation, match=r"L5: reported a live value as missing"):
         expire(checker, 4, applied=False)
 
 
-def test_l5_an_expire_beside_an_undecided_write_is_not_judged() -> None:
+def test_l5_expire_concurrent_with_an_unknown_write_is_not_checked() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     read(checker, 2.5, record(b"a", 2))
@@ -234,7 +234,7 @@ def test_l8_a_stamp_below_an_earlier_one_of_the_node_is_found() -> None:
         checker.sent(NODE, [make_record(b"l", b"b", 0, *stamp(1, writer=NODE))], at(3))
 
 
-def test_l9_an_acknowledged_stamp_beyond_the_bound_is_found() -> None:
+def test_l9_acknowledging_a_future_stamp_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     write = Write(b"k", b"a", stamp=stamp(2.6))
     checker.attempt(write, at(2))
@@ -242,7 +242,7 @@ def test_l9_an_acknowledged_stamp_beyond_the_bound_is_found() -> None:
         checker.acknowledged(write, stamp(2.6), at(2), strong=True)
 
 
-def test_l9_a_stamp_beyond_the_bound_on_its_way_to_disks_is_found() -> None:
+def test_l9_replicating_a_future_stamp_is_a_violation() -> None:
     with pytest.raises(Violation, match="L9"):
         LeaderlessChecker(ERROR_MS).sent(NODE, [make_record(b"k", b"a", 0, *stamp(2.6))], at(2))
 
@@ -280,7 +280,7 @@ def test_a_list_that_leaves_out_a_live_key_is_found() -> None:
         checker.listed(pending_read, [], b"k", at(3))
 
 
-def test_a_list_that_shows_something_old_is_found() -> None:
+def test_listing_an_outdated_value_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     put(checker, b"b", 3)
@@ -302,7 +302,7 @@ def test_l8_a_stamp_older_than_its_request_is_found() -> None:
         if early * 1_000 <= ERROR_MS:
             checker.acknowledged(write, stamp(second - early), at(second + 1), strong=True)
             continue
-        with pytest.raises(Violation, match=r"L8: stamped .* before it was asked for"):
+        with pytest.raises(Violation, match=r"L8: stamp .* is older than its request"):
             checker.acknowledged(write, stamp(second - early), at(second + 1), strong=True)
 
 
@@ -313,7 +313,7 @@ def checker_with_gc() -> LeaderlessChecker:
     return LeaderlessChecker(ERROR_MS, GC_GRACE_MS)
 
 
-def test_a_deleted_key_may_be_forgotten_when_it_is_old_and_not_before() -> None:
+def test_tombstone_may_be_absent_only_after_the_gc_grace_period() -> None:
     checker = checker_with_gc()
     put(checker, b"a", 1)
     put(checker, None, 2)
@@ -323,7 +323,7 @@ def test_a_deleted_key_may_be_forgotten_when_it_is_old_and_not_before() -> None:
     checker.ended(b"k", None, at(5))
 
 
-def test_a_living_value_is_never_forgotten() -> None:
+def test_live_value_may_never_be_absent() -> None:
     checker = checker_with_gc()
     put(checker, b"a", 1)
     with pytest.raises(Violation, match=r"L7"):
@@ -332,7 +332,7 @@ def test_a_living_value_is_never_forgotten() -> None:
         checker.ended(b"k", None, at(9))
 
 
-def test_l3_a_deleted_value_that_is_back_is_found() -> None:
+def test_l3_resurrected_value_is_a_violation() -> None:
     checker = checker_with_gc()
     put(checker, b"a", 1)
     put(checker, None, 2)
@@ -343,7 +343,7 @@ def test_l3_a_deleted_value_that_is_back_is_found() -> None:
         checker.ended(b"k", record(b"a", 1), at(7))
 
 
-def test_a_value_that_an_unknown_delete_made_vanish_does_not_come_back() -> None:
+def test_value_removed_by_an_unknown_delete_may_not_return() -> None:
     checker = checker_with_gc()
     put(checker, b"a", 1)
     delete = Write(b"k")
@@ -354,13 +354,13 @@ def test_a_value_that_an_unknown_delete_made_vanish_does_not_come_back() -> None
         read(checker, 6, record(b"a", 1))
 
 
-def test_an_expired_value_may_be_forgotten() -> None:
+def test_expired_value_may_be_purged() -> None:
     checker = checker_with_gc()
     put(checker, b"a", 1, ttl_ms=100)
     read(checker, 5, None)
 
 
-def test_the_spent_expiry_of_a_forgotten_value_may_be_missing_from_a_newer_one() -> None:
+def test_purged_expiry_may_be_missing_from_a_newer_value() -> None:
     checker = checker_with_gc()
     put(checker, b"a", 1, ttl_ms=100)
     read(checker, 1.01, record(b"a", 1, EPOCH_MS + 1_100))
@@ -370,7 +370,7 @@ def test_the_spent_expiry_of_a_forgotten_value_may_be_missing_from_a_newer_one()
     read(checker, 6, make_value_record(b"k", b"b", *stamp(5)))
 
 
-def test_an_expiry_that_still_counts_is_not_forgotten() -> None:
+def test_expiry_that_still_applies_may_not_be_missing() -> None:
     checker = checker_with_gc()
     put(checker, b"a", 1, ttl_ms=60_000)
     read(checker, 1.01, record(b"a", 1, EPOCH_MS + 61_000))

@@ -1,6 +1,4 @@
-"""Claims about `dynakv.sim.checkers.convergence`: a drop that some replica did not confirm is found
-at once.
-"""
+"""The purge checker reports a purge that a replica has not confirmed."""
 
 from random import Random
 
@@ -26,7 +24,7 @@ VALUE = make_record(b"k", b"v", 0, 30 << 16, 1)
 
 
 class Disks:
-    """Three disks of one group, watched."""
+    """The disks of the three replicas of one shard group, observed by a purge checker."""
 
     def __init__(self) -> None:
         names = ["n1", "n2", "n3"]
@@ -78,7 +76,7 @@ def ready_to_purge(*, watermarks: str = "n1 n2 n3") -> Disks:
     return disks
 
 
-def test_a_drop_that_all_confirmed_passes_one_after_the_other() -> None:
+def test_purge_confirmed_by_all_replicas_passes() -> None:
     disks = ready_to_purge()
     for name in disks.disks:
         disks.purge(name)
@@ -86,12 +84,12 @@ def test_a_drop_that_all_confirmed_passes_one_after_the_other() -> None:
     assert disks.checker.watermark(0) == CUTOFF
 
 
-def test_a_replica_that_has_not_heard_of_the_floor_yet_is_no_fault() -> None:
+def test_replica_with_a_fence_but_no_watermark_passes() -> None:
     disks = ready_to_purge(watermarks="n1")
     disks.purge("n1")
 
 
-def test_a_replica_without_the_tombstone_is_found() -> None:
+def test_replica_without_the_tombstone_is_a_violation() -> None:
     disks = Disks()
     for name in disks.disks:
         disks.set_gc_state(name, watermark=name == "n1")
@@ -100,26 +98,28 @@ def test_a_replica_without_the_tombstone_is_found() -> None:
     for older in (None, VALUE):
         if older is not None:
             disks.store("n3", older)
-        with pytest.raises(Violation, match=r"L4: n1 drops b'k' .* n3 holds"):
+        with pytest.raises(Violation, match=r"L4: n1 purged b'k' .* n3 holds"):
             disks.purge("n1")
 
 
-def test_a_replica_without_a_fence_is_found() -> None:
+def test_replica_without_a_fence_is_a_violation() -> None:
     disks = Disks()
     for name in disks.disks:
         disks.store(name, TOMBSTONE)
     disks.set_gc_state("n1", watermark=True)
-    with pytest.raises(Violation, match=r"L4: .* n2 has no fence there"):
+    with pytest.raises(Violation, match=r"L4: .* n2 has no GC fence"):
         disks.purge("n1")
 
 
-def test_what_the_own_floor_does_not_allow_is_found() -> None:
+def test_purge_above_the_local_watermark_is_a_violation() -> None:
     disks = ready_to_purge(watermarks="n2 n3")
-    with pytest.raises(Violation, match=r"L4: n1 drops what its floor does not"):
+    with pytest.raises(
+        Violation, match=r"L4: n1 purged a record that its GC watermark does not cover"
+    ):
         disks.purge("n1")
 
 
-def test_a_value_that_is_back_below_the_floor_is_found() -> None:
+def test_resurrected_value_below_the_watermark_is_a_violation() -> None:
     disks = ready_to_purge()
     disks.purge("n3")
     disks.store("n3", VALUE)
@@ -127,7 +127,7 @@ def test_a_value_that_is_back_below_the_floor_is_found() -> None:
         disks.purge("n1")
 
 
-def test_a_value_written_after_the_drop_is_no_fault() -> None:
+def test_value_written_after_the_purge_passes() -> None:
     disks = ready_to_purge()
     disks.purge("n3")
     disks.store("n3", make_value_record(b"k", b"new", 60 << 16, 1))

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.sim.checkers.topology`: a wrong layout is found as soon as a disk has it."""
+"""The topology checker reports an invalid layout as soon as a disk stores it."""
 
 import pytest
 from msgspec.structs import replace
@@ -13,7 +13,7 @@ from tests.sim.layouts import machines, member, store_layout
 
 
 def joined(layout: Layout) -> list[Layout]:
-    """Return the layouts by which n4 joins."""
+    """Return the sequence of layouts through which n4 joins the ring."""
     planned = plan_ring_change(layout, [Join(member("n4"))])
     assert isinstance(planned, RingPlan)
     layouts = [layout, transition.begin_change(layout, planned.after)]
@@ -46,7 +46,7 @@ def test_two_layouts_of_one_epoch_are_found() -> None:
     layout, placement = machines()
     TopologyChecker(placement)
     store_layout(placement.machines[0], replace(layout, epoch=2))
-    with pytest.raises(Violation, match=r"L10.*another layout of epoch 2"):
+    with pytest.raises(Violation, match=r"L10.*different layout for epoch 2"):
         store_layout(placement.machines[1], replace(layout, epoch=2, members=layout.members[:2]))
 
 

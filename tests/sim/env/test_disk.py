@@ -1,4 +1,4 @@
-"""Claims about `dynakv.sim.env.disk`: it is the storage rule, minus what was not synced."""
+"""The simulated disk applies storage operations, and loses unsynced writes in a crash."""
 
 from random import Random
 
@@ -62,7 +62,7 @@ def random_record(random: Random) -> Record:
     return make_expiry_record(key, time + 5, time, writer)
 
 
-def test_it_does_to_rows_what_the_storage_rule_says() -> None:
+def test_rows_match_the_result_of_the_storage_operations() -> None:
     random = Random(5)
     disk, reference = make(), dict[RowKey, Record]()
     for _ in range(300):
@@ -85,7 +85,7 @@ def test_a_crash_loses_what_was_not_synced() -> None:
     assert (disk.start().hlc_upper_bound_ms, disk.commit_sequence) == (0, 1)
 
 
-def test_a_transaction_in_flight_may_survive_a_crash_whole() -> None:
+def test_open_transaction_may_survive_a_crash_completely() -> None:
     disk = make()
     disk.begin([merging(make_record(b"k", b"new", 0, 2, 1)), RaiseClockBound(500)])
     disk.crash(survives=True)
@@ -101,7 +101,7 @@ def test_reads_see_the_last_durable_state_only() -> None:
     assert read(disk, b"k") == make_record(b"k", b"new", 0, 2, 1)
 
 
-def test_it_counts_starts_and_remembers_the_highest_ceiling() -> None:
+def test_disk_counts_starts_and_keeps_the_highest_clock_bound() -> None:
     disk = make()
     commit(disk, RaiseClockBound(900))
     commit(disk, RaiseClockBound(700))
@@ -112,7 +112,7 @@ def test_it_counts_starts_and_remembers_the_highest_ceiling() -> None:
     assert second.empty
 
 
-def test_a_flipped_bit_makes_a_row_damaged_until_it_is_healed() -> None:
+def test_flipped_bit_corrupts_a_row_until_it_is_repaired() -> None:
     disk = make()
     row_key = (KEYSPACE, 0, b"k")
     for value in (b"v", None):
@@ -143,7 +143,7 @@ def test_a_scan_pages_through_the_groups_in_key_order() -> None:
     assert (page.keys, page.next) == ([b"c"], None)
 
 
-def test_a_scan_of_what_is_to_be_dropped_is_bounded_by_the_values() -> None:
+def test_purge_scan_counts_value_sizes_towards_its_limit() -> None:
     disk = make()
     for key in (b"a", b"b", b"c"):
         commit(disk, merging(make_record(key, bytes(1_000), 0, 1, 1)))
@@ -158,7 +158,7 @@ def test_a_scan_of_what_is_to_be_dropped_is_bounded_by_the_values() -> None:
     assert keys == [[b"a", b"b", b"c"], [b"a", b"b"]]
 
 
-def test_removed_rows_and_facts_are_durable_with_their_transaction() -> None:
+def test_removals_and_metadata_become_durable_with_their_transaction() -> None:
     disk = make()
     gone = make_record(b"k", None, 0, 1, 1)
     commit(
@@ -179,7 +179,7 @@ def test_removed_rows_and_facts_are_durable_with_their_transaction() -> None:
     assert (state.metadata, state.empty) == ({"merkle_checkpoint/2": b"b"}, False)
 
 
-def test_a_disk_that_is_set_back_has_rows_and_facts_of_the_image_and_a_new_incarnation() -> None:
+def test_restored_disk_has_the_data_of_the_image_and_a_new_incarnation() -> None:
     disk = make()
     old = PutMetadata(
         {"gc_state/1/0": b"old", "merkle_checkpoint/1/0": b"leaves", "peer/n2": b"sequence"}
@@ -203,7 +203,7 @@ def test_a_disk_that_is_set_back_has_rows_and_facts_of_the_image_and_a_new_incar
     assert len(image.rows) == 1, "an image does not change"
 
 
-def test_what_becomes_durable_is_shown_and_what_is_lost_is_not() -> None:
+def test_on_written_reports_only_durable_records() -> None:
     disk = make()
     seen: list[Record] = []
     disk.on_written = seen.extend
@@ -215,7 +215,7 @@ def test_what_becomes_durable_is_shown_and_what_is_lost_is_not() -> None:
     assert seen == [kept]
 
 
-def test_a_crash_undoes_what_may_wait_unless_something_was_synced_behind_it() -> None:
+def test_crash_undoes_deferred_writes_unless_a_later_transaction_was_synced() -> None:
     state = uninitialized_state(1, MemberId(1))
 
     def applying(value: bytes, time: int) -> RaftWrite:

@@ -1,4 +1,4 @@
-"""Who makes layouts in a run, and when the fault budget lets a process forget."""
+"""The simulator finds the meta leader, and detects when the meta group can lose a member."""
 
 from dataclasses import replace
 
@@ -7,7 +7,7 @@ from dynakv.sim.env.params import draw
 from dynakv.sim.scenarios.leaderless import LeaderlessSimulation
 
 
-def test_the_one_who_leads_makes_layouts_and_all_members_are_whole_after_a_while() -> None:
+def test_meta_group_can_lose_a_member_only_while_all_members_run() -> None:
     simulation = LeaderlessSimulation(replace(draw(1, 30, 3), faults=()))
     assert find_meta_leader(simulation.processes) is simulation.processes[0]
     end_us = simulation._begin()

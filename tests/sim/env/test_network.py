@@ -1,7 +1,4 @@
-"""Claims about `dynakv.sim.env.network`: what becomes of a frame, and what its sender is told.
-
-Claims about `dynakv.sim.env.network`: who still hears whom.
-"""
+"""The simulated network delays, loses and corrupts frames, and reports failures correctly."""
 
 from dataclasses import replace
 from random import Random
@@ -40,7 +37,7 @@ QUIET = replace(
 
 
 class Pair:
-    """Two processes that write down what reaches them."""
+    """A network of two nodes that records delivered frames and reported failures."""
 
     def __init__(self, params: SimParams, *, listening: bool = True) -> None:
         self.events = EventQueue()
@@ -67,7 +64,7 @@ class Pair:
         self.events.run_until(self.events.now_us + 10 * SECOND)
 
 
-def test_a_whole_link_delivers_once() -> None:
+def test_healthy_link_delivers_a_frame_once() -> None:
     pair = Pair(QUIET)
     pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.run()
@@ -75,7 +72,7 @@ def test_a_whole_link_delivers_once() -> None:
     assert pair.failed == []
 
 
-def test_a_cut_is_one_way_and_its_sender_learns_that_nothing_was_handed_over() -> None:
+def test_cut_affects_one_direction_and_is_reported_as_unreachable() -> None:
     pair = Pair(QUIET)
     pair.network.cut("a", "b")
     pair.send(ReplicaReadRequest(1, 1, [b"k"]))
@@ -85,7 +82,7 @@ def test_a_cut_is_one_way_and_its_sender_learns_that_nothing_was_handed_over() -
     assert pair.failed == [("a", [1], FailureReason.UNREACHABLE)]
 
 
-def test_a_silent_network_tells_nobody() -> None:
+def test_failures_are_not_reported_if_reporting_is_off() -> None:
     pair = Pair(replace(QUIET, reports_failures=False), listening=False)
     pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.network.cut("a", "b")
@@ -94,7 +91,7 @@ def test_a_silent_network_tells_nobody() -> None:
     assert pair.delivered == pair.failed == []
 
 
-def test_cuts_add_up_and_are_mended_one_by_one() -> None:
+def test_link_stays_cut_until_every_cut_is_undone() -> None:
     pair = Pair(QUIET)
     pair.network.cut("a", "b")
     pair.network.cut("a", "b")
@@ -108,7 +105,7 @@ def test_cuts_add_up_and_are_mended_one_by_one() -> None:
     assert len(pair.delivered) == 1
 
 
-def test_a_dead_target_is_unreachable_but_a_copied_frame_is_never_called_so() -> None:
+def test_dead_target_is_reported_as_unreachable_unless_the_frame_was_duplicated() -> None:
     pair = Pair(QUIET, listening=False)
     pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.run()
@@ -150,7 +147,7 @@ def test_a_clogged_link_delivers_late() -> None:
     assert len(pair.delivered) == 1
 
 
-def test_a_refusing_door_takes_no_ask_but_every_reply() -> None:
+def test_overloaded_receiver_rejects_requests_but_accepts_responses() -> None:
     pair = Pair(replace(QUIET, overload_share=1.0))
     pair.send(ReplicaReadRequest(1, 1, [b"k"]), responses=(ReplicaWriteResponse(None, None),))
     pair.run()
@@ -177,7 +174,7 @@ def test_corruption_breaks_a_checksum() -> None:
     assert [is_intact(record) for record in records] == [False, False]
 
 
-def test_healing_ends_every_cut_and_every_loss() -> None:
+def test_healing_ends_partitions_and_message_loss() -> None:
     pair = Pair(replace(QUIET, loss_share=1.0))
     pair.network.cut("a", "b")
     pair.network.heal()

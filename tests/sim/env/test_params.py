@@ -1,10 +1,4 @@
-"""Claims about `dynakv.sim.env.params`: times that belong together stay so, whatever a run's
-length.
-
-Claims about `dynakv.sim.env.params`: what a seed draws is always the same, and varies.
-
-Claims about `dynakv.sim.env.params`.
-"""
+"""The parameters that seeds draw are reproducible, varied and within the fault budget."""
 
 from dynakv.sim.env.params import (
     CORRUPTION_FAULTS,
@@ -20,7 +14,7 @@ from dynakv.sim.env.params import (
 SEEDS = range(1, 60)
 
 
-def test_in_long_runs_the_horizon_and_what_goes_with_it_are_five_times_as_long() -> None:
+def test_long_runs_scale_the_maximum_downtime_and_related_times_by_five() -> None:
     assert DOWNTIME_MS_MAX == 12_000
     for seed in SEEDS:
         short, long = draw(seed, 60), draw(seed, 300)
@@ -30,7 +24,7 @@ def test_in_long_runs_the_horizon_and_what_goes_with_it_are_five_times_as_long()
         assert long.heartbeat_interval_ms == short.heartbeat_interval_ms
 
 
-def test_half_of_the_runs_damage_nothing_and_have_a_horizon_that_nodes_are_away_for() -> None:
+def test_only_runs_without_corruption_can_exceed_the_maximum_downtime() -> None:
     damaging = [set(CORRUPTION_FAULTS) & set(draw(seed, 60).faults) != set() for seed in SEEDS]
     assert 0.3 < sum(damaging) / len(damaging) < 0.6
     for seed, damages in zip(SEEDS, damaging, strict=True):
@@ -41,7 +35,7 @@ def test_every_kind_of_fault_is_drawn_by_some_seed() -> None:
     assert {fault for seed in SEEDS for fault in draw(seed, 60).faults} == set(FAULTS)
 
 
-def test_a_seed_draws_the_same_and_seeds_differ() -> None:
+def test_raft_parameters_are_reproducible_and_vary_by_seed() -> None:
     assert draw_raft(5, 60) == draw_raft(5, 60)
     drawn = [draw_raft(seed, 60) for seed in range(60)]
     assert {params.nodes for params in drawn} == {1, 3, 4, 5}
@@ -50,13 +44,13 @@ def test_a_seed_draws_the_same_and_seeds_differ() -> None:
     assert draw_raft(5, 60, 3).nodes == 3
 
 
-def test_only_universes_of_their_own_have_members_that_come_and_go() -> None:
+def test_only_ring_simulations_have_spares_and_ring_changes() -> None:
     assert (draw(7, 60).spares, draw(7, 60).ring_changes_per_s) == (0, 0.0)
     assert draw_ring(7, 60).spares > 0
     assert draw_ring(7, 60).ring_changes_per_s > 0
 
 
-def test_no_disk_forgets_where_one_may_hold_the_only_copy() -> None:
+def test_ring_simulations_with_two_replicas_have_no_data_loss_faults() -> None:
     simulations = [draw_ring(seed, 60) for seed in range(60)]
     two = [params for params in simulations if params.replicas == 2 or params.nodes == 1]
     assert two

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.sim.env.placement`."""
+"""The placement view follows the newest layout and computes the fault budget of a group."""
 
 from msgspec.structs import replace
 
@@ -6,7 +6,7 @@ from dynakv.core.topology.layout import NodeId, ReplicaTransition
 from tests.sim.layouts import machines, store_layout
 
 
-def test_the_newest_layout_on_any_disk_counts_but_not_on_one_that_is_lost() -> None:
+def test_newest_layout_of_any_machine_that_is_not_switched_off_applies() -> None:
     layout, placement = machines()
     assert placement.layout == layout
     store_layout(placement.machines[1], replace(layout, epoch=5))
@@ -15,7 +15,7 @@ def test_the_newest_layout_on_any_disk_counts_but_not_on_one_that_is_lost() -> N
     assert placement.layout.epoch == 1
 
 
-def test_three_replicas_spare_one_and_two_on_the_move_none() -> None:
+def test_three_replicas_tolerate_one_loss_but_two_in_transition_none() -> None:
     _, placement = machines()
     assert placement.corrupt_replicas_max(0) == 1
     assert placement.is_recoverable("n1")
@@ -30,7 +30,7 @@ def test_three_replicas_spare_one_and_two_on_the_move_none() -> None:
     assert not placement.is_recoverable("n1")
 
 
-def test_who_does_not_know_yet_that_it_comes_to_a_group_takes_no_part() -> None:
+def test_replica_with_an_outdated_layout_is_not_established() -> None:
     layout, placement = machines("n1 n2 n3 n4")
     first, second = placement.machines[0], placement.machines[1]
     (keyspace,) = layout.keyspaces
@@ -42,7 +42,7 @@ def test_who_does_not_know_yet_that_it_comes_to_a_group_takes_no_part() -> None:
     assert not placement.is_established_replica(second, 0)
 
 
-def test_who_came_to_a_group_by_the_present_step_takes_no_part_yet() -> None:
+def test_joining_replica_is_not_established() -> None:
     layout, placement = machines("n1 n2 n3 n4")
     (keyspace,) = layout.keyspaces
     both = (NodeId("n1"), NodeId("n2"))

@@ -1,7 +1,4 @@
-"""Claims about `dynakv.sim.env.process`: what leaves before a pause, and what after it.
-
-Claims about `dynakv.sim.env.process` and `calls`: a shell that dies, stops and returns.
-"""
+"""A simulated process orders its inputs, crashes, pauses and restarts like a real one."""
 
 from dataclasses import replace
 
@@ -33,7 +30,7 @@ REPAIR = SendRequest(8, "n2", ReplicaWriteRequest(1, 1, [RECORD], watermarks=[5]
 LOCAL_WRITE = SendRequest(9, STORE, MergeRecords(1, [0], [RECORD]), 0)
 
 
-def test_the_pause_comes_before_the_chosen_save() -> None:
+def test_pause_begins_before_the_chosen_replica_write() -> None:
     effects: list[Effect] = [
         HEARTBEAT,
         CLIENT_WRITES[0],
@@ -46,14 +43,14 @@ def test_the_pause_comes_before_the_chosen_save() -> None:
     ] == [1, 3, 4, 4]
 
 
-def test_a_turn_in_which_nothing_of_a_client_leaves_is_let_go() -> None:
+def test_iteration_without_client_writes_is_not_paused() -> None:
     assert (
         count_effects_before_pause([HEARTBEAT, REPAIR, LOCAL_WRITE], MidIterationPause(0, 0, False))
         is None
     )
 
 
-def test_a_stranger_pauses_only_where_it_saves_nothing_itself() -> None:
+def test_pause_for_non_replicas_skips_iterations_with_a_local_write() -> None:
     assert (
         count_effects_before_pause([CLIENT_WRITES[0], LOCAL_WRITE], MidIterationPause(0, 0, True))
         is None
@@ -65,14 +62,14 @@ def test_a_stranger_pauses_only_where_it_saves_nothing_itself() -> None:
     assert count_effects_before_pause([CLIENT_WRITES[0]], MidIterationPause(0, 0, True)) == 0
 
 
-def test_what_is_left_of_clients_writes_is_known() -> None:
+def test_client_writes_are_distinguished_from_other_effects() -> None:
     assert list(client_writes_in([HEARTBEAT, CLIENT_WRITES[1], REPAIR, LOCAL_WRITE])) == [
         CLIENT_WRITES[1].message
     ]
 
 
 def start_cluster(nodes: int = 3, iteration_ms: int = 0) -> LeaderlessSimulation:
-    """A running cluster without faults whose clients lose nothing."""
+    """Return a running simulation that has no faults and loses no messages."""
     params = replace(draw(5, 10, nodes), faults=(), replicas=3, offset_ms=0, drift_ppm=0)
     params = replace(params, iteration_ms=iteration_ms, request_timeout_ms=1_000)
     simulation = LeaderlessSimulation(params)
@@ -98,7 +95,7 @@ def put_and_run(simulation: LeaderlessSimulation, value: bytes) -> list[Call]:
 
 
 def stored_values(simulation: LeaderlessSimulation) -> list[list[bytes]]:
-    """Return what the disk of each process has of the keyspace under load."""
+    """Return the values of the keyspace under test on each disk."""
     keyspace = int(simulation.keyspace.keyspace_id)
     return [
         [row.value for row_key, row in process.disk.rows.items() if row_key[0] == keyspace]
@@ -120,7 +117,7 @@ def test_a_write_is_on_disks_when_it_is_acknowledged() -> None:
     assert copies >= simulation.keyspace.write_quorum
 
 
-def test_a_crash_breaks_the_calls_and_the_disk_remembers() -> None:
+def test_crash_disconnects_clients_and_keeps_the_disk() -> None:
     simulation = start_cluster()
     process = simulation.processes[0]
     put(simulation, b"first")
@@ -136,7 +133,7 @@ def test_a_crash_breaks_the_calls_and_the_disk_remembers() -> None:
     assert process.run_id == starts + 1
 
 
-def test_a_crash_in_a_turn_lets_some_effects_happen_and_others_not() -> None:
+def test_crash_mid_iteration_executes_only_some_effects() -> None:
     simulation = start_cluster()
     process = simulation.processes[0]
     process.crash_after = 1
@@ -154,12 +151,12 @@ def test_a_disk_error_ends_the_process(attribute: str) -> None:
     process = simulation.processes[0]
     setattr(process.store, attribute, 1)
     put(simulation, b"v")
-    run(simulation, 61 * SECOND)  # the longest that a dead process stays away
+    run(simulation, 61 * SECOND)  # longer than the maximum restart delay
     assert [p.run_id for p in simulation.processes] == [2, 1, 1]
     assert process.node is not None
 
 
-def test_a_paused_process_takes_everything_later() -> None:
+def test_paused_process_handles_its_inputs_when_it_resumes() -> None:
     simulation = start_cluster()
     process = simulation.processes[0]
     process.pause()
@@ -171,7 +168,7 @@ def test_a_paused_process_takes_everything_later() -> None:
     assert [call.ok for call in finished] == [True]
 
 
-def test_after_a_pause_timers_run_before_what_arrived_meanwhile() -> None:
+def test_timers_run_before_queued_inputs_after_a_pause() -> None:
     simulation = start_cluster(iteration_ms=20)
     process = simulation.processes[0]
     put(simulation, b"v")
@@ -179,7 +176,7 @@ def test_after_a_pause_timers_run_before_what_arrived_meanwhile() -> None:
     finished = put(simulation, b"w")
     while not process.store._committing:
         run(simulation, 100)
-    process.pause()  # disk and peers confirm the write while it stands still
+    process.pause()  # the disk and the peers acknowledge the write during the pause
     run(simulation, 3 * SECOND)
     process.resume()
     run(simulation, SECOND // 10)
@@ -187,7 +184,7 @@ def test_after_a_pause_timers_run_before_what_arrived_meanwhile() -> None:
     assert simulation.workload.counts["failed unknown"] == 1
 
 
-def test_a_turn_takes_the_disk_before_frames_before_clients() -> None:
+def test_iteration_handles_storage_results_then_frames_then_clients() -> None:
     simulation = start_cluster(iteration_ms=20)
     process = simulation.processes[0]
     process.pause()
@@ -203,7 +200,7 @@ def test_a_turn_takes_the_disk_before_frames_before_clients() -> None:
     assert taken == ["STORE", "STORE", "FRAME", "CLIENT"]
 
 
-def test_a_crash_breaks_calls_that_wait_for_the_turn() -> None:
+def test_crash_disconnects_clients_whose_requests_are_queued() -> None:
     simulation = start_cluster(iteration_ms=20)
     process = simulation.processes[0]
     finished = put(simulation, b"v")
@@ -214,7 +211,7 @@ def test_a_crash_breaks_calls_that_wait_for_the_turn() -> None:
     assert [call.ok for call in finished] == [False]
 
 
-def test_below_its_reserve_a_disk_takes_nothing_and_still_reads() -> None:
+def test_almost_full_disks_reject_writes_until_space_is_freed() -> None:
     simulation = start_cluster()
     put(simulation, b"v")
     run(simulation, SECOND)
@@ -245,13 +242,13 @@ def test_an_entry_never_answered_is_a_violation() -> None:
     process = simulation.processes[0]
     finished = put(simulation, b"v")
     run(simulation, 6 * MS)
-    process._flush = lambda: None  # type: ignore[method-assign]  # whatever the node wants done
+    process._flush = lambda: None  # type: ignore[method-assign]
     assert finished == []
-    with pytest.raises(Violation, match="never answered"):
+    with pytest.raises(Violation, match="never responded"):
         run(simulation, 20 * SECOND)
 
 
-def test_a_pause_in_a_turn_lets_part_of_a_write_leave_before_it_and_the_rest_after_it() -> None:
+def test_mid_iteration_pause_delays_the_remaining_replica_writes() -> None:
     simulation = start_cluster()
     process = simulation.processes[0]
     late: list[ReplicaWriteRequest] = []
@@ -266,7 +263,7 @@ def test_a_pause_in_a_turn_lets_part_of_a_write_leave_before_it_and_the_rest_aft
     assert [[r.value for r in save.records] for save in late] == [[b"v"]]
 
 
-def test_both_halves_of_a_paused_turn_are_judged_as_one() -> None:
+def test_checker_sees_a_paused_iteration_as_a_whole() -> None:
     simulation = start_cluster()
     process = simulation.processes[0]
     checked: list[int] = []
@@ -275,10 +272,10 @@ def test_both_halves_of_a_paused_turn_are_judged_as_one() -> None:
     put(simulation, b"v")
     run(simulation, SECOND)
     assert process.paused
-    assert checked[0] == 3  # what is for its own disk and for two others
+    assert checked[0] == 3  # one record for the local disk and two for the other replicas
 
 
-def test_what_a_pause_held_back_dies_with_the_process() -> None:
+def test_crash_discards_the_effects_that_a_pause_delayed() -> None:
     simulation = start_cluster()
     process = simulation.processes[0]
     process.planned_pause = MidIterationPause(0, 3 * SECOND, False)

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.sim.env.disk`: group commit on a disk that takes time and may fail."""
+"""The simulated store commits writes in groups, takes time, and can fail."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -22,7 +22,7 @@ from dynakv.sim.env.time import SECOND, EventQueue
 
 
 class Driver:
-    """Whoever asked: takes the replies and begins the next transaction, as a process does."""
+    """Collects the store's results and starts the next transaction, as a process does."""
 
     def __init__(self) -> None:
         self.events = EventQueue()
@@ -59,7 +59,7 @@ def merging(key: bytes = b"k", size: int = 1) -> MergeRecords:
     return MergeRecords(7, [0], [make_record(key, b"v" * size, 0, 1, 1)])
 
 
-def test_what_waits_for_a_transaction_is_the_next_one() -> None:
+def test_writes_queued_during_a_transaction_form_the_next_one() -> None:
     driver = Driver()
     for call in range(1, 4):
         driver.store.submit(call, merging())
@@ -77,7 +77,7 @@ def test_a_transaction_is_bounded_in_bytes() -> None:
     assert driver.results == [([1, 2], 1), ([3], 2)]
 
 
-def test_a_read_beside_a_transaction_sees_it_whole_or_not_at_all() -> None:
+def test_concurrent_read_may_or_may_not_see_a_transaction() -> None:
     seen: dict[bool, None] = {}
     for seed in range(20):
         driver = Driver()
@@ -105,7 +105,7 @@ def test_an_error_is_reported_once_and_nothing_is_durable() -> None:
         assert driver.disk.commit_sequence == 0
 
 
-def test_a_new_life_hears_nothing_of_what_the_former_one_asked() -> None:
+def test_results_of_an_earlier_run_are_discarded() -> None:
     driver = Driver()
     driver.store.submit(1, merging())
     driver.store.commit()
@@ -120,7 +120,7 @@ def test_a_new_life_hears_nothing_of_what_the_former_one_asked() -> None:
     assert driver.results == [([3], 1)]
 
 
-def test_whoever_watches_learns_which_rows_a_commit_wrote() -> None:
+def test_on_commit_reports_the_written_rows() -> None:
     driver = Driver()
     wrote: list[list[RowKey]] = []
     driver.store.on_commit = wrote.append
@@ -131,7 +131,7 @@ def test_whoever_watches_learns_which_rows_a_commit_wrote() -> None:
     assert wrote == [[(7, 0, b"a"), (7, 0, b"b")]]
 
 
-def test_slowness_stretches_commits_and_reads_apart() -> None:
+def test_commits_and_reads_are_slowed_down_independently() -> None:
     times: list[int] = []
     for write_slowdown, read_slowdown in ((100, 1), (1, 100)):
         driver = Driver()
@@ -144,7 +144,7 @@ def test_slowness_stretches_commits_and_reads_apart() -> None:
     assert times == [2, 1]
 
 
-def test_what_is_too_late_is_answered_and_not_written() -> None:
+def test_write_past_its_deadline_is_rejected() -> None:
     driver = Driver()
     driver.store.submit(1, merging(), 99)
     driver.store.commit(100)

@@ -1,7 +1,4 @@
-"""Claims about `dynakv.sim.env.time`: walls leap and drift, the monotonic clock does neither alone.
-
-Claims about `dynakv.sim.env.time` and `dynakv.sim.env.trace`.
-"""
+"""Tests of the machine clocks, the event queue and the trace."""
 
 import pytest
 
@@ -9,7 +6,7 @@ from dynakv.sim.env.time import SECOND, EventQueue, MachineClock, true_wall_ms
 from dynakv.sim.env.trace import Trace
 
 
-def test_a_leap_moves_the_wall_clock_only() -> None:
+def test_jump_moves_only_the_wall_clock() -> None:
     clock = MachineClock(EventQueue(), offset_ms=40)
     before = clock.now()
     clock.jump_ms = -3_600_000
@@ -29,7 +26,7 @@ def test_drift_shows_in_both_clocks() -> None:
 
 
 @pytest.mark.parametrize("drift_ppm", [-500, 0, 333, 500])
-def test_a_wait_until_a_monotonic_moment_ends_there(drift_ppm: int) -> None:
+def test_delay_until_a_monotonic_time_accounts_for_drift(drift_ppm: int) -> None:
     events = EventQueue()
     clock = MachineClock(events, drift_ppm=drift_ppm)
     events.run_until(12_345_678)
@@ -39,7 +36,7 @@ def test_a_wait_until_a_monotonic_moment_ends_there(drift_ppm: int) -> None:
     assert clock.delay_until_us(wanted_ms) == 0
 
 
-def test_setting_a_clock_right_ends_every_error() -> None:
+def test_correcting_a_clock_sets_it_to_true_time() -> None:
     events = EventQueue()
     clock = MachineClock(events, offset_ms=200, drift_ppm=500)
     clock.jump_ms = 10_000
@@ -48,7 +45,7 @@ def test_setting_a_clock_right_ends_every_error() -> None:
     assert abs(clock.now().wall_ms - true_wall_ms(events.now_us)) <= 1
 
 
-def test_events_run_by_moment_and_then_in_the_order_of_planning() -> None:
+def test_events_run_in_order_of_time_and_then_of_scheduling() -> None:
     events = EventQueue()
     seen: list[tuple[int, str]] = []
 
@@ -64,7 +61,7 @@ def test_events_run_by_moment_and_then_in_the_order_of_planning() -> None:
     assert events.now_us == 30
 
 
-def test_an_event_may_plan_another_of_the_same_moment() -> None:
+def test_event_may_schedule_another_for_the_same_time() -> None:
     events = EventQueue()
     seen: list[int] = []
     events.after(5, lambda: events.after(0, lambda: seen.append(events.now_us)))
@@ -72,7 +69,7 @@ def test_an_event_may_plan_another_of_the_same_moment() -> None:
     assert seen == [5]
 
 
-def test_a_trace_hash_tells_any_difference_and_keeps_the_last_lines() -> None:
+def test_trace_hashes_all_events_and_keeps_the_last_lines() -> None:
     events = EventQueue()
     traces = [Trace(events, 2) for _ in range(3)]
     for trace, last in zip(traces, "xxy", strict=True):

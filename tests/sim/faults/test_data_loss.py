@@ -1,4 +1,4 @@
-"""Directories are lost one at a time, and whoever lost one is a voter again before the next is."""
+"""Data directories are wiped one at a time, and each wiped node becomes a voter again."""
 
 from dataclasses import replace
 
@@ -14,7 +14,7 @@ def run(seconds: int) -> RaftSimulation:
     return simulation
 
 
-def test_members_of_wiped_directories_are_replaced_and_nothing_is_broken() -> None:
+def test_wiped_members_are_replaced_without_a_violation() -> None:
     simulation = run(40)
     assert simulation.faults.counts["wipe"] > 1
     for process in simulation.processes:
@@ -26,5 +26,5 @@ def test_members_of_wiped_directories_are_replaced_and_nothing_is_broken() -> No
             assert group.state.replacements
 
 
-def test_nobody_is_wiped_before_all_know_each_other() -> None:
+def test_no_node_is_wiped_before_all_incarnations_are_known() -> None:
     assert "wipe" not in run(3).faults.counts

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.sim.faults.injector`: what is injected, and what the budget holds back."""
+"""The fault injector injects every kind of fault, and stays within the fault budget."""
 
 from dataclasses import replace
 
@@ -16,7 +16,7 @@ def params_of(nodes: int, replicas: int, *faults: str) -> SimParams:
 
 
 def with_rows(nodes: int, replicas: int, copies: int) -> tuple[LeaderlessSimulation, list[RowKey]]:
-    """A cluster whose first `copies` replicas of each group hold one row; bits flip often."""
+    """Store one row on the first `copies` replicas of each group, and inject many bit flips."""
     simulation = LeaderlessSimulation(params_of(nodes, replicas, "bit_flip"))
     keyspace = simulation.keyspace
     row_keys: list[RowKey] = [(int(keyspace.keyspace_id), group, b"k") for group in range(4)]
@@ -35,20 +35,20 @@ def count_corrupt(simulation: LeaderlessSimulation, row_key: RowKey) -> int:
     return sum(process.disk.is_corrupt(row_key) for process in simulation.processes)
 
 
-def test_fewer_than_a_write_quorum_are_damaged_and_a_healing_quorum_remains() -> None:
+def test_corruption_stays_below_the_write_quorum_and_remains_repairable() -> None:
     for nodes, replicas, most in ((3, 3, 1), (5, 5, 2), (4, 4, 2), (2, 2, 1)):
         simulation, row_keys = with_rows(nodes, replicas, copies=replicas)
         assert [count_corrupt(simulation, row_key) for row_key in row_keys] == [most] * 4
         assert simulation.faults.suppressed > 0
 
 
-def test_a_copy_that_no_other_replica_holds_may_be_damaged() -> None:
-    for copies, most in ((1, 1), (2, 2)):  # it was not acknowledged on three disks
+def test_rows_of_unacknowledged_writes_may_be_corrupted_everywhere() -> None:
+    for copies, most in ((1, 1), (2, 2)):  # fewer copies than the write quorum of three
         simulation, row_keys = with_rows(5, 5, copies=copies)
         assert [count_corrupt(simulation, row_key) for row_key in row_keys] == [most] * 4
 
 
-def test_fresh_writes_are_damaged_while_other_disks_are_slow() -> None:
+def test_new_rows_are_corrupted_while_other_disks_are_slow() -> None:
     simulation = LeaderlessSimulation(params_of(3, 3, "corrupt_new_rows"))
     simulation.faults.run()
     seen: dict[tuple[bool, bool], None] = {}
@@ -68,20 +68,20 @@ def test_fresh_writes_are_damaged_while_other_disks_are_slow() -> None:
     )
 
 
-def test_all_processes_are_killed_at_once_and_back_at_once() -> None:
+def test_restart_all_restarts_every_process_together() -> None:
     simulation = LeaderlessSimulation(replace(params_of(5, 3, "restart_all"), faults_per_s=0.3))
     for process in simulation.processes:
         process.start()
     simulation.faults.run()
     simulation.events.run_until(20 * SECOND)
-    simulation.faults.heal()  # the last strike may have been a moment ago
+    simulation.faults.heal()  # the last crash may have happened just now
     times = simulation.faults.counts["restart_all"]
     assert times > 2
     (runs,) = {process.run_id for process in simulation.processes}
-    assert times <= runs <= 1 + times  # two strikes in the same 50 ms are one death
+    assert times <= runs <= 1 + times  # two faults within 50 ms may cause only one restart
 
 
-def test_leaping_clocks_are_a_minority() -> None:
+def test_only_a_minority_of_clocks_jumps_at_a_time() -> None:
     for nodes, most in ((1, 0), (3, 1), (4, 1), (5, 2)):
         simulation = LeaderlessSimulation(params_of(nodes, 3, "clock_jump"))
         simulation.faults.run()
@@ -102,7 +102,8 @@ def test_every_kind_of_fault_happens_and_healing_ends_all() -> None:
     simulation.events.run_until(60 * SECOND)
     assert set(simulation.faults.counts) == set(FAULTS)
     simulation.faults.heal()
-    simulation.events.run_until(120 * SECOND)  # what was planned to end later does no harm
+    # fault ends that were scheduled before healing are harmless
+    simulation.events.run_until(120 * SECOND)
     assert all(process.node is not None and not process.paused for process in simulation.processes)
     assert all(link.cuts == 0 for link in simulation.network.links.values())
     assert all(process.clock.jump_ms == 0 for process in simulation.processes)

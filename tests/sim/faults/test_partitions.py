@@ -1,4 +1,4 @@
-"""Partitions."""
+"""Each shape of partition leaves the expected nodes connected."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from dynakv.sim.faults.partitions import Pairs
 
 
 def reachable_sets(pairs: Pairs, count: int) -> list[set[int]]:
-    """Return, for each process, whom it still exchanges messages with, itself included."""
+    """Return, for each node, the nodes that it can still reach, including itself."""
     cut = set(pairs)
     assert all((b, a) in cut for a, b in cut), "both directions"
     names = [str(i) for i in range(count)]
@@ -18,22 +18,22 @@ def names(count: int) -> list[str]:
     return [str(i) for i in range(count)]
 
 
-def test_two_halves_hear_only_themselves() -> None:
+def test_each_half_reaches_only_itself() -> None:
     assert reachable_sets(partitions.halves(names(5)), 5) == [{0, 1}, {0, 1}, *[{2, 3, 4}] * 3]
 
 
-def test_one_that_is_isolated_hears_nobody() -> None:
+def test_isolated_node_reaches_no_other() -> None:
     assert reachable_sets(partitions.isolate(names(3)), 3) == [{0}, {1, 2}, {1, 2}]
 
 
 @pytest.mark.parametrize("count", [5, 7])
-def test_in_a_ring_of_majorities_no_two_see_the_same(count: int) -> None:
+def test_majorities_ring_gives_each_node_a_different_majority(count: int) -> None:
     reachable = reachable_sets(partitions.majorities_ring(names(count)), count)
     assert all(2 * len(seen) > count for seen in reachable)
     assert len({tuple(sorted(seen)) for seen in reachable}) == count
 
 
-def test_the_bridge_alone_hears_both_halves() -> None:
+def test_only_the_bridge_node_reaches_both_halves() -> None:
     reachable = reachable_sets(partitions.bridge(names(5)), 5)
     assert reachable[0] == {0, 1, 2, 3, 4}
     assert reachable[1] == {0, 1, 2}

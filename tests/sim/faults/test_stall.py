@@ -1,4 +1,4 @@
-"""What a coordinator stores on others arrives after a step of the ring, and no promise breaks."""
+"""The `stall` fault delays writes beyond a step of a ring change, without a violation."""
 
 from dataclasses import replace
 
@@ -9,7 +9,7 @@ from dynakv.sim.scenarios.base import run_simulation
 from dynakv.sim.scenarios.leaderless import RingSimulation
 
 
-def test_writes_arrive_by_a_layout_that_is_no_longer_served() -> None:
+def test_stalled_writes_arrive_with_an_epoch_that_replicas_reject() -> None:
     params = replace(
         draw_ring(1, 15, 4),
         replicas=3,
@@ -40,4 +40,4 @@ def test_writes_arrive_by_a_layout_that_is_no_longer_served() -> None:
     assert run_simulation(simulation).violation == ""
     assert simulation.faults.counts["stall"] > 3
     assert all(link.held_writes is None for link in simulation.network.links.values())
-    assert late > 40  # a dozen without the fault
+    assert late > 40  # about a dozen writes are this late without the fault

@@ -1,4 +1,4 @@
-"""The checker finds what is wrong, and nothing else: examples, and a twin of all orders."""
+"""The linearizability checker agrees with hand-written examples and a brute-force search."""
 
 import io
 import json
@@ -26,9 +26,10 @@ from dynakv.sim.linearizability.models import (
 
 
 def history(text: str) -> list[Operation]:
-    """Return the operations that a picture shows: one line each, `|` begins and ends it.
+    """Parse a timeline with one operation per line, in which the columns represent time.
 
-    `write 1 |--|` is answered, `write 1 |--` never is; a `?` before the picture says mismatch.
+    `write 1 |--|` is a completed write, and `write 1 |--` has an unknown outcome. A `?` before the
+    interval marks a cas mismatch, and the value `-` means None.
     """
     found = []
     for order, line in enumerate(filter(str.strip, text.splitlines())):
@@ -67,12 +68,12 @@ GOOD = {
         write 1  |--|
         read 1        |--|
     """,
-    "a read beside a write sees either": """
+    "a read concurrent with a write sees either value": """
         write 1  |--------|
         read -     |-|
         read 1         |-|
     """,
-    "writes side by side may take effect in any order": """
+    "concurrent writes may take effect in any order": """
         write 1  |------|
         write 2   |-----|
         read 1            |-|
@@ -97,7 +98,7 @@ GOOD = {
         read 1          |-|
         read 2              |-|
     """,
-    "a mismatch is true beside a write": """
+    "a concurrent write explains a mismatch": """
         write 1       |-|
         write 2          |------|
         cas 1 3 ?          |-|
@@ -130,7 +131,7 @@ BAD = {
         write 1  |-|
         read 2       |-|
     """,
-    "a write of unknown outcome is seen before it was asked for": """
+    "a write of unknown outcome is seen before it started": """
         read 1   |-|
         write 1      |-
     """,
@@ -171,7 +172,7 @@ def test_a_bad_history_is_found(text: str) -> None:
     assert outcome(text) is Outcome.NOT
 
 
-def test_what_a_bad_verdict_names_is_the_answer_that_has_no_place() -> None:
+def test_verdict_names_the_operation_that_no_order_explains() -> None:
     (verdict,) = check(history(BAD["a read misses the write before it"]), CAS_REGISTER)
     assert "read None by process 1" in str(verdict)
 
@@ -195,7 +196,7 @@ def test_appends_to_texts_and_lists_keep_their_order(
 
 
 @pytest.mark.parametrize(("model", "nothing"), [(APPEND, ""), (LIST_APPEND, ())])
-def test_nothing_is_read_as_nothing_or_as_empty(model: Model, nothing: object) -> None:
+def test_missing_value_equals_an_empty_one(model: Model, nothing: object) -> None:
     assert passes(check([append("get", None, nothing, 1, 2)], model))
     assert passes(
         check([append("put", nothing, None, 1, 2), append("get", None, None, 3, 4)], model)
@@ -208,7 +209,7 @@ def test_an_operation_that_the_model_does_not_know_is_an_error(model: Model) -> 
         check([Operation(1, "lpush", "k", 1, 1, 2)], model)
 
 
-def test_one_bad_key_spoils_a_history_and_keys_do_not_mix() -> None:
+def test_keys_are_checked_separately_and_one_bad_key_fails_the_history() -> None:
     good, bad = history(GOOD["a delete leaves nothing"]), history(BAD["a value from nowhere"])
     moved = [Operation(o.process, o.f, "other", o.value, o.started, o.ended, o.result) for o in bad]
     verdicts = check([*good, *moved], REGISTER)
@@ -232,21 +233,21 @@ def test_unknown_is_not_a_pass_and_bad_outweighs_unknown() -> None:
 def test_a_search_ends_at_its_bound_as_unknown() -> None:
     (verdict,) = check(run_of_a_register(Random(1), 10, 200), CAS_REGISTER, steps_max=50)
     assert verdict.outcome is Outcome.UNKNOWN
-    assert verdict.steps < 100  # the bound is looked at between configurations
+    assert verdict.steps < 100  # the limit is checked only between configurations
     assert "not decided within 50 steps" in str(verdict)
 
 
 @pytest.mark.parametrize(("read", "good"), [("jihgfedcba", True), ("jihgfedcbaa", False)])
 @pytest.mark.parametrize("ended", [5, None])
 def test_ten_appends_at_a_time_are_decided(ended: int | None, read: str, good: bool) -> None:
-    """As in the simulator's Raft seeds 74 and 96, whose searches went through all orders."""
+    """Regression test: concurrent appends once made the search try all of their orders."""
     made = [append("append", letter, None, 0, ended) for letter in "abcdefghij"]
     (verdict,) = check([*made, append("get", None, read, 6, 7)], APPEND, steps_max=20_000)
     assert verdict.outcome is (Outcome.LINEARIZABLE if good else Outcome.NOT)
 
 
 def run_of_a_register(random: Random, clients: int, count: int) -> list[Operation]:
-    """Return what clients of a correct register see; a tenth of the outcomes is unknown."""
+    """Generate a history of a correct register, in which a tenth of the outcomes are unknown."""
     made: list[Operation] = []
     value: object = None
     busy_until = [0] * clients
@@ -280,7 +281,7 @@ def run_of_a_register(random: Random, clients: int, count: int) -> list[Operatio
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_ten_clients_of_a_key_are_judged_in_few_steps(seed: int) -> None:
+def test_ten_clients_of_a_key_need_few_steps(seed: int) -> None:
     made = run_of_a_register(Random(seed), 10, 200)
     (verdict,) = check(made, CAS_REGISTER)
     assert verdict.outcome is Outcome.LINEARIZABLE
@@ -295,11 +296,11 @@ def test_ten_clients_of_a_key_are_judged_in_few_steps(seed: int) -> None:
     assert verdict.outcome is Outcome.NOT
 
 
-# --- a twin that tries every order -----------------------------------------------------------
+# --- comparison with a brute-force search ----------------------------------------------------
 
 
 def orders(candidates: Sequence[Operation]) -> Iterator[tuple[Operation, ...]]:
-    """Yield every order of all answered and any of the other operations, kept in real time."""
+    """Yield every real-time order of all completed operations and any subset of the others."""
     for length in range(len(candidates) + 1):
         for order in permutations(candidates, length):
             left_out = [o for o in candidates if o not in order]
@@ -353,23 +354,23 @@ def tiny(draw: st.DrawFn, append_only: bool) -> list[Operation]:
 
 @settings(max_examples=400, deadline=None)
 @given(tiny(append_only=False))
-def test_registers_are_judged_as_by_trying_every_order(made: list[Operation]) -> None:
+def test_register_verdicts_match_the_brute_force_search(made: list[Operation]) -> None:
     expected = any(explained(order, CAS_REGISTER) for order in orders(made))
     assert passes(check(made, CAS_REGISTER)) == expected
 
 
 @settings(max_examples=200, deadline=None)
 @given(tiny(append_only=True))
-def test_append_objects_are_judged_as_by_trying_every_order(made: list[Operation]) -> None:
+def test_append_verdicts_match_the_brute_force_search(made: list[Operation]) -> None:
     expected = any(explained(order, APPEND) for order in orders(made))
     assert passes(check(made, APPEND)) == expected
 
 
-# --- histories on paper ----------------------------------------------------------------------
+# --- recording and parsing -------------------------------------------------------------------
 
 
 class Ticks:
-    """A clock that ticks once per look."""
+    """A clock that advances by one each time it is read."""
 
     def __init__(self) -> None:
         self.now = 0
@@ -379,7 +380,7 @@ class Ticks:
         return self.now
 
 
-def test_what_is_recorded_is_read_back_and_judged() -> None:
+def test_recorded_history_can_be_parsed_and_checked() -> None:
     out = io.StringIO()
     record = Recorder(out, Ticks())
     record.invoke(1, "write", "a", "1/0", node="n1")
@@ -416,17 +417,17 @@ def test_what_is_recorded_is_read_back_and_judged() -> None:
     assert passes(check(found, CAS_REGISTER))
 
 
-def test_the_recorder_insists_on_unique_values_one_thing_at_a_time_and_few_clients() -> None:
+def test_recorder_rejects_concurrent_operations_repeated_values_and_too_many_clients() -> None:
     record = Recorder(io.StringIO(), Ticks())
     record.invoke(0, "put", "a", "x")
-    with pytest.raises(ValueError, match="twice at once"):
+    with pytest.raises(ValueError, match="already has a pending operation"):
         record.invoke(0, "get", "a")
     with pytest.raises(ValueError, match="was written to 'a' before"):
         record.invoke(1, "cas", "a", ["y", "x"])
     record.invoke(2, "put", "b", "x")
     for process in range(3, CLIENTS_MAX + 1):
         record.invoke(process, "get", "a")
-    with pytest.raises(ValueError, match="11 clients of at most 10"):
+    with pytest.raises(ValueError, match="11 clients, but the limit is 10"):
         record.invoke(CLIENTS_MAX + 1, "get", "a")
 
 
@@ -436,21 +437,21 @@ EVENT = {"process": 1, "type": "invoke", "f": "read", "key": "a", "value": None,
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"type": "okay"}, "none of invoke, ok, fail, info"),
+        ({"type": "okay"}, "not one of invoke, ok, fail, info"),
         ({"process": "1"}, "must be integers"),
-        ({"key": 5}, "must be texts"),
-        ({"value": {}}, "must be a text"),
-        ({"value": 1.5}, "must be a text"),
+        ({"key": 5}, "must be strings"),
+        ({"value": {}}, "must be a string"),
+        ({"value": 1.5}, "must be a string"),
     ],
 )
-def test_a_line_that_is_no_event_is_refused(change: dict[str, object], message: str) -> None:
+def test_event_with_an_invalid_field_is_rejected(change: dict[str, object], message: str) -> None:
     lines = ["", json.dumps({**EVENT, **change})]
     with pytest.raises(UsageError, match=rf"line 2 is not an event.*{message}"):
         list(parsed(lines))
 
 
 @pytest.mark.parametrize("line", ["[]", "5", "{", '{"process": 1}'])
-def test_what_is_not_even_a_line_is_refused(line: str) -> None:
+def test_malformed_line_is_rejected(line: str) -> None:
     with pytest.raises(UsageError, match="line 1 is not an event"):
         list(parsed([line]))
 
@@ -458,10 +459,10 @@ def test_what_is_not_even_a_line_is_refused(line: str) -> None:
 @pytest.mark.parametrize(
     ("events", "message"),
     [
-        ([{}, {}], "asks twice"),
-        ([{"type": "ok"}], "had asked for nothing"),
-        ([{}, {"type": "ok", "key": "b"}], "is no answer"),
-        ([{}, {"type": "ok", "t_mono_ns": 0}], "is no answer"),
+        ([{}, {}], "already has a pending operation"),
+        ([{"type": "ok"}], "has no pending operation"),
+        ([{}, {"type": "ok", "key": "b"}], "does not match"),
+        ([{}, {"type": "ok", "t_mono_ns": 0}], "does not match"),
     ],
 )
 def test_events_that_contradict_each_other_are_refused(
@@ -471,7 +472,7 @@ def test_events_that_contradict_each_other_are_refused(
         operations(parsed(json.dumps({**EVENT, **event}) for event in events))
 
 
-def test_a_log_of_a_register_is_understood() -> None:
+def test_jepsen_register_log_is_parsed() -> None:
     lines = [
         "INFO  jepsen.util - 3\t:invoke\t:write\t2",
         "INFO  jepsen.util - 3   :ok :write  2",
@@ -493,11 +494,11 @@ def test_a_log_of_a_register_is_understood() -> None:
     assert passes(check(found, CAS_REGISTER))
     with pytest.raises(UsageError, match="line 1"):
         list(formats.jepsen(["INFO  jepsen.util - 3\t:invoke\t:pop\t2"]))
-    with pytest.raises(UsageError, match="line 1: 'x' is no value"):
+    with pytest.raises(UsageError, match="line 1: 'x' is not a register value"):
         list(formats.jepsen(["INFO  jepsen.util - 3\t:invoke\t:write\tx"]))
 
 
-def test_maps_of_an_append_object_are_understood() -> None:
+def test_clojure_maps_are_parsed() -> None:
     lines = [
         '{:process 0, :type :invoke, :f :append, :key "7", :value "x 0 0 y"}',
         '{:process 1, :type :invoke, :f :get, :key "7", :value nil}',
@@ -510,7 +511,7 @@ def test_maps_of_an_append_object_are_understood() -> None:
         ("get", "7", None, ""),
     ]
     assert passes(check(found, APPEND))
-    with pytest.raises(UsageError, match="line 1 is no event"):
+    with pytest.raises(UsageError, match="line 1 is not a get, put or append event"):
         list(formats.maps(["{:process 0}"]))
 
 
@@ -523,7 +524,7 @@ def test_maps_of_an_append_object_are_understood() -> None:
         ("append", "x", ["x"], "list-append"),
     ],
 )
-def test_the_model_follows_from_what_was_asked(
+def test_model_is_inferred_from_the_operations(
     f: str, value: object, seen: object, name: str, tmp_path: Path
 ) -> None:
     path = tmp_path / "some.jsonl"

@@ -1,4 +1,4 @@
-"""Planted bugs of changing keyspaces; see `tests/sim/mutants/`."""
+"""Mutants of creating and dropping keyspaces. `leaderless.py` explains the conventions."""
 
 from collections.abc import Callable
 from typing import Any
@@ -11,7 +11,7 @@ from tests.sim.mutants.patching import patched
 
 
 def keyspace_id_reused() -> Any:
-    """A keyspace that is made again has the id of its predecessor."""
+    """A recreated keyspace gets the ID of its predecessor."""
     original = changes.LayoutChanges._start_change
 
     def begin(self: changes.LayoutChanges, pending: Any) -> Any:
@@ -22,7 +22,7 @@ def keyspace_id_reused() -> Any:
 
 
 def layout_not_persisted() -> Any:
-    """A layout is in force, and sent on, before any disk has it."""
+    """A node applies and forwards a layout without storing it."""
 
     def keep(self: sync.LayoutSync, layout: Any, kept: Callable[[], None]) -> None:
         if layout.epoch > self.epoch:
@@ -32,12 +32,12 @@ def layout_not_persisted() -> Any:
 
 
 def change_acked_by_meta_leader_alone() -> Any:
-    """A change is acknowledged as soon as its maker has it."""
+    """The meta leader acknowledges a change before the other nodes have the new layout."""
     return patched((sync.LayoutSync, "peer_has_epoch", lambda *_: True))
 
 
 def dropped_keyspace_not_cleaned_up() -> Any:
-    """Rows of a dropped keyspace are looked for at a start only."""
+    """The rows of a dropped keyspace are never removed."""
     return patched(
         (cleanup.KeyspaceCleanup, "remove_keyspace", lambda *_: None),
         (cleanup.KeyspaceCleanup, "_start_scan", _nothing),
@@ -45,7 +45,8 @@ def dropped_keyspace_not_cleaned_up() -> Any:
 
 
 def _nothing(_: Any) -> None:
-    """Do not look."""
+    return None
+    ...
 
 
 MUTANTS: dict[str, Callable[[], Any]] = {

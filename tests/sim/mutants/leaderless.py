@@ -1,7 +1,8 @@
-"""Planted bugs: each patches one rule of the product while its context lasts.
+"""Mutants of leaderless replication: quorums, clocks, repair, tombstone GC and hints.
 
-The simulator has to find every one of them; the unpatched code on the same seeds is the control. A
-patch that no longer fits the code it patches fails loudly: it names the attribute that it replaces.
+A mutant is a deliberate bug. Each function here returns a context manager that patches the bug into
+the product, and its docstring describes the bug. A patch fails with an error if the attribute that
+it replaces no longer exists. `search.py` checks that the simulator finds every mutant.
 """
 
 import sys
@@ -30,7 +31,7 @@ from tests.sim.mutants.patching import Patch, patched
 
 
 def _patch_everywhere(name: str, replacement: Any) -> list[Patch]:
-    """Replace a function of `core.record` in every pure module that uses it."""
+    """Return patches that replace a function of `core.record` in every module that imports it."""
     original = getattr(record, name)
     users = [
         module
@@ -38,12 +39,12 @@ def _patch_everywhere(name: str, replacement: Any) -> list[Patch]:
         if path.startswith(("dynakv.core.", "dynakv.node.")) and vars(module).get(name) is original
     ]
     assert record in users
-    assert len(users) > 1, f"nobody uses {name}"
+    assert len(users) > 1, f"no module imports {name}"
     return [(module, name, replacement) for module in users]
 
 
 def ack_at_w_minus_1() -> Any:
-    """A write is acknowledged one replica too early."""
+    """The coordinator acknowledges a write after W - 1 replicas instead of W."""
     original = write.QuorumWrite.__init__
 
     def init(self: write.QuorumWrite, *arguments: Any, **named: Any) -> None:
@@ -54,7 +55,7 @@ def ack_at_w_minus_1() -> Any:
 
 
 def ack_before_sync() -> Any:
-    """A replica answers before STORE replied."""
+    """A replica acknowledges a write before it is durable."""
     original = replica.Replica.write
 
     def mutated(
@@ -69,7 +70,7 @@ def ack_before_sync() -> Any:
 
 
 def merge_ignores_counter() -> Any:
-    """Stamps are compared by their wall clock only."""
+    """The merge compares timestamps by wall-clock time and ignores the logical counter."""
 
     def coarse(r: Record) -> Record:
         return structs.replace(r, value_time=r.value_time >> 16, expiry_time=r.expiry_time >> 16)
@@ -96,7 +97,7 @@ def merge_ignores_counter() -> Any:
 
 
 def expiry_merged_by_value_stamp() -> Any:
-    """The record with the newer value wins whole."""
+    """The merge takes the expiry from the record with the newer value, not the newer expiry."""
 
     def merge(a: Record, b: Record) -> Record:
         newer = (a.value_time, a.value_writer) >= (b.value_time, b.value_writer)
@@ -106,7 +107,7 @@ def expiry_merged_by_value_stamp() -> Any:
 
 
 def blocking_read_repair_skipped() -> Any:
-    """A quorum read answers before enough replicas hold what it answers."""
+    """A quorum read responds before a quorum of replicas has the record that it returns."""
     original = read_repair.ReadRepair.__init__
 
     def init(self: read_repair.ReadRepair, *arguments: Any, **named: Any) -> None:
@@ -117,7 +118,7 @@ def blocking_read_repair_skipped() -> Any:
 
 
 def future_timestamp_accepted() -> Any:
-    """Any stamp is accepted."""
+    """Nodes accept timestamps that are arbitrarily far in the future."""
     return patched((hlc.HybridClock, "latest_accepted", lambda *_: (1 << 64) - 1))
 
 
@@ -134,7 +135,7 @@ def cache_filled_with_stale_row() -> Any:
 
 
 def old_expiry_hides_new_value() -> Any:
-    """A deadline hides values that were written after it."""
+    """An expiry that has passed also hides values that were written after it."""
 
     def expired(r: Record, now_ms: int) -> bool:
         return r.expiry_ms != NO_EXPIRY and r.expiry_ms <= now_ms
@@ -143,7 +144,7 @@ def old_expiry_hides_new_value() -> Any:
 
 
 def persist_revives_expired_value() -> Any:
-    """Expire and persist do not ask whether the value has expired."""
+    """Expire and persist requests do not check whether the value has already expired."""
 
     def live(r: Record | None, now_ms: int) -> bool:
         return r is not None and r.value is not None
@@ -152,7 +153,7 @@ def persist_revives_expired_value() -> Any:
 
 
 def stamp_without_writer() -> Any:
-    """Nodes stamp without saying who they are."""
+    """All nodes use the same writer ID in their stamps."""
     original = context.Context.__init__
 
     def init(self: context.Context, *arguments: Any, **named: Any) -> None:
@@ -163,7 +164,7 @@ def stamp_without_writer() -> Any:
 
 
 def clock_bound_not_persisted() -> Any:
-    """A restart forgets how far the clock had come."""
+    """A restarted node ignores the persisted upper bound of its clock."""
     original = hlc.HybridClock.__init__
 
     def init(self: hlc.HybridClock, clock_bound_ms: int, *arguments: Any) -> None:
@@ -173,7 +174,7 @@ def clock_bound_not_persisted() -> Any:
 
 
 def stamp_before_request() -> Any:
-    """Whoever waits for a slow disk is stamped below the ceiling asked for before it came."""
+    """A request that waits for a slow disk gets a timestamp from before it arrived."""
     original = timestamps.TimestampAllocator._on_bound_raised
 
     def raised(self: timestamps.TimestampAllocator, response: Any) -> None:
@@ -201,7 +202,7 @@ def ttl_from_receipt() -> Any:
 
 
 def read_repair_writes_older() -> Any:
-    """Read repair sends the side that lost."""
+    """Read repair writes the oldest version instead of the newest."""
     original: Callable[..., None] = read_repair.ReadRepair._send_write
 
     def mutated(
@@ -226,7 +227,7 @@ def read_repair_writes_older() -> Any:
 
 
 def late_response_wins() -> Any:
-    """An answer that comes while a winner is being written back replaces it."""
+    """A late response replaces the read result while read repair is writing that result."""
     original = read.QuorumRead._merge
 
     def merge(
@@ -247,7 +248,7 @@ def late_response_wins() -> Any:
 
 
 def digest_used_as_value() -> Any:
-    """What a replica says in place of a large value passes for the record."""
+    """The coordinator treats the digest of a large value as the value itself."""
 
     def recognised(_: Any, response: Any, __: Any) -> Any:
         return structs.replace(response, statuses=[KeyStatus.OK] * len(response.records)), [], []
@@ -256,7 +257,7 @@ def digest_used_as_value() -> Any:
 
 
 def newer_digest_ignored() -> Any:
-    """A replica whose digest differs counts as one that holds the record in hand."""
+    """The coordinator treats a mismatching digest as if it matched the record that it has."""
     original = read.resolve_digests
 
     def recognised(entries: list[int], response: Any, resolver: Any) -> Any:
@@ -270,23 +271,23 @@ def newer_digest_ignored() -> Any:
 
 
 def corrupt_row_repaired_too_early() -> Any:
-    """A damaged row is overwritten while a write that it acknowledged is still being counted."""
+    """A corrupt row is overwritten while a write that it acknowledged is still in progress."""
     original = corrupt_rows.CorruptRows.__init__
     return patched((corrupt_rows.CorruptRows, "__init__", lambda self, _: original(self, 0)))
 
 
 def checksum_not_checked() -> Any:
-    """Nobody verifies records."""
+    """No record checksum is verified."""
     return patched(*_patch_everywhere("is_intact", lambda _: True))
 
 
 def gc_fence_not_enforced() -> Any:
-    """Replicas agree to a collection and go on taking what is older than the cut."""
+    """Replicas raise their GC fence but still accept writes that are older than it."""
     return patched((gc_watermarks.GCWatermarks, "fences_for", lambda *_, **__: None))
 
 
 def gc_fence_not_persisted() -> Any:
-    """A replica promises a fence that is not durable yet."""
+    """A replica confirms a GC fence without making it durable."""
 
     def fence(self: gc_fence.GCFenceService, message: Any, response: Any) -> None:
         for group in message.groups:
@@ -297,19 +298,19 @@ def gc_fence_not_persisted() -> Any:
 
 
 def purge_after_one_repair_pass() -> Any:
-    """What the last replica brought is not taken to the first."""
+    """GC repairs in one pass, so records from the last replica never reach the first."""
     return patched((tombstone_gc, "_REPAIR_PASSES", 1))
 
 
 def purge_without_repair() -> Any:
-    """Age alone decides: who is fenced is taken for equal."""
+    """GC purges tombstones without first repairing the replicas."""
     return patched((tombstone_gc, "_REPAIR_PASSES", 0))
 
 
 def purge_skips_unreachable_replica() -> Any:
-    """A replica that does not answer is left out of the collection."""
+    """GC proceeds without a replica that does not respond."""
     make_equal = tombstone_gc._GCAttempt._repair
-    left_out: dict[int, Any] = {}  # keeps the attempts, so that their ids stay theirs
+    left_out: dict[int, Any] = {}  # keeps the attempts alive, so that their IDs are not reused
 
     def end(self: tombstone_gc._GCAttempt, missing: Any) -> None:
         placement = self._placement()
@@ -325,7 +326,7 @@ def purge_skips_unreachable_replica() -> Any:
 
 
 def young_tombstone_purged() -> Any:
-    """Tombstones are dropped whatever their age."""
+    """Tombstones are purged regardless of their age."""
 
     def purgeable(r: Record, watermark: int) -> bool:
         return watermark > 0 and (r.value is None or record.is_expired(r, watermark >> 16))
@@ -334,7 +335,7 @@ def young_tombstone_purged() -> Any:
 
 
 def client_writes_bypass_gc_fence() -> Any:
-    """Puts pass the fence like write-backs."""
+    """Client writes pass the GC fence as if they were repair writes."""
     original = gc_watermarks.GCWatermarks.fences_for
 
     def fences_for(
@@ -353,12 +354,12 @@ def client_writes_bypass_gc_fence() -> Any:
 
 
 def gc_watermark_not_reported() -> Any:
-    """Absence is told without its floor."""
+    """Replicas report absent keys without their GC watermark."""
     return patched((gc_watermarks.GCWatermarks, "watermarks_of", lambda *_: None))
 
 
 def purge_ignores_newer_write() -> Any:
-    """A row is dropped though it was written again since the sweep saw it."""
+    """A row is purged although it was written again after the purge scan read it."""
 
     def drop(operation: Any, rows: Any, writes: Any) -> Any:
         dropped = []
@@ -375,13 +376,13 @@ def purge_ignores_newer_write() -> Any:
 
 
 def gc_state_lost_on_restart() -> Any:
-    """A restart forgets fences and floors."""
+    """A restarted node does not load its GC fences and watermarks."""
     original = gc_watermarks.GCWatermarks.__init__
     return patched((gc_watermarks.GCWatermarks, "__init__", lambda self, _: original(self, {})))
 
 
 def sync_error_swallowed() -> Any:
-    """A failed sync is taken for a good one."""
+    """A failed fsync is reported as a success."""
     original = Store._on_synced
 
     def synced(self: Store, run_id: int, duration_ms: int) -> None:
@@ -397,13 +398,13 @@ def sync_error_swallowed() -> Any:
 
 
 def hint_dropped_on_restart() -> Any:
-    """A new life knows nothing of the hints that former ones kept."""
+    """A restarted node ignores the hints on its disk."""
     original = store.HintStore.record_existing
     return patched((store.HintStore, "record_existing", lambda self, *_: original(self, 0, 0)))
 
 
 def hint_counted_as_w() -> Any:
-    """Who could not save a record, but gets a hint, counts as having it."""
+    """A replica for which a hint is stored counts towards the write quorum."""
     original = write.QuorumWrite._process_response
 
     def take(self: write.QuorumWrite, replica: str, entries: list[int], response: Any) -> None:
@@ -417,12 +418,12 @@ def hint_counted_as_w() -> Any:
 
 
 def hint_of_a_refused_write() -> Any:
-    """What no replica took is kept for all of them."""
+    """Hints are stored for a write that no replica accepted."""
     return patched((write.QuorumWrite, "_has_acks", lambda *_: True))
 
 
 def hint_deleted_on_any_response() -> Any:
-    """A hint is removed whatever its target said."""
+    """A hint is removed even if its target rejected it."""
     done = tuple(KeyStatus)
     return patched((delivery, "_FINAL_STATUSES", done))
 
@@ -445,12 +446,12 @@ def newer_hint_dropped() -> Any:
 
 
 def expired_hint_not_repaired() -> Any:
-    """A hint that became too old is removed, and nobody is told."""
+    """An expired hint is removed without queueing its shard group for anti-entropy."""
     return patched((delivery.HintDelivery, "_queue_anti_entropy", lambda *_: None))
 
 
 def anti_entropy_skips_last_leaf() -> Any:
-    """The last leaf is taken for equal."""
+    """Anti-entropy does not compare the last leaf of a Merkle tree."""
 
     def unlike(ours: list[int], theirs: list[int]) -> dict[int, None]:
         return responder.differing_leaves(ours[:-1], theirs[:-1])
@@ -459,7 +460,7 @@ def anti_entropy_skips_last_leaf() -> Any:
 
 
 def anti_entropy_writes_older() -> Any:
-    """A session fetches what it has newer itself, and sends what the peer has newer."""
+    """A repair session transfers each record in the wrong direction."""
     original = session.RepairSession._plan_transfers
 
     def sort(self: session.RepairSession, ours: Any, theirs: Any) -> None:
@@ -470,17 +471,17 @@ def anti_entropy_writes_older() -> Any:
 
 
 def merkle_checkpoint_not_invalidated() -> Any:
-    """A group's flushed leaves stay valid although the group is written."""
+    """A Merkle checkpoint stays valid after its shard group is written."""
     return patched((pending_writes.PendingWrites, "invalidate_checkpoints", lambda *_: None))
 
 
 def unread_corruption_not_repaired() -> Any:
-    """A damaged row that no client reads is never healed."""
+    """A corrupt row is repaired only if a client reads it."""
     return patched((corruption.CorruptionRepair, "_poll", lambda _: None))
 
 
 def purged_rows_stay_in_merkle_trees() -> Any:
-    """A tree is not told of rows that were dropped."""
+    """Merkle trees are not updated when rows are purged."""
     original = merkle.MerkleTrees.update
 
     def update(
@@ -493,7 +494,7 @@ def purged_rows_stay_in_merkle_trees() -> Any:
 
 
 def recovering_replica_serves_reads() -> Any:
-    """A replica that has forgotten answers reads all the same."""
+    """A replica that has lost data serves reads before it has recovered."""
     original = replica.Replica.read
 
     def mutated(
@@ -509,12 +510,12 @@ def recovering_replica_serves_reads() -> Any:
 
 
 def rollback_not_detected() -> Any:
-    """A node whose directory was lost or set back takes it for what it was."""
+    """A node does not detect that its data directory was wiped or rolled back."""
     return patched((rollback_detection.RollbackDetector, "check_claim", lambda *_: True))
 
 
 def recovery_from_too_few_replicas() -> Any:
-    """A group that was forgotten answers again after one replica less than it has to merge."""
+    """A recovering shard group serves reads after repairing from one replica too few."""
     original = recovery.ReplicaRecovery._on_session_end
 
     def synced(
@@ -532,7 +533,7 @@ def recovery_from_too_few_replicas() -> Any:
 
 
 def recovering_mark_not_durable() -> Any:
-    """A restart forgets that a group was forgotten."""
+    """The mark that a shard group is recovering does not survive repeated restarts."""
     original = recovery.ReplicaRecovery.__init__
 
     def init(self: recovery.ReplicaRecovery, ctx: Any, anti_entropy: Any) -> None:

@@ -9,7 +9,7 @@ Patch = tuple[Any, str, Any]
 
 @contextmanager
 def patched(*patches: Patch) -> Iterator[None]:
-    """Replace attributes (owner, name, replacement) and put them back."""
+    """Apply patches of the form (owner, attribute name, replacement), and undo them on exit."""
     before = [(owner, name, owner.__dict__[name]) for owner, name, _ in patches]
     for owner, name, replacement in patches:
         setattr(owner, name, replacement)

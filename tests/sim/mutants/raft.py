@@ -1,6 +1,6 @@
-"""Planted bugs of Raft mode: each patches one rule of the node's side while its context lasts.
+"""Mutants of the node's Raft layer, each given as a list of patches.
 
-Those of the core alone are in `tests/core/raft/mutants.py`.
+The mutants of the Raft algorithm itself are in `tests/core/raft/mutants.py`.
 """
 
 from collections.abc import Callable
@@ -68,7 +68,7 @@ def _known_once(
 
 
 def _new_replica_bootstraps_group() -> list[Patch]:
-    """A node without state takes itself for a founder, also of groups that came to it."""
+    """A node without Raft state acts as an initial member, even of a group that it joined later."""
     original = startup.GroupLoader._on_states_read
 
     def states(self: startup.GroupLoader, placement: Any, groups: Any, response: Any) -> None:
@@ -120,13 +120,13 @@ def _mutants() -> dict[str, list[Patch]]:
         "lost_leadership_treated_as_refusal": [
             (router, "NOT_EXECUTED_RESULTS", frozenset(RaftResult)),
         ],
-        # Who lost its directory takes part as the member that it was.
+        # A node that lost its data directory keeps voting under its old member ID.
         "wiped_member_votes": [
             (
                 rollback_detection.RollbackDetector,
                 "check_claim",
                 lambda *_: True,
-            ),  # nor does it learn that by heartbeats
+            ),  # heartbeats do not reveal the loss either
             (transport.PeerIncarnations, "is_stale", lambda self, *known: False),
             (
                 transport.PeerIncarnations,
@@ -136,9 +136,9 @@ def _mutants() -> dict[str, list[Patch]]:
                 ),
             ),
         ],
-        # A leader answers reads without asking whether it still leads.
+        # A leader serves reads without confirming that it is still the leader.
         "read_without_quorum": _SKIP_READ_QUORUM,
-        # Nor does it notice that it leads nobody.
+        # In addition, the leader does not step down when it loses its quorum.
         "leads_without_quorum": [*_SKIP_READ_QUORUM, (leader, "check_quorum", lambda member: True)],
         "new_replica_bootstraps_group": _new_replica_bootstraps_group(),
         "stale_read_ignores_max_age": [

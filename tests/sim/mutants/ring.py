@@ -1,4 +1,4 @@
-"""Planted bugs of changes of the ring; see `tests/sim/mutants/`."""
+"""Mutants of ring changes. `leaderless.py` explains the conventions."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -31,12 +31,12 @@ def _any_epoch(
 
 
 def epoch_not_compared() -> AbstractContextManager[None]:
-    """Replicas serve whoever asks, by whatever layout it knows."""
+    """Replicas serve requests regardless of the epoch with which they were routed."""
     return patched((replica, "placement_for", _any_epoch), (responder, "placement_for", _any_epoch))
 
 
 def stale_read_repair_accepted() -> AbstractContextManager[None]:
-    """What a read by an old layout writes back is taken, and counts there as written."""
+    """Replicas accept read repair writes that were routed with an outdated layout."""
     original = replica.Replica.write
 
     def mutated(self: replica.Replica, message: Any, *rest: Any, local: bool) -> None:
@@ -49,7 +49,7 @@ def stale_read_repair_accepted() -> AbstractContextManager[None]:
 
 
 def read_repair_to_former_replicas() -> AbstractContextManager[None]:
-    """What a read finds of a group on the move is brought to its former replicas only."""
+    """Read repair of a shard group in transition writes only to its former replicas."""
     original = read_repair.ReadRepair.__init__
 
     def begin(
@@ -80,7 +80,7 @@ def read_repair_to_former_replicas() -> AbstractContextManager[None]:
 
 
 def quorum_off_by_one() -> AbstractContextManager[None]:
-    """A group on the move is read and written by one replica too few."""
+    """The read and write quorums of a shard group in transition are one too small."""
     original = transition.group_quorums
 
     def quorums(keyspace: Any, group: int, move: Any) -> Any:
@@ -91,24 +91,25 @@ def quorum_off_by_one() -> AbstractContextManager[None]:
 
 
 def caught_up_before_streaming() -> AbstractContextManager[None]:
-    """A new replica says that it has everything as soon as it knows of its group."""
+    """A new replica reports that it has caught up before it has streamed anything."""
     return patched((streaming.Streaming, "caught_up_groups", lambda self: list(self._groups)))
 
 
 def streaming_from_one_replica() -> AbstractContextManager[None]:
-    """A new replica is settled when it has merged a single other one."""
+    """A new replica counts as caught up after streaming from only one other replica."""
     return patched((streaming, "majority", lambda _: 2))
 
 
 def rejoin_before_handoff() -> AbstractContextManager[None]:
-    """Who left a group comes back to it before it has given away, or even heard that it left."""
+    """A node rejoins a shard group before it has handed off its old rows of that group."""
     return patched((transition, "_can_join", lambda node, _, seen: node in seen.up))
 
 
 def step_without_barrier() -> AbstractContextManager[None]:
-    """New replicas merge, and the next step is taken, while the former ones are still written to.
+    """A transition streams and advances while replicas still accept writes of the old epoch.
 
-    Without the conductor's look at who has the layout nothing breaks (`docs/simulator.md`).
+    This breaks an invariant only if the rebalancer also does not wait for all nodes to have the new
+    layout (`docs/simulator.md`).
     """
     original = transition._advance_keyspace
 
@@ -136,7 +137,7 @@ def step_without_barrier() -> AbstractContextManager[None]:
 
 
 def streaming_misses_last_page() -> AbstractContextManager[None]:
-    """A session about a group on the move ends when one page is left."""
+    """A repair session for a shard group in transition ends before its last page."""
     original = session.RepairSession._pause
 
     def pause(self: session.RepairSession) -> None:
@@ -149,7 +150,7 @@ def streaming_misses_last_page() -> AbstractContextManager[None]:
 
 
 def revert_skips_a_group() -> AbstractContextManager[None]:
-    """A change that is reverted leaves its last group where it had come to."""
+    """Reverting a ring change does not move the last shard group back."""
     original = transition.revert_change
 
     def reverted(layout: Any) -> Any:
@@ -169,19 +170,19 @@ def revert_skips_a_group() -> AbstractContextManager[None]:
 
 
 def new_replica_without_gc_fence() -> AbstractContextManager[None]:
-    """A new replica takes what its peers have deleted and forgotten."""
+    """A new replica has no GC fence, so it accepts writes whose tombstones were purged."""
     return patched((sync.LayoutSync, "_raise_gc_fences", lambda *_: {}))
 
 
 def handoff_bypasses_gc_fence() -> AbstractContextManager[None]:
-    """What somebody held of a group that it left passes the fence of those who hold it now."""
+    """Rows that a former replica hands off pass the GC fence of the current replicas."""
     original = handoff._PageHandoff._send
 
     def send(self: handoff._PageHandoff, message: Any, callback: Any) -> None:
         if isinstance(message, ReplicaWriteRequest):
             watermarks = [self._peer_watermark] * len(
                 message.records
-            )  # theirs, not that of the rows
+            )  # the receiver's watermark, not the sender's
             message = structs.replace(message, watermarks=watermarks)
         original(self, message, callback)
 
@@ -189,7 +190,7 @@ def handoff_bypasses_gc_fence() -> AbstractContextManager[None]:
 
 
 def handoff_skipped() -> AbstractContextManager[None]:
-    """Who leaves a group removes its rows without asking whether anybody has them."""
+    """A former replica removes its rows without sending them to the current replicas."""
 
     def start(self: handoff._PageHandoff, _after: bytes | None) -> None:
         self._peers = []

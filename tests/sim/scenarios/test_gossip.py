@@ -1,4 +1,4 @@
-"""Gossip among many members: detection, false positives, pauses, partitions, and its bytes."""
+"""Gossip detects failures without false positives, survives partitions, and scales."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def dead(simulation: GossipSimulation) -> list[tuple[str, str]]:
 
 
 @pytest.mark.parametrize(("count", "seed"), [(3, 1), (3, 2), (10, 3), (25, 4)])
-def test_all_members_learn_of_a_death_and_of_the_return(count: int, seed: int) -> None:
+def test_all_members_detect_a_death_and_a_restart(count: int, seed: int) -> None:
     simulation = GossipSimulation(count, seed)
     simulation.run(5_000)
     simulation.kill("m1")
@@ -32,13 +32,13 @@ def test_all_members_learn_of_a_death_and_of_the_return(count: int, seed: int) -
 
 
 @pytest.mark.parametrize(("count", "seed"), [(3, 1), (10, 2), (25, 3)])
-def test_nobody_that_is_up_is_declared_dead_for_lost_messages(count: int, seed: int) -> None:
+def test_lost_messages_do_not_get_a_healthy_member_declared_dead(count: int, seed: int) -> None:
     simulation = GossipSimulation(count, seed)
     simulation.run(45_000)
     assert dead(simulation) == []
 
 
-def test_a_long_pause_kills_who_paused_in_the_eyes_of_others_only_and_only_until_it_ends() -> None:
+def test_paused_member_is_declared_dead_until_it_resumes_and_declares_no_other_dead() -> None:
     simulation = GossipSimulation(8, 5)
     simulation.run(5_000)
     simulation.pause("m3", 30_000)
@@ -51,7 +51,7 @@ def test_a_long_pause_kills_who_paused_in_the_eyes_of_others_only_and_only_until
     ] == []
 
 
-def test_a_partition_heals_although_both_sides_took_each_other_for_dead() -> None:
+def test_partition_heals_after_both_sides_declared_each_other_dead() -> None:
     simulation = GossipSimulation(9, 6)
     simulation.run(5_000)
     simulation.split(["m0", "m1", "m2", "m3"])
@@ -65,7 +65,7 @@ def test_a_partition_heals_although_both_sides_took_each_other_for_dead() -> Non
     assert dead(simulation) == []
 
 
-def test_a_member_started_for_another_cluster_is_dead_here() -> None:
+def test_member_restarted_with_another_cluster_id_stays_dead() -> None:
     simulation = GossipSimulation(5, 7)
     simulation.run(3_000)
     simulation.kill("m2")
@@ -75,7 +75,7 @@ def test_a_member_started_for_another_cluster_is_dead_here() -> None:
     assert others == [Liveness.DEAD] * 4
 
 
-def test_bytes_per_member_do_not_grow_with_the_members_without_the_syncs() -> None:
+def test_probe_traffic_per_member_does_not_grow_with_the_cluster() -> None:
     small, large = (gossip.measure(count, 8, quiet_s=15, deaths=0) for count in (10, 60))
     assert large.bytes_s < 1.5 * small.bytes_s
 

@@ -1,4 +1,4 @@
-"""Claims about runs in which members come and go: no violation, and that it happens at all."""
+"""Leaderless simulations with ring changes violate no invariant and complete their changes."""
 
 from dataclasses import replace
 
@@ -22,13 +22,13 @@ EXPECTED_EVENTS = (
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_invariant_breaks_while_members_come_and_go(seed: int) -> None:
+def test_no_invariant_breaks_during_ring_changes(seed: int) -> None:
     result = simulate_ring(draw_ring(seed, SECONDS))
     assert "\n".join([result.violation, *result.last_lines] if result.violation else []) == ""
 
 
 @pytest.mark.nightly
-def test_no_invariant_breaks_in_a_minute_and_everything_happens() -> None:
+def test_long_runs_pass_and_reach_every_kind_of_ring_event() -> None:
     missing = dict.fromkeys(EXPECTED_EVENTS)
     for seed in LONG_SEEDS:
         result = simulate_ring(draw_ring(seed, 60))
@@ -39,7 +39,7 @@ def test_no_invariant_breaks_in_a_minute_and_everything_happens() -> None:
     assert not missing
 
 
-def test_changes_go_through_one_after_the_other_where_nothing_fails() -> None:
+def test_ring_changes_complete_without_faults() -> None:
     params = replace(draw_ring(1, 15, 3), seed=2, faults=(), loss_share=0.0, ring_changes_per_s=1.0)
     params = replace(params, tail_share=0.0, overload_share=0.0, corrupt_share=0.0, groups=4)
     result = simulate_ring(replace(params, repair_duty_cycle_percent=100))
@@ -48,6 +48,6 @@ def test_changes_go_through_one_after_the_other_where_nothing_fails() -> None:
     assert result.counts["machines switched off"] >= 1
 
 
-def test_one_seed_is_one_universe() -> None:
+def test_same_seed_gives_the_same_trace() -> None:
     first, second = (simulate_ring(draw_ring(3, 3)).trace_hash for _ in range(2))
     assert first == second

@@ -1,4 +1,4 @@
-"""Claims about whole runs in Raft mode: no violation, enough load, the same trace every time."""
+"""Raft simulations violate no invariant, have enough load, and are deterministic."""
 
 import pytest
 
@@ -28,13 +28,13 @@ def test_no_invariant_breaks_in_half_a_minute(seed: int) -> None:
     assert explain(seed, 30) == ""
 
 
-def test_one_seed_is_one_universe() -> None:
+def test_same_seed_gives_the_same_trace() -> None:
     first, second = (simulate_raft(draw_raft(3, 4)) for _ in range(2))
     assert first.trace_hash == second.trace_hash
     assert first.counts == second.counts
 
 
-def test_a_run_judges_what_it_says_that_it_judges() -> None:
+def test_checker_sees_elections_states_and_messages() -> None:
     result = simulate_raft(draw_raft(4, 6))
     assert result.violation == ""
     assert result.counts["elections"] > 0
@@ -47,5 +47,5 @@ def test_the_command_line_runs_raft_mode(capsys: pytest.CaptureFixture[str]) -> 
     assert capsys.readouterr().out.startswith("seed 4: ok, ")
 
 
-def test_the_other_modes_draw_what_they_drew() -> None:
+def test_leaderless_mode_uses_the_default_raft_tick() -> None:
     assert draw(7, 60).raft_tick_ms == 100

@@ -1,4 +1,4 @@
-"""A Raft keyspace whose members come and go: no violation."""
+"""Raft simulations with ring changes violate no invariant."""
 
 import pytest
 
@@ -11,7 +11,7 @@ LONG_SEEDS = range(101, 111)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_invariant_breaks_while_members_come_and_go(seed: int) -> None:
+def test_no_invariant_breaks_during_ring_changes(seed: int) -> None:
     result = simulate_raft_ring(draw_raft_ring(seed, 15))
     assert "\n".join([result.violation, *result.last_lines] if result.violation else []) == ""
 

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.sim.workloads.edge_cases`: how a script goes on, and when it does not."""
+"""An edge-case script resumes after each pause, and stops when the faults are healed."""
 
 from dynakv.sim.env.params import draw
 from dynakv.sim.env.time import MS
@@ -6,7 +6,7 @@ from dynakv.sim.scenarios.leaderless import LeaderlessSimulation
 from dynakv.sim.workloads.edge_cases import Script, run_script
 
 
-def test_a_story_goes_on_after_each_pause_until_everything_heals() -> None:
+def test_script_resumes_after_each_pause_until_healing() -> None:
     simulation = LeaderlessSimulation(draw(1, 5, 3))
     steps: list[int] = []
 

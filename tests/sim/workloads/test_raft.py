@@ -1,9 +1,9 @@
-"""Claims about `dynakv.sim.workloads.raft`: an attempt ends once."""
+"""An attempt of a Raft client ends exactly once."""
 
 from dynakv.sim.workloads.raft import Attempt
 
 
-def test_an_attempt_ends_once_whatever_comes_later() -> None:
+def test_attempt_ignores_everything_after_its_first_outcome() -> None:
     responses: list[object | None] = []
     attempt = Attempt(responses.append)
     assert attempt.handle_response("reply")

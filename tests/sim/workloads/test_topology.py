@@ -1,4 +1,4 @@
-"""Claims about `dynakv.sim.workloads.topology`: machines are switched on and off as layouts say."""
+"""The ring operator switches machines on and off to match the layout."""
 
 from dataclasses import replace
 
@@ -7,14 +7,14 @@ from dynakv.sim.env.time import SECOND
 from dynakv.sim.scenarios.leaderless import RingSimulation
 
 
-def test_machines_follow_the_layout_and_a_name_returns_with_an_empty_disk() -> None:
+def test_running_machines_follow_the_layout_and_rejoin_with_empty_disks() -> None:
     params = replace(draw_ring(2, 40, 3), faults=(), loss_share=0.0, tail_share=0.0, groups=4)
     simulation = RingSimulation(replace(params, ring_changes_per_s=2.0, calls_per_s=30))
     end_us = simulation._begin()
     simulation.operator.run(end_us)
     simulation.events.run_until(end_us)
     returned = [machine for machine in simulation.machines if machine.disk.wipe_count > 2]
-    assert returned  # admitted, switched off, admitted again
+    assert returned  # these machines joined, were switched off, and joined again
     simulation._run_for(20 * SECOND)
     assert simulation.operator.is_done()
     members = [member.node_id for member in simulation.placement.layout.members]
