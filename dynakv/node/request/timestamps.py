@@ -70,14 +70,15 @@ class TimestampAllocator:
     def check_clock(self) -> Failure | None:
         """Return a failure if the node's clock prevents it from coordinating requests."""
         ctx = self._ctx
-        if not ctx.clock.monitor.in_sync:
+        clock = ctx.clock
+        if not clock.monitor.in_sync:
             ctx.metrics.clock_refusals += 1
             return Failure(
-                ErrorKind.UNAVAILABLE, describe_clock_problem(ctx.peers, ctx.clock, ctx.config)
+                ErrorKind.UNAVAILABLE, describe_clock_problem(ctx.peers, clock, ctx.config)
             )
-        if not ctx.clock.hlc.within_max_offset(ctx.clock.wall_now_ms()):
+        if not clock.hlc.within_max_offset(clock.wall_now_ms()):
             ctx.metrics.clock_refusals += 1
-            behind_ms = wall_ms_of(ctx.clock.hlc.last) - ctx.clock.wall_now_ms()
+            behind_ms = wall_ms_of(clock.hlc.last) - clock.wall_now_ms()
             return Failure(
                 ErrorKind.UNAVAILABLE,
                 f"node {ctx.node_id} is waiting for its wall clock, which is {behind_ms:,} ms"

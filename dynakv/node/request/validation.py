@@ -21,7 +21,6 @@ from dynakv.node.request.batch_validation import check_batches
 from dynakv.node.state.clock import Clock
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
-from dynakv.node.state.metrics import Metrics
 from dynakv.node.state.peers import Peers
 from dynakv.node.state.placement import Placement
 from dynakv.node.state.topology import Topology
@@ -38,13 +37,10 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
     mode_failure = _check_mode(request, placement)
     if mode_failure is not None:
         return mode_failure
-    restore_failure = (
-        check_restored_alone(ctx.topology, ctx.peers, ctx.node_id)
-        if isinstance(request, PutRequest | ExpireRequest)
-        else None
-    )
-    if restore_failure is not None:
-        return restore_failure
+    if ctx.topology.restored and isinstance(request, PutRequest | ExpireRequest):
+        restore_failure = check_restored_alone(ctx.topology, ctx.peers, ctx.node_id)
+        if restore_failure is not None:
+            return restore_failure
     reason = check_timeout(request.timeout_ms)
     match request:
         case ExecuteRequest():
@@ -66,9 +62,7 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
             )
             reason = reason or _check_expiries(request)
             if reason is None and isinstance(request, PutRequest):
-                reason = _check_values(ctx.config, request) or _check_stamps(
-                    ctx.clock, ctx.metrics, ctx.config, request
-                )
+                reason = _check_values(ctx.config, request) or _check_stamps(ctx, request)
         case CountRequest():
             pass  # Any group number is valid, because a group that does not exist has no keys.
     return None if reason is None else _invalid(reason)
@@ -170,9 +164,13 @@ def _check_range(request: ListRequest) -> str | None:
 
 
 def _check_values(config: NodeConfig, put: PutRequest) -> str | None:
-    lists = (put.values, put.times, put.writers)
-    if any(items is not None and len(items) != len(put.keys) for items in lists):
-        return f"the lists of the request must all have the same length as its {len(put.keys)} keys"
+    count = len(put.keys)
+    if (
+        len(put.values) != count
+        or (put.times is not None and len(put.times) != count)
+        or (put.writers is not None and len(put.writers) != count)
+    ):
+        return f"the lists of the request must all have the same length as its {count} keys"
     if (put.times is None) != (put.writers is None):
         return "stamp: times and writers must both be given or both be omitted"
     if len(put.values) == 1 and len(put.values[0] or b"") <= config.value_bytes_max:
@@ -225,16 +223,15 @@ def _find_out_of_range(numbers: list[int], lowest: int, highest: int) -> int | N
     return max(numbers) if max(numbers) > highest else None
 
 
-def _check_stamps(
-    clock: Clock, metrics: Metrics, config: NodeConfig, put: PutRequest
-) -> str | None:
+def _check_stamps(ctx: Context, put: PutRequest) -> str | None:
     if put.times is None:
         return None
+    clock, config = ctx.clock, ctx.config
     now_ms = clock.wall_now_ms()
     latest = clock.hlc.latest_accepted(now_ms)
     newest = max(put.times)
     if newest > latest:
-        metrics.rejected_timestamps += 1
+        ctx.metrics.rejected_timestamps += 1
         return (
             f"stamp is {(newest >> 16) - now_ms} ms ahead of this node's clock:"
             f" at most {config.clock_offset_ms_max} ms are allowed"
