@@ -43,8 +43,8 @@ class ClientHandler(NodeView, Protocol):
 
         Args:
             message: The request, which may contain many keys.
-            on_response: Receives the response. It is called several times if the keys are answered in
-                parts; each part lists the entries of the request that it covers.
+            on_response: Receives the response. It is called several times if the keys are answered
+                in parts; each part lists the entries of the request that it covers.
 
         Returns:
             False if admission control rejected the request. `on_response` is then never called.

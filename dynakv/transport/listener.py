@@ -23,7 +23,7 @@ def listen_error(address: str, callers: str) -> UsageError:
     return UsageError(
         f"cannot listen on {address} for {callers}: another process uses the port, or the address "
         "does not belong to this machine. Choose another one with "
-        f"--listen-{callers.removesuffix('s')}."
+        f"--listen-{callers.removesuffix('s')}"
     )
 
 

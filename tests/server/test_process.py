@@ -217,7 +217,7 @@ def test_a_port_in_use_is_exit_code_1_and_one_line(tmp_path: Path, flag: str, jo
             assert second.ended() == 1
             (line,) = second.log.read_text().splitlines()
             assert line.startswith(f"dynakv: cannot listen on {first.endpoint} for ")
-            assert line.endswith(f"choose another with {flag}")
+            assert re.search(f"Choose another (one|address) with {flag}$", line)
         assert not (tmp_path / "n2").exists()
         assert "layout_applied" not in first.events()
 
@@ -264,9 +264,7 @@ def test_a_node_whose_clock_was_ahead_rejects_writes_but_its_data_can_be_exporte
         ahead.until_ready()
         refused = cli(ahead.endpoint, "put", "k", "w")
         assert refused.returncode == 2, refused.stderr
-        assert re.search(
-            rb"wall clock, which stands 31,5\d\d,\d{3},\d{3} ms behind", refused.stderr
-        )
+        assert re.search(rb"wall clock, which is 31,5\d\d,\d{3},\d{3} ms behind", refused.stderr)
         listed = cli(ahead.endpoint, "list", "-o", "json")
         assert listed.returncode == 0, listed.stderr
     with node(tmp_path / "new") as new:
