@@ -12,32 +12,36 @@ A block that follows the comment `<!-- not run: REASON -->` is never run. A bloc
 """
 
 import re
+import shutil
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
+from dynakv.cli.demo.cluster import BASE_PORT, REDIS_BASE_PORT, REDIS_PORT_OFFSET
+
 ROOT: Final = Path(__file__).resolve().parents[2]
-RUN: Final = ("sh", "python", "console")
+RUNNABLE_LANGUAGES: Final = ("sh", "python", "console")
 _FENCE: Final = re.compile(r"^(?P<fence>```+)(?P<word>\w*)[^`\n]*$")
 _NOT_RUN: Final = re.compile(r"^<!-- not run: .+ -->$")
+_NEEDS: Final = re.compile(r"^<!-- needs: (?P<program>\S+) -->$")
 _HEADING: Final = re.compile(r"^#+ (?P<title>.+)$")
-_DEFAULT_BASE: Final = 50_050
 _DEFAULT_PORT: Final = re.compile(r"\b50[01]5\d\b")
+_DEFAULT_REDIS_PORT: Final = re.compile(r"(?:(?<=-p )|(?<=127\.0\.0\.1:))640\d\b")
 
 
 class Block(Struct):
     """A fenced code block of a Markdown page."""
 
-    word: str  # The language after the opening fence.
+    language: str  # The language after the opening fence.
     text: str
     line: int  # The line number of the block's first line.
     section: str  # The nearest heading above the block.
     runs: bool
-    prints: str | None = None  # The contents of the `text` block that follows.
+    expected_output: str | None = None  # The contents of the `text` block that follows.
 
 
-def blocks_of(text: str) -> list[Block]:
+def parse_blocks(text: str) -> list[Block]:
     """Return a page's fenced blocks in order. Each `text` block is attached to its predecessor."""
     found: list[Block] = []
     fence, section, runs = "", "", True
@@ -50,45 +54,51 @@ def blocks_of(text: str) -> list[Block]:
         elif opening := _FENCE.match(line):
             fence = opening["fence"]
             word = opening["word"]
-            found.append(Block(word, "", number + 1, section, runs and word in RUN))
+            found.append(Block(word, "", number + 1, section, runs and word in RUNNABLE_LANGUAGES))
             runs = True
         elif line.strip():
             if heading := _HEADING.match(line):
                 section = heading["title"]
             runs = not _NOT_RUN.match(line)
+            if needs := _NEEDS.match(line):
+                runs = shutil.which(needs["program"]) is not None
     assert not fence, f"the block in line {found[-1].line} is not closed"
-    return _joined(found)
+    return _attach_outputs(found)
 
 
-def _joined(found: list[Block]) -> list[Block]:
+def _attach_outputs(found: list[Block]) -> list[Block]:
     joined: list[Block] = []
     for block in found:
-        if block.word != "text":
+        if block.language != "text":
             joined.append(block)
             continue
         assert joined, f"line {block.line}: output without a preceding block"
-        assert joined[-1].prints is None, f"line {block.line}: second output for the same block"
-        joined[-1].prints = block.text
+        assert joined[-1].expected_output is None, (
+            f"line {block.line}: second output for the same block"
+        )
+        joined[-1].expected_output = block.text
     return joined
 
 
-def shifted(text: str, base: int) -> str:
+def shift_ports(text: str, base: int) -> str:
     """Rewrite the demo's default ports in a page for a demo that uses the base port `base`."""
-    return _DEFAULT_PORT.sub(lambda port: str(int(port[0]) - _DEFAULT_BASE + base), text)
+    text = _DEFAULT_PORT.sub(lambda port: str(int(port[0]) - BASE_PORT + base), text)
+    redis_shift = base + REDIS_PORT_OFFSET - REDIS_BASE_PORT
+    return _DEFAULT_REDIS_PORT.sub(lambda port: str(int(port[0]) + redis_shift), text)
 
 
-def fits(printed: str, expected: str) -> bool:
+def matches(printed: str, expected: str) -> bool:
     """Return True if the printed output matches the expected output, which may contain `...`."""
     parts = []
-    for line in _plain(expected).splitlines():
+    for line in _normalize(expected).splitlines():
         if line == "...":
             parts.append(r"(?:[^\n]*\n)*?")
         else:
             parts.append(r"[^\n]*".join(map(re.escape, line.split("..."))) + r"\n")
-    return re.fullmatch("".join(parts), _plain(printed)) is not None
+    return re.fullmatch("".join(parts), _normalize(printed)) is not None
 
 
-def _plain(text: str) -> str:
+def _normalize(text: str) -> str:
     """Collapse runs of spaces, strip every line and remove trailing empty lines."""
     lines = [re.sub(r"[ \t]+", " ", line).strip() for line in text.splitlines()]
     while lines and not lines[-1]:

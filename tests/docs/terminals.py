@@ -22,9 +22,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from tests.docs.pages import Block, fits
+from tests.docs.pages import Block, matches
 
-STEP_S: Final = 60.0  # For one block. A busy machine can be slow.
+STEP_TIMEOUT_S: Final = 60.0  # For one block. A busy machine can be slow.
 EXIT_TIMEOUT_S: Final = 20.0  # For a program to exit after SIGTERM.
 PROMPT: Final = "dynakv> "
 _ROWS_COLUMNS: Final = (50, 200)  # Wide enough that no line wraps.
@@ -64,7 +64,7 @@ class Terminal:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Stop the program. Try SIGTERM first, because a killed demo leaves its directory behind."""
+        """Stop the program, with SIGTERM first so that the demo removes its directory."""
         if self.process.poll() is None:
             self.process.terminate()
         try:
@@ -170,27 +170,27 @@ class Demo(Terminal):
         os.close(theirs)
         super().__init__(process, ours, ours)
 
-    def started(self, within_s: float) -> str:
+    def wait_for_prompt(self, within_s: float) -> str:
         """Wait for the first prompt, and return the output so far."""
         text = self.read([PROMPT], within_s)
         assert text.endswith(PROMPT), f"the demo ended:\n{text}"
         return text
 
-    def talk(self, block: Block, within_s: float) -> str:
+    def type_commands(self, block: Block, within_s: float) -> str:
         """Type the commands of a `console` block, and return the transcript."""
-        told = PROMPT
+        transcript = PROMPT
         for line in block.text.splitlines():
             command = line.removeprefix(PROMPT.rstrip()).strip()
             if line.startswith(PROMPT) and command:
                 self.send(f"{command}\n")
-                told += self.read([PROMPT], within_s)
-        return told
+                transcript += self.read([PROMPT], within_s)
+        return transcript
 
 
 def assert_prints(block: Block, printed: str, expected: str) -> None:
     """Assert that a block's output matches the page. Show both texts if it does not."""
-    if not fits(printed, expected):
+    if not matches(printed, expected):
         raise AssertionError(
-            f"line {block.line}, {block.word}:\n{block.text}\n"
+            f"line {block.line}, {block.language}:\n{block.text}\n"
             f"--- expected output\n{expected}\n--- actual output\n{printed}"
         )

@@ -21,7 +21,7 @@ from dynakv.cli.admin.commands.main import app as admin
 from dynakv.cli.common import terminal
 from dynakv.cli.kv.main import app as cli
 from dynakv.cli.server.main import app as server
-from tests.docs.pages import ROOT, blocks_of
+from tests.docs.pages import ROOT, parse_blocks
 
 APPS: dict[str, typer.Typer] = {"dynakv": server, "dynakv-admin": admin, "dynakv-cli": cli}
 MODULES = {
@@ -43,7 +43,7 @@ LOCUST = (
 SHELLS = ("sh", "bash", "shell")
 BEFORE_COMMANDS = ("do", "then", "else", "until", "while", "if", "time", "!", "{", "timeout")
 PAGES = sorted([ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("deploy/*.md")])
-HELP_S = 60
+HELP_TIMEOUT_S = 60
 
 
 def commands_of(script: str) -> Iterator[list[str]]:
@@ -83,8 +83,8 @@ def documented_commands() -> list[tuple[str, list[str]]]:
     found = []
     for page in PAGES:
         text = page.read_text()
-        blocks = blocks_of(text)
-        fenced = "\n".join(block.text for block in blocks if block.word in SHELLS)
+        blocks = parse_blocks(text)
+        fenced = "\n".join(block.text for block in blocks if block.language in SHELLS)
         indented = "\n".join(re.findall(r"^ {4,}(\S.*)$", _without_blocks(text), re.MULTILINE))
         name = str(page.relative_to(ROOT))
         found += [(name, command) for command in commands_of(f"{fenced}\n{indented}")]
@@ -111,7 +111,7 @@ def help_of(program: str, *path: str) -> str:
         capture_output=True,
         check=True,
         text=True,
-        timeout=HELP_S,
+        timeout=HELP_TIMEOUT_S,
     )
     return done.stdout
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.docs.pages import blocks_of, fits, shifted
+from tests.docs.pages import matches, parse_blocks, shift_ports
 
 PAGE = """\
 # Page
@@ -35,18 +35,18 @@ three
 
 
 def test_a_text_block_is_the_expected_output_of_the_previous_block() -> None:
-    one, two, _, three = blocks_of(PAGE)
-    assert (one.text, one.prints, one.line) == ("one\n", "1\n", 4)
-    assert two.prints is None
-    assert (three.word, three.prints) == ("python", None)
+    one, two, _, three = parse_blocks(PAGE)
+    assert (one.text, one.expected_output, one.line) == ("one\n", "1\n", 4)
+    assert two.expected_output is None
+    assert (three.language, three.expected_output) == ("python", None)
 
 
 def test_the_language_and_a_not_run_comment_decide_if_a_block_runs() -> None:
-    assert [block.runs for block in blocks_of(PAGE)] == [True, False, False, True]
+    assert [block.runs for block in parse_blocks(PAGE)] == [True, False, False, True]
 
 
 def test_a_block_records_the_heading_above_it() -> None:
-    assert [block.section for block in blocks_of(PAGE)] == ["Page", "Part", "Part", "Part"]
+    assert [block.section for block in parse_blocks(PAGE)] == ["Page", "Part", "Part", "Part"]
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def test_a_block_records_the_heading_above_it() -> None:
 )
 def test_a_malformed_page_is_an_error(page: str) -> None:
     with pytest.raises(AssertionError):
-        blocks_of(page)
+        parse_blocks(page)
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ def test_a_malformed_page_is_an_error(page: str) -> None:
     ],
 )
 def test_dots_match_any_text_and_extra_spaces_are_ignored(printed: str, expected: str) -> None:
-    assert fits(printed, expected)
+    assert matches(printed, expected)
 
 
 @pytest.mark.parametrize(
@@ -90,10 +90,22 @@ def test_dots_match_any_text_and_extra_spaces_are_ignored(printed: str, expected
     ],
 )
 def test_different_output_does_not_match(printed: str, expected: str) -> None:
-    assert not fits(printed, expected)
+    assert not matches(printed, expected)
 
 
 def test_only_the_default_ports_of_the_demo_are_shifted() -> None:
     page = "127.0.0.1:50051,127.0.0.1:50153 demo 50050, port 6401, 150051 and 50061"
     moved = "127.0.0.1:20001,127.0.0.1:20103 demo 20000, port 6401, 150051 and 50061"
-    assert shifted(page, 20_000) == moved
+    assert shift_ports(page, 20_000) == moved
+
+
+def test_redis_ports_are_shifted_in_addresses_and_options() -> None:
+    assert shift_ports("127.0.0.1:6402 -p 6401", 20_000) == "127.0.0.1:20052 -p 20051"
+
+
+@pytest.mark.parametrize(("program", "runs"), [("sh", True), ("no-such-program", False)])
+def test_a_block_that_needs_a_program_runs_only_if_it_is_installed(
+    program: str, runs: bool
+) -> None:
+    (block,) = parse_blocks(f"<!-- needs: {program} -->\n```sh\na\n```\n")
+    assert block.runs is runs

@@ -13,8 +13,8 @@ import pytest
 
 from dynakv.cli.demo import cluster
 from dynakv.errors import RefusedError
-from tests.docs.pages import ROOT, Block, blocks_of, shifted
-from tests.docs.terminals import STEP_S, Demo, assert_prints, python, shell
+from tests.docs.pages import ROOT, Block, parse_blocks, shift_ports
+from tests.docs.terminals import STEP_TIMEOUT_S, Demo, assert_prints, python, shell
 
 pytestmark = pytest.mark.slow
 
@@ -29,9 +29,9 @@ BASES = range(18_000, 32_000)
 )
 def test_the_examples_print_the_documented_output(name: str, section: str | None) -> None:
     base = free_base()
-    blocks = blocks_of(shifted((ROOT / name).read_text(), base))
+    blocks = parse_blocks(shift_ports((ROOT / name).read_text(), base))
     chosen = [block for block in blocks if block.runs and section in (None, block.section)]
-    assert any(block.prints for block in chosen)
+    assert any(block.expected_output for block in chosen)
     with reader(base, demo_runs=not any(map(starts_demo, chosen))) as page:
         for block in chosen:
             page.run(block)
@@ -67,13 +67,15 @@ class Reader:
     def run(self, block: Block) -> None:
         """Run a block and check its output. A block without expected output must print nothing."""
         if starts_demo(block):
-            assert_prints(block, self.start_demo(block.text.strip()), block.prints or "...")
-        elif block.word == "console":
-            self._talk(block)
+            assert_prints(
+                block, self.start_demo(block.text.strip()), block.expected_output or "..."
+            )
+        elif block.language == "console":
+            self._run_console_block(block)
         else:
-            terminal = self._python if block.word == "python" else self._shell
+            terminal = self._python if block.language == "python" else self._shell
             printed, code = terminal.run(block, self._step_timeout_s())
-            assert_prints(block, printed, block.prints or "")
+            assert_prints(block, printed, block.expected_output or "")
             assert code == 0, f"line {block.line}: exit code {code} of\n{block.text}\n{printed}"
 
     @property
@@ -85,19 +87,19 @@ class Reader:
         """Start the demo in its own terminal, and return its output up to the first prompt."""
         demo = Demo(command, self._base, self._directory, self._env)
         self._demo = self._cleanup.enter_context(demo)
-        return demo.started(self._step_timeout_s())
+        return demo.wait_for_prompt(self._step_timeout_s())
 
-    def _talk(self, block: Block) -> None:
+    def _run_console_block(self, block: Block) -> None:
         assert self._demo is not None, f"line {block.line}: no demo was started"
-        told = self._demo.talk(block, self._step_timeout_s())
-        assert_prints(block, told, block.text)
-        if not told.rstrip().endswith("dynakv>"):  # The block has quit the demo.
+        transcript = self._demo.type_commands(block, self._step_timeout_s())
+        assert_prints(block, transcript, block.text)
+        if not transcript.rstrip().endswith("dynakv>"):  # The block has quit the demo.
             assert self._demo.process.wait(self._step_timeout_s()) == 0
 
     def _step_timeout_s(self) -> float:
         remaining_s = self._deadline - time.monotonic()
         assert remaining_s > 0, f"the page takes longer than {PAGE_TIMEOUT_S:.0f} s"
-        return min(STEP_S, remaining_s)
+        return min(STEP_TIMEOUT_S, remaining_s)
 
 
 @contextmanager
@@ -112,7 +114,7 @@ def reader(base: int, *, demo_runs: bool) -> Iterator[Reader]:
 
 
 def starts_demo(block: Block) -> bool:
-    return block.word == "sh" and block.text == "dynakv demo\n"
+    return block.language == "sh" and block.text == "dynakv demo\n"
 
 
 def free_base() -> int:

@@ -30,7 +30,15 @@ from dynakv.storage import flush
 from dynakv.storage.schema import signed
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
-from tests.process.harness import CALL_S, QUORUM, Clients, Cluster, retry_of, told, until
+from tests.support.processes import (
+    CALL_TIMEOUT_S,
+    QUORUM,
+    Clients,
+    Cluster,
+    format_error,
+    retry_advice,
+    wait_until,
+)
 
 Stamp = tuple[int, int]  # time, writer
 
@@ -38,7 +46,7 @@ WORKERS_PER_NODE: Final = 6
 KEYS: Final = 60
 OPERATIONS_MAX: Final = 60_000
 _NEVER: Final = float("inf")
-CLOCK_BOUND_MS: Final = 500  # A value may remain visible for this long after it expires.
+CLOCK_OFFSET_MS_MAX: Final = 500  # A value may remain visible for this long after it expires.
 
 
 class Outcome(Enum):
@@ -116,12 +124,12 @@ class Load:
         """Return how many writes were acknowledged so far."""
         return sum(o.outcome is Outcome.OK and o.kind != "get" for o in self.history)
 
-    async def until_acknowledged(self, count: int) -> None:
+    async def wait_for_writes(self, count: int) -> None:
         """Wait until `count` more writes have been acknowledged."""
         goal = self.acknowledged() + count
-        await until(lambda: self.acknowledged() >= goal, f"{count} more acknowledged writes")
+        await wait_until(lambda: self.acknowledged() >= goal, f"{count} more acknowledged writes")
 
-    async def until_over(self) -> None:
+    async def wait_for_workers(self) -> None:
         """Wait until every worker has stopped because all nodes failed."""
         await asyncio.gather(*self._tasks)
 
@@ -167,20 +175,22 @@ async def perform(
     try:
         if kind == "put":
             request: Any = pb.PutRequest(key=key, value=value, level=level, ttl_ms=ttl_ms)
-            answer = await stub.Put(request, timeout=CALL_S)
+            response = await stub.Put(request, timeout=CALL_TIMEOUT_S)
         elif kind == "delete":
-            answer = await stub.Delete(pb.DeleteRequest(key=key, level=level), timeout=CALL_S)
+            response = await stub.Delete(
+                pb.DeleteRequest(key=key, level=level), timeout=CALL_TIMEOUT_S
+            )
         else:
-            answer = await stub.Get(pb.GetRequest(key=key, level=level), timeout=CALL_S)
-            operation.value = answer.value if answer.found else None
+            response = await stub.Get(pb.GetRequest(key=key, level=level), timeout=CALL_TIMEOUT_S)
+            operation.value = response.value if response.found else None
     except grpc.aio.AioRpcError as error:
-        operation.error = told(error)
-        certain = kind == "get" or retry_of(error) in ("safe", "never")
+        operation.error = format_error(error)
+        certain = kind == "get" or retry_advice(error) in ("safe", "never")
         operation.outcome = Outcome.FAILED if certain else Outcome.UNKNOWN
     else:
         operation.outcome = Outcome.OK
-        if answer.HasField("stamp"):
-            operation.stamp = (answer.stamp.time, answer.stamp.writer)
+        if response.HasField("stamp"):
+            operation.stamp = (response.stamp.time, response.stamp.writer)
     operation.ended = time.monotonic()
     return operation
 
@@ -196,9 +206,9 @@ async def read_everything(
     The node that reads a key first varies from key to key.
     """
     nodes = nodes or range(len(clients))
-    for turn in range(len(nodes)):
+    for iteration in range(len(nodes)):
         for number in range(KEYS):
-            node = nodes[(number + turn) % len(nodes)]
+            node = nodes[(number + iteration) % len(nodes)]
             key = b"key-%03d" % number
             done = await perform(clients, history, "get", key, node, level=level)
             assert done.outcome is Outcome.OK, f"{key!r} through node {node}: {done.error}"
@@ -223,12 +233,17 @@ def violations(history: Iterable[Operation]) -> list[str]:
         by_key[operation.key].append(operation)
     found: list[str] = []
     for key in sorted(by_key):
-        found += _went_backwards(by_key[key])
-        found += _came_from_nowhere(by_key[key])
+        found += _find_stale_reads(by_key[key])
+        found += _find_unexplained_reads(by_key[key])
     return found
 
 
-def _went_backwards(operations: list[Operation]) -> Iterable[str]:
+def assert_no_violations(found: list[str]) -> None:
+    """Fail with the first ten descriptions if the list is not empty."""
+    assert not found, f"{len(found)} violations, the first:\n" + "\n".join(found[:10])
+
+
+def _find_stale_reads(operations: list[Operation]) -> Iterable[str]:
     events: list[tuple[float, int, Operation]] = []
     for operation in operations:
         if operation.outcome is Outcome.OK:
@@ -250,12 +265,12 @@ def _went_backwards(operations: list[Operation]) -> Iterable[str]:
         if operation.kind == "get" and id(operation) in lower_bounds:
             oldest_allowed, earlier = lower_bounds[id(operation)]
             if stamp is None or stamp < oldest_allowed:
-                yield f"{_shown(operation)} is older than {_shown(earlier)}, which ended earlier"
+                yield f"{_describe(operation)} is older than the earlier {_describe(earlier)}"
         if stamp is not None and (newest is None or stamp > newest[0]):
             newest = stamp, operation
 
 
-def _came_from_nowhere(operations: list[Operation]) -> Iterable[str]:
+def _find_unexplained_reads(operations: list[Operation]) -> Iterable[str]:
     puts = {o.value: o for o in operations if o.kind == "put"}
     deletes = {o.stamp for o in operations if o.kind == "delete" and o.outcome is Outcome.OK}
     # A delete or an expiring put with an unknown outcome can leave a tombstone whose stamp no
@@ -272,22 +287,22 @@ def _came_from_nowhere(operations: list[Operation]) -> Iterable[str]:
                 continue
             expires_ms = expiries_ms.get(read.stamp)
             if expires_ms is not None:
-                if wall_ms(read.ended) < expires_ms - CLOCK_BOUND_MS:
-                    yield f"{_shown(read)} misses a value before its expiry"
+                if wall_ms(read.ended) < expires_ms - CLOCK_OFFSET_MS_MAX:
+                    yield f"{_describe(read)} misses a value before its expiry"
             elif not unknown_tombstone_possible:
-                yield f"{_shown(read)} shows a delete that no client sent"
+                yield f"{_describe(read)} shows a delete that no client sent"
             continue
         put = puts.get(read.value)
         if put is None:
-            yield f"{_shown(read)} shows a value that no client wrote"
+            yield f"{_describe(read)} shows a value that no client wrote"
         elif put.outcome is Outcome.FAILED:
-            yield f"{_shown(read)} shows {_shown(put)}, which was refused"
+            yield f"{_describe(read)} shows {_describe(put)}, which was refused"
         elif put.outcome is Outcome.OK and put.stamp != read.stamp:
-            yield f"{_shown(read)} shows {_shown(put)} with a different stamp"
+            yield f"{_describe(read)} shows {_describe(put)} with a different stamp"
         elif put.ttl_ms and read.stamp is not None:
             expires_ms = (read.stamp[0] >> 16) + put.ttl_ms
-            if wall_ms(read.invoked) > expires_ms + CLOCK_BOUND_MS:
-                yield f"{_shown(read)} shows a value after its expiry"
+            if wall_ms(read.invoked) > expires_ms + CLOCK_OFFSET_MS_MAX:
+                yield f"{_describe(read)} shows a value after its expiry"
 
 
 def wall_ms(monotonic: float) -> float:
@@ -314,7 +329,9 @@ def missing_on_disks(
         assert operation.stamp is not None
         holders = sum(disk.get(key, (0, 0)) >= operation.stamp for disk in disks)
         if holders < write_quorum:
-            found.append(f"{_shown(operation)} is on {holders} disks, {write_quorum} are required")
+            found.append(
+                f"{_describe(operation)} is on {holders} disks, {write_quorum} are required"
+            )
     return found
 
 
@@ -340,7 +357,7 @@ def rows_on_disk(data_dir: Path, scratch: Path) -> dict[bytes, tuple[object, ...
     return {key: tuple(rest) for key, *rest in rows}
 
 
-async def until_equal(cluster: Cluster, scratch: Path, within_s: float) -> None:
+async def wait_for_equal_rows(cluster: Cluster, scratch: Path, within_s: float) -> None:
     """Wait until all nodes store the same rows. On timeout, fail with the differences.
 
     The nodes are paused during each comparison, so that their directories show the same instant.
@@ -376,7 +393,7 @@ def stamps_on_disk(data_dir: Path, scratch: Path) -> dict[bytes, Stamp]:
 
 def failures(history: Iterable[Operation], predicate: Callable[[Operation], bool]) -> list[str]:
     """Describe the operations that did not succeed and that match `predicate`."""
-    return [_shown(o) for o in history if o.outcome is not Outcome.OK and predicate(o)]
+    return [_describe(o) for o in history if o.outcome is not Outcome.OK and predicate(o)]
 
 
 def _unsigned(number: object) -> int:
@@ -384,7 +401,7 @@ def _unsigned(number: object) -> int:
     return number & (1 << 64) - 1
 
 
-def _shown(operation: Operation) -> str:
+def _describe(operation: Operation) -> str:
     return (
         f"{operation.kind} {operation.key!r} = {operation.value!r} at node {operation.node}"
         f" ({operation.outcome.value}, stamp {operation.stamp},"

@@ -43,9 +43,9 @@ from dynakv.sim.linearizability.checker import Outcome, Verdict
 from dynakv.sim.linearizability.history import Recorder, operations, parsed
 from dynakv.sim.linearizability.models import APPEND, CAS_REGISTER
 from dynakv.v1 import raft_pb2
-from tests.process.harness import Clients, Cluster, NodeProcess, planned
-from tests.process.raft_nodes import KEYSPACE, configured, links_of
+from tests.process.raft_nodes import KEYSPACE, configure_raft_keyspace, proxy_network
 from tests.sim.mutants.raft import MUTANTS
+from tests.support.processes import Clients, Cluster, NodeProcess, unstarted_cluster
 
 GROUPS: Final = 2
 REGISTERS, TEXTS = 4, 2  # The number of keys of each type in one history.
@@ -56,16 +56,16 @@ TIMEOUT_S: Final = 2.5
 # Short, so that a reader also sends requests while its node is paused.
 READER_TIMEOUT_S: Final = 0.5
 READER_PAUSE_S: Final = 0.004
-TROUBLES: Final = ("kill", "stop", "cut", "cut one way")
-LIVES: Final = 20
+FAULTS: Final = ("kill", "stop", "cut", "cut one way")
+HISTORIES_PER_CLUSTER: Final = 20
 
 
-class Judged(Struct):
+class CheckedHistory(Struct):
     """A recorded history and the checker's verdicts on it."""
 
     number: int
-    trouble: str
-    answered: int
+    fault: str
+    responses: int
     unknown: int  # The number of writes whose outcome the client never learned.
     verdicts: list[Verdict]
     text: str  # The history as JSON lines.
@@ -77,9 +77,9 @@ class Judged(Struct):
 
     def __str__(self) -> str:
         """Summarize the history on one line."""
-        summary = f"history {self.number}: {self.outcome.value}, {self.answered} responses"
+        summary = f"history {self.number}: {self.outcome.value}, {self.responses} responses"
         bad = [str(v) for v in self.verdicts if v.outcome is not Outcome.LINEARIZABLE]
-        return "; ".join([f"{summary}, {self.unknown} unknown outcomes, {self.trouble}", *bad])
+        return "; ".join([f"{summary}, {self.unknown} unknown outcomes, {self.fault}", *bad])
 
 
 class _Client(Struct):
@@ -99,9 +99,9 @@ class _History:
         self.text = io.StringIO()
         self.recorder = Recorder(self.text, time.monotonic_ns)
         self.random = random
-        self.over = False
+        self.finished = False
         self.values = itertools.count(1)
-        self.answered = self.unknown = 0
+        self.responses = self.unknown = 0
 
     async def load(self, client: _Client) -> None:
         """Send requests one at a time, until the history ends or a write has an unknown outcome.
@@ -111,7 +111,7 @@ class _History:
         """
         last_read: dict[str, str | None] = {}
         process = client.process
-        while not self.over:
+        while not self.finished:
             key = self.random.choice(client.keys)
             name, value, call = self._next(client, key, last_read)
             self.recorder.invoke(process, name, key, value, client.node)
@@ -130,7 +130,7 @@ class _History:
                 self.recorder.fail(process, "mismatch")
             else:
                 self.recorder.ok(process, last_read[key] if name == "read" else None)
-            self.answered += 1
+            self.responses += 1
             if client.reads_only:
                 await asyncio.sleep(READER_PAUSE_S)
 
@@ -156,20 +156,24 @@ class _History:
             return "delete", None, lambda: kv.delete(key)
         return "write", value, lambda: kv.put(key, value)
 
-    def judged(self, number: int, trouble: str) -> Judged:
+    def check(self, number: int, fault: str) -> CheckedHistory:
         """Check the recorded operations for linearizability."""
         found = operations(parsed(self.text.getvalue().splitlines()))
         registers = [o for o in found if o.key.startswith("r")]
         texts = [o for o in found if o.key.startswith("t")]
         verdicts = checker.check(registers, CAS_REGISTER)
         verdicts += checker.check(texts, APPEND)
-        return Judged(number, trouble, self.answered, self.unknown, verdicts, self.text.getvalue())
+        return CheckedHistory(
+            number, fault, self.responses, self.unknown, verdicts, self.text.getvalue()
+        )
 
 
-class Histories:
+class HistoryRecorder:
     """Records histories on a cluster that has a Raft keyspace and proxies between its nodes."""
 
-    def __init__(self, cluster: Cluster, links: ProxyNetwork, stubs: Clients, plan: "Plan") -> None:
+    def __init__(
+        self, cluster: Cluster, links: ProxyNetwork, stubs: Clients, plan: "RecordingPlan"
+    ) -> None:
         """Use a running cluster whose nodes connect to each other through `links`."""
         self._cluster = cluster
         self._links = links
@@ -177,7 +181,7 @@ class Histories:
         self._random = plan.random
         self._plan = plan
 
-    async def record(self, number: int) -> Judged:
+    async def record(self, number: int) -> CheckedHistory:
         """Record and check one history. All faults are repaired before this returns."""
         history = _History(self._random)
         async with AsyncExitStack() as stack:
@@ -185,13 +189,13 @@ class Histories:
             for client in self._clients(number):
                 await stack.enter_async_context(client.kv)
                 load.append(asyncio.create_task(history.load(client)))
-            trouble = await self._trouble()
-            history.over = True
+            fault = await self._inject_fault()
+            history.finished = True
             await asyncio.gather(*load)
-        return history.judged(number, trouble)
+        return history.check(number, fault)
 
     def _clients(self, number: int) -> Iterator[_Client]:
-        everywhere = [node.client for node in self._cluster.nodes]
+        endpoints = [node.client for node in self._cluster.nodes]
         keys = [f"r{number}-{i}" for i in range(REGISTERS)]
         keys += [f"t{number}-{i}" for i in range(TEXTS)]
         process = 0
@@ -206,19 +210,19 @@ class Histories:
                 yield _Client(process, keys, kv, node.node_id, reads_only)
                 process += 1
         for one in range(process, CLIENTS):
-            kv = AsyncClient(everywhere, keyspace=KEYSPACE, timeout=TIMEOUT_S)
+            kv = AsyncClient(endpoints, keyspace=KEYSPACE, timeout=TIMEOUT_S)
             yield _Client(one, keys, kv)
 
-    async def _trouble(self) -> str:
+    async def _inject_fault(self) -> str:
         """Inject one fault for part of the history, and return a description of it."""
         random, nodes = self._random, self._cluster.nodes
         begin_s = HISTORY_S * random.uniform(0.1, 0.2)
         await asyncio.sleep(begin_s)
         node = random.choice(nodes)
-        if random.random() < self._plan.leaders:
-            node = await self._a_leader() or node
+        if random.random() < self._plan.leader_fraction:
+            node = await self._find_leader() or node
         others = [other.node_id for other in nodes if other is not node]
-        kind = random.choice(self._plan.troubles)
+        kind = random.choice(self._plan.faults)
         if kind == "kill":
             node.kill()
         elif kind == "stop":
@@ -231,20 +235,20 @@ class Histories:
         await asyncio.sleep(HISTORY_S * random.uniform(0.4, 0.6))
         if kind == "kill":
             node.start()
-            await node.ready()
+            await node.wait_ready()
         elif kind == "stop":
             node.send(signal.SIGCONT)
         self._links.heal()
         await asyncio.sleep(HISTORY_S * 0.2)
         return f"{kind} of {node.node_id}"
 
-    async def _a_leader(self) -> NodeProcess | None:
+    async def _find_leader(self) -> NodeProcess | None:
         """Return the leader of a random shard group, or None if no node reports a leader."""
         request = raft_pb2.ListRaftGroupsRequest(keyspace=KEYSPACE)
         group = self._random.randrange(self._plan.groups)
-        for place in range(len(self._stubs)):
+        for index in range(len(self._stubs)):
             with suppress(grpc.aio.AioRpcError):
-                response = await self._stubs[place].ListRaftGroups(request, timeout=1)
+                response = await self._stubs[index].ListRaftGroups(request, timeout=1)
                 leaders = [status.leader for status in response.groups if status.group == group]
                 for node in self._cluster.nodes:
                     if node.node_id in leaders:
@@ -252,56 +256,58 @@ class Histories:
         return None
 
 
-class Plan(Struct):
+class RecordingPlan(Struct):
     """The number of histories to record, the faults to inject and the build to run."""
 
     count: int
     random: Random
-    troubles: Sequence[str] = TROUBLES
-    broken: str | None = None  # The name of a mutant to enable on all nodes.
+    faults: Sequence[str] = FAULTS
+    mutant: str | None = None  # The name of a mutant to enable on all nodes.
     groups: int = GROUPS
-    leaders: float = 0.7  # The fraction of faults that target a leader.
+    leader_fraction: float = 0.7  # The fraction of faults that target a leader.
 
 
-async def histories(plan: Plan) -> AsyncGenerator[Judged]:
-    """Record and check histories. A new cluster is started every `HISTORIES_PER_CLUSTER` of them."""
+async def record_histories(plan: RecordingPlan) -> AsyncGenerator[CheckedHistory]:
+    """Record and check histories, starting a new cluster after every few of them."""
     numbers = iter(range(1, plan.count + 1))
-    while batch := list(itertools.islice(numbers, LIVES)):
+    while batch := list(itertools.islice(numbers, HISTORIES_PER_CLUSTER)):
         with tempfile.TemporaryDirectory(prefix="dk-") as directory:
-            async with aclosing(_of_one_cluster(Path(directory), batch, plan)) as results:
+            async with aclosing(_record_on_one_cluster(Path(directory), batch, plan)) as results:
                 async for result in results:
                     yield result
 
 
-async def _of_one_cluster(
-    directory: Path, numbers: Sequence[int], plan: Plan
-) -> AsyncGenerator[Judged]:
+async def _record_on_one_cluster(
+    directory: Path, numbers: Sequence[int], plan: RecordingPlan
+) -> AsyncGenerator[CheckedHistory]:
     """Start a cluster, and yield one checked history for each of `numbers`."""
-    with planned(directory) as cluster:
-        async with links_of(cluster) as links:
-            broken = plan.broken
-            program = None if broken is None else ("-m", "tests.process.broken_node", broken)
-            configured(cluster, directory, groups=plan.groups, links=links, program=program)
+    with unstarted_cluster(directory) as cluster:
+        async with proxy_network(cluster) as links:
+            mutant = plan.mutant
+            program = None if mutant is None else ("-m", "tests.process.mutant_node", mutant)
+            configure_raft_keyspace(
+                cluster, directory, groups=plan.groups, links=links, program=program
+            )
             await cluster.start()
             async with Clients(cluster) as stubs:
-                await stubs.until_serving()
-                recorder = Histories(cluster, links, stubs, plan)
+                await stubs.wait_readable()
+                recorder = HistoryRecorder(cluster, links, stubs, plan)
                 for number in numbers:
                     yield await recorder.record(number)
 
 
-async def _recorded(plan: Plan) -> int:
+async def _record_and_print(plan: RecordingPlan) -> int:
     """Record histories and print each result. Return exit code 0 if all are linearizable."""
     found: Counter[Outcome] = Counter()
     responses = unknown = 0
-    async with aclosing(histories(plan)) as recorded:
-        async for judged in recorded:
-            found[judged.outcome] += 1
-            responses, unknown = responses + judged.answered, unknown + judged.unknown
-            print(judged, flush=True)
-            if judged.outcome is not Outcome.LINEARIZABLE:
-                path = Path(tempfile.mkdtemp(prefix="dk-history-")) / f"{judged.number}.jsonl"
-                path.write_text(judged.text)
+    async with aclosing(record_histories(plan)) as recorded:
+        async for checked in recorded:
+            found[checked.outcome] += 1
+            responses, unknown = responses + checked.responses, unknown + checked.unknown
+            print(checked, flush=True)
+            if checked.outcome is not Outcome.LINEARIZABLE:
+                path = Path(tempfile.mkdtemp(prefix="dk-history-")) / f"{checked.number}.jsonl"
+                path.write_text(checked.text)
                 print(f"  saved to {path}", flush=True)
     counts = ", ".join(f"{number} {outcome.value}" for outcome, number in found.items())
     print(f"{counts}; {responses} responses, {unknown} unknown outcomes")
@@ -313,12 +319,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--histories", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--fault", choices=TROUBLES, action="append", help="default: all of them")
+    parser.add_argument("--fault", choices=FAULTS, action="append", help="default: all of them")
     parser.add_argument("--mutant", choices=MUTANTS, help="a deliberate bug to enable on all nodes")
-    chosen = parser.parse_args()
-    troubles = chosen.trouble or TROUBLES
-    plan = Plan(chosen.histories, Random(chosen.seed), troubles, chosen.broken)
-    return asyncio.run(_recorded(plan))
+    options = parser.parse_args()
+    faults = options.fault or FAULTS
+    plan = RecordingPlan(options.histories, Random(options.seed), faults, options.mutant)
+    return asyncio.run(_record_and_print(plan))
 
 
 if __name__ == "__main__":

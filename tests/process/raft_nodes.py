@@ -5,17 +5,18 @@ from pathlib import Path
 from typing import Final
 
 from dynakv.cli.demo.network import ProxyNetwork
-from tests.process.harness import Cluster
+from dynakv.v1 import kvstore_pb2 as pb
+from tests.support.processes import Cluster
 
 KEYSPACE: Final = "log"
 
 
-def links_of(cluster: Cluster) -> ProxyNetwork:
+def proxy_network(cluster: Cluster) -> ProxyNetwork:
     """Return a network of proxies between the nodes. Use it with `async with`."""
     return ProxyNetwork({node.node_id: node.peer for node in cluster.nodes})
 
 
-def configured(
+def configure_raft_keyspace(
     cluster: Cluster,
     directory: Path,
     *,
@@ -39,4 +40,14 @@ def configured(
             text += f"[peers]\nvia = {{ {', '.join(via)} }}\n"
         file = directory / f"{node.node_id}.toml"
         file.write_text(text)
-        node.words = [*node.words, "--config", str(file)]
+        node.arguments = [*node.arguments, "--config", str(file)]
+
+
+def increment(key: bytes, client: int, sequence: int, issued_ms: int) -> pb.ExecuteRequest:
+    """Return a request that adds 1 to a key, with a request ID that makes retries safe."""
+    request_id = pb.RequestId(
+        client=client, sequence=sequence, settled_below=sequence, issued_ms=issued_ms
+    )
+    operation = pb.Operation(key=key, increment=1)
+    batch = pb.Batch(operations=[operation], request_id=request_id)
+    return pb.ExecuteRequest(keyspace=KEYSPACE, batch=batch)

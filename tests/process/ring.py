@@ -7,7 +7,7 @@ from typing import Any
 import grpc.aio
 
 from dynakv.v1 import ring_changes_pb2, ring_pb2
-from tests.process.harness import eventually
+from tests.support.processes import eventually
 
 Change = ring_pb2.MemberChange
 
@@ -32,7 +32,7 @@ async def apply(stub: Any, *changes: Change, within_s: float = 30.0) -> int:
     return epoch
 
 
-async def over(stub: Any, members: set[str], within_s: float = 60.0) -> None:
+async def wait_for_members(stub: Any, members: set[str], within_s: float = 60.0) -> None:
     """Wait until the ring has exactly these members and no change is in progress."""
     end = time.monotonic() + within_s
     while True:
@@ -49,7 +49,7 @@ async def over(stub: Any, members: set[str], within_s: float = 60.0) -> None:
         await asyncio.sleep(0.05)
 
 
-async def candidate(stub: Any, node_id: str, within_s: float = 30.0) -> ring_pb2.Member:
+async def wait_for_join_request(stub: Any, node_id: str, within_s: float = 30.0) -> ring_pb2.Member:
     """Wait until a member has received a node's join request, and return that request."""
     end = time.monotonic() + within_s
     while True:

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from dynakv.v1 import kvstore_pb2 as pb
-from tests.process.bad_input import assert_untouched, contents, served
-from tests.process.harness import ALL, Clients, Cluster, refused, retry_of, told
+from tests.process.bad_input import assert_unchanged, cluster_with_records, contents
+from tests.support.processes import ALL, Clients, Cluster, expect_error, format_error, retry_advice
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +27,7 @@ K, V = b"known", b"value"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    yield from served(tmp_path_factory.mktemp("bad-input"))
+    yield from cluster_with_records(tmp_path_factory.mktemp("bad-input"))
 
 
 def now_ms() -> int:
@@ -46,7 +46,7 @@ class InvalidCase:
 
     name: str
     request: Any
-    sentence: str
+    pattern: str
     method: str = ""
 
     def build_request(self) -> Any:
@@ -183,24 +183,24 @@ CASES = [
 ]
 
 
-@pytest.mark.parametrize("bad", CASES, ids=lambda case: case.name)
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_an_invalid_request_is_rejected_with_its_reason_and_changes_nothing(
     cluster: Cluster, case: InvalidCase
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with Clients(cluster) as clients:
             before = await contents(clients)
-            for place in range(len(clients)):
+            for index in range(len(clients)):
                 request = case.build_request()
                 method = type(request).__name__.removesuffix("Request")
-                error = await refused(getattr(clients[place], method)(request, timeout=10))
-                assert error.code().name == "INVALID_ARGUMENT", told(error)
-                assert re.fullmatch(case.sentence, error.details() or ""), told(error)
-                assert retry_of(error) == "never"
-            await assert_untouched(clients, before)
+                error = await expect_error(getattr(clients[index], method)(request, timeout=10))
+                assert error.code().name == "INVALID_ARGUMENT", format_error(error)
+                assert re.fullmatch(case.pattern, error.details() or ""), format_error(error)
+                assert retry_advice(error) == "never"
+            await assert_unchanged(clients, before)
 
-    with cluster.explained():
-        asyncio.run(story())
+    with cluster.logs_on_failure():
+        asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -215,34 +215,34 @@ def test_an_invalid_request_is_rejected_with_its_reason_and_changes_nothing(
 def test_malformed_request_bytes_are_rejected(
     cluster: Cluster, method: str, raw: bytes, name: str
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with Clients(cluster) as clients:
             before = await contents(clients)
-            error = await refused(clients.raw(0, method, raw))
-            assert error.code().name == "INVALID_ARGUMENT", told(error)
+            error = await expect_error(clients.call_raw(0, method, raw))
+            assert error.code().name == "INVALID_ARGUMENT", format_error(error)
             expected = f"the {len(raw)} bytes of the request are not a valid dynakv.v1.{name}"
             assert error.details() == expected
-            assert retry_of(error) == "never"
-            await assert_untouched(clients, before)
+            assert retry_advice(error) == "never"
+            await assert_unchanged(clients, before)
 
-    with cluster.explained():
-        asyncio.run(story())
+    with cluster.logs_on_failure():
+        asyncio.run(scenario())
 
 
 def test_oversized_messages_and_unknown_methods_get_standard_grpc_errors(cluster: Cluster) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with Clients(cluster) as clients:
             before = await contents(clients)
             huge = pb.PutRequest(key=K, value=bytes(33 * MIB))
-            error = await refused(clients[0].Put(huge, timeout=30))
-            assert error.code().name == "RESOURCE_EXHAUSTED", told(error)
-            assert "33554432" in (error.details() or ""), told(error)  # The size limit.
-            error = await refused(clients.raw(0, "Levitate", b""))
-            assert error.code().name == "UNIMPLEMENTED", told(error)
-            await assert_untouched(clients, before)
+            error = await expect_error(clients[0].Put(huge, timeout=30))
+            assert error.code().name == "RESOURCE_EXHAUSTED", format_error(error)
+            assert "33554432" in (error.details() or ""), format_error(error)  # The size limit.
+            error = await expect_error(clients.call_raw(0, "Levitate", b""))
+            assert error.code().name == "UNIMPLEMENTED", format_error(error)
+            await assert_unchanged(clients, before)
 
-    with cluster.explained():
-        asyncio.run(story())
+    with cluster.logs_on_failure():
+        asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -262,23 +262,23 @@ def test_oversized_messages_and_unknown_methods_get_standard_grpc_errors(cluster
 def test_maximal_and_binary_keys_and_values_are_stored_unchanged(
     cluster: Cluster, key: bytes, value: bytes
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with Clients(cluster) as clients:
             written = await clients[0].Put(pb.PutRequest(key=key, value=value, level=ALL))
-            for place in range(len(clients)):
-                found = await clients[place].Get(pb.GetRequest(key=key, level=ALL))
+            for index in range(len(clients)):
+                found = await clients[index].Get(pb.GetRequest(key=key, level=ALL))
                 assert (found.found, found.value) == (True, value)
                 assert found.stamp == written.stamp
-                page = await clients[place].List(pb.ListRequest(prefix=key))
+                page = await clients[index].List(pb.ListRequest(prefix=key))
                 assert [(e.key, e.value) for e in page.entries][:1] == [(key, value)]
             await clients[0].Delete(pb.DeleteRequest(key=key, level=ALL))
 
-    with cluster.explained():
-        asyncio.run(story())
+    with cluster.logs_on_failure():
+        asyncio.run(scenario())
 
 
 def test_zero_means_unset_and_an_expiry_in_the_past_deletes_the_key(cluster: Cluster) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with Clients(cluster) as clients:
             key = b"zero"
             zeros = pb.PutRequest(key=key, value=V, ttl_ms=0, expires_at_ms=0, w=0)
@@ -305,14 +305,14 @@ def test_zero_means_unset_and_an_expiry_in_the_past_deletes_the_key(cluster: Clu
             late = await clients[2].Expire(pb.ExpireRequest(key=key, ttl_ms=1000))
             assert not late.applied
 
-    with cluster.explained():
-        asyncio.run(story())
+    with cluster.logs_on_failure():
+        asyncio.run(scenario())
 
 
 def test_a_cursor_of_another_range_returns_no_keys_outside_the_requested_range(
     cluster: Cluster,
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with Clients(cluster) as clients:
             for cursor in (b"\x01", b"\x01a", b"\x01" + bytes(4096), b"\x01known"):
                 page = await clients[0].List(pb.ListRequest(start=b"kz", end=b"l", cursor=cursor))
@@ -321,5 +321,5 @@ def test_a_cursor_of_another_range_returns_no_keys_outside_the_requested_range(
             page = await clients[0].List(pb.ListRequest(start=K, end=K + b"\0", cursor=b"\x01a"))
             assert [e.key for e in page.entries] == [K]
 
-    with cluster.explained():
-        asyncio.run(story())
+    with cluster.logs_on_failure():
+        asyncio.run(scenario())

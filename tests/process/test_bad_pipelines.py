@@ -9,8 +9,8 @@ import grpc
 import pytest
 
 from dynakv.v1 import kvstore_pb2 as pb
-from tests.process.bad_input import assert_untouched, contents, served
-from tests.process.harness import ALL, Clients, Cluster, refused, retry_of, told
+from tests.process.bad_input import assert_unchanged, cluster_with_records, contents
+from tests.support.processes import ALL, Clients, Cluster, expect_error, format_error, retry_advice
 
 pytestmark = pytest.mark.slow
 
@@ -22,7 +22,7 @@ INVALID = grpc.StatusCode.INVALID_ARGUMENT.value[0]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    yield from served(tmp_path_factory.mktemp("bad-pipelines"))
+    yield from cluster_with_records(tmp_path_factory.mktemp("bad-pipelines"))
 
 
 def put(*keys: bytes, **columns: Any) -> pb.Step:
@@ -89,8 +89,10 @@ INCONSISTENT_PIPELINES: dict[str, tuple[list[pb.Step], str]] = {
     ),
     "expire-nothing": (
         [expire(K, K2, ttls_ms=[1, 0])],
-        r"steps\[1\].expire entry 1 needs a positive TTL or expiry. "
-        r"Use a persist step to remove .*",
+        (
+            r"steps\[1\].expire entry 1 needs a positive TTL or expiry. "
+            r"Use a persist step to remove .*"
+        ),
     ),
     "no-kind": ([pb.Step()], r"steps\[1\] is empty or of an unknown kind. Nothing was done."),
     "1001-keys": ([get(*keys(1000))], r"the pipeline has 1001 keys, but at most 1000 are allowed"),
@@ -101,30 +103,30 @@ INCONSISTENT_PIPELINES: dict[str, tuple[list[pb.Step], str]] = {
 }
 
 
-def run(cluster: Cluster, story: Callable[[Clients], Awaitable[None]]) -> None:
+def run(cluster: Cluster, scenario: Callable[[Clients], Awaitable[None]]) -> None:
     async def run_with_clients() -> None:
         async with Clients(cluster) as clients:
-            await story(clients)
+            await scenario(clients)
 
-    with cluster.explained():
+    with cluster.logs_on_failure():
         asyncio.run(run_with_clients())
 
 
-async def assert_refused(clients: Clients, request: pb.PipelineRequest, sentence: str) -> None:
+async def assert_refused(clients: Clients, request: pb.PipelineRequest, pattern: str) -> None:
     before = await contents(clients)
-    for place in range(len(clients)):
-        error = await refused(clients[place].Pipeline(request, timeout=10))
-        assert error.code().name == "INVALID_ARGUMENT", told(error)
-        assert re.fullmatch(sentence, error.details() or ""), told(error)
-        assert retry_of(error) == "never"
-    await assert_untouched(clients, before)
+    for index in range(len(clients)):
+        error = await expect_error(clients[index].Pipeline(request, timeout=10))
+        assert error.code().name == "INVALID_ARGUMENT", format_error(error)
+        assert re.fullmatch(pattern, error.details() or ""), format_error(error)
+        assert retry_advice(error) == "never"
+    await assert_unchanged(clients, before)
 
 
 @pytest.mark.parametrize("name", INCONSISTENT_PIPELINES)
 def test_an_inconsistent_pipeline_is_rejected_as_a_whole(cluster: Cluster, name: str) -> None:
-    steps, sentence = INCONSISTENT_PIPELINES[name]
+    steps, pattern = INCONSISTENT_PIPELINES[name]
     request = pb.PipelineRequest(steps=[put(b"first"), *steps])
-    run(cluster, lambda clients: assert_refused(clients, request, sentence))
+    run(cluster, lambda clients: assert_refused(clients, request, pattern))
 
 
 def test_an_unknown_consistency_level_rejects_the_whole_pipeline(cluster: Cluster) -> None:
@@ -177,21 +179,21 @@ INVALID_STEPS: dict[str, tuple[dict[str, Any], pb.Step, str]] = {
 def test_all_entries_of_a_step_fail_if_the_step_violates_a_limit(
     cluster: Cluster, name: str
 ) -> None:
-    fields, step, sentence = INVALID_STEPS[name]
+    fields, step, pattern = INVALID_STEPS[name]
 
-    async def story(clients: Clients) -> None:
+    async def scenario(clients: Clients) -> None:
         before = await contents(clients)
         request = pb.PipelineRequest(steps=[step], **fields)
-        for place in range(len(clients)):
-            answer = await clients[place].Pipeline(request, timeout=10)
-            (errors,) = answer.results[0].errors
+        for index in range(len(clients)):
+            response = await clients[index].Pipeline(request, timeout=10)
+            (errors,) = response.results[0].errors
             assert list(errors.entries) == list(range(len(_keys_of(step))))
             assert (errors.code, errors.reason) == (INVALID, "INVALID")
-            assert re.fullmatch(sentence, errors.message), errors.message
+            assert re.fullmatch(pattern, errors.message), errors.message
             assert errors.retry == pb.RETRY_NEVER
-        await assert_untouched(clients, before)
+        await assert_unchanged(clients, before)
 
-    run(cluster, story)
+    run(cluster, scenario)
 
 
 def _keys_of(step: pb.Step) -> list[bytes]:
@@ -199,47 +201,47 @@ def _keys_of(step: pb.Step) -> list[bytes]:
 
 
 def test_a_failed_step_does_not_prevent_the_other_steps(cluster: Cluster) -> None:
-    async def story(clients: Clients) -> None:
+    async def scenario(clients: Clients) -> None:
         steps = [put(b"good"), put(b"good", b""), get(b"good"), delete(b"good")]
-        answer = await clients[1].Pipeline(pb.PipelineRequest(steps=steps), timeout=10)
-        assert [len(result.errors) for result in answer.results] == [0, 1, 0, 0]
-        assert list(answer.results[2].get.values) == [b"v"]
+        response = await clients[1].Pipeline(pb.PipelineRequest(steps=steps), timeout=10)
+        assert [len(result.errors) for result in response.results] == [0, 1, 0, 0]
+        assert list(response.results[2].get.values) == [b"v"]
         assert not (await clients[2].Get(pb.GetRequest(key=b"good"))).found
 
-    run(cluster, story)
+    run(cluster, scenario)
 
 
 def test_an_empty_pipeline_has_no_results(cluster: Cluster) -> None:
-    async def story(clients: Clients) -> None:
+    async def scenario(clients: Clients) -> None:
         before = await contents(clients)
-        answer = await clients[0].Pipeline(pb.PipelineRequest(), timeout=10)
-        assert len(answer.results) == 0
-        answer = await clients[0].Pipeline(pb.PipelineRequest(steps=[put(), get()]), timeout=10)
-        assert [result.WhichOneof("kind") for result in answer.results] == ["put", "get"]
-        await assert_untouched(clients, before)
+        response = await clients[0].Pipeline(pb.PipelineRequest(), timeout=10)
+        assert len(response.results) == 0
+        response = await clients[0].Pipeline(pb.PipelineRequest(steps=[put(), get()]), timeout=10)
+        assert [result.WhichOneof("kind") for result in response.results] == ["put", "get"]
+        await assert_unchanged(clients, before)
 
-    run(cluster, story)
+    run(cluster, scenario)
 
 
 def test_the_last_entry_wins_if_a_key_occurs_twice(cluster: Cluster) -> None:
-    async def story(clients: Clients) -> None:
+    async def scenario(clients: Clients) -> None:
         twice = put(b"twice", b"x", b"twice", values=[b"1", b"2", b"3"])
-        answer = await clients[0].Pipeline(pb.PipelineRequest(steps=[twice], level=ALL))
-        times = answer.results[0].put.times
+        response = await clients[0].Pipeline(pb.PipelineRequest(steps=[twice], level=ALL))
+        times = response.results[0].put.times
         assert times[0] < times[2]
-        for place in range(len(clients)):
-            found = await clients[place].Pipeline(
+        for index in range(len(clients)):
+            found = await clients[index].Pipeline(
                 pb.PipelineRequest(steps=[get(b"twice", b"twice")])
             )
             assert list(found.results[0].get.values) == [b"3", b"3"]
         both = delete(b"twice", b"x", b"twice")
         await clients[1].Pipeline(pb.PipelineRequest(steps=[both], level=ALL))
 
-    run(cluster, story)
+    run(cluster, scenario)
 
 
 def test_a_pipeline_may_have_1000_keys_and_16_mib(cluster: Cluster) -> None:
-    async def story(clients: Clients) -> None:
+    async def scenario(clients: Clients) -> None:
         many = keys(1000)
         await clients[0].Pipeline(pb.PipelineRequest(steps=[put(*many)]), timeout=20)
         found = await clients[1].Pipeline(pb.PipelineRequest(steps=[get(*many)]), timeout=20)
@@ -249,11 +251,13 @@ def test_a_pipeline_may_have_1000_keys_and_16_mib(cluster: Cluster) -> None:
         step = put(*large, values=[bytes(MIB)] * 16)
         # Level `all` waits for the slowest replica. Otherwise its pending writes would use up the
         # buffer space that the next request needs.
-        answer = await clients[0].Pipeline(pb.PipelineRequest(steps=[step], level=ALL), timeout=30)
-        assert not answer.results[0].errors
+        response = await clients[0].Pipeline(
+            pb.PipelineRequest(steps=[step], level=ALL), timeout=30
+        )
+        assert not response.results[0].errors
         await clients[0].Pipeline(pb.PipelineRequest(steps=[delete(*large)], level=ALL), timeout=30)
 
-    run(cluster, story)
+    run(cluster, scenario)
 
 
 TOO_LARGE = {
@@ -264,18 +268,18 @@ TOO_LARGE = {
 
 @pytest.mark.parametrize("name", TOO_LARGE)
 def test_a_pipeline_larger_than_16_mib_is_rejected(cluster: Cluster, name: str) -> None:
-    async def story(clients: Clients) -> None:
+    async def scenario(clients: Clients) -> None:
         before = await contents(clients)
         request = pb.PipelineRequest(steps=TOO_LARGE[name])
         try:
-            answer = await clients[0].Pipeline(request, timeout=30)
+            response = await clients[0].Pipeline(request, timeout=30)
         except grpc.aio.AioRpcError as error:
-            codes, sentences = [error.code().value[0]], [error.details() or ""]
+            codes, messages = [error.code().value[0]], [error.details() or ""]
         else:
-            errors = [e for result in answer.results for e in result.errors]
-            codes, sentences = [e.code for e in errors], [e.message for e in errors]
-        assert set(codes) == {INVALID}, sentences
-        assert all("17825792 bytes" in s and "16777216" in s for s in sentences), sentences
-        await assert_untouched(clients, before)
+            errors = [e for result in response.results for e in result.errors]
+            codes, messages = [e.code for e in errors], [e.message for e in errors]
+        assert set(codes) == {INVALID}, messages
+        assert all("17825792 bytes" in s and "16777216" in s for s in messages), messages
+        await assert_unchanged(clients, before)
 
-    run(cluster, story)
+    run(cluster, scenario)

@@ -15,18 +15,6 @@ from pathlib import Path
 import pytest
 
 from dynakv.v1 import kvstore_pb2 as pb
-from tests.process.harness import (
-    ALL,
-    QUORUM,
-    Clients,
-    Cluster,
-    bounded,
-    planned,
-    refused,
-    retry_of,
-    told,
-    until,
-)
 from tests.process.history import (
     Load,
     Operation,
@@ -36,9 +24,21 @@ from tests.process.history import (
     read_everything,
     violations,
 )
+from tests.support.processes import (
+    ALL,
+    QUORUM,
+    Clients,
+    Cluster,
+    async_test,
+    expect_error,
+    format_error,
+    retry_advice,
+    unstarted_cluster,
+    wait_until,
+)
 
 LIBRARY = Path("/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1")
-CLOCK_BOUND_MS = 500
+CLOCK_OFFSET_MS_MAX = 500
 VICTIM, OTHERS = 2, [0, 1]
 DEGRADED = 2  # The exit code of `dynakv-admin status`.
 
@@ -73,18 +73,18 @@ class FakeClock:
 
 async def assert_refuses_to_coordinate(clients: Clients) -> None:
     put = pb.PutRequest(key=b"wrong hour", value=b"x")
-    error = await refused(clients[VICTIM].Put(put, timeout=10))
-    assert error.code().name == "UNAVAILABLE", told(error)
+    error = await expect_error(clients[VICTIM].Put(put, timeout=10))
+    assert error.code().name == "UNAVAILABLE", format_error(error)
     assert "the clock of node n3 is out of sync" in (error.details() or "")
-    assert retry_of(error) == "safe"
-    error = await refused(clients[VICTIM].Get(pb.GetRequest(key=b"wrong hour"), timeout=10))
-    assert error.code().name == "UNAVAILABLE", told(error)
+    assert retry_advice(error) == "safe"
+    error = await expect_error(clients[VICTIM].Get(pb.GetRequest(key=b"wrong hour"), timeout=10))
+    assert error.code().name == "UNAVAILABLE", format_error(error)
     assert "the clock of node n3 is out of sync" in (error.details() or "")
 
 
 def assert_status_reports_the_clock(cluster: Cluster) -> None:
     """Assert that `dynakv-admin status` reports which node rejects requests, and the reason."""
-    endpoints = ",".join(cluster[place].client for place in OTHERS)
+    endpoints = ",".join(cluster[index].client for index in OTHERS)
     done = subprocess.run(
         [sys.executable, "-m", "dynakv.cli.admin", "status", "-e", endpoints],
         capture_output=True,
@@ -97,86 +97,86 @@ def assert_status_reports_the_clock(cluster: Cluster) -> None:
     assert "n3 doubts its clock and takes no requests" in done.stdout, done.stdout
 
 
-def assert_stamps_have_the_real_time(history: Iterable[Operation], began_ms: int) -> None:
-    latest_ms = time.time_ns() // 1_000_000 + CLOCK_BOUND_MS
+def assert_stamps_have_the_real_time(history: Iterable[Operation], started_ms: int) -> None:
+    latest_ms = time.time_ns() // 1_000_000 + CLOCK_OFFSET_MS_MAX
     for operation in history:
         if operation.outcome is Outcome.OK and operation.stamp is not None:
-            assert began_ms <= operation.stamp[0] >> 16 <= latest_ms, operation
+            assert started_ms <= operation.stamp[0] >> 16 <= latest_ms, operation
 
 
-@pytest.mark.parametrize("off_s", [3600, -3600], ids=["ahead", "behind"])
-@bounded
+@pytest.mark.parametrize("offset_s", [3600, -3600], ids=["ahead", "behind"])
+@async_test
 async def test_a_node_stops_coordinating_after_a_clock_jump_and_writes_no_wrong_stamps(
     tmp_path: Path, offset_s: int
 ) -> None:
     clock = FakeClock(tmp_path)
-    with planned(tmp_path) as cluster:
+    with unstarted_cluster(tmp_path) as cluster:
         cluster[VICTIM].start(env=clock.env)
         await cluster.start()
         async with Clients(cluster) as clients:
-            await clients.until_serving()
-            began_ms = time.time_ns() // 1_000_000
+            await clients.wait_readable()
+            started_ms = time.time_ns() // 1_000_000
             async with Load(clients, seed=6) as before:
-                await before.until_acknowledged(200)
+                await before.wait_for_writes(200)
             async with Load(clients, seed=7, nodes=OTHERS) as load:
-                await load.until_acknowledged(100)
+                await load.wait_for_writes(100)
                 clock.set(offset_s)
-                await until(
+                await wait_until(
                     lambda: "clock_jumped" in cluster[VICTIM].events(), "n3 logs the clock jump"
                 )
                 for _ in range(20):
                     await assert_refuses_to_coordinate(clients)
                 await asyncio.to_thread(assert_status_reports_the_clock, cluster)
-                await load.until_acknowledged(200)
+                await load.wait_for_writes(200)
             # The node still works as a replica, based on the last wall time that was in sync. Only
             # a few calls are made, because libfaketime disturbs gRPC's timed waits and slows the
             # process.
-            await clients.until_serving(OTHERS)
+            await clients.wait_readable(OTHERS)
             for number in range(10):
                 key, node = b"key-%03d" % number, OTHERS[number % 2]
                 await perform(clients, load.history, "put", key, node, b"jump %d" % number, ALL)
                 await perform(clients, load.history, "get", key, node, level=ALL)
             await assert_refuses_to_coordinate(clients)
             clock.set(0)
-            await clients.until_serving()
+            await clients.wait_readable()
             history = before.history + load.history
             async with Load(clients, seed=8) as after:
-                await after.until_acknowledged(200)
+                await after.wait_for_writes(200)
             history += after.history
             assert failures(history, lambda _: True) == []
             await read_everything(clients, history, QUORUM)
             await read_everything(clients, history, ALL)
             assert violations(history) == []
-            assert_stamps_have_the_real_time(history, began_ms)
+            assert_stamps_have_the_real_time(history, started_ms)
             assert not (await clients[0].Get(pb.GetRequest(key=b"wrong hour", level=ALL))).found
 
 
-@pytest.mark.parametrize("off_s", [3600, -3600], ids=["ahead", "behind"])
-@bounded
+@pytest.mark.parametrize("offset_s", [3600, -3600], ids=["ahead", "behind"])
+@async_test
 async def test_a_node_started_with_a_wrong_clock_coordinates_only_after_it_is_corrected(
     tmp_path: Path, offset_s: int
 ) -> None:
     clock = FakeClock(tmp_path)
-    with planned(tmp_path) as cluster:
-        began_ms = time.time_ns() // 1_000_000
+    with unstarted_cluster(tmp_path) as cluster:
+        started_ms = time.time_ns() // 1_000_000
         clock.set(offset_s)
         cluster[VICTIM].start(env=clock.env)
         await cluster.start()
         async with Clients(cluster) as clients:
-            await clients.until_serving(OTHERS)  # Level `all` needs n3 as a replica.
+            await clients.wait_readable(OTHERS)  # Level `all` needs n3 as a replica.
             async with Load(clients, seed=9, nodes=OTHERS) as load:
-                await load.until_acknowledged(200)
+                await load.wait_for_writes(200)
                 for _ in range(20):
                     await assert_refuses_to_coordinate(clients)
             assert failures(load.history, lambda _: True) == []
             cluster[VICTIM].kill()
             clock.set(0)
-            await cluster[VICTIM].start(env=clock.env).ready()
-            await clients.until_serving()
+            await cluster[VICTIM].start(env=clock.env).wait_ready()
+            await clients.wait_readable()
             async with Load(clients, seed=10) as after:
-                await after.until_acknowledged(200)
+                await after.wait_for_writes(200)
             history = load.history + after.history
             assert failures(history, lambda _: True) == []
             await read_everything(clients, history, ALL)
             assert violations(history) == []
-            assert_stamps_have_the_real_time(history, began_ms)
+            assert_stamps_have_the_real_time(history, started_ms)

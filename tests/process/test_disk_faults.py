@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.harness import ALL, QUORUM, NodeProcess, bounded, serving
 from tests.process.history import (
     WORKERS_PER_NODE,
     Load,
@@ -16,6 +15,7 @@ from tests.process.history import (
     read_everything,
     violations,
 )
+from tests.support.processes import ALL, QUORUM, NodeProcess, async_test, running_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +24,7 @@ EXIT_SOFTWARE = 70
 
 @contextmanager
 def injected_fault(pid: int, fault: str, log: Path) -> Iterator[None]:
-    """Make system calls of a process fail during the block. `fault` is strace's inject expression."""
+    """Make system calls of a process fail, given an inject expression of strace."""
     command = ["strace", "-f", "-qq", "-p", str(pid), "-o", str(log), "-e", f"inject={fault}"]
     command += ["-e", f"trace={fault.partition(':')[0]}"]
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE) as strace:
@@ -53,7 +53,7 @@ def skip_without_strace(tmp_path: Path) -> None:
 
 
 def assert_halted(node: NodeProcess, strace_log: Path) -> None:
-    (halt,) = [entry for entry in node.logged() if entry["event"] == "halted"]
+    (halt,) = [entry for entry in node.log_entries() if entry["event"] == "halted"]
     assert halt["level"] == "critical"
     assert str(node.data_dir) in halt["reason"], halt
     assert "(INJECTED)" in strace_log.read_text(), "the fault never happened"
@@ -65,19 +65,19 @@ def assert_halted(node: NodeProcess, strace_log: Path) -> None:
     ["fsync,fdatasync:error=EIO", "pwrite64:error=EIO", "pwrite64:error=ENOSPC"],
     ids=["failed-sync", "failed-write", "full-disk"],
 )
-@bounded
+@async_test
 async def test_a_node_halts_at_the_first_disk_error_and_the_others_continue(
     tmp_path: Path, fault: str
 ) -> None:
     skip_without_strace(tmp_path)
     victim = 2
     strace_log = tmp_path / "strace.log"
-    async with serving(tmp_path) as (cluster, clients):
+    async with running_cluster(tmp_path) as (cluster, clients):
         async with Load(clients, seed=5) as load:
-            await load.until_acknowledged(200)
+            await load.wait_for_writes(200)
             with injected_fault(cluster[victim].pid, fault, strace_log):
-                assert await cluster[victim].ended() == EXIT_SOFTWARE
-            await load.until_acknowledged(200)
+                assert await cluster[victim].wait_for_exit() == EXIT_SOFTWARE
+            await load.wait_for_writes(200)
         assert_halted(cluster[victim], strace_log)
         assert failures(load.history, lambda o: o.node != victim) == []
         assert len(failures(load.history, lambda o: o.node == victim)) <= WORKERS_PER_NODE
@@ -86,7 +86,7 @@ async def test_a_node_halts_at_the_first_disk_error_and_the_others_continue(
         assert violations(load.history) == []
         # They can also be read after the node restarts with a working disk.
         cluster[victim].start()
-        await clients.until_serving()
+        await clients.wait_readable()
         await read_everything(clients, load.history, QUORUM)
         await read_everything(clients, load.history, ALL)
         assert violations(load.history) == []

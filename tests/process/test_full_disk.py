@@ -10,7 +10,7 @@ import grpc.aio
 import pytest
 
 from dynakv.v1 import kvstore_pb2 as pb
-from tests.process.harness import Clients, bounded, planned, told
+from tests.support.processes import Clients, async_test, format_error, unstarted_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -39,18 +39,18 @@ async def try_write(clients: Clients, request: pb.PutRequest | pb.DeleteRequest)
     try:
         await call(request, timeout=10)
     except grpc.aio.AioRpcError as error:
-        return told(error)
+        return format_error(error)
     return ""
 
 
-@bounded
+@async_test
 async def test_filling_the_disk_with_values_and_tombstones_does_not_crash_the_node(
     tmp_path: Path,
 ) -> None:
-    with planned(tmp_path, 1) as cluster, small_disk(cluster[0].data_dir) as in_namespace:
-        await cluster[0].start(prefix=in_namespace).ready()
+    with unstarted_cluster(tmp_path, 1) as cluster, small_disk(cluster[0].data_dir) as in_namespace:
+        await cluster[0].start(prefix=in_namespace).wait_ready()
         async with Clients(cluster) as clients:
-            await clients.until_writable()
+            await clients.wait_writable()
             puts = deletions = 0
             while not (error := await try_write(clients, put(puts))):
                 puts += 1
@@ -61,8 +61,8 @@ async def test_filling_the_disk_with_values_and_tombstones_does_not_crash_the_no
             assert puts > DISK_MB * 2
             assert deletions
             cluster.kill()
-            await cluster[0].start(prefix=in_namespace).ready()
-            await clients.until_serving()
+            await cluster[0].start(prefix=in_namespace).wait_ready()
+            await clients.wait_readable()
             for number in range(puts):
                 found = await clients[0].Get(pb.GetRequest(key=b"%d" % number), timeout=10)
                 assert found.value == put(number).value

@@ -8,8 +8,8 @@ import pytest
 
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import node_status_pb2
-from tests.process.harness import Clients, Cluster, bounded, serving
 from tests.process.history import rows_on_disk
+from tests.support.processes import Clients, Cluster, async_test, running_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -17,12 +17,12 @@ KEYS = 2_000
 HINTS_TIMEOUT_S = 30.0
 
 
-async def write(clients: Clients, places: list[int], tag: bytes) -> None:
+async def write(clients: Clients, indexes: list[int], tag: bytes) -> None:
     """Put most keys and delete the rest, spreading the requests over the given nodes."""
     for start in range(0, KEYS, 100):
         calls = []
         for number in range(start, start + 100):
-            stub, key = clients[places[number % len(places)]], b"key-%05d" % number
+            stub, key = clients[indexes[number % len(indexes)]], b"key-%05d" % number
             if number % 10 == 3:
                 calls.append(stub.Delete(pb.DeleteRequest(key=key), timeout=10))
             else:
@@ -31,27 +31,27 @@ async def write(clients: Clients, places: list[int], tag: bytes) -> None:
         await asyncio.gather(*calls)
 
 
-async def count_hints(clients: Clients, places: list[int]) -> tuple[int, int]:
-    """Return how many hints the nodes store, and how many they have delivered since they started."""
+async def count_hints(clients: Clients, indexes: list[int]) -> tuple[int, int]:
+    """Return how many hints the nodes store, and how many they delivered since startup."""
     request = node_status_pb2.GetNodeStatusRequest()
-    answers = [await clients[place].GetNodeStatus(request, timeout=10) for place in places]
-    stored = sum(hints.rows for answer in answers for hints in answer.hints)
-    return stored, sum(answer.counters["hints_delivered"] for answer in answers)
+    responses = [await clients[index].GetNodeStatus(request, timeout=10) for index in indexes]
+    stored = sum(hints.rows for response in responses for hints in response.hints)
+    return stored, sum(response.counters["hints_delivered"] for response in responses)
 
 
-async def wait_for_stored_hints(clients: Clients, places: list[int]) -> None:
+async def wait_for_stored_hints(clients: Clients, indexes: list[int]) -> None:
     """Wait until the nodes store a hint for each key. Hints are written after the response."""
     end = time.monotonic() + HINTS_TIMEOUT_S
-    while (await count_hints(clients, places))[0] < KEYS:
-        assert time.monotonic() < end, f"{await count_hints(clients, places)} of {KEYS} hints"
+    while (await count_hints(clients, indexes))[0] < KEYS:
+        assert time.monotonic() < end, f"{await count_hints(clients, indexes)} of {KEYS} hints"
         await asyncio.sleep(0.1)
 
 
-async def wait_for_delivery(clients: Clients, places: list[int]) -> None:
+async def wait_for_delivery(clients: Clients, indexes: list[int]) -> None:
     """Wait until the nodes have delivered a hint for each key and have no hints left."""
     end = time.monotonic() + HINTS_TIMEOUT_S
     while True:
-        left, delivered = await count_hints(clients, places)
+        left, delivered = await count_hints(clients, indexes)
         if delivered >= KEYS and not left:
             return
         message = f"after {HINTS_TIMEOUT_S} s {left} hints are left, {delivered} were delivered"
@@ -67,29 +67,29 @@ def assert_equal_rows(cluster: Cluster, scratch: Path) -> None:
     assert disks[0] == disks[1] == disks[2]
 
 
-@bounded
+@async_test
 async def test_a_restarted_node_receives_the_writes_that_it_missed(tmp_path: Path) -> None:
-    async with serving(tmp_path) as (cluster, clients):
+    async with running_cluster(tmp_path) as (cluster, clients):
         await write(clients, [0, 1, 2], b"first")
         cluster[2].kill()
         await write(clients, [0, 1], b"second")
         await wait_for_stored_hints(clients, [0, 1])
         cluster[2].start()
-        await cluster[2].ready()
+        await cluster[2].wait_ready()
         await wait_for_delivery(clients, [0, 1])
         cluster.kill()
         assert_equal_rows(cluster, tmp_path / "copies")
 
 
-@bounded
+@async_test
 async def test_hints_survive_a_kill_of_the_nodes_that_store_them(tmp_path: Path) -> None:
-    async with serving(tmp_path) as (cluster, clients):
+    async with running_cluster(tmp_path) as (cluster, clients):
         cluster[2].kill()
         await write(clients, [0, 1], b"first")
         await wait_for_stored_hints(clients, [0, 1])
         cluster.kill()
         await cluster.start()
-        await clients.until_serving()
+        await clients.wait_readable()
         await wait_for_delivery(clients, [0, 1])
         cluster.kill()
         assert_equal_rows(cluster, tmp_path / "copies")

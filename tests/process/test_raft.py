@@ -10,24 +10,15 @@ import pytest
 
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import raft_pb2
-from tests.process.harness import Clients, bounded_by, eventually, planned
-from tests.process.raft_nodes import configured
+from tests.process.raft_nodes import configure_raft_keyspace, increment
+from tests.support.processes import Clients, async_test_with_timeout, eventually, unstarted_cluster
 
 pytestmark = pytest.mark.slow
 INCREMENTS = 60
 CLIENTS = 4
 
 
-def increment(key: bytes, client: int, sequence: int, issued_ms: int) -> pb.ExecuteRequest:
-    request_id = pb.RequestId(
-        client=client, sequence=sequence, settled_below=sequence, issued_ms=issued_ms
-    )
-    operation = pb.Operation(key=key, increment=1)
-    batch = pb.Batch(operations=[operation], request_id=request_id)
-    return pb.ExecuteRequest(keyspace="log", batch=batch)
-
-
-async def transfer_leadership(clients: Clients, place: int) -> None:
+async def transfer_leadership(clients: Clients, index: int) -> None:
     """Transfer the leadership of group 0 to a node, and wait until all nodes report it as leader.
 
     The transfer is retried, because during an election the request can go to a former leader.
@@ -36,7 +27,7 @@ async def transfer_leadership(clients: Clients, place: int) -> None:
     list_groups = raft_pb2.ListRaftGroupsRequest(keyspace="log")
     while True:
         response = await eventually(
-            functools.partial(clients[place].TakeLeadership, take, timeout=3)
+            functools.partial(clients[index].TakeLeadership, take, timeout=3)
         )
         lists = [await clients[i].ListRaftGroups(list_groups, timeout=3) for i in range(3)]
         leaders = {one.leader for each in lists for one in each.groups if one.group == 0}
@@ -45,16 +36,16 @@ async def transfer_leadership(clients: Clients, place: int) -> None:
         await asyncio.sleep(0.05)
 
 
-@bounded_by(150)
+@async_test_with_timeout(150)
 async def test_every_increment_is_applied_exactly_once_while_nodes_are_killed(
     tmp_path: Path,
 ) -> None:
     random = Random(5)
-    with planned(tmp_path) as cluster:
-        configured(cluster, tmp_path)
+    with unstarted_cluster(tmp_path) as cluster:
+        configure_raft_keyspace(cluster, tmp_path)
         await cluster.start()
         async with Clients(cluster) as clients:
-            await clients.until_serving()
+            await clients.wait_readable()
             handshake = await clients[0].Handshake(pb.HandshakeRequest())
             issued_ms = handshake.wall_ms
 
@@ -66,17 +57,17 @@ async def test_every_increment_is_applied_exactly_once_while_nodes_are_killed(
                     )
 
             async def kill_each_node() -> None:
-                for place in (0, 1, 2):
+                for index in (0, 1, 2):
                     await asyncio.sleep(1.5)
-                    cluster[place].kill()
+                    cluster[index].kill()
                     await asyncio.sleep(0.5)
-                    cluster[place].start()
-                    await cluster[place].ready()
+                    cluster[index].start()
+                    await cluster[index].wait_ready()
 
             await asyncio.gather(kill_each_node(), *(count(number) for number in range(CLIENTS)))
-            for place in range(3):
+            for index in range(3):
                 request = pb.GetRequest(keyspace="log", key=b"counter")
-                found = await eventually(functools.partial(clients[place].Get, request, timeout=3))
+                found = await eventually(functools.partial(clients[index].Get, request, timeout=3))
                 assert found.value == b"%d" % (CLIENTS * INCREMENTS)
         cluster.kill()
         await cluster.start()
@@ -84,18 +75,18 @@ async def test_every_increment_is_applied_exactly_once_while_nodes_are_killed(
             request = pb.GetRequest(keyspace="log", key=b"counter")
             found = await eventually(functools.partial(clients[1].Get, request, timeout=3))
             assert found.value == b"%d" % (CLIENTS * INCREMENTS)
-            for place in (2, 0, 1):
-                await transfer_leadership(clients, place)
+            for index in (2, 0, 1):
+                await transfer_leadership(clients, index)
             found = await eventually(functools.partial(clients[0].Get, request, timeout=3))
             assert found.value == b"%d" % (CLIENTS * INCREMENTS)
 
 
-async def wait_until_voter(clients: Clients, place: int) -> None:
+async def wait_until_voter(clients: Clients, index: int) -> None:
     """Wait until a node is a voter in all shard groups again and knows their leaders."""
     request = raft_pb2.ListRaftGroupsRequest(keyspace="log")
     while True:
         response = await eventually(
-            functools.partial(clients[place].ListRaftGroups, request, timeout=3)
+            functools.partial(clients[index].ListRaftGroups, request, timeout=3)
         )
         if len(response.groups) == 4 and all(
             one.leader and not one.reason for one in response.groups
@@ -104,26 +95,26 @@ async def wait_until_voter(clients: Clients, place: int) -> None:
         await asyncio.sleep(0.1)
 
 
-@bounded_by(150)
+@async_test_with_timeout(150)
 async def test_a_node_that_lost_its_directory_becomes_a_voter_again_without_data_loss(
     tmp_path: Path,
 ) -> None:
-    with planned(tmp_path) as cluster:
-        configured(cluster, tmp_path)
+    with unstarted_cluster(tmp_path) as cluster:
+        configure_raft_keyspace(cluster, tmp_path)
         await cluster.start()
         async with Clients(cluster) as clients:
-            await clients.until_serving()
+            await clients.wait_readable()
             handshake = await clients[0].Handshake(pb.HandshakeRequest())
             done = 0
 
-            async def count(times: int, places: tuple[int, ...]) -> None:
+            async def count(times: int, indexes: tuple[int, ...]) -> None:
                 nonlocal done
                 for _ in range(times):
                     done += 1
                     request = increment(b"counter", 7, done, handshake.wall_ms)
-                    place = places[done % len(places)]
+                    index = indexes[done % len(indexes)]
                     await eventually(
-                        lambda r=request, p=place: clients[p].Execute(r, timeout=3)  # type: ignore[misc]
+                        lambda r=request, p=index: clients[p].Execute(r, timeout=3)  # type: ignore[misc]
                     )
 
             await count(20, (0, 1, 2))
@@ -133,13 +124,13 @@ async def test_a_node_that_lost_its_directory_becomes_a_voter_again_without_data
             shutil.rmtree(cluster[2].data_dir)
             await count(20, (0, 1))
             cluster[2].start()
-            await cluster[2].ready()
+            await cluster[2].wait_ready()
             await count(20, (0, 1))
             await wait_until_voter(clients, 2)
             # The wiped node now forms a majority with either of the other nodes.
             cluster[1].kill()
             await count(20, (0, 2))
             request = pb.GetRequest(keyspace="log", key=b"counter")
-            for place in (0, 2):
-                found = await eventually(functools.partial(clients[place].Get, request, timeout=3))
+            for index in (0, 2):
+                found = await eventually(functools.partial(clients[index].Get, request, timeout=3))
                 assert found.value == b"%d" % done

@@ -3,7 +3,6 @@
 import asyncio
 import signal
 import sqlite3
-import sys
 import time
 from collections import Counter
 from pathlib import Path
@@ -13,14 +12,22 @@ import pytest
 
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import node_status_pb2
-from tests.process.harness import QUORUM, Clients, Cluster, bounded, eventually, planned
 from tests.process.history import Load
+from tests.support.processes import (
+    QUORUM,
+    Clients,
+    Cluster,
+    async_test,
+    eventually,
+    run_admin,
+    unstarted_cluster,
+)
 
 pytestmark = pytest.mark.slow
 
 AWAY = 2  # The index of the node that is stopped.
 # Hints are off, and anti-entropy runs only at startup or on request, so nothing else repairs rows.
-KNOBS = {
+SETTINGS = {
     "DYNAKV__HINTS__BYTES_MAX": "0",
     "DYNAKV__REPAIR__INTERVAL_MS": "3600000",
     "DYNAKV__REPAIR__MERKLE_CHECKPOINT_DELAY_MS": "3600000",
@@ -49,67 +56,56 @@ def rows_of(data_dir: Path, scratch: Path) -> dict[bytes, tuple[Any, ...]]:
     return {row[key_column]: row for row in rows if row[keyspace_column] == largest}
 
 
-async def start(cluster: Cluster, place: int) -> None:
-    cluster[place].start(env=KNOBS)
-    await cluster[place].ready()
+async def start(cluster: Cluster, index: int) -> None:
+    cluster[index].start(env=SETTINGS)
+    await cluster[index].wait_ready()
 
 
-async def counters(clients: Clients, place: int) -> dict[str, int]:
+async def counters(clients: Clients, index: int) -> dict[str, int]:
     request = node_status_pb2.GetNodeStatusRequest()
-    status = await eventually(lambda: clients[place].GetNodeStatus(request, timeout=2))
+    status = await eventually(lambda: clients[index].GetNodeStatus(request, timeout=2))
     return dict(status.counters)
 
 
 async def count_repaired_records(clients: Clients) -> int:
     """Return how many records repair has copied to the returning node, in either direction."""
     fetched = (await counters(clients, AWAY))["repair_records_in"]
-    pushed = [(await counters(clients, place))["repair_records_out"] for place in (0, 1)]
+    pushed = [(await counters(clients, index))["repair_records_out"] for index in (0, 1)]
     return fetched + sum(pushed)
 
 
-async def admin(*words: str, cluster: Cluster) -> tuple[int, str]:
-    """Run dynakv-admin; return its exit code and what it said."""
-    command = [sys.executable, "-m", "dynakv.cli.admin", *words, "-e", cluster[0].client]
-    process = await asyncio.create_subprocess_exec(
-        *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
-    )
-    said, _ = await process.communicate()
-    assert process.returncode is not None
-    return process.returncode, said.decode()
-
-
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
-@bounded
+@async_test
 async def test_manual_repair_makes_a_node_that_missed_writes_equal_to_its_peers(
     tmp_path: Path, number: signal.Signals
 ) -> None:
-    with planned(tmp_path) as cluster:
-        for place in range(3):
-            cluster[place].start(env=KNOBS)
+    with unstarted_cluster(tmp_path) as cluster:
+        for index in range(3):
+            cluster[index].start(env=SETTINGS)
         for node in cluster.nodes:
-            await node.ready()
+            await node.wait_ready()
         async with Clients(cluster) as clients:
-            await clients.until_writable()
+            await clients.wait_writable()
             async with Load(clients, seed=1, nodes=[0, 1]) as load:
-                await load.until_acknowledged(300)
+                await load.wait_for_writes(300)
                 cluster[AWAY].send(number)
-                await cluster[AWAY].ended()
-                await load.until_acknowledged(600)
+                await cluster[AWAY].wait_for_exit()
+                await load.wait_for_writes(600)
             await start(cluster, AWAY)
-            await clients.until_serving([AWAY], QUORUM)
-            code, said = await admin("repair", "--wait", "--timeout", "60s", cluster=cluster)
-            assert code == 0, said
+            await clients.wait_readable([AWAY], QUORUM)
+            code, output = await run_admin("repair", "--wait", "--timeout", "60s", cluster=cluster)
+            assert code == 0, output
             seen = await counters(clients, AWAY)
             if number is signal.SIGTERM:
                 assert (seen["rebuilds"], seen["rebuilt_rows"]) == (0, 0)
             else:
                 assert seen["rebuilds"] > 0
-            code, said = await admin("tasks", cluster=cluster)
+            code, output = await run_admin("tasks", cluster=cluster)
             assert code == 0
-            assert "repair" in said
+            assert "repair" in output
         for node in cluster.nodes:
             node.send(signal.SIGTERM)
-            await node.ended()
+            await node.wait_for_exit()
         first, *others = (
             rows_of(n.data_dir, tmp_path / f"{n.node_id}.rows") for n in cluster.nodes
         )
@@ -117,19 +113,19 @@ async def test_manual_repair_makes_a_node_that_missed_writes_equal_to_its_peers(
         assert all(other == first for other in others)
 
 
-@bounded
+@async_test
 async def test_anti_entropy_at_startup_makes_a_node_that_missed_writes_equal_to_its_peers(
     tmp_path: Path,
 ) -> None:
-    with planned(tmp_path) as cluster:
-        for place in range(3):
-            cluster[place].start(env=KNOBS)
+    with unstarted_cluster(tmp_path) as cluster:
+        for index in range(3):
+            cluster[index].start(env=SETTINGS)
         for node in cluster.nodes:
-            await node.ready()
+            await node.wait_ready()
         async with Clients(cluster) as clients:
-            await clients.until_writable()
+            await clients.wait_writable()
             cluster[AWAY].send(signal.SIGTERM)
-            await cluster[AWAY].ended()
+            await cluster[AWAY].wait_for_exit()
             for i in range(200):
                 put = pb.PutRequest(key=b"k%d" % i, value=b"v", level=QUORUM)
                 await eventually(lambda put=put: clients[0].Put(put, timeout=2))  # type: ignore[misc]
@@ -141,7 +137,7 @@ async def test_anti_entropy_at_startup_makes_a_node_that_missed_writes_equal_to_
                 await asyncio.sleep(0.1)
         for node in cluster.nodes:
             node.send(signal.SIGTERM)
-            await node.ended()
+            await node.wait_for_exit()
         first, *others = (
             rows_of(n.data_dir, tmp_path / f"{n.node_id}.rows") for n in cluster.nodes
         )

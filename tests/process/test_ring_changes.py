@@ -14,7 +14,6 @@ import pytest
 
 from dynakv.client.aio import AsyncClient
 from tests.process import ring
-from tests.process.harness import CALL_S, QUORUM, Clients, Cluster, bounded_by, serving
 from tests.process.history import (
     KEYS,
     Load,
@@ -24,13 +23,21 @@ from tests.process.history import (
     read_everything,
     violations,
 )
+from tests.support.processes import (
+    CALL_TIMEOUT_S,
+    QUORUM,
+    Clients,
+    Cluster,
+    async_test_with_timeout,
+    running_cluster,
+)
 
 pytestmark = pytest.mark.slow
 
 CHANGES = 20  # Joins and leaves alternate.
 WORKERS = 2  # Per node that serves clients.
 # Few shard groups and unthrottled repair keep each change short, so the test can make many.
-KNOBS = {
+SETTINGS = {
     "DYNAKV__KEYSPACES": '[{"name": "default", "groups": 16}]',
     "DYNAKV__REPAIR__PAUSE_MS": "0",
 }
@@ -59,7 +66,7 @@ class RetryingLoad(Load):
                 if done.outcome is Outcome.OK:
                     self.longest_s = max(self.longest_s, elapsed_s)
                     break
-                if elapsed_s > CALL_S:
+                if elapsed_s > CALL_TIMEOUT_S:
                     self.timed_out.append(done)
                     break
                 node = (node + 1) % 3
@@ -81,20 +88,22 @@ async def kill_one(cluster: Cluster, clients: Clients, random: Random) -> None:
     running = [node for node in cluster.nodes if node.running]
     victim = random.choice(running)
     victim.kill()
-    await victim.start(env=KNOBS).ready()
-    await clients.until_writable()
+    await victim.start(env=SETTINGS).wait_ready()
+    await clients.wait_writable()
 
 
-@bounded_by(400)
+@async_test_with_timeout(400)
 async def test_twenty_joins_and_leaves_under_load_and_kills_lose_nothing(tmp_path: Path) -> None:
     random = Random(7)
-    async with serving(tmp_path, env=KNOBS) as (cluster, clients):
+    async with running_cluster(tmp_path, env=SETTINGS) as (cluster, clients):
         members = {"n1", "n2", "n3"}
         async with RetryingLoad(clients, seed=1) as load:
             for change in range(CHANGES):
                 if change % 2 == 0:
-                    new = cluster.joining(f"n{4 + change}", "--auto", via=random.randrange(3))
-                    await new.start(env=KNOBS).ready()
+                    new = cluster.add_joining_node(
+                        f"n{4 + change}", "--auto", via=random.randrange(3)
+                    )
+                    await new.start(env=SETTINGS).wait_ready()
                     members.add(new.node_id)
                 else:
                     leaver = cluster.nodes[-1]
@@ -103,40 +112,40 @@ async def test_twenty_joins_and_leaves_under_load_and_kills_lose_nothing(tmp_pat
                 if change % 3 == 0:
                     await asyncio.sleep(random.random())
                     await kill_one(cluster, clients, random)
-                await ring.over(clients[random.randrange(3)], members)
+                await ring.wait_for_members(clients[random.randrange(3)], members)
                 if change % 2:
-                    assert await cluster.nodes.pop().ended() == 0
+                    assert await cluster.nodes.pop().wait_for_exit() == 0
         await read_everything(clients, load.history, QUORUM)
         assert_no_failures(load)
 
 
-@bounded_by(150)
+@async_test_with_timeout(150)
 async def test_a_killed_node_is_replaced_under_load(tmp_path: Path) -> None:
-    async with serving(tmp_path, env=KNOBS) as (cluster, clients):
+    async with running_cluster(tmp_path, env=SETTINGS) as (cluster, clients):
         async with RetryingLoad(clients, seed=2) as load:
-            await load.until_acknowledged(100)
+            await load.wait_for_writes(100)
             cluster[0].kill()
-            new = cluster.joining("n4", via=1).start(env=KNOBS)
-            candidate = await ring.candidate(clients[1], "n4")
+            new = cluster.add_joining_node("n4", via=1).start(env=SETTINGS)
+            candidate = await ring.wait_for_join_request(clients[1], "n4")
             replaced = ring.ring_pb2.ReplaceMember(node_id="n1", member=candidate)
             await ring.apply(clients[1], ring.Change(replace=replaced))
-            await new.ready()
-            await ring.over(clients[1], {"n2", "n3", "n4"})
+            await new.wait_ready()
+            await ring.wait_for_members(clients[1], {"n2", "n3", "n4"})
             cluster[1].kill()  # From now on, every quorum needs the new node.
-            await load.until_acknowledged(100)
-            await cluster[1].start(env=KNOBS).ready()
-        await clients.until_serving([1, 2], level=QUORUM)
+            await load.wait_for_writes(100)
+            await cluster[1].start(env=SETTINGS).wait_ready()
+        await clients.wait_readable([1, 2], level=QUORUM)
         await read_everything(clients, load.history, QUORUM, nodes=[1, 2])
         assert_no_failures(load)
 
 
-@bounded_by(150)
+@async_test_with_timeout(150)
 async def test_raft_counters_stay_exact_while_nodes_join_and_leave(
     tmp_path: Path,
 ) -> None:
     keyspaces = '[{"name": "default", "groups": 4}, {"name": "log", "mode": "raft", "groups": 2}]'
-    env = {**KNOBS, "DYNAKV__KEYSPACES": keyspaces}
-    async with serving(tmp_path, env=env) as (cluster, clients):
+    env = {**SETTINGS, "DYNAKV__KEYSPACES": keyspaces}
+    async with running_cluster(tmp_path, env=env) as (cluster, clients):
         over = asyncio.Event()
 
         async def count(key: str) -> None:
@@ -151,10 +160,10 @@ async def test_raft_counters_stay_exact_while_nodes_join_and_leave(
         async with asyncio.TaskGroup() as counting:
             for key in ("a", "b", "c"):
                 counting.create_task(count(key))
-            new = cluster.joining("n4", "--auto")
-            await new.start(env=env).ready()
-            await ring.over(clients[1], {"n1", "n2", "n3", "n4"})
+            new = cluster.add_joining_node("n4", "--auto")
+            await new.start(env=env).wait_ready()
+            await ring.wait_for_members(clients[1], {"n1", "n2", "n3", "n4"})
             await ring.apply(clients[1], ring.leave("n1"))
-            assert await cluster[0].ended() == 0
-            await ring.over(clients[1], {"n2", "n3", "n4"})
+            assert await cluster[0].wait_for_exit() == 0
+            await ring.wait_for_members(clients[1], {"n2", "n3", "n4"})
             over.set()

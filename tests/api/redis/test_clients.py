@@ -13,7 +13,7 @@ import redis
 import redis.asyncio
 
 from dynakv.server.ports import HOST, free_ports
-from tests.process.harness import Clients, Cluster, planned
+from tests.support.processes import Clients, Cluster, unstarted_cluster
 from tests.support.redis import Harness, encoded
 
 pytestmark = pytest.mark.slow
@@ -43,10 +43,10 @@ def run(*command: object, stdin: str = "") -> str:
 @pytest.fixture(scope="module")
 def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[int]]:
     """Start a cluster of three nodes, and yield their Redis ports."""
-    with planned(tmp_path_factory.mktemp("cluster")) as cluster:
+    with unstarted_cluster(tmp_path_factory.mktemp("cluster")) as cluster:
         found = free_ports(3)
         for node, port in zip(cluster.nodes, found, strict=True):
-            node.words = [*node.words, "--listen-redis", f"{HOST}:{port}"]
+            node.arguments = [*node.arguments, "--listen-redis", f"{HOST}:{port}"]
         asyncio.run(serve(cluster))
         yield found
 
@@ -55,8 +55,8 @@ async def serve(cluster: Cluster) -> None:
     async with asyncio.timeout(TIMEOUT_S):
         await cluster.start()
         async with Clients(cluster) as clients:
-            await clients.until_serving()
-            await clients.until_writable()
+            await clients.wait_readable()
+            await clients.wait_writable()
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""`dynakv unsafe-recover` lets a minority of nodes continue after the others are permanently lost."""
+"""`dynakv unsafe-recover` lets a minority continue after the other nodes are lost."""
 
 import asyncio
 import functools
@@ -18,23 +18,23 @@ from dynakv.storage.schema import signed
 from dynakv.v1 import keyspaces_pb2
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.process import ring
-from tests.process.harness import (
+from tests.process.raft_nodes import increment
+from tests.support.processes import (
     ALL,
     QUORUM,
     Clients,
     Cluster,
     NodeProcess,
-    bounded,
+    async_test,
     eventually,
-    planned,
-    refused,
-    until,
+    expect_error,
+    unstarted_cluster,
+    wait_until,
 )
-from tests.process.test_raft import increment
 
 pytestmark = pytest.mark.slow
 
-KNOBS = {
+SETTINGS = {
     "DYNAKV__KEYSPACES": '[{"name": "default", "groups": 16},'
     ' {"name": "log", "mode": "raft", "groups": 8}]',
     "DYNAKV__REPAIR__PAUSE_MS": "0",
@@ -56,15 +56,15 @@ async def fill(clients: Clients) -> None:
             await eventually(functools.partial(clients[client % 5].Execute, request, timeout=5))
 
 
-async def run_recover(node: NodeProcess, *words: str) -> str:
+async def run_recover(node: NodeProcess, *arguments: str) -> str:
     """Run `dynakv unsafe-recover` on a node's data directory, and return its stderr."""
-    command = ["-m", "dynakv", "unsafe-recover", "--data-dir", str(node.data_dir), *words]
+    command = ["-m", "dynakv", "unsafe-recover", "--data-dir", str(node.data_dir), *arguments]
     running = await asyncio.create_subprocess_exec(
         sys.executable, *command, stderr=asyncio.subprocess.PIPE
     )
-    _, said = await running.communicate()
-    assert running.returncode == 0, said.decode()
-    return said.decode()
+    _, output = await running.communicate()
+    assert running.returncode == 0, output.decode()
+    return output.decode()
 
 
 def rows_of(node: NodeProcess, keyspace: Keyspace) -> dict[bytes, bytes]:
@@ -80,17 +80,17 @@ def rows_of(node: NodeProcess, keyspace: Keyspace) -> dict[bytes, bytes]:
         connection.close()
 
 
-async def get(clients: Clients, place: int, key: bytes, keyspace: str = "") -> pb.GetResponse:
+async def get(clients: Clients, index: int, key: bytes, keyspace: str = "") -> pb.GetResponse:
     request = pb.GetRequest(keyspace=keyspace, key=key, level=QUORUM if not keyspace else 0)
-    answer: pb.GetResponse = await eventually(
-        functools.partial(clients[place].Get, request, timeout=5)
+    response: pb.GetResponse = await eventually(
+        functools.partial(clients[index].Get, request, timeout=5)
     )
-    return answer
+    return response
 
 
-async def create(clients: Clients, place: int, name: str) -> None:
+async def create(clients: Clients, index: int, name: str) -> None:
     request = keyspaces_pb2.CreateKeyspaceRequest(name=name)
-    await eventually(functools.partial(clients[place].CreateKeyspace, request, timeout=5))
+    await eventually(functools.partial(clients[index].CreateKeyspace, request, timeout=5))
 
 
 async def assert_surviving_data_is_readable(
@@ -101,17 +101,17 @@ async def assert_surviving_data_is_readable(
     stored = rows_of(cluster[0], data) | rows_of(cluster[1], data)
     stored.pop(b"harness:probe", None)
     assert len(stored) > len(KEYS) // 2
-    for place in (0, 1):
+    for index in (0, 1):
         for key, value in stored.items():
-            found = await get(clients, place, key)
+            found = await get(clients, index, key)
             assert found.value == value == b"v" + key, key
     counter_rows = [rows_of(node, log) for node in cluster.nodes[:2]]
     intact_reads = 0
     for key in COUNTERS:
         group = token_of(key, hash_tags=False) >> group_shift(len(log.placement))
         survivors = {"n1", "n2"}.intersection(log.placement[group])
-        for place in (0, 1):
-            found = await get(clients, place, key, "log")
+        for index in (0, 1):
+            found = await get(clients, index, key, "log")
             if len(survivors) == 2:  # A majority of the group's replicas survived.
                 intact_reads += 1
                 assert found.value == b"%d" % INCREMENTS
@@ -122,35 +122,35 @@ async def assert_surviving_data_is_readable(
     assert intact_reads
 
 
-@bounded
+@async_test
 async def test_a_running_client_reconnects_to_the_survivor(tmp_path: Path) -> None:
-    with planned(tmp_path, 3) as cluster:
-        await cluster.start(KNOBS)
+    with unstarted_cluster(tmp_path, 3) as cluster:
+        await cluster.start(SETTINGS)
         async with Clients(cluster) as clients, AsyncClient(cluster[2].client) as running:
-            await clients.until_serving()
+            await clients.wait_readable()
             await running.put("k", "v", level="all")
             router = running._dispatcher.cluster.router
-            await until(lambda: len(router.endpoints) == 3, "the client knows all nodes")
+            await wait_until(lambda: len(router.endpoints) == 3, "the client knows all nodes")
             cluster.kill()
             with pytest.raises(RefusedError):
                 await running.get("k", timeout=1)
             # Only the configured endpoint is left, and that node is lost.
             assert len(router.endpoints) == 1
             await run_recover(cluster[0], "--lost", "n2,n3", "--accept-loss")
-            await cluster[0].start(env=KNOBS).ready()
-            await clients.until_serving([0], QUORUM)
+            await cluster[0].start(env=SETTINGS).wait_ready()
+            await clients.wait_readable([0], QUORUM)
             assert await running.get("k", timeout=20) == b"v"
             await running.put("k", "w", timeout=20)
 
 
-@bounded
+@async_test
 async def test_two_of_five_nodes_continue_with_their_data_and_reject_a_lost_node_that_returns(
     tmp_path: Path,
 ) -> None:
-    with planned(tmp_path, 5) as cluster:
-        await cluster.start(KNOBS)
+    with unstarted_cluster(tmp_path, 5) as cluster:
+        await cluster.start(SETTINGS)
         async with Clients(cluster) as clients:
-            await clients.until_serving()
+            await clients.wait_readable()
             await fill(clients)
             for node in cluster.nodes[2:]:
                 node.kill()
@@ -158,12 +158,12 @@ async def test_two_of_five_nodes_continue_with_their_data_and_reject_a_lost_node
             for node in cluster.nodes[2:]:
                 shutil.rmtree(node.data_dir)
             put = pb.PutRequest(key=b"new", value=b"vnew", level=ALL)
-            assert (await refused(clients[0].Put(put, timeout=5))).code() in (
+            assert (await expect_error(clients[0].Put(put, timeout=5))).code() in (
                 grpc.StatusCode.UNAVAILABLE,
                 grpc.StatusCode.UNKNOWN,
                 grpc.StatusCode.DEADLINE_EXCEEDED,
             )
-            await refused(
+            await expect_error(
                 clients[0].CreateKeyspace(
                     keyspaces_pb2.CreateKeyspaceRequest(name="early"), timeout=3
                 )
@@ -177,12 +177,12 @@ async def test_two_of_five_nodes_continue_with_their_data_and_reject_a_lost_node
         await run_recover(cluster[1], "--layout", str(file), "--accept-loss")
 
         for node in cluster.nodes[:2]:  # The command lines are unchanged.
-            node.start(env=KNOBS)
+            node.start(env=SETTINGS)
         for node in cluster.nodes[:2]:
-            await node.ready()
+            await node.wait_ready()
         async with Clients(cluster) as clients:
             await assert_surviving_data_is_readable(cluster, clients, before)
-            await ring.over(clients[0], {"n1", "n2"})
+            await ring.wait_for_members(clients[0], {"n1", "n2"})
             await assert_surviving_data_is_readable(cluster, clients, before)
             for i, key in enumerate(KEYS):
                 put = pb.PutRequest(key=key, value=b"again", level=ALL)
@@ -197,22 +197,22 @@ async def test_two_of_five_nodes_continue_with_their_data_and_reject_a_lost_node
 
             shutil.copytree(tmp_path / "copy", cluster[2].data_dir)
             epoch = (await ring.state_of(clients[0])).epoch
-            cluster[2].start(env=KNOBS)
-            await cluster[2].ready()
-            await until(
+            cluster[2].start(env=SETTINGS)
+            await cluster[2].wait_ready()
+            await wait_until(
                 lambda: "peer_incompatible" in cluster[2].events(),
                 "n3 logs that its peers are incompatible",
             )
-            await refused(clients[2].Put(pb.PutRequest(key=KEYS[0], value=b"old"), timeout=3))
+            await expect_error(clients[2].Put(pb.PutRequest(key=KEYS[0], value=b"old"), timeout=3))
             assert (await get(clients, 0, KEYS[0])).value == b"again"
             assert (await ring.state_of(clients[0])).epoch == epoch
             cluster[2].kill()
 
             shutil.rmtree(cluster[2].data_dir)  # n3 joins as a new node, and may reuse its old ID.
-            words = cluster[2].words[: list(cluster[2].words).index("--cluster")]
-            words = [*words, "--join", cluster[0].peer, "--auto"]
-            await cluster[2].start(env=KNOBS, words=words).ready()
-            await ring.over(clients[0], {"n1", "n2", "n3"})
+            arguments = cluster[2].arguments[: list(cluster[2].arguments).index("--cluster")]
+            arguments = [*arguments, "--join", cluster[0].peer, "--auto"]
+            await cluster[2].start(env=SETTINGS, arguments=arguments).wait_ready()
+            await ring.wait_for_members(clients[0], {"n1", "n2", "n3"})
             cluster[0].kill()  # From now on, every quorum needs the new node.
             for key in KEYS:
                 assert (await get(clients, 2, key)).value == b"again"

@@ -11,20 +11,20 @@ import pytest
 
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import node_status_pb2
-from tests.process.harness import (
+from tests.process.history import wait_for_equal_rows
+from tests.support.processes import (
     ALL,
     QUORUM,
     Clients,
     Cluster,
-    bounded,
+    async_test,
     eventually,
-    planned,
-    refused,
-    told,
-    until,
+    expect_error,
+    format_error,
+    run_admin,
+    unstarted_cluster,
+    wait_until,
 )
-from tests.process.history import until_equal
-from tests.process.test_repair import admin
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ AWAY = 2
 DOWNTIME_MS_MAX = 2_000
 GROUPS = 8
 # Hints and scheduled anti-entropy are off, so only recovery can make the replicas equal.
-KNOBS = {
+SETTINGS = {
     "DYNAKV__HINTS__BYTES_MAX": "0",
     "DYNAKV__REPAIR__ENABLED": "false",
     "DYNAKV__KEYSPACES": f'[{{"name": "default", "groups": {GROUPS}}}]',
@@ -41,11 +41,11 @@ KNOBS = {
 # busy machine could make the other nodes exceed it too. Recovery is delayed by ten minutes in that
 # run, and by three seconds in the third run.
 SHORT_DOWNTIME = {
-    **KNOBS,
+    **SETTINGS,
     "DYNAKV__TIMING__DOWNTIME_MS_MAX": str(DOWNTIME_MS_MAX),
     "DYNAKV__TIMING__RECOVER_AFTER_MS": "600000",
 }
-FAST_RECOVERY = {**KNOBS, "DYNAKV__TIMING__RECOVER_AFTER_MS": "3000"}
+FAST_RECOVERY = {**SETTINGS, "DYNAKV__TIMING__RECOVER_AFTER_MS": "3000"}
 
 
 async def count_recovering_groups(clients: Clients) -> int:
@@ -57,22 +57,22 @@ async def count_recovering_groups(clients: Clients) -> int:
 
 def find_events(cluster: Cluster, event: str) -> list[dict[str, Any]]:
     """Return the log entries of the returning node's latest run that have this event name."""
-    return [entry for entry in cluster[AWAY].logged() if entry["event"] == event]
+    return [entry for entry in cluster[AWAY].log_entries() if entry["event"] == event]
 
 
-@bounded
+@async_test
 async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after_recovery(
     tmp_path: Path,
 ) -> None:
-    with planned(tmp_path) as cluster:
-        await cluster.start(KNOBS)
+    with unstarted_cluster(tmp_path) as cluster:
+        await cluster.start(SETTINGS)
         async with Clients(cluster) as clients:
-            await clients.until_writable()
+            await clients.wait_writable()
             keys = [b"key-%d" % i for i in range(40)]
             for key in keys:
                 await clients[0].Put(pb.PutRequest(key=key, value=b"old", level=ALL))
             cluster[AWAY].send(signal.SIGTERM)
-            await cluster[AWAY].ended()
+            await cluster[AWAY].wait_for_exit()
             stopped_at = time.monotonic()
             for key in keys[:20]:
                 put = pb.PutRequest(key=key, value=b"new", level=QUORUM)
@@ -84,51 +84,53 @@ async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after
                 )
             # The persisted HLC upper bound is slightly ahead of the clock.
             downtime_s = DOWNTIME_MS_MAX / 1000 + 1
-            await until(
+            await wait_until(
                 lambda: time.monotonic() > stopped_at + downtime_s,
                 "the maximum downtime has passed",
             )
 
             cluster[AWAY].start(env=SHORT_DOWNTIME)
-            await until(lambda: bool(find_events(cluster, "recovering")), "n3 starts to recover")
+            await wait_until(
+                lambda: bool(find_events(cluster, "recovering")), "n3 starts to recover"
+            )
             (entry,) = find_events(cluster, "recovering")
             assert entry["groups"] == GROUPS
             assert f"the maximum downtime is {DOWNTIME_MS_MAX}" in entry["reason"]
             assert "dynakv-admin accept-data-loss --node n3" in entry["what_to_do"]
             assert await count_recovering_groups(clients) == GROUPS
-            code, said = await admin("status", cluster=cluster)
-            assert f"n3 recovers {GROUPS} shard groups; its answers do not count there" in said
+            code, output = await run_admin("status", cluster=cluster)
+            assert f"n3 recovers {GROUPS} shard groups; its answers do not count there" in output
             assert code != 0
-            await clients.until_serving([AWAY], QUORUM)
-            for place in range(3):
-                await assert_latest_values(clients, place, keys)
+            await clients.wait_readable([AWAY], QUORUM)
+            for index in range(3):
+                await assert_latest_values(clients, index, keys)
             cluster[0].kill()
             get = pb.GetRequest(key=keys[0], level=QUORUM)
-            error = await refused(clients[1].Get(get, timeout=5))
-            assert error.code() is grpc.StatusCode.UNAVAILABLE, told(error)
+            error = await expect_error(clients[1].Get(get, timeout=5))
+            assert error.code() is grpc.StatusCode.UNAVAILABLE, format_error(error)
 
             # The recovering state survives a kill. The next run recovers, because both peers are
             # up.
             cluster[AWAY].kill()
             cluster[AWAY].start(env=FAST_RECOVERY)
-            await cluster.start(KNOBS)
+            await cluster.start(SETTINGS)
             assert find_events(cluster, "recovering")[0]["groups"] == GROUPS
-            await until(lambda: bool(find_events(cluster, "recovered")), "n3 has recovered")
+            await wait_until(lambda: bool(find_events(cluster, "recovered")), "n3 has recovered")
             assert await count_recovering_groups(clients) == 0
-            await until_equal(cluster, tmp_path / "rows", 30)
-            await clients.until_serving()
-            for place in range(3):
-                await assert_latest_values(clients, place, keys)
+            await wait_for_equal_rows(cluster, tmp_path / "rows", 30)
+            await clients.wait_readable()
+            for index in range(3):
+                await assert_latest_values(clients, index, keys)
             cluster[0].kill()
             await asyncio.gather(
-                *(assert_latest_values(clients, place, keys) for place in (1, AWAY))
+                *(assert_latest_values(clients, index, keys) for index in (1, AWAY))
             )
 
 
-async def assert_latest_values(clients: Clients, place: int, keys: list[bytes]) -> None:
+async def assert_latest_values(clients: Clients, index: int, keys: list[bytes]) -> None:
     """Read all keys at quorum. Assert that half were overwritten and the rest were deleted."""
     for number, key in enumerate(keys):
         get = pb.GetRequest(key=key, level=QUORUM)
-        answer = await eventually(lambda get=get: clients[place].Get(get, timeout=2))  # type: ignore[misc]
-        assert answer.found == (number < 20), key
-        assert not answer.found or answer.value == b"new", key
+        response = await eventually(lambda get=get: clients[index].Get(get, timeout=2))  # type: ignore[misc]
+        assert response.found == (number < 20), key
+        assert not response.found or response.value == b"new", key

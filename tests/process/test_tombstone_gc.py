@@ -12,8 +12,8 @@ import pytest
 
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import node_status_pb2
-from tests.process.harness import ALL, QUORUM, Clients, bounded, eventually, planned
 from tests.process.history import rows_on_disk
+from tests.support.processes import ALL, QUORUM, Clients, async_test, eventually, unstarted_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -43,19 +43,19 @@ async def put_all(clients: Clients) -> None:
         await eventually(lambda stub=stub, request=request: stub.Put(request, timeout=5))
 
 
-async def delete(clients: Clients, keys: range, places: tuple[int, ...]) -> None:
+async def delete(clients: Clients, keys: range, indexes: tuple[int, ...]) -> None:
     for i in keys:
         request = pb.DeleteRequest(key=key(i), level=QUORUM)
-        stub = clients[places[i % len(places)]]
+        stub = clients[indexes[i % len(indexes)]]
         await eventually(lambda stub=stub, request=request: stub.Delete(request, timeout=5))
 
 
-async def status_of(clients: Clients, place: int) -> node_status_pb2.GetNodeStatusResponse:
+async def status_of(clients: Clients, index: int) -> node_status_pb2.GetNodeStatusResponse:
     request = node_status_pb2.GetNodeStatusRequest()
-    answer: node_status_pb2.GetNodeStatusResponse = await clients[place].GetNodeStatus(
+    response: node_status_pb2.GetNodeStatusResponse = await clients[index].GetNodeStatus(
         request, timeout=10
     )
-    return answer
+    return response
 
 
 async def wait_for_purge(clients: Clients) -> None:
@@ -63,7 +63,7 @@ async def wait_for_purge(clients: Clients) -> None:
     end = time.monotonic() + PURGE_TIMEOUT_S
     before: list[int] = []
     while True:
-        counters = [(await status_of(clients, place)).counters for place in range(3)]
+        counters = [(await status_of(clients, index)).counters for index in range(3)]
         purged = [int(counts["gc_purged_records"]) for counts in counters]
         enough = min(purged[:2]) >= len(DELETED) + len(EXPIRING) + len(DELETED_LATER)
         if enough and purged == before:
@@ -75,35 +75,35 @@ async def wait_for_purge(clients: Clients) -> None:
         await asyncio.sleep(3)
 
 
-@bounded
+@async_test
 async def test_deleted_and_expired_keys_are_purged_from_every_disk_and_never_reappear(
     tmp_path: Path,
 ) -> None:
-    with planned(tmp_path) as cluster:
+    with unstarted_cluster(tmp_path) as cluster:
         for node in cluster.nodes:
             node.start(env=FAST_GC)
         await cluster.start()
         async with Clients(cluster) as clients:
-            await clients.until_writable()
+            await clients.wait_writable()
             await put_all(clients)
             await delete(clients, DELETED, (0, 1, 2))
             cluster[2].kill()
             await delete(clients, DELETED_LATER, (0, 1))
             # Twice the grace period, which is enough for GC unless it is blocked.
             await asyncio.sleep(6)
-            seen = [await status_of(clients, place) for place in (0, 1)]
+            seen = [await status_of(clients, index) for index in (0, 1)]
             assert all(not status.gc.waits_for.keys() - {"n3"} for status in seen)
             waiting = sum(status.gc.tombstones_waiting["default"] for status in seen)
             assert waiting >= len(DELETED_LATER)
             cluster[2].start(env=FAST_GC)
-            await cluster[2].ready()
+            await cluster[2].wait_ready()
             await wait_for_purge(clients)
-            await clients.until_serving()
-            for place in range(3):
+            await clients.wait_readable()
+            for index in range(3):
                 for i in range(KEYS):
                     request = pb.GetRequest(key=key(i), level=ALL)
-                    answer = await clients[place].Get(request, timeout=5)
-                    assert answer.found == (i in LIVE), key(i)
+                    response = await clients[index].Get(request, timeout=5)
+                    assert response.found == (i in LIVE), key(i)
             cluster.kill()
         for node in cluster.nodes:
             rows = rows_on_disk(node.data_dir, tmp_path / f"copy-{node.node_id}")

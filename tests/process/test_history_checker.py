@@ -48,7 +48,7 @@ def test_a_history_within_the_guarantees_has_no_violations() -> None:
 
 
 @pytest.mark.parametrize(
-    ("history", "complaint"),
+    ("history", "message"),
     [
         ([put(0, 1, b"a", 5), get(2, 3, None, 0)], "is older than"),
         ([put(0, 1, b"a", 5), put(1, 2, b"b", 6), get(3, 4, b"a", 5)], "is older than"),
@@ -60,9 +60,9 @@ def test_a_history_within_the_guarantees_has_no_violations() -> None:
         ([unacknowledged_put(0, 1, b"a", Outcome.FAILED), get(2, 3, b"a", 6)], "which was refused"),
     ],
 )
-def test_each_kind_of_violation_is_detected(history: list[Operation], complaint: str) -> None:
+def test_each_kind_of_violation_is_detected(history: list[Operation], message: str) -> None:
     (found,) = violations(history)
-    assert complaint in found
+    assert message in found
 
 
 def test_a_write_on_too_few_disks_is_detected() -> None:
@@ -94,14 +94,14 @@ def test_a_value_may_be_visible_until_its_expiry_and_absent_afterwards() -> None
 
 
 @pytest.mark.parametrize(
-    ("read", "complaint"),
+    ("read", "message"),
     [
         (get(4, 4.1, b"a", timestamp_at(1)), "after its expiry"),
         (get(1.1, 1.2, None, timestamp_at(1)), "before its expiry"),
     ],
 )
 def test_a_value_that_expires_too_late_or_too_early_is_detected(
-    read: Operation, complaint: str
+    read: Operation, message: str
 ) -> None:
     (found,) = violations([put_with_ttl(0, 1, b"a", timestamp_at(1), 2000), read])
-    assert complaint in found
+    assert message in found

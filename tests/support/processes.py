@@ -28,14 +28,14 @@ from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
 from tests.support.stubs import client_port_stub
 
-WITHIN_S: Final = 30.0  # For one condition. A busy machine can be slow.
-TEST_S: Final = 150.0  # For one test.
-CALL_S: Final = 10.0  # For one client call.
+WAIT_TIMEOUT_S: Final = 30.0  # For one condition. A busy machine can be slow.
+TEST_TIMEOUT_S: Final = 150.0  # For one test.
+CALL_TIMEOUT_S: Final = 10.0  # For one client call.
 LOG_LINES: Final = 40  # Lines of each run's log that are attached to a failure.
 
 ONE, QUORUM, ALL = ring_pb2.LEVEL_ONE, ring_pb2.LEVEL_QUORUM, ring_pb2.LEVEL_ALL
 
-_CHANNEL: Final = (
+_CHANNEL_OPTIONS: Final = (
     ("grpc.enable_retries", 0),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.enable_http_proxy", 0),
@@ -49,28 +49,30 @@ _CHANNEL: Final = (
 P = ParamSpec("P")
 
 
-def bounded_by(seconds: float) -> Callable[[Callable[P, Awaitable[None]]], Callable[P, None]]:
+def async_test_with_timeout(
+    seconds: float,
+) -> Callable[[Callable[P, Awaitable[None]]], Callable[P, None]]:
     """Return a decorator that lets pytest run an async test, and cancels it after `seconds`."""
 
     def decorate(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
         @functools.wraps(test)
         def run(*args: P.args, **kwargs: P.kwargs) -> None:
-            async def limited() -> None:
+            async def run_with_timeout() -> None:
                 async with asyncio.timeout(seconds):
                     await test(*args, **kwargs)
 
-            asyncio.run(limited())
+            asyncio.run(run_with_timeout())
 
         return run
 
     return decorate
 
 
-bounded: Final = bounded_by(TEST_S)
+async_test: Final = async_test_with_timeout(TEST_TIMEOUT_S)
 
 
-async def until(
-    condition: Callable[[], bool], description: str, within_s: float = WITHIN_S
+async def wait_until(
+    condition: Callable[[], bool], description: str, within_s: float = WAIT_TIMEOUT_S
 ) -> None:
     """Poll until `condition` returns True. Fail with `description` after `within_s` seconds."""
     end = time.monotonic() + within_s
@@ -95,16 +97,16 @@ class NodeProcess:
         self.client = f"{HOST}:{client_port}"
         self.peer = f"{HOST}:{peer_port}"
         self.data_dir = directory / node_id
-        self.words: Sequence[str] = ()
+        self.arguments: Sequence[str] = ()
         self.program: Sequence[str] = ("-m", "dynakv")
         self._directory = directory
-        self._lives: list[subprocess.Popen[bytes]] = []
+        self._runs: list[subprocess.Popen[bytes]] = []
 
     def start(
         self,
         *extra: str,
         env: Mapping[str, str] | None = None,
-        words: Sequence[str] | None = None,
+        arguments: Sequence[str] | None = None,
         prefix: Sequence[str] = (),
     ) -> "NodeProcess":
         """Start a new run of the node, without waiting until it is ready.
@@ -117,9 +119,9 @@ class NodeProcess:
         """
         assert not self.running, f"{self.node_id} is already running"
         command = [*prefix, sys.executable, *self.program, "start"]
-        command += self.words if words is None else words
-        with self._log(len(self._lives)).open("wb") as log:
-            self._lives.append(
+        command += self.arguments if arguments is None else arguments
+        with self._log_path(len(self._runs)).open("wb") as log:
+            self._runs.append(
                 subprocess.Popen(
                     [*command, *extra],
                     stdin=subprocess.DEVNULL,
@@ -133,63 +135,63 @@ class NodeProcess:
     @property
     def running(self) -> bool:
         """True if the node has been started and has not exited."""
-        return bool(self._lives) and self._lives[-1].poll() is None
+        return bool(self._runs) and self._runs[-1].poll() is None
 
     @property
     def pid(self) -> int:
         """The process ID of the latest run."""
-        return self._lives[-1].pid
+        return self._runs[-1].pid
 
     def send(self, number: signal.Signals) -> None:
         """Send a signal to the process."""
-        self._lives[-1].send_signal(number)
+        self._runs[-1].send_signal(number)
 
     def kill(self) -> None:
         """Send SIGKILL and wait for the process to exit. Does nothing if it is not running."""
-        if self._lives:
-            self._lives[-1].kill()
-            self._lives[-1].wait()
+        if self._runs:
+            self._runs[-1].kill()
+            self._runs[-1].wait()
 
-    async def ended(self) -> int:
+    async def wait_for_exit(self) -> int:
         """Wait for the process to exit, and return its exit code."""
-        process = self._lives[-1]
-        await until(lambda: process.poll() is not None, f"{self.node_id} exits")
+        process = self._runs[-1]
+        await wait_until(lambda: process.poll() is not None, f"{self.node_id} exits")
         return int(process.returncode)
 
-    async def ready(self) -> None:
+    async def wait_ready(self) -> None:
         """Wait until the latest run has logged the `ready` event."""
 
         def is_ready() -> bool:
             assert self.running, f"{self.node_id} exited during startup: {self.output()}"
             return "ready" in self.events()
 
-        await until(is_ready, f"{self.node_id} is ready")
+        await wait_until(is_ready, f"{self.node_id} is ready")
 
     def output(self) -> str:
         """Return the stdout and stderr of the latest run."""
-        return self._log(len(self._lives) - 1).read_text(errors="replace")
+        return self._log_path(len(self._runs) - 1).read_text(errors="replace")
 
-    def logged(self) -> list[dict[str, Any]]:
+    def log_entries(self) -> list[dict[str, Any]]:
         """Return the JSON log entries that the latest run has written so far."""
         lines = self.output().split("\n")[:-1]
         return [orjson.loads(line) for line in lines if line.startswith("{")]
 
     def events(self) -> list[str]:
         """Return the names of the events that the latest run has logged so far."""
-        return [str(entry["event"]) for entry in self.logged()]
+        return [str(entry["event"]) for entry in self.log_entries()]
 
     def report(self) -> str:
         """Return the last lines of the log of every run."""
         parts = []
-        for run, process in enumerate(self._lives):
+        for run, process in enumerate(self._runs):
             code = process.poll()
             state = "running" if code is None else f"exited with {code}"
-            lines = self._log(run).read_text(errors="replace").splitlines()[-LOG_LINES:]
+            lines = self._log_path(run).read_text(errors="replace").splitlines()[-LOG_LINES:]
             parts.append(f"--- {self.node_id}, run {run + 1} (pid {process.pid}, {state}):")
             parts += [f"    {line}" for line in lines]
         return "\n".join(parts)
 
-    def _log(self, run: int) -> Path:
+    def _log_path(self, run: int) -> Path:
         return self._directory / f"{self.node_id}.{run + 1}.log"
 
 
@@ -201,28 +203,28 @@ class Cluster:
         self._directory = directory
         self.nodes = [NodeProcess(f"n{i + 1}", directory) for i in range(count)]
         for node in self.nodes:
-            node.words = self.words_of(node)
+            node.arguments = self.arguments_for(node)
 
-    def __getitem__(self, place: int) -> NodeProcess:
+    def __getitem__(self, index: int) -> NodeProcess:
         """Return a node by its index. Node n1 has index 0."""
-        return self.nodes[place]
+        return self.nodes[index]
 
     def members(self) -> str:
         """Return the member list in the format of `--cluster`."""
         return ",".join(f"{node.node_id}={node.peer}" for node in self.nodes)
 
-    def words_of(self, node: NodeProcess, members: str | None = None) -> list[str]:
+    def arguments_for(self, node: NodeProcess, members: str | None = None) -> list[str]:
         """Return the arguments of `dynakv start` for a node."""
-        words = ["--node-id", node.node_id, "--data-dir", str(node.data_dir)]
-        words += ["--listen-client", node.client, "--listen-peer", node.peer]
-        return [*words, "--cluster", members or self.members()]
+        arguments = ["--node-id", node.node_id, "--data-dir", str(node.data_dir)]
+        arguments += ["--listen-client", node.client, "--listen-peer", node.peer]
+        return [*arguments, "--cluster", members or self.members()]
 
-    def joining(self, node_id: str, *extra: str, via: int = 0) -> NodeProcess:
+    def add_joining_node(self, node_id: str, *extra: str, via: int = 0) -> NodeProcess:
         """Add a node that joins through the node with index `via`, without starting it."""
         node = NodeProcess(node_id, self._directory)
-        words = ["--node-id", node_id, "--data-dir", str(node.data_dir)]
-        words += ["--listen-client", node.client, "--listen-peer", node.peer]
-        node.words = [*words, "--join", self.nodes[via].peer, *extra]
+        arguments = ["--node-id", node_id, "--data-dir", str(node.data_dir)]
+        arguments += ["--listen-client", node.client, "--listen-peer", node.peer]
+        node.arguments = [*arguments, "--join", self.nodes[via].peer, *extra]
         self.nodes.append(node)
         return node
 
@@ -232,7 +234,7 @@ class Cluster:
             if not node.running:
                 node.start(env=env)
         for node in self.nodes:
-            await node.ready()
+            await node.wait_ready()
 
     def kill(self) -> None:
         """Send SIGKILL to all nodes at nearly the same time, and wait for them to exit."""
@@ -243,7 +245,7 @@ class Cluster:
             node.kill()
 
     @contextmanager
-    def explained(self) -> Iterator[None]:
+    def logs_on_failure(self) -> Iterator[None]:
         """Attach the nodes' logs to any exception that is raised in the block."""
         try:
             yield
@@ -253,27 +255,38 @@ class Cluster:
 
 
 @contextmanager
-def planned(directory: Path, count: int = 3) -> Iterator[Cluster]:
+def unstarted_cluster(directory: Path, count: int = 3) -> Iterator[Cluster]:
     """Yield a cluster that has not been started. Kill its nodes when the block ends."""
     cluster = Cluster(directory, count)
     try:
-        with cluster.explained():
+        with cluster.logs_on_failure():
             yield cluster
     finally:
         cluster.kill()
 
 
 @asynccontextmanager
-async def serving(
+async def running_cluster(
     directory: Path, count: int = 3, env: Mapping[str, str] | None = None
 ) -> AsyncIterator[tuple[Cluster, "Clients"]]:
     """Start a cluster, wait until every node serves requests, and yield it with its clients."""
-    with planned(directory, count) as cluster:
+    with unstarted_cluster(directory, count) as cluster:
         await cluster.start(env)
         async with Clients(cluster) as clients:
-            await clients.until_serving()
-            await clients.until_writable()
+            await clients.wait_readable()
+            await clients.wait_writable()
             yield cluster, clients
+
+
+async def run_admin(*arguments: str, cluster: Cluster) -> tuple[int, str]:
+    """Run dynakv-admin against the first node, and return its exit code and output."""
+    command = [sys.executable, "-m", "dynakv.cli.admin", *arguments, "-e", cluster[0].client]
+    process = await asyncio.create_subprocess_exec(
+        *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
+    )
+    output, _ = await process.communicate()
+    assert process.returncode is not None
+    return process.returncode, output.decode()
 
 
 # --- clients ---------------------------------------------------------------------------------
@@ -294,7 +307,7 @@ class Clients:
     async def __aenter__(self) -> "Clients":
         """Open a channel to each node."""
         for node in self._cluster.nodes:
-            self._channels.append(grpc.aio.insecure_channel(node.client, options=_CHANNEL))
+            self._channels.append(grpc.aio.insecure_channel(node.client, options=_CHANNEL_OPTIONS))
         self._stubs = [client_port_stub(channel) for channel in self._channels]
         return self
 
@@ -307,33 +320,33 @@ class Clients:
         """Return the number of stubs."""
         return len(self._stubs)
 
-    def __getitem__(self, place: int) -> Any:
+    def __getitem__(self, index: int) -> Any:
         """Return the stub of the node with this index."""
-        return self._stubs[place]
+        return self._stubs[index]
 
-    async def raw(self, place: int, method: str, request: bytes) -> bytes:
+    async def call_raw(self, index: int, method: str, request: bytes) -> bytes:
         """Call a KVStore method with arbitrary bytes, which need not be a valid request."""
-        call: Any = self._channels[place].unary_unary(f"/dynakv.v1.KVStore/{method}")
-        answer: bytes = await call(request, timeout=CALL_S)
-        return answer
+        call: Any = self._channels[index].unary_unary(f"/dynakv.v1.KVStore/{method}")
+        response: bytes = await call(request, timeout=CALL_TIMEOUT_S)
+        return response
 
-    async def until_serving(
-        self, places: Sequence[int] | None = None, level: ring_pb2.ConsistencyLevel = ALL
+    async def wait_readable(
+        self, indexes: Sequence[int] | None = None, level: ring_pb2.ConsistencyLevel = ALL
     ) -> None:
         """Wait until a read at `level` succeeds through each of the given nodes (default: all)."""
         request = pb.GetRequest(key=b"harness:probe", level=level)
-        for place in range(len(self)) if places is None else places:
-            stub = self[place]
+        for index in range(len(self)) if indexes is None else indexes:
+            stub = self[index]
             await eventually(functools.partial(stub.Get, request, timeout=2))
 
-    async def until_writable(self) -> None:
+    async def wait_writable(self) -> None:
         """Wait until every node accepts writes at level `all`, and so sees all its peers as up."""
         delete = pb.DeleteRequest(key=b"harness:probe", level=ALL)
-        for place in range(len(self)):
-            await eventually(functools.partial(self[place].Delete, delete, timeout=2))
+        for index in range(len(self)):
+            await eventually(functools.partial(self[index].Delete, delete, timeout=2))
 
 
-async def eventually(call: Callable[[], Awaitable[Any]], within_s: float = WITHIN_S) -> Any:
+async def eventually(call: Callable[[], Awaitable[Any]], within_s: float = WAIT_TIMEOUT_S) -> Any:
     """Retry a gRPC call until it succeeds, and return its response. Fail after `within_s`."""
     end = time.monotonic() + within_s
     while True:
@@ -341,25 +354,27 @@ async def eventually(call: Callable[[], Awaitable[Any]], within_s: float = WITHI
             return await call()
         except grpc.aio.AioRpcError as error:
             if time.monotonic() > end:
-                raise AssertionError(f"still failing after {within_s} s: {told(error)}") from error
+                raise AssertionError(
+                    f"still failing after {within_s} s: {format_error(error)}"
+                ) from error
         await asyncio.sleep(0.02)
 
 
-async def refused(call: Awaitable[Any]) -> grpc.aio.AioRpcError:
+async def expect_error(call: Awaitable[Any]) -> grpc.aio.AioRpcError:
     """Await a gRPC call that must fail, and return its error."""
     try:
-        answer = await call
+        response = await call
     except grpc.aio.AioRpcError as error:
         return error
-    raise AssertionError(f"expected an error, but the call returned {answer!r:.200}")
+    raise AssertionError(f"expected an error, but the call returned {response!r:.200}")
 
 
-def told(error: grpc.aio.AioRpcError) -> str:
+def format_error(error: grpc.aio.AioRpcError) -> str:
     """Format the status code and the message of a gRPC error."""
     return f"{error.code().name}: {error.details()}"
 
 
-def retry_of(error: grpc.aio.AioRpcError) -> str | None:
+def retry_advice(error: grpc.aio.AioRpcError) -> str | None:
     """Return the `retry` field of an error's details, such as "safe" or "never".
 
     Return None if the error came from the gRPC library and not from a node.

@@ -11,20 +11,20 @@ import pytest
 
 from dynakv.storage.schema import FORMAT
 from dynakv.v1 import kvstore_pb2 as pb
-from tests.process.harness import (
+from tests.process.history import stamps_on_disk
+from tests.support.processes import (
     ALL,
     QUORUM,
     Clients,
     NodeProcess,
-    bounded,
-    planned,
-    refused,
-    retry_of,
-    serving,
-    told,
-    until,
+    async_test,
+    expect_error,
+    format_error,
+    retry_advice,
+    running_cluster,
+    unstarted_cluster,
+    wait_until,
 )
-from tests.process.history import stamps_on_disk
 
 pytestmark = pytest.mark.slow
 
@@ -34,9 +34,9 @@ FAILED, USAGE = 1, 64
 async def assert_start_fails(
     node: NodeProcess,
     code: int,
-    sentence: str,
+    pattern: str,
     *extra: str,
-    words: Sequence[str] | None = None,
+    arguments: Sequence[str] | None = None,
     env: Mapping[str, str] | None = None,
     prefix: Sequence[str] = (),
 ) -> None:
@@ -44,77 +44,78 @@ async def assert_start_fails(
 
     JSON log lines are ignored. The node may have logged events, such as contact with its peers.
     """
-    node.start(*extra, words=words, env=env, prefix=prefix)
-    found = await node.ended()
+    node.start(*extra, arguments=arguments, env=env, prefix=prefix)
+    found = await node.wait_for_exit()
     assert found == code, node.output()
     lines = [line for line in node.output().splitlines() if not line.startswith("{")]
     assert len(lines) == 1, node.output()
-    assert re.fullmatch(sentence, lines[0]), lines[0]
+    assert re.fullmatch(pattern, lines[0]), lines[0]
 
 
-@bounded
+@async_test
 async def test_a_port_in_use_is_reported_with_its_purpose(tmp_path: Path) -> None:
-    with planned(tmp_path, 2) as cluster:
+    with unstarted_cluster(tmp_path, 2) as cluster:
         first, second = cluster.nodes
-        await first.start().ready()
+        await first.start().wait_ready()
         for flag, purpose in (("--listen-client", "clients"), ("--listen-peer", "peers")):
-            sentence = (
+            pattern = (
                 rf"dynakv: cannot listen on {re.escape(first.client)} for {purpose}: another "
                 rf"process uses the port, or the address does not belong to this machine. "
                 rf".* with {flag}"
             )
-            await assert_start_fails(second, FAILED, sentence, flag, first.client)
-        await second.start().ready()  # The failed starts left no state behind.
+            await assert_start_fails(second, FAILED, pattern, flag, first.client)
+        await second.start().wait_ready()  # The failed starts left no state behind.
 
 
-@bounded
+@async_test
 async def test_a_data_directory_cannot_be_used_by_a_second_process_or_another_node(
     tmp_path: Path,
 ) -> None:
-    async with serving(tmp_path, 2) as (cluster, clients):
+    async with running_cluster(tmp_path, 2) as (cluster, clients):
         first, second = cluster.nodes
         put = pb.PutRequest(key=b"k", value=b"v", level=ALL)
         stamp = (await clients[0].Put(put, timeout=10)).stamp
         data_dir = re.escape(str(first.data_dir))
         twin = NodeProcess(first.node_id, tmp_path / "twin")
         (tmp_path / "twin").mkdir()
-        twin.words = [*first.words, "--listen-client", twin.client]
-        sentence = (
+        twin.arguments = [*first.arguments, "--listen-client", twin.client]
+        pattern = (
             rf"dynakv: node n1 cannot start: data directory {data_dir} is in use by process"
             rf" {first.pid} \(it holds {data_dir}/lock\)"
         )
         try:
-            await assert_start_fails(twin, FAILED, sentence)
+            await assert_start_fails(twin, FAILED, pattern)
         finally:
             twin.kill()
-        await clients.until_serving()  # The original node is not affected.
+        await clients.wait_readable()  # The original node is not affected.
         cluster.kill()
-        sentence = rf"dynakv: node n2 cannot start: data directory {data_dir} belongs to node 'n1', not 'n2'"
-        await assert_start_fails(second, FAILED, sentence, "--data-dir", str(first.data_dir))
+        pattern = rf"dynakv: node n2 cannot start: data directory {data_dir}"
+            r" belongs to node 'n1', not 'n2'"
+        await assert_start_fails(second, FAILED, pattern, "--data-dir", str(first.data_dir))
         await cluster.start()
-        await clients.until_serving()
+        await clients.wait_readable()
         found = await clients[0].Get(pb.GetRequest(key=b"k", level=ALL), timeout=10)
         assert found.stamp == stamp
 
 
-@bounded
+@async_test
 async def test_a_database_in_a_newer_format_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
-    async with serving(tmp_path, 1) as (cluster, clients):
+    async with running_cluster(tmp_path, 1) as (cluster, clients):
         node = cluster[0]
         await clients[0].Put(pb.PutRequest(key=b"k", value=b"v"), timeout=10)
         node.kill()
         database = node.data_dir / "dynakv.db"
         set_format(database, 99)
         before = database.read_bytes()
-        sentence = (
+        pattern = (
             rf"dynakv: node n1 cannot start: database {re.escape(str(database))} has format 99, "
             rf"and this version of DynaKV reads up to format {FORMAT}"
         )
-        await assert_start_fails(node, FAILED, sentence)
+        await assert_start_fails(node, FAILED, pattern)
         assert database.read_bytes() == before
         set_format(database, FORMAT)
-        await node.start().ready()
-        await clients.until_serving()
+        await node.start().wait_ready()
+        await clients.wait_readable()
         assert (await clients[0].Get(pb.GetRequest(key=b"k"), timeout=10)).value == b"v"
 
 
@@ -125,105 +126,109 @@ def set_format(database: Path, number: int) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o500, 0], ids=["read-only", "closed"])
-@bounded
+@async_test
 async def test_a_data_directory_without_permissions_is_rejected(tmp_path: Path, mode: int) -> None:
     prefix: list[str] = []
     if os.geteuid() == 0:  # Root ignores permissions unless these capabilities are dropped.
         if shutil.which("setpriv") is None:
             pytest.skip("root ignores file permissions, and setpriv is not installed")
         prefix = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
-    with planned(tmp_path, 1) as cluster:
+    with unstarted_cluster(tmp_path, 1) as cluster:
         node = cluster[0]
         node.data_dir.mkdir()
         node.data_dir.chmod(mode)
         data_dir = re.escape(str(node.data_dir))
-        sentence = (
+        pattern = (
             rf"dynakv: node n1 cannot start: data directory {data_dir} cannot be read and written:"
             r" Permission denied"
         )
         try:
-            await assert_start_fails(node, FAILED, sentence, prefix=prefix)
+            await assert_start_fails(node, FAILED, pattern, prefix=prefix)
             node.data_dir.chmod(0o700)
             assert list(node.data_dir.iterdir()) == []
-            await node.start(prefix=prefix).ready()
+            await node.start(prefix=prefix).wait_ready()
         finally:
             node.data_dir.chmod(0o700)
 
 
-@bounded
+@async_test
 async def test_the_member_list_only_initializes_a_new_data_directory(tmp_path: Path) -> None:
-    async with serving(tmp_path) as (cluster, clients):
+    async with running_cluster(tmp_path) as (cluster, clients):
         put = pb.PutRequest(key=b"k", value=b"v", level=ALL)
         await clients[0].Put(put, timeout=10)
         node = cluster[0]
         members = cluster.members()
         fewer = members.rpartition(",")[0]
         node.kill()
-        longer = cluster.words_of(node, f"{members},n4=127.0.0.1:9")
-        sentence = (
+        longer = cluster.arguments_for(node, f"{members},n4=127.0.0.1:9")
+        pattern = (
             r"dynakv: node n1 cannot start: data directory .* 'n4' is in the configured member"
             r" list, but the cluster's members are n1, n2, n3\. Editing the list .* --join\. .*"
         )
-        await assert_start_fails(node, FAILED, sentence, words=longer)
+        await assert_start_fails(node, FAILED, pattern, arguments=longer)
         without = longer[: longer.index("--listen-peer")]  # No member list and no peer address.
-        await node.start(words=without).ready()
-        assert next(e["peer"] for e in node.logged() if e["event"] == "ready") == node.peer
-        await clients.until_serving()
+        await node.start(arguments=without).wait_ready()
+        assert next(e["peer"] for e in node.log_entries() if e["event"] == "ready") == node.peer
+        await clients.wait_readable()
         node.kill()
         for given in (fewer, f"{members},east", members.replace(cluster[2].peer, "127.0.0.1:9")):
-            await node.start(words=cluster.words_of(node, given)).ready()
-            await clients.until_serving()
+            await node.start(arguments=cluster.arguments_for(node, given)).wait_ready()
+            await clients.wait_readable()
             found = await clients[0].Get(pb.GetRequest(key=b"k", level=ALL), timeout=10)
             assert found.value == b"v"
             node.kill()
 
 
-@bounded
+@async_test
 async def test_nodes_with_different_member_lists_reject_each_other(tmp_path: Path) -> None:
-    with planned(tmp_path) as cluster:
+    with unstarted_cluster(tmp_path) as cluster:
         first, second, misconfigured = cluster.nodes
         first.start()
         second.start()
-        misconfigured.start(words=cluster.words_of(misconfigured, f"{cluster.members()},east"))
+        misconfigured.start(
+            arguments=cluster.arguments_for(misconfigured, f"{cluster.members()},east")
+        )
         for node, peer in (
             (first, misconfigured),
             (second, misconfigured),
             (misconfigured, first),
             (misconfigured, second),
         ):
-            await until(
+            await wait_until(
                 lambda node=node, peer=peer: any(  # type: ignore[misc]
                     e["event"] == "peer_incompatible" and e["peer"] == peer.node_id
-                    for e in node.logged()
+                    for e in node.log_entries()
                 ),
                 f"{node.node_id} logs that {peer.node_id} is incompatible",
             )
         async with Clients(cluster) as clients:
             # The two nodes with the same list form a quorum. The third is never part of one.
-            await clients.until_serving([0, 1], level=QUORUM)
+            await clients.wait_readable([0, 1], level=QUORUM)
             for number in range(30):
                 key = b"k%d" % number
                 await clients[number % 2].Put(pb.PutRequest(key=key, value=key), timeout=10)
-            for place, level in ((2, QUORUM), (0, ALL), (1, ALL)):
+            for index, level in ((2, QUORUM), (0, ALL), (1, ALL)):
                 put = pb.PutRequest(key=b"refused", value=b"x", level=level)
-                error = await refused(clients[place].Put(put, timeout=10))
-                assert error.code().name == "UNAVAILABLE", told(error)
-                assert retry_of(error) == "safe"
+                error = await expect_error(clients[index].Put(put, timeout=10))
+                assert error.code().name == "UNAVAILABLE", format_error(error)
+                assert retry_advice(error) == "safe"
                 get = pb.GetRequest(key=b"k0", level=level)
-                error = await refused(clients[place].Get(get, timeout=10))
-                assert error.code().name in ("UNAVAILABLE", "DEADLINE_EXCEEDED"), told(error)
+                error = await expect_error(clients[index].Get(get, timeout=10))
+                assert error.code().name in ("UNAVAILABLE", "DEADLINE_EXCEEDED"), format_error(
+                    error
+                )
             found = await clients[0].Get(pb.GetRequest(key=b"refused"), timeout=10)
             assert not found.found
         cluster.kill()
         assert stamps_on_disk(misconfigured.data_dir, tmp_path / "copy") == {}
 
 
-@bounded
+@async_test
 async def test_an_invalid_configuration_exits_with_code_64_and_a_hint(tmp_path: Path) -> None:
-    with planned(tmp_path, 2) as cluster:
+    with unstarted_cluster(tmp_path, 2) as cluster:
         node = cluster[0]
         file = tmp_path / "node.toml"
-        for text, sentence in (
+        for text, pattern in (
             (
                 "[timing]\nheartbeatms = 5",
                 r"unknown key; did you mean 'timing.heartbeat_interval_ms'\?",
@@ -235,8 +240,8 @@ async def test_an_invalid_configuration_exits_with_code_64_and_a_hint(tmp_path: 
             ("[limits]\nvalue_bytes_max = 8388609", "must be at most 8388608"),
         ):
             file.write_text(text)
-            complaint = rf"dynakv: \S+ = .* \({re.escape(str(file))}\): {sentence}"
-            await assert_start_fails(node, USAGE, complaint, "--config", str(file))
+            message = rf"dynakv: \S+ = .* \({re.escape(str(file))}\): {pattern}"
+            await assert_start_fails(node, USAGE, message, "--config", str(file))
         await assert_start_fails(
             node,
             USAGE,
