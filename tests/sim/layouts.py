@@ -46,6 +46,6 @@ def machines(names: str = "n1 n2 n3", *, groups: int = 4) -> tuple[Layout, Place
 
 
 def store_layout(machine: Process, layout: Layout) -> None:
-    """Make a layout durable on a machine."""
+    """Store a layout durably on the disk of a machine."""
     machine.disk.begin([PutMetadata({metadata.LAYOUT: encode(layout)})])
     machine.disk.sync()

@@ -54,4 +54,4 @@ def test_patch_is_removed_when_its_context_ends() -> None:
 
 def test_search_command_prints_a_row_for_the_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert search.main(["cache_filled_with_stale_row"]) == 0
-    assert '"cache_filled_late": Search(scenarios.SLOW_READS, ' in capsys.readouterr().out
+    assert '"cache_filled_with_stale_row": Search(scenarios.SLOW_READS, ' in capsys.readouterr().out

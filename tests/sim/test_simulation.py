@@ -16,8 +16,8 @@ from dynakv.sim.env.params import FAULTS, draw, draw_raft
 from dynakv.sim.scenarios.leaderless import LeaderlessSimulation, simulate
 from dynakv.sim.scenarios.raft import RaftSimulation
 
-# The default test run uses the first two seeds. The slow tier uses the other eight.
-SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))]
+# The default test run uses the first seed. The slow tier uses the other ten.
+SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 12))]
 SECONDS = 20
 LONG_SEEDS = range(101, 141)
 
@@ -93,7 +93,7 @@ def test_rare_events_happen_within_forty_runs() -> None:
     pytest.fail(f"never happened: {list(missing)}")
 
 
-@pytest.mark.parametrize("nodes", [1, 3, 5])
+@pytest.mark.parametrize("nodes", [1, 3, pytest.param(5, marks=pytest.mark.slow)])
 def test_clusters_of_any_size_serve_requests_without_faults(nodes: int) -> None:
     params = replace(draw(1, 5, nodes), faults=(), loss_share=0.0, response_loss_share=0.0)
     params = replace(
@@ -125,6 +125,7 @@ def test_trace_does_not_depend_on_the_python_hash_seed() -> None:
     assert int(hashes[0], 16) > 0
 
 
+@pytest.mark.slow
 def test_different_seeds_give_different_traces() -> None:
     first, second = (simulate(draw(seed, 3)).trace_hash for seed in (8, 9))
     assert first != second
@@ -156,6 +157,7 @@ def test_run_with_too_little_load_fails() -> None:
     assert "too little load" in result.violation
 
 
+@pytest.mark.slow
 def test_iteration_delay_batches_client_requests() -> None:
     params = replace(draw(1, 5, 3), faults=())
     met = [simulate(replace(params, iteration_ms=iteration_ms)).counts for iteration_ms in (0, 15)]
@@ -171,6 +173,7 @@ def test_command_prints_a_summary_and_exits_with_0(capsys: pytest.CaptureFixture
     assert int(printed.splitlines()[-1], 16) > 0
 
 
+@pytest.mark.slow
 def test_keyspaces_are_created_and_dropped_during_a_run() -> None:
     params = replace(draw(1, 20, 3), faults=(), loss_share=0.0, response_loss_share=0.0)
     result = simulate(replace(params, keyspace_changes_per_s=2.0))

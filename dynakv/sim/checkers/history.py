@@ -11,7 +11,7 @@ Stamp = tuple[int, int]  # (HLC timestamp, writer ID); (0, 0) means never writte
 NEVER: Stamp = (0, 0)
 
 
-class Violation(Exception):  # noqa: N818 - not an error of the simulator but its finding
+class Violation(Exception):  # noqa: N818 - reports a finding, not a simulator error
     """An invariant does not hold."""
 
     def __init__(self, rule: str, text: str) -> None:

@@ -210,7 +210,7 @@ class LeaderlessChecker:
         )
 
     def _expiry_may_be_purged(self, read: Read, record: Record | None, now_us: int) -> bool:
-        """Return true if GC may have purged the expiry, and it did not apply to the returned value."""
+        """Return true if GC may have purged the expiry without affecting the returned value."""
         if not self._is_past_gc_grace(read.expiry_min[0], now_us):
             return False
         if record is None or record.value is None:
@@ -239,7 +239,7 @@ class LeaderlessChecker:
     def listed(
         self, reads: Sequence[Read], records: Sequence[Record], end: bytes | None, now_us: int
     ) -> None:
-        """Check a page of a listing that ends at `end`. `reads` covers the keys known at its start."""
+        """Check a listed page that ends at `end`. `reads` covers the keys known at its start."""
         keys = [record.key for record in records]
         if keys != sorted(set(keys)):
             raise Violation("list", f"listed keys are out of order or repeated: {keys}")
@@ -270,7 +270,7 @@ class LeaderlessChecker:
     # --- records that nodes send -------------------------------------------------------------
 
     def sent(self, writer: int, records: Iterable[Record], now_us: int) -> None:
-        """Check the records that the node with this writer ID sends to replicas in one iteration."""
+        """Check the records that a node sends to replicas in one iteration."""
         latest = self._latest_accepted(now_us)
         before = newest = self._issued.get(writer, 0)
         for record in records:
@@ -325,9 +325,7 @@ class LeaderlessChecker:
             )
 
     def _check_clock_offset(self, write: Write, time: int, now_us: int) -> None:
-        """Check L9. A stamp that is too far in the future now was also too far when it was
-        accepted.
-        """
+        """Check L9. A stamp that is too far ahead now was also too far ahead earlier."""
         if time > self._latest_accepted(now_us):
             raise Violation("L9", f"accepted a stamp too far in the future: {write}")
 
@@ -391,7 +389,7 @@ class LeaderlessChecker:
         return "\n    ".join([description, *map(str, self._state(read.key).writes[-12:])])
 
     def _known_liveness(self, write: Write, read: Read, now_us: int) -> bool | None:
-        """Return true if the key was live throughout a request, false if not, or None if unknown."""
+        """Return true if the key was live during a request, false if not, or None if unknown."""
         if self._others_may_matter(write, read):
             return None
         value = self._values.get(read.value_min)

@@ -24,7 +24,7 @@ class PurgeChecker:
     """Checks every removal of a record from the keyspace under test."""
 
     def __init__(self, placement: PlacementView) -> None:
-        """Watch the disks of all machines."""
+        """Install the callback on the disks of all machines."""
         self._placement = placement
         self._processes = {process.name: process for process in placement.machines}
         self.count = 0
@@ -115,7 +115,7 @@ class PurgeChecker:
 
 
 def _describe_missing(row: Record | None, record: Record, watermark: int) -> str:
-    """Describe why a replica's row makes it unsafe to purge a record, or return "" if it is safe."""
+    """Describe why a replica's row makes a purge unsafe, or return an empty string."""
     if row is not None and covers(row, record):
         return ""
     if not is_purgeable(record, watermark):

@@ -20,7 +20,7 @@ class TopologyChecker:
     """Checks each new layout against the layout of the previous epoch."""
 
     def __init__(self, placement: PlacementView) -> None:
-        """Watch the disks of all machines."""
+        """Install the callback on the disks of all machines."""
         self._placement = placement
         self._seen: dict[int, bytes] = {}
         self.counts: Counter[str] = Counter()
@@ -65,7 +65,7 @@ class TopologyChecker:
         return next(k for k in layout.keyspaces if k.keyspace_id == wanted)
 
     def check_final_state(self) -> None:
-        """Check that every shard group has its full set of replicas after all changes have ended."""
+        """Check that every shard group has all of its replicas after the changes have ended."""
         layout, keyspace = self._placement.layout, self._placement.keyspace
         holders = {member.node_id for member in layout.members if member.weight}
         n = min(keyspace.settings.replicas, len(holders))

@@ -220,7 +220,7 @@ class Disk:
         return self._initial_state.incarnation
 
     def image(self) -> DiskImage:
-        """Return a copy of the durable state. This takes time proportional to the number of rows."""
+        """Return a copy of the rows, the metadata and the counters on this disk."""
         rows, kept = dict(self.rows), dict(self.metadata)
         sequence, starts = self.commit_sequence, self._starts
         return DiskImage(rows, kept, sequence, self._written, starts, self._clock_bound_ms)
@@ -277,9 +277,7 @@ class Disk:
         self.wipe_count += 1
 
     def is_recovering(self, keyspace: int, group: int) -> bool:
-        """Return true if a group is marked as recovering, or will be once the node detects the
-        loss.
-        """
+        """Return true if a group is recovering, or will be once the node detects data loss."""
         marked = metadata.group_key(metadata.RECOVERING, keyspace, group) in self.metadata
         return marked or self.undetected_data_loss
 
@@ -289,7 +287,7 @@ class Disk:
         return [row_key for row_key, row in self._open.writes.items() if row is not None]
 
     def crash(self, *, survives: bool) -> None:
-        """Discard all writes that are not durable. If `survives` is true, sync the open one first."""
+        """Discard all unsynced writes. If `survives` is true, sync the open transaction first."""
         if self._open is not None and survives:
             self.sync()
         self._open = None

@@ -39,9 +39,7 @@ def is_full_member(process: Process, keyspace_id: int, processes: Sequence[Proce
 
 
 def _knows_incarnation(process: Process, other: Process) -> bool:
-    """Return true if `other` has recorded the current incarnation of `process` in all shared
-    groups.
-    """
+    """Return true if `other` knows the incarnation of `process` in all shared groups."""
     if process.node is None or other.node is None:
         return False
     for group_id, group in process.node.raft.host.groups.items():

@@ -153,14 +153,12 @@ class SimParams:
 
     @property
     def corruption_repair_delay_ms(self) -> int:
-        """The wait before a corrupt row is repaired: two request timeouts, plus 500 ms for
-        rounding.
-        """
+        """The wait before repairing a corrupt row: two timeouts, plus 500 ms for rounding."""
         return 2 * self.request_timeout_ms + 500
 
     @property
     def recover_after_ms(self) -> int:
-        """The time after a start before a repair counts as recovery: a request timeout plus 500 ms."""
+        """The time after a start in which repairs do not count as recovery."""
         return self.request_timeout_ms + 500
 
     def config(self, name: str) -> NodeConfig:

@@ -70,7 +70,7 @@ class Process:
         clock: MachineClock,
         watch: Watch,
     ) -> None:
-        """Create a stopped process. `watch` receives all records that the node sends to be stored."""
+        """Create a stopped process. `watch` receives the records that the node replicates."""
         self.name = name
         self.disk = disk
         self.store = Store(events, random, params, disk, self._on_store_results, self.crash)
@@ -121,7 +121,7 @@ class Process:
         self.run_id += 1
         self._begin_run()
         self._trace.add(f"{self.name} start {self.run_id}")
-        random = Random(self._random.getrandbits(64))  # noqa: S311 - a seed decides
+        random = Random(self._random.getrandbits(64))  # noqa: S311 - must be reproducible
         config = self._params.config(self.name)
         self.node = Node(self.disk.start(), config, random, self.clock.now())
         self.on_start(self)

@@ -84,7 +84,7 @@ class Store:
             self._writes.append(call, message, deadline_ms)
 
     def commit(self, mono_ms: int = 0) -> None:
-        """Start the next transaction if none is in flight. Deadlines are compared with `mono_ms`."""
+        """Start a transaction if none is in flight. Deadlines are compared with `mono_ms`."""
         if self._committing or not self._writes:
             return
         operations = self._writes.take(mono_ms)
@@ -132,12 +132,12 @@ class Store:
             self._respond([], 0, None)
 
     def _fail(self, run_id: int, operation: str) -> None:
-        """Crash the process. As in production, a node does not use its disk again after an error."""
+        """Crash the process, because a node never uses its disk again after an error."""
         if run_id == self._run_id:
             self._on_failure(f"disk {operation} error")
 
     def _read(self, call: int, message: ReadOperation) -> None:
-        """Read the rows at the start or the end of the delay, so that writes can overtake a read."""
+        """Read the rows before or after the delay, so that writes can overtake a read."""
         delay_us = self._latency_us(self._params.read_ms) * self.read_slowdown
         rows = self.disk.read(message) if self._random.random() < 0.5 else None
         self._events.after(delay_us, self._finish_read, self._run_id, call, message, rows)

@@ -74,7 +74,7 @@ class MachineClock:
         )
 
     def delay_until_us(self, mono_ms: int) -> int:
-        """Return the true time until the monotonic clock reaches `mono_ms`, or 0 if it already has."""
+        """Return the true time until the monotonic clock reaches `mono_ms`, at least 0."""
         missing_us = (mono_ms - _MONO_START_MS) * MS - self._elapsed_us()
         if missing_us <= 0:
             return 0

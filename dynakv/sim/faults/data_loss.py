@@ -47,7 +47,7 @@ class DiskRollbacks:
         self._restart = restart
 
     def schedule(self, process: Process, span_us: int) -> bool:
-        """Take an image now, and schedule a rollback to it. Return false if that is not possible."""
+        """Take an image and schedule a rollback to it. Return false if that is not possible."""
         keyspace = self._placement.keyspace
         if keyspace.n - 1 < max(keyspace.read_quorum, keyspace.n - keyspace.write_quorum + 1):
             return False  # there are too few other replicas to recover from
@@ -73,7 +73,7 @@ class DiskRollbacks:
             self._events.after(self._random.randrange(100 * MS), self._restart, process)
 
     def _is_detectable(self, process: Process, image: DiskImage) -> bool:
-        """Return true if a running node has seen a commit of this process that is not in the image."""
+        """Return true if a running node has seen a commit that the image does not contain."""
         machines = self._placement.machines
         known = [
             p.node.rollback_detector.claim_for(process.name) for p in machines if p.node is not None

@@ -76,7 +76,7 @@ class FaultInjector:
         self._kinds = self._build_fault_table()
 
     def _build_fault_table(self) -> dict[str, Callable[[Random], bool]]:
-        """Map each fault name to a function that injects it and returns true if it had an effect."""
+        """Map each fault name to a function that injects it and returns true on success."""
         return {
             "halves": self._halves,
             "isolate": self._isolate,
@@ -125,9 +125,7 @@ class FaultInjector:
             self._schedule(kind, per_s, random_stream(params.seed, f"inject/{kind}"))
 
     def heal(self) -> None:
-        """End all faults: repair links and disks, correct clocks, and resume or start every
-        process.
-        """
+        """End all faults: repair links, disks and clocks, and get every process running."""
         self._healed = True
         self._trace.add("heal")
         self._network.heal()

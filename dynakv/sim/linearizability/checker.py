@@ -200,7 +200,7 @@ class _Search:
                     yield child
 
     def _after(self, node: "_Node", operation: Operation) -> State:
-        """Return the state after an operation, or `IMPOSSIBLE` if it is invalid or redundant here."""
+        """Return the state after an operation, or `IMPOSSIBLE` if it is invalid or redundant."""
         self.steps += 1
         after = self._step(node.state, operation)
         if node.before is _NOTHING or after is IMPOSSIBLE:
@@ -211,9 +211,7 @@ class _Search:
         return IMPOSSIBLE if without == after or as_good_before else after
 
     def _is_new(self, node: "_Node") -> bool:
-        """Cache a node. Return false if it was reached before with a subset of its unknown
-        operations.
-        """
+        """Cache a node. Return false if an equal one used a subset of its unknown operations."""
         used_unknown = self._seen.setdefault((node.placed, node.state, node.before), [])
         if any(known & node.used_unknown == known for known in used_unknown):
             return False

@@ -270,7 +270,7 @@ def measure(count: int, seed: int, quiet_s: int, deaths: int) -> GossipStats:
 def format_table(found: Sequence[GossipStats]) -> list[str]:
     """Format the measurements as the lines of a Markdown table."""
     head = (
-        "members | deaths seen by all | first verdict, median (max) s | all, median (max) s"
+        "members | deaths seen by all | first detection, median (max) s | all, median (max) s"
         " | suspected while up | declared dead while up | member hours | bytes/s | sync bytes/s"
     )
     cells = [

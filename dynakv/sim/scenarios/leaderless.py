@@ -177,7 +177,7 @@ class LeaderlessSimulation(Simulation):
         raise Violation("trees", "\n    ".join(wrong))
 
     def _read_everything(self, round_name: str) -> None:
-        """Read every key and write through every node at level `all`, retrying until all succeed."""
+        """Read every key and write through every node at level `all`, until all succeed."""
         end_us = self.events.now_us + RECOVERY_S_MAX * SECOND
         self._unread = dict.fromkeys(self.checker.keys)
         probes = [b"probe-%s-%d" % (round_name.encode(), i) for i in range(len(self.processes))]
@@ -221,7 +221,7 @@ class LeaderlessSimulation(Simulation):
     # --- the end -----------------------------------------------------------------------------
 
     def _compare_rows(self) -> None:
-        """Check that all replicas of a key have the same row (L2), and that it is current (L1, L3)."""
+        """Check that the replicas of each key have the same row (L2), the newest (L1, L3)."""
         for key in self.checker.keys:
             group = token_of(key, hash_tags=False) >> self._shift
             row_key = (int(self.keyspace.keyspace_id), group, key)

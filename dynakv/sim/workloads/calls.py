@@ -139,7 +139,7 @@ class Call:
         process.client(self.request.message, self)
 
     def handle_response(self, response: object) -> bool:
-        """Send a part of the response to the client, or lose it. Return true after the last part."""
+        """Forward or lose one part of the response. Return true after the last part."""
         assert isinstance(
             response, PutResponse | GetResponse | ExpireResponse | ListResponse | ErrorResponse
         )

@@ -203,7 +203,7 @@ class KeyspaceWorkload:
         self._request_change(DropKeyspace(name.name, self._epoch(), _TIMEOUT_MS), name, dropped)
 
     def _after_drop(self, name: _KeyspaceState) -> None:
-        """Read old keys at once, or recreate the keyspace while its rows are still being removed."""
+        """Read old keys at once, or recreate the keyspace while its rows are being removed."""
         if self.events.now_us >= self._until_us:
             return
         if self.random.random() < _RECREATE_SHARE:

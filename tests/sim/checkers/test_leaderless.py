@@ -130,7 +130,7 @@ def test_l1_value_that_was_never_written_is_a_violation() -> None:
 
 
 @pytest.mark.parametrize("found", [None, record(b"a", 2)], ids=["absent", "older"])
-def test_l7_a_quorum_read_below_an_acknowledged_write_is_found(found: Record | None) -> None:
+def test_l7_a_quorum_read_below_an_acknowledged_write_is_a_violation(found: Record | None) -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     put(checker, b"b", 3)
@@ -138,7 +138,7 @@ def test_l7_a_quorum_read_below_an_acknowledged_write_is_found(found: Record | N
         read(checker, 4, found)
 
 
-def test_l7_a_quorum_read_below_an_earlier_one_is_found() -> None:
+def test_l7_a_quorum_read_below_an_earlier_one_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     put(checker, b"b", 3, strong=False)
@@ -147,7 +147,7 @@ def test_l7_a_quorum_read_below_an_earlier_one_is_found() -> None:
         read(checker, 5, record(b"a", 2))
 
 
-def test_l7_an_expiry_that_went_back_is_found() -> None:
+def test_l7_an_expiry_that_went_back_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     moved = make_expiry_record(b"k", EPOCH_MS + 90_000, *stamp(3, writer=NODE))
@@ -156,7 +156,7 @@ def test_l7_an_expiry_that_went_back_is_found() -> None:
         read(checker, 5, record(b"a", 2))
 
 
-def test_l7_an_acknowledged_expire_that_is_lost_is_found() -> None:
+def test_l7_an_acknowledged_expire_that_is_lost_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     expire(checker, 5, applied=True)
@@ -172,7 +172,7 @@ def test_l7_concurrent_and_weak_reads_may_return_older_data() -> None:
     read(checker, 4, None, strong=False)
 
 
-def test_l5_a_value_returned_past_its_expiry_is_found() -> None:
+def test_l5_a_value_returned_past_its_expiry_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2, ttl_ms=100)
     expiring = record(b"a", 2, EPOCH_MS + 2_100)
@@ -201,7 +201,7 @@ def test_l5_expiry_that_does_not_match_the_ttl_is_a_violation() -> None:
         read(checker, 3, record(b"a", 2, EPOCH_MS + 14_000))
 
 
-def test_l5_reviving_an_expired_value_is_found() -> None:
+def test_l5_reviving_an_expired_value_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2, ttl_ms=100)
     read(checker, 2.01, record(b"a", 2, EPOCH_MS + 2_100))
@@ -226,7 +226,7 @@ def test_l5_expire_concurrent_with_an_unknown_write_is_not_checked() -> None:
     assert checker.decided_expires == 0
 
 
-def test_l8_a_stamp_below_an_earlier_one_of_the_node_is_found() -> None:
+def test_l8_a_stamp_below_an_earlier_one_of_the_node_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     checker.sent(NODE, [make_record(b"k", b"a", 0, *stamp(2, writer=NODE))], at(2))
     checker.sent(NODE, [make_record(b"k", b"a", 0, *stamp(2, writer=NODE))], at(3))  # sent again
@@ -247,7 +247,7 @@ def test_l9_replicating_a_future_stamp_is_a_violation() -> None:
         LeaderlessChecker(ERROR_MS).sent(NODE, [make_record(b"k", b"a", 0, *stamp(2.6))], at(2))
 
 
-def test_stamps_one_stamp_for_two_values_is_found() -> None:
+def test_stamps_one_stamp_for_two_values_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     checker.sent(NODE, [make_record(b"k", b"a", 0, *stamp(2))], at(2))
     for other in (make_record(b"k", b"b", 0, *stamp(2)), make_record(b"l", b"a", 0, *stamp(2))):
@@ -255,21 +255,21 @@ def test_stamps_one_stamp_for_two_values_is_found() -> None:
             checker.observe(other, at(3))
 
 
-def test_stamps_one_stamp_for_two_expiries_is_found() -> None:
+def test_stamps_one_stamp_for_two_expiries_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     checker.observe(make_expiry_record(b"k", EPOCH_MS + 1, *stamp(2)), at(2))
     with pytest.raises(Violation, match="stamps"):
         checker.observe(make_expiry_record(b"k", EPOCH_MS + 2, *stamp(2)), at(2))
 
 
-def test_stamps_one_write_under_two_stamps_is_found() -> None:
+def test_stamps_one_write_under_two_stamps_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     with pytest.raises(Violation, match="stamps"):
         read(checker, 3, record(b"a", 2.5), strong=False)
 
 
-def test_a_list_that_leaves_out_a_live_key_is_found() -> None:
+def test_a_list_that_leaves_out_a_live_key_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2)
     read(checker, 2.5, record(b"a", 2))
@@ -288,13 +288,13 @@ def test_listing_an_outdated_value_is_a_violation() -> None:
         checker.listed([begin(checker, 4)], [record(b"a", 2)], None, at(4))
 
 
-def test_a_list_out_of_order_is_found() -> None:
+def test_a_list_out_of_order_is_a_violation() -> None:
     first, second = make_record(b"a", b"1", 0, *stamp(1)), make_record(b"b", b"2", 0, *stamp(1, 1))
     with pytest.raises(Violation, match="out of order"):
         LeaderlessChecker(ERROR_MS).listed([], [second, first], None, at(2))
 
 
-def test_l8_a_stamp_older_than_its_request_is_found() -> None:
+def test_l8_a_stamp_older_than_its_request_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     for second, early in ((2.0, 0.04), (3.0, 0.06)):
         write = Write(b"k", b"v%d" % int(second))

@@ -42,7 +42,7 @@ def test_a_join_step_by_step_passes() -> None:
     assert checker.counts["replicas copied"] == 3
 
 
-def test_two_layouts_of_one_epoch_are_found() -> None:
+def test_two_layouts_of_one_epoch_are_a_violation() -> None:
     layout, placement = machines()
     TopologyChecker(placement)
     store_layout(placement.machines[0], replace(layout, epoch=2))
@@ -50,7 +50,7 @@ def test_two_layouts_of_one_epoch_are_found() -> None:
         store_layout(placement.machines[1], replace(layout, epoch=2, members=layout.members[:2]))
 
 
-def test_two_replicas_that_change_at_once_are_found() -> None:
+def test_two_replicas_that_change_at_once_are_a_violation() -> None:
     layout, placement = machines()
     TopologyChecker(placement)
     store_layout(placement.machines[0], replace(layout, epoch=2))
@@ -61,7 +61,7 @@ def test_two_replicas_that_change_at_once_are_found() -> None:
         store_layout(placement.machines[0], replace(layout, epoch=3, keyspaces=(moved,)))
 
 
-def test_a_group_without_all_its_replicas_is_found_at_the_end() -> None:
+def test_a_group_without_all_its_replicas_is_a_violation_at_the_end() -> None:
     layout, placement = machines()
     (keyspace,) = layout.keyspaces
     less = tuple(replicas[:2] for replicas in keyspace.placement)

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from dynakv.sim.env.params import draw_raft
 from dynakv.sim.scenarios.base import run_simulation
 from dynakv.sim.scenarios.raft import RaftSimulation
@@ -14,6 +16,7 @@ def run(seconds: int) -> RaftSimulation:
     return simulation
 
 
+@pytest.mark.slow
 def test_wiped_members_are_replaced_without_a_violation() -> None:
     simulation = run(40)
     assert simulation.faults.counts["wipe"] > 1

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from dynakv.core.record import RowKey, make_record
 from dynakv.core.store.operations import MergeRecords
 from dynakv.core.topology.layout import NodeId
@@ -92,6 +94,7 @@ def test_only_a_minority_of_clocks_jumps_at_a_time() -> None:
         assert seen == most
 
 
+@pytest.mark.slow
 def test_every_kind_of_fault_happens_and_healing_ends_all() -> None:
     params = replace(draw(2, 10, 5), faults=FAULTS, faults_per_s=5.0, calls_per_s=10, offset_ms=50)
     simulation = LeaderlessSimulation(params)

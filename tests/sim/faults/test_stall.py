@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.sim.env.network import Envelope
 from dynakv.sim.env.params import draw_ring
@@ -9,6 +11,7 @@ from dynakv.sim.scenarios.base import run_simulation
 from dynakv.sim.scenarios.leaderless import RingSimulation
 
 
+@pytest.mark.slow
 def test_stalled_writes_arrive_with_an_epoch_that_replicas_reject() -> None:
     params = replace(
         draw_ring(1, 15, 4),

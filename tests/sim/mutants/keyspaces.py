@@ -40,13 +40,8 @@ def dropped_keyspace_not_cleaned_up() -> Any:
     """The rows of a dropped keyspace are never removed."""
     return patched(
         (cleanup.KeyspaceCleanup, "remove_keyspace", lambda *_: None),
-        (cleanup.KeyspaceCleanup, "_start_scan", _nothing),
+        (cleanup.KeyspaceCleanup, "_start_scan", lambda _: None),
     )
-
-
-def _nothing(_: Any) -> None:
-    return None
-    ...
 
 
 MUTANTS: dict[str, Callable[[], Any]] = {

@@ -7,8 +7,8 @@ import pytest
 from dynakv.sim.env.params import draw_ring
 from dynakv.sim.scenarios.leaderless import simulate_ring
 
-# The default test run uses the first two seeds. The slow tier uses the other eight.
-SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))]
+# The default test run uses the first seed. The slow tier uses the other ten.
+SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 12))]
 SECONDS = 20
 LONG_SEEDS = range(101, 121)
 EXPECTED_EVENTS = (
@@ -39,6 +39,7 @@ def test_long_runs_pass_and_reach_every_kind_of_ring_event() -> None:
     assert not missing
 
 
+@pytest.mark.slow
 def test_ring_changes_complete_without_faults() -> None:
     params = replace(draw_ring(1, 15, 3), seed=2, faults=(), loss_share=0.0, ring_changes_per_s=1.0)
     params = replace(params, tail_share=0.0, overload_share=0.0, corrupt_share=0.0, groups=4)

@@ -5,8 +5,8 @@ import pytest
 from dynakv.sim.env.params import draw_raft_ring
 from dynakv.sim.scenarios.raft import simulate_raft_ring
 
-# The default test run uses the first two seeds. The slow tier uses the other eight.
-SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))]
+# The default test run uses the first seed. The slow tier uses the other ten.
+SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 12))]
 LONG_SEEDS = range(101, 111)
 
 

@@ -2,11 +2,14 @@
 
 from dataclasses import replace
 
+import pytest
+
 from dynakv.sim.env.params import draw_ring
 from dynakv.sim.env.time import SECOND
 from dynakv.sim.scenarios.leaderless import RingSimulation
 
 
+@pytest.mark.slow
 def test_running_machines_follow_the_layout_and_rejoin_with_empty_disks() -> None:
     params = replace(draw_ring(2, 40, 3), faults=(), loss_share=0.0, tail_share=0.0, groups=4)
     simulation = RingSimulation(replace(params, ring_changes_per_s=2.0, calls_per_s=30))
