@@ -13,7 +13,7 @@ from tests.support.processes import (
 )
 
 # Error codes of the Redis API after which a client may send an idempotent command again.
-RETRYABLE = (b"-TRYAGAIN", b"-CLUSTERDOWN", b"-TIMEOUT", b"-OVERLOADED")
+RETRYABLE = (b"-UNAVAILABLE", b"-OVERLOADED", b"-TIMEOUT", b"-UNKNOWNOUTCOME")
 
 
 async def redis_command(port: int, *words: bytes) -> bytes:

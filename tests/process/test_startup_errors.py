@@ -89,8 +89,10 @@ async def test_a_data_directory_cannot_be_used_by_a_second_process_or_another_no
             twin.kill()
         await clients.wait_readable()  # The original node is not affected.
         cluster.kill()
-        pattern = rf"dynakv: node n2 cannot start: data directory {data_dir}"
+        pattern = (
+            rf"dynakv: node n2 cannot start: data directory {data_dir}"
             r" belongs to node 'n1', not 'n2'"
+        )
         await assert_start_fails(second, FAILED, pattern, "--data-dir", str(first.data_dir))
         await cluster.start()
         await clients.wait_readable()
