@@ -45,7 +45,12 @@ Exit codes: 0 success; 1 no such key, or the command failed; 2 unavailable, noth
 Put -- before a key or value that starts with a dash, unless it is a negative number.
 """
 
-app = terminal.create_app("dynakv-cli", HELP, lambda: shell())  # noqa: PLW0108 - defined below
+
+def _start_prompt() -> None:
+    shell()
+
+
+app: Final[typer.Typer] = terminal.create_app("dynakv-cli", HELP, _start_prompt)
 
 
 @app.command(cls=NegativeNumberCommand)
