@@ -34,13 +34,11 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
     placement = ctx.topology.by_name.get(request.keyspace)
     if placement is None:
         return _unknown_keyspace_failure(ctx.topology, ctx.clock, ctx.node_id, request.keyspace)
-    mode_failure = _check_mode(request, placement)
-    if mode_failure is not None:
-        return mode_failure
+    failure = _check_mode(request, placement)
     if ctx.topology.restored and isinstance(request, PutRequest | ExpireRequest):
-        restore_failure = check_restored_alone(ctx.topology, ctx.peers, ctx.node_id)
-        if restore_failure is not None:
-            return restore_failure
+        failure = failure or check_restored_alone(ctx.topology, ctx.peers, ctx.node_id)
+    if failure is not None:
+        return failure
     reason = check_timeout(request.timeout_ms)
     match request:
         case ExecuteRequest():
