@@ -15,7 +15,7 @@ from grpc.aio import ServicerContext
 
 from dynakv import limits
 from dynakv.api.grpc.status import abort
-from dynakv.errors import ErrorKind, Failure, PeerError, UsageError
+from dynakv.errors import ErrorKind, Failure, PeerError, RefusedError, UsageError
 from dynakv.interfaces import ClientHandler
 from dynakv.node.messages.client import ClientRequest, ClientResponse, ErrorResponse
 
@@ -87,6 +87,8 @@ def unary(method: Serve[Request], request_type: type[Request]) -> Method:
             response = await method(request, context)
         except (UsageError, PeerError) as error:
             response = Failure(ErrorKind.INVALID, str(error))
+        except RefusedError as error:
+            response = Failure(ErrorKind.UNAVAILABLE, str(error))
         if isinstance(response, ErrorResponse):
             await abort(context, response.failure, response.leader)
         if isinstance(response, Failure):

@@ -2,13 +2,16 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import AsyncMock
 
+import grpc
 import pytest
 
 from dynakv import limits
-from dynakv.api.grpc.handler import ResponseCollector, submit, timeout_ms
-from dynakv.errors import ErrorKind, Failure
+from dynakv.api.grpc.handler import ResponseCollector, submit, timeout_ms, unary
+from dynakv.errors import ErrorKind, Failure, RefusedError
 from dynakv.node.messages.client import ErrorResponse, GetRequest, PutResponse
+from dynakv.v1 import raft_pb2
 
 FIRST = PutResponse([1, 2], [5, 6], [7, 8], None)
 SECOND = ErrorResponse([0], Failure(ErrorKind.TIMEOUT, "late"))
@@ -45,6 +48,16 @@ def test_submit_returns_none_if_the_queue_is_full(node: Any) -> None:
         assert submit(node, GetRequest("default", [b"k"])) is None
 
     asyncio.run(scenario())
+
+
+def test_a_method_that_refuses_is_reported_as_unavailable() -> None:
+    """Without the mapping, gRPC reports UNKNOWN, which means that it may have been applied."""
+    method = AsyncMock(side_effect=RefusedError("not now"))
+    context = AsyncMock(**{"abort.side_effect": grpc.aio.AbortError})
+    handler: Any = unary(method, raft_pb2.TakeLeadershipRequest)
+    with pytest.raises(grpc.aio.AbortError):
+        asyncio.run(handler.unary_unary(b"", context))
+    assert context.abort.call_args.args[:2] == (grpc.StatusCode.UNAVAILABLE, "not now")
 
 
 class Caller:
