@@ -196,7 +196,9 @@ def concise_errors(endpoints: Iterable[str]) -> Iterator[None]:
             raise
         # A refusal may be specific to one node, so its message names the node.
         prefix = f"{error.endpoint}: " if isinstance(error, RefusedError) else ""
-        raise type(error)(prefix + error.node_message) from None
+        # The client sends each call as a pipeline step, which means nothing to the command's user.
+        message = re.sub(r"^steps\[\d+\]\.\w+: ", "", error.node_message)
+        raise type(error)(prefix + message) from None
 
 
 def print_stderr(text: str) -> None:

@@ -154,3 +154,10 @@ def test_an_interrupt_is_130() -> None:
 
 def test_an_exit_code_of_the_command_is_kept() -> None:
     assert code_of(["act"], typer.Exit(7)) == 7
+
+
+def test_an_error_does_not_mention_the_pipeline_step() -> None:
+    error = UsageError("details of the attempts")
+    error.node_message = "steps[0].execute: omit level"
+    with pytest.raises(UsageError, match=r"^omit level$"), terminal.concise_errors([]):
+        raise error
