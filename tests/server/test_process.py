@@ -257,9 +257,8 @@ def test_a_node_whose_clock_was_ahead_rejects_writes_but_its_data_can_be_exporte
         first.process.terminate()
         assert first.ended() == 0
     with closing(sqlite3.connect(tmp_path / "old" / "dynakv.db")) as connection, connection:
-        connection.execute(
-            "UPDATE node_state SET hlc_upper_bound_ms = hlc_upper_bound_ms + ?", (YEAR_MS,)
-        )
+        ahead_ms = time.time_ns() // 1_000_000 + YEAR_MS
+        connection.execute("UPDATE node_state SET hlc_upper_bound_ms = ?", (ahead_ms,))
     with node(tmp_path / "old") as ahead:
         ahead.until_ready()
         refused = cli(ahead.endpoint, "put", "k", "w")

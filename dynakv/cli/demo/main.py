@@ -1,4 +1,4 @@
-"""The life cycle of `dynakv demo`: start the nodes, store a sample key, wait, and stop them.
+"""The entry point of `dynakv demo`, which starts the nodes, stores a sample key and waits.
 
 On a terminal the demo opens a prompt, whose commands are listed in `cli/demo/commands.py`.
 `dynakv demo attach` opens the same prompt from another terminal. Without a prompt, the demo runs

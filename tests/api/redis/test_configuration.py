@@ -40,10 +40,10 @@ def test_redis_database_numbers_must_be_valid_and_unique(tmp_path: Path) -> None
     text = "".join(f'[[keyspaces]]\nname = "{n}"\nredis_db = {i}\n' for n, i in tables)
     first, second, third = config_error(text, tmp_path).splitlines()
     rule = "must be 0 for keyspace 'default' and above 0 for all others"
-    assert (first[:29], first.endswith(rule)) == ("keyspaces[0].redis_db = 3", True)
-    assert (second[:29], second.endswith(rule)) == ("keyspaces[1].redis_db = 0", True)
+    assert (first[:25], first.endswith(rule)) == ("keyspaces[0].redis_db = 3", True)
+    assert (second[:25], second.endswith(rule)) == ("keyspaces[1].redis_db = 0", True)
     assert third.startswith("keyspaces[3].redis_db = 2")
-    assert third.endswith("is another keyspace's")
+    assert third.endswith("is already used by another keyspace")
 
 
 def test_a_new_cluster_may_begin_with_numbered_keyspaces(tmp_path: Path) -> None:
