@@ -94,7 +94,7 @@ def assert_status_reports_the_clock(cluster: Cluster) -> None:
     )
     assert done.returncode == DEGRADED, done.stdout + done.stderr
     assert done.stdout.startswith("DEGRADED"), done.stdout
-    assert "n3 doubts its clock and takes no requests" in done.stdout, done.stdout
+    assert "n3 rejects requests because its clock is out of sync" in done.stdout, done.stdout
 
 
 def assert_stamps_have_the_real_time(history: Iterable[Operation], started_ms: int) -> None:

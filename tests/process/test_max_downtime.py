@@ -99,7 +99,7 @@ async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after
             assert "dynakv-admin accept-data-loss --node n3" in entry["what_to_do"]
             assert await count_recovering_groups(clients) == GROUPS
             code, output = await run_admin("status", cluster=cluster)
-            assert f"n3 recovers {GROUPS} shard groups; its answers do not count there" in output
+            assert f"n3 is recovering {GROUPS} shard groups and serves no reads" in output
             assert code != 0
             await clients.wait_readable([AWAY], QUORUM)
             for index in range(3):

@@ -18,7 +18,7 @@ from dynakv.v1 import (
     tasks_pb2,
 )
 from dynakv.v1 import node_status_pb2 as pb
-from tests.cli.admin.ring.test_show import member, state_of
+from tests.cli.admin.ring.test_report import member, state_of
 from tests.support.stubs import ClientPortServicer, serve_client_port
 
 

@@ -42,11 +42,7 @@ async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -
     if not (status.recovering_groups or status.corrupt_rows):
         print_stderr(f"{node} is not recovering and has no corrupt rows: nothing to accept")
         return 0
-    scope = f"keyspace {keyspace}" if keyspace else "all keyspaces"
-    if status.recovering_groups:
-        print_stderr(_recovering_groups_warning(node, scope, status.recovering_groups))
-    if status.corrupt_rows:
-        print_stderr(_corrupt_rows_warning(node, scope, status.corrupt_rows))
+    _print_warnings(node, keyspace, status)
     if not yes:
         raise UsageError("nothing was done: add --yes to accept the data loss")
     accepted = (await fanout.call_each(addresses, accept_loss, TIMEOUT_MS))[node]
@@ -58,6 +54,14 @@ async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -
         rows = _count(accepted.corrupt_rows, "corrupt row")
         print_stderr(f"{node}: {rows} will be repaired within minutes (see 'dynakv-admin status')")
     return 0
+
+
+def _print_warnings(node: str, keyspace: str, status: GetNodeStatusResponse) -> None:
+    scope = f"keyspace {keyspace}" if keyspace else "all keyspaces"
+    if status.recovering_groups:
+        print_stderr(_recovering_groups_warning(node, scope, status.recovering_groups))
+    if status.corrupt_rows:
+        print_stderr(_corrupt_rows_warning(node, scope, status.corrupt_rows))
 
 
 def _recovering_groups_warning(node: str, scope: str, groups: int) -> str:

@@ -12,8 +12,8 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from dynakv.cli.common import formats
-from dynakv.cli.common.tables import GREEN, RED, YELLOW, align_columns, colorize
+from dynakv.cli.common import fanout, formats
+from dynakv.cli.common.tables import GREEN, RED, YELLOW, align_columns, colorize, use_color
 from dynakv.core.topology.layout import group_shift, token_of
 from dynakv.errors import UsageError
 from dynakv.v1 import node_status_pb2 as pb
@@ -25,18 +25,18 @@ EXIT_UNKNOWN: Final = 4  # No replica responded.
 
 Stamp = tuple[int, int]
 _RECORD_STATES: Final = {
-    pb.RECORD_STATE_ABSENT: "nothing",
+    pb.RECORD_STATE_ABSENT: "absent",
     pb.RECORD_STATE_VALUE: "value",
     pb.RECORD_STATE_TOMBSTONE: "tombstone",
     pb.RECORD_STATE_EXPIRED: "expired",
-    pb.RECORD_STATE_CORRUPT: "damaged",
+    pb.RECORD_STATE_CORRUPT: "corrupt",
 }
 _COLORS: Final = {
     "newest": GREEN,
     "behind": YELLOW,
-    "damaged": RED,
-    "silent": RED,
-    "differs": RED,
+    "corrupt": RED,
+    "unreachable": RED,
+    "conflict": RED,
     "empty": GREEN,
 }
 
@@ -83,12 +83,20 @@ class KeyReport(Struct, frozen=True):
     exit_code: int
 
 
+async def show(endpoints: list[str], keyspace: str, key: bytes, *, json_output: bool) -> int:
+    """Read the key's record from each of its replicas, print them, and return the exit code."""
+    location = locate_key(await fanout.first_ring_state(endpoints), keyspace, key)
+    report = build_report(key, location, await fanout.inspect_key(location.replicas, key, keyspace))
+    print(format_json(report) if json_output else format_table(report, color=use_color()))
+    return report.exit_code
+
+
 def locate_key(state: ring_pb2.GetRingStateResponse, keyspace: str, key: bytes) -> KeyLocation:
-    """Find the shard group and replicas of a key. Raise UsageError if the keyspace does not exist."""
+    """Find the shard group and replicas of a key. Raise UsageError for an unknown keyspace."""
     keyspace_state = next((k for k in state.keyspaces if k.name == keyspace), None)
     if keyspace_state is None:
         names = ", ".join(k.name for k in state.keyspaces)
-        raise UsageError(f"keyspace {keyspace!r} does not exist; there are {names}")
+        raise UsageError(f"keyspace {keyspace!r} does not exist; there are: {names}")
     token = token_of(key, hash_tags=keyspace_state.hash_tags)
     group = token >> group_shift(len(keyspace_state.groups))
     members = [state.members[i] for i in sorted(keyspace_state.groups[group].replicas)]
@@ -107,7 +115,7 @@ def locate_key(state: ring_pb2.GetRingStateResponse, keyspace: str, key: bytes) 
 def build_report(
     key: bytes, location: KeyLocation, responses: Mapping[str, pb.InspectKeyResponse | str]
 ) -> KeyReport:
-    """Compare the replicas' records. A response that is a string is that replica's error message."""
+    """Compare the replicas' records. A string in `responses` is an error message."""
     readable = [
         response
         for response in responses.values()
@@ -126,7 +134,7 @@ def build_report(
         for node, address in location.replicas.items()
     ]
     agree = len(newest) == len(replicas) and len(checksums) == 1
-    all_unreachable = all(replica.state == "silent" for replica in replicas)
+    all_unreachable = all(replica.state == "unreachable" for replica in replicas)
     return KeyReport(
         summary=_summarize(location, replicas, newest),
         key=formats.escape_bytes(key),
@@ -148,7 +156,7 @@ def format_json(report: KeyReport) -> str:
 
 def format_table(report: KeyReport, *, color: bool) -> str:
     """Format the report as a table. If `color` is set, the replica states are colored."""
-    rows = [["NODE", "ADDRESS", "STATE", "HOLDS", "BYTES", "STAMP", "EXPIRES", "CHECKSUM"]]
+    rows = [["NODE", "ADDRESS", "STATE", "RECORD", "VALUE BYTES", "STAMP", "EXPIRES", "CHECKSUM"]]
     for replica in report.replicas:
         if replica.error:
             rows.append([replica.node, replica.address or "?", replica.state, replica.error])
@@ -164,7 +172,7 @@ def format_table(report: KeyReport, *, color: bool) -> str:
             line.replace(replica.state, colorize(replica.state, _COLORS[replica.state]), 1)
             for line, replica in paired
         ]
-    quorums = f"N={report.n}, Rq={report.read_quorum}, Wq={report.write_quorum}"
+    quorums = f"N={report.n}, R={report.read_quorum}, W={report.write_quorum}"
     location = (
         f"token {report.token}, shard group {report.group} of keyspace {report.keyspace}, {quorums}"
     )
@@ -179,15 +187,15 @@ def _classify_replica(
     checksums: set[int],
 ) -> ReplicaRecord:
     if isinstance(response, str):
-        return ReplicaRecord(node, address, "silent", "", error=response)
+        return ReplicaRecord(node, address, "unreachable", "", error=response)
     if response.state == pb.RECORD_STATE_CORRUPT:
-        return ReplicaRecord(node, address, "damaged", "damaged")
+        return ReplicaRecord(node, address, "corrupt", "corrupt")
     if response not in newest:
         state = "behind"
     elif response.state == pb.RECORD_STATE_ABSENT:
         state = "empty"
     else:
-        state = "newest" if len(checksums) == 1 else "differs"
+        state = "newest" if len(checksums) == 1 else "conflict"
     return ReplicaRecord(
         node,
         address,
@@ -206,24 +214,24 @@ def _summarize(
 ) -> str:
     count = len(replicas)
     if not newest:
-        return f"no replica of {count} tells what it holds"
+        return f"none of the {count} replicas returned a readable record"
     record = _RECORD_STATES.get(newest[0].state, "?")
-    parts = [f"{len(newest)} of {count} replicas hold the newest known ({record})"]
-    if record == "nothing":
-        parts = [f"{len(newest)} of {count} replicas hold nothing"]
+    parts = [f"{len(newest)} of {count} replicas have the newest known version ({record})"]
+    if record == "absent":
+        parts = [f"{len(newest)} of {count} replicas do not have the key"]
     if len(newest) == count:
         parts = [f"all {count} replicas agree ({record})"]
     for state, label in (
         ("behind", "behind"),
-        ("differs", "with the same stamp and other content"),
-        ("damaged", "damaged"),
-        ("silent", "silent"),
+        ("conflict", "same stamp but different content"),
+        ("corrupt", "corrupt"),
+        ("unreachable", "unreachable"),
     ):
         names = [replica.node for replica in replicas if replica.state == state]
         if names:
             parts.append(f"{label}: {', '.join(names)}")
-    if record != "nothing" and len(newest) < location.write_quorum:
-        parts.append(f"fewer than the {location.write_quorum} of a quorum write")
+    if record != "absent" and len(newest) < location.write_quorum:
+        parts.append(f"fewer replicas have it than the write quorum of {location.write_quorum}")
     return "; ".join(parts)
 
 

@@ -6,14 +6,12 @@ from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any, Final
 
-import msgspec
-
 from dynakv import limits
 from dynakv.cli.common import formats, terminal
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.tables import align_columns
+from dynakv.client import settings
 from dynakv.client.keyspaces import KeyspaceInfo, KeyspaceList, decode_keyspace_list
-from dynakv.client.settings import endpoints as chosen
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import UnknownOutcomeError, UsageError
 from dynakv.v1 import keyspaces_pb2
@@ -30,9 +28,7 @@ _PAST_TENSE: Final = {
 
 
 def parse_default_ttl(text: str | None) -> timedelta | None:
-    """Parse `--default-ttl`. Return None if it was not given. A TTL of 0 means that keys never
-    expire.
-    """
+    """Parse `--default-ttl`, where 0 means no expiry. Return None if it was not given."""
     if text is None:
         return None
     if text.strip() == "0":
@@ -45,7 +41,7 @@ def send_change(endpoints: str | None, method: str, request: Any, timeout: str) 
     timeout_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
 
     async def send() -> Any:
-        async with AdminConnection(chosen(endpoints)) as connection:
+        async with AdminConnection(settings.endpoints(endpoints)) as connection:
             if method == "CreateKeyspace" and request.replicas:
                 await _warn_if_too_few_nodes(connection, request.replicas)
             return await connection.administer(method, request, timeout_ms)
@@ -56,7 +52,7 @@ def send_change(endpoints: str | None, method: str, request: Any, timeout: str) 
         return terminal.report_error("dynakv-admin", error, {UnknownOutcomeError: EXIT_UNKNOWN})
     print(
         f"keyspace {request.name} {_PAST_TENSE[method]}: layout epoch {response.epoch},"
-        f" id {response.keyspace_id:016x}"
+        f" ID {response.keyspace_id:016x}"
     )
     return 0
 
@@ -67,7 +63,8 @@ async def _warn_if_too_few_nodes(connection: AdminConnection, replicas: int) -> 
     data_nodes = sum(member.weight > 0 for member in members)
     if data_nodes < replicas:
         terminal.print_stderr(
-            f"{replicas} copies are wanted, {data_nodes} in effect until more nodes hold data"
+            f"warning: {replicas} replicas were requested, but there will be only {data_nodes}"
+            " until more nodes store data"
         )
 
 
@@ -79,7 +76,7 @@ def fetch_keyspaces(endpoints: str | None) -> KeyspaceList:
     """
 
     async def poll() -> KeyspaceList:
-        async with AdminConnection(chosen(endpoints)) as connection:
+        async with AdminConnection(settings.endpoints(endpoints)) as connection:
             request = keyspaces_pb2.ListKeyspacesRequest()
             for attempts_left in reversed(range(_LIST_ATTEMPTS)):
                 listing = decode_keyspace_list(
@@ -104,10 +101,12 @@ def find_keyspace(listing: KeyspaceList, name: str) -> KeyspaceInfo:
 
 def format_table(listing: KeyspaceList) -> str:
     """Format the keyspaces as a table."""
-    rows = [["NAME", "MODE", "REPLICAS", "GROUPS", "LEVEL", "TTL", "REDIS", "ID"]]
+    rows = [["NAME", "MODE", "REPLICAS", "SHARD GROUPS", "LEVEL", "TTL", "REDIS DB", "ID"]]
     for keyspace in listing.keyspaces:
         redis_db = "-" if keyspace.redis_db is None else str(keyspace.redis_db)
-        replicas = f"{keyspace.replicas}/{keyspace.n}"
+        replicas = str(keyspace.n)
+        if keyspace.n != keyspace.replicas:
+            replicas += f" of {keyspace.replicas}"
         keyspace_id = f"{keyspace.keyspace_id:016x}"
         defaults = [_format_level(keyspace), _format_ttl(keyspace)]
         rows.append(
@@ -149,30 +148,25 @@ def format_details_json(keyspace: KeyspaceInfo) -> str:
 
 
 def _describe_layout(listing: KeyspaceList) -> str:
-    text = f"layout epoch {listing.epoch}, as {listing.answered_by} sees it"
+    text = f"layout epoch {listing.epoch}, reported by {listing.answered_by}"
     if listing.newest_epoch > listing.epoch:
-        return f"{text}; epoch {listing.newest_epoch} exists and is not in force there yet"
+        return f"{text}; epoch {listing.newest_epoch} exists but is not active on that node yet"
     if listing.behind:
-        return f"{text}; not confirmed by {', '.join(listing.behind)}"
-    return f"{text}; all members have it"
+        return f"{text}; not yet confirmed by {', '.join(listing.behind)}"
+    return f"{text}; all nodes have it"
 
 
 def _setting_rows(keyspace: KeyspaceInfo) -> Iterator[list[str]]:
     yield ["name", keyspace.name]
-    yield ["id", f"{keyspace.keyspace_id:016x}"]
+    yield ["ID", f"{keyspace.keyspace_id:016x}"]
     yield ["mode", f"{keyspace.mode} (fixed)"]
-    yield [
-        "replicas",
-        (
-            f"{keyspace.replicas} wanted (fixed), {keyspace.n} in effect; rq {keyspace.rq}, wq "
-            f"{keyspace.wq}"
-        ),
-    ]
-    yield ["groups", f"{keyspace.groups} (fixed)"]
+    yield ["replicas", f"{keyspace.replicas} (fixed)"]
+    yield ["in effect", f"N={keyspace.n}, R={keyspace.rq}, W={keyspace.wq}"]
+    yield ["shard groups", f"{keyspace.groups} (fixed)"]
     yield ["hash tags", f"{'yes' if keyspace.hash_tags else 'no'} (fixed)"]
     yield ["default level", _format_level(keyspace)]
     yield ["default TTL", _format_ttl(keyspace)]
-    yield ["Redis number", "none" if keyspace.redis_db is None else str(keyspace.redis_db)]
+    yield ["Redis DB", "none" if keyspace.redis_db is None else str(keyspace.redis_db)]
 
 
 def _format_level(keyspace: KeyspaceInfo) -> str:
@@ -188,8 +182,17 @@ def _format_ttl(keyspace: KeyspaceInfo) -> str:
 
 
 def _json_fields(keyspace: KeyspaceInfo) -> dict[str, Any]:
-    content: dict[str, Any] = msgspec.to_builtins(keyspace)
-    content["keyspace_id"] = f"{keyspace.keyspace_id:016x}"
-    if _is_raft(keyspace):
-        content["default_level"] = None
-    return content
+    return {
+        "name": keyspace.name,
+        "keyspace_id": f"{keyspace.keyspace_id:016x}",
+        "mode": keyspace.mode,
+        "replicas": keyspace.replicas,
+        "groups": keyspace.groups,
+        "hash_tags": keyspace.hash_tags,
+        "default_level": None if _is_raft(keyspace) else keyspace.default_level,
+        "default_ttl_ms": keyspace.default_ttl_ms,
+        "redis_db": keyspace.redis_db,
+        "n": keyspace.n,
+        "read_quorum": keyspace.rq,
+        "write_quorum": keyspace.wq,
+    }

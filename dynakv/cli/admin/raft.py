@@ -1,4 +1,4 @@
-"""`dynakv-admin raft`: show the Raft groups as their leaders report them, and transfer leadership."""
+"""`dynakv-admin raft`: show the state of the Raft groups, and move their leaders."""
 
 import asyncio
 import contextlib
@@ -20,6 +20,10 @@ POLL_INTERVAL_MS: Final = 50  # The interval between checks of a leadership tran
 EXIT_FAILED: Final = 1
 EXIT_DEGRADED: Final = 2
 EXIT_UNKNOWN: Final = 4
+_HEADINGS: Final = [
+    *("KEYSPACE", "GROUP", "LEADER", "TERM", "COMMIT", "APPLIED"),
+    *("FOLLOWER LAG", "LOG ENTRIES", "NOTES"),
+]
 
 # The response or an error message, by node ID.
 RaftResponses = dict[str, pb.ListRaftGroupsResponse | str]
@@ -89,7 +93,7 @@ def format_table(reports: list[GroupReport], responses: RaftResponses) -> str:
             "no node answered" if len(errors) == len(responses) else "no keyspace is in Raft mode"
         )
         return "\n".join([summary, *errors])
-    rows = [["KEYSPACE", "GROUP", "LEADER", "TERM", "COMMIT", "APPLIED", "LAG", "LOG", ""]]
+    rows = [_HEADINGS]
     rows += [_table_row(report) for report in reports]
     return "\n".join(
         [_summarize(reports), *errors, "", *align_columns(rows, right={1, 3, 4, 5, 7})]
@@ -99,7 +103,7 @@ def format_table(reports: list[GroupReport], responses: RaftResponses) -> str:
 def format_json(reports: list[GroupReport], responses: RaftResponses) -> str:
     """Format the groups and the nodes that did not respond as one line of JSON."""
     errors = {node: response for node, response in responses.items() if isinstance(response, str)}
-    return json.dumps({"groups": [_json_fields(report) for report in reports], "silent": errors})
+    return json.dumps({"groups": [_json_fields(report) for report in reports], "errors": errors})
 
 
 def _summarize(reports: list[GroupReport]) -> str:
@@ -110,10 +114,10 @@ def _summarize(reports: list[GroupReport]) -> str:
     parts = [f"{node} leads {counts[node]}" for node in sorted(counts)]
     leaderless = sum(not report.leader for report in reports)
     if leaderless:
-        parts.append(f"{leaderless} without a leader that answers")
+        parts.append(f"{leaderless} without a reachable leader")
     stopped = sum(bool(report.stopped) for report in reports)
     if stopped:
-        parts.append(f"{stopped} with a member that stopped")
+        parts.append(f"{stopped} with a stopped member")
     groups = "1 group" if len(reports) == 1 else f"{len(reports)} groups"
     return f"{groups}: {', '.join(parts)}"
 
@@ -124,9 +128,9 @@ def _table_row(report: GroupReport) -> list[str]:
     if state is None:
         return [report.keyspace, str(report.group), "-", "", "", "", "", "", "; ".join(notes)]
     if not state.active:
-        notes.insert(0, "asleep")
+        notes.insert(0, "quiesced")
     lags = ", ".join(
-        f"{f.node_id} {state.last - f.match}{_follower_notes(f)}" for f in state.followers
+        f"{f.node_id}: {state.last - f.match}{_follower_notes(f)}" for f in state.followers
     )
     log_size = f"{state.entries} ({formats.format_size(state.log_bytes)})"
     progress = [str(state.term), str(state.commit), str(state.applied)]
@@ -165,13 +169,13 @@ def _json_fields(report: GroupReport) -> dict[str, Any]:
         "last": state.last,
         "log_entries": state.entries,
         "log_bytes": state.log_bytes,
-        "awake": state.active,
+        "active": state.active,
         "followers": [
             {
                 "node": follower.node_id,
                 "match": follower.match,
                 "lag": state.last - follower.match,
-                "flow": follower.state,
+                "state": follower.state,
                 "learner": follower.learner,
             }
             for follower in state.followers
@@ -209,7 +213,10 @@ async def _take_leadership(address: str, target: TransferTarget, timeout_ms: int
             response = await connection.administer("ListRaftGroups", listing, timeout_ms)
             state = _find_group(response.groups, target.group)
             if state is not None and state.role == "leader":
-                print(f"{target.node} leads group {target.group} of keyspace {target.keyspace}")
+                print(
+                    f"{target.node} is now the leader of group {target.group}"
+                    f" of keyspace {target.keyspace}"
+                )
                 return 0
             if time.monotonic() > deadline:
                 break
@@ -218,11 +225,11 @@ async def _take_leadership(address: str, target: TransferTarget, timeout_ms: int
             # received it.
             with contextlib.suppress(RefusedError):
                 await connection.administer("TakeLeadership", request, timeout_ms)
-    leader = state.leader if state is not None and state.leader else "nobody that it knows of"
+    leader = state.leader if state is not None and state.leader else "unknown"
     terminal.print_stderr(
-        f"dynakv-admin: {target.node} does not lead group {target.group} of keyspace "
-        f"{target.keyspace} after {timeout_ms / 1000:g} s: {leader} does; see `dynakv-admin raft "
-        "status`"
+        f"dynakv-admin: {target.node} did not become the leader of group {target.group}"
+        f" of keyspace {target.keyspace} within {timeout_ms / 1000:g} s. The leader is {leader};"
+        " see 'dynakv-admin raft status'"
     )
     return EXIT_FAILED
 
@@ -242,9 +249,10 @@ async def rebalance(endpoints: list[str], keyspace: str) -> int:
     results = await fanout.call_each(addresses, rebalance_leaders, REQUEST_TIMEOUT_MS)
     for node, result in results.items():
         if isinstance(result, str):
-            terminal.print_stderr(f"dynakv-admin: {node} was not told: {result}")
+            terminal.print_stderr(f"dynakv-admin: {node} did not rebalance: {result}")
         else:
-            print(f"{node} hands over {result} {'group' if result == 1 else 'groups'}")
+            groups = "1 group" if result == 1 else f"{result} groups"
+            print(f"{node} is handing off the leadership of {groups}")
     return EXIT_FAILED if any(isinstance(result, str) for result in results.values()) else 0
 
 
@@ -260,7 +268,7 @@ async def _fetch_from_all_nodes(endpoints: list[str], keyspace: str) -> RaftResp
 
 
 async def fetch_groups(addresses: dict[str, str], keyspace: str) -> RaftResponses:
-    """Fetch the Raft groups of the nodes in `addresses`. An empty `keyspace` selects all keyspaces."""
+    """Fetch the Raft groups of each node. An empty `keyspace` selects all keyspaces."""
     request = pb.ListRaftGroupsRequest(keyspace=keyspace)
 
     async def list_groups(connection: AdminConnection) -> pb.ListRaftGroupsResponse:

@@ -44,11 +44,11 @@ async def create(endpoints: list[str], nodes: str, name: str, *, wait: bool) -> 
     started: dict[str, str] = {}  # The snapshot name, by node ID.
     for node, response in responses.items():
         if isinstance(response, str):
-            terminal.print_stderr(f"dynakv-admin: {node} did not begin: {response}")
+            terminal.print_stderr(f"dynakv-admin: {node} did not start the snapshot: {response}")
         else:
             started[node] = response.snapshot.name
             terminal.print_stderr(
-                f"{node}: {response.snapshot.name} begun, {response.snapshot.path}"
+                f"{node}: {response.snapshot.name} started, writing to {response.snapshot.path}"
             )
     code = 0 if len(started) == len(addresses) else EXIT_FAILED
     return max(code, await _wait_for_snapshots(addresses, started)) if wait else code
@@ -62,7 +62,7 @@ async def show(endpoints: list[str], nodes: str, *, json_output: bool) -> int:
 
 
 async def delete(endpoints: list[str], nodes: str, name: str) -> int:
-    """Delete the named snapshot on the nodes. Return the exit code, which is 1 if any node failed."""
+    """Delete the snapshot on the nodes. Return the exit code, which is 1 if any node failed."""
     addresses = await _select_nodes(endpoints, nodes)
 
     async def delete_snapshot(connection: AdminConnection) -> pb.DeleteSnapshotResponse:
@@ -73,17 +73,17 @@ async def delete(endpoints: list[str], nodes: str, name: str) -> int:
         await fanout.call_each(addresses, delete_snapshot, REQUEST_TIMEOUT_MS)
     ).items():
         if isinstance(response, str):
-            terminal.print_stderr(f"dynakv-admin: {node} did not remove it: {response}")
+            terminal.print_stderr(f"dynakv-admin: {node} did not delete the snapshot: {response}")
             code = EXIT_FAILED
         else:
-            terminal.print_stderr(f"{node}: {name} removed")
+            terminal.print_stderr(f"{node}: {name} deleted")
     return code
 
 
 def format_table(responses: SnapshotResponses) -> str:
     """Format the snapshots of all nodes as a table, followed by the nodes that did not respond."""
     rows: list[tuple[str, ...]] = [
-        ("NODE", "NAME", "STATE", "SIZE", "AGE", "COMMIT", "TOOK", "PATH")
+        ("NODE", "NAME", "STATE", "SIZE", "AGE", "COMMIT", "DURATION", "PATH")
     ]
     errors: list[str] = []
     for node, response in responses.items():
@@ -110,9 +110,9 @@ def _json_fields(response: pb.ListSnapshotsResponse) -> dict[str, Any]:
             "state": _STATES.get(snapshot.state, "unknown"),
             "bytes": snapshot.bytes_done,
             "bytes_estimated": snapshot.bytes_estimated,
-            "began_ms": snapshot.started_ms,
+            "started_ms": snapshot.started_ms,
             "age_ms": max(0, response.wall_ms - snapshot.started_ms),
-            "took_ms": snapshot.duration_ms or None,
+            "duration_ms": snapshot.duration_ms or None,
             "commit_sequence": snapshot.commit_sequence or None,
             "error": snapshot.error,
         }
@@ -165,7 +165,9 @@ async def _wait_for_snapshots(addresses: dict[str, str], started: dict[str, str]
                     f"{node}: {name} complete, {size}, commit {matches[-1].commit_sequence}"
                 )
             else:
-                error = matches[-1].error if matches else "it is gone: the node was restarted"
+                error = (
+                    matches[-1].error if matches else "the node restarted before it was complete"
+                )
                 terminal.print_stderr(f"dynakv-admin: {node}: {name} failed: {error}")
                 code = EXIT_FAILED
         polls += 1

@@ -15,7 +15,7 @@ from msgspec import Struct, structs
 
 from dynakv import AsyncClient
 from dynakv.cli.admin import raft
-from dynakv.cli.admin.ring import show
+from dynakv.cli.admin.ring.report import RingReport, format_table
 from dynakv.cli.common import formats, terminal
 from dynakv.cli.demo.commands import (
     HELP,
@@ -147,7 +147,7 @@ class DemoController:
                 return format_status(list(self.children.values()), views, self._network)
             case Ring():
                 view = structs.replace(await self._any_view(), groups=None)
-                return show.format_table(view, color=False)
+                return format_table(view, color=False)
             case Leaders():
                 return await self._leaders()
 
@@ -382,7 +382,7 @@ class DemoController:
             raise UnreachableError("no node responded")
         return raft.format_table(raft.build_reports(responses), responses)
 
-    async def _any_view(self) -> show.RingReport:
+    async def _any_view(self) -> RingReport:
         for child in self.children.values():
             if child.state is ProcessState.RUNNING:
                 view = await fetch_view(child.node.client)

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
-from dynakv.cli.admin.ring import show
+from dynakv.cli.admin.ring.report import RingReport, build_report
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.cli.demo.process import NodeProcess, ProcessState
@@ -20,32 +20,32 @@ from dynakv.errors import (
 )
 
 # Each node's view of the ring, or None if the node did not respond.
-Views: TypeAlias = Mapping[str, show.RingReport | None]
+Views: TypeAlias = Mapping[str, RingReport | None]
 
 CONNECT_TIMEOUT_MS: Final = 500
 RESPONSE_TIMEOUT_MS: Final = 1_000
 
 
-async def fetch_view(endpoint: str) -> show.RingReport | None:
+async def fetch_view(endpoint: str) -> RingReport | None:
     """Return one node's view of the ring, or None if the node does not respond in time."""
     try:
         async with AdminConnection([endpoint], CONNECT_TIMEOUT_MS) as connection:
             state = await connection.ring_state(RESPONSE_TIMEOUT_MS)
-            return show.build_report(state, DEFAULT_KEYSPACE, groups=True)
+            return build_report(state, DEFAULT_KEYSPACE, groups=True)
     except DynaKVError:
         return None
 
 
-async def fetch_views(children: Iterable[NodeProcess]) -> dict[str, show.RingReport | None]:
+async def fetch_views(children: Iterable[NodeProcess]) -> dict[str, RingReport | None]:
     """Return the view of every running node, by node ID."""
     running = [c.node for c in children if c.state is ProcessState.RUNNING]
     views = await asyncio.gather(*(fetch_view(node.client) for node in running))
     return {node.node_id: view for node, view in zip(running, views, strict=True)}
 
 
-def up_nodes(view: show.RingReport) -> list[str]:
+def up_nodes(view: RingReport) -> list[str]:
     """Return the nodes that are up according to a view."""
-    return [n.node for n in view.nodes if n.state == "UN"]
+    return [n.node for n in view.nodes if n.state == "up"]
 
 
 def reachable_nodes(
@@ -61,7 +61,7 @@ def reachable_nodes(
     )
 
 
-def quorum_share(view: show.RingReport, up: frozenset[str]) -> float:
+def quorum_share(view: RingReport, up: frozenset[str]) -> float:
     """Return the fraction (0 to 1) of shard groups that have a quorum among the nodes in `up`."""
     assert view.groups is not None
     served = sum(
@@ -147,7 +147,7 @@ def _slow_lines(children: Sequence[NodeProcess], network: ProxyNetwork | None) -
     return [f"  slow: {slow}"] if slow else []
 
 
-def replicas_of(view: show.RingReport, key: bytes) -> list[str]:
+def replicas_of(view: RingReport, key: bytes) -> list[str]:
     """Return the replicas of a key. This assumes the demo's keyspace, which has no hash tags."""
     assert view.groups is not None
     group = token_of(key, hash_tags=False) >> group_shift(view.group_count)

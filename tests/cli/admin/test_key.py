@@ -46,7 +46,7 @@ def test_a_key_lives_where_the_layout_says() -> None:
     ring = state(5)
     names = [ring.members[i].node_id for i in ring.keyspaces[0].groups[found.group].replicas]
     assert found.replicas == {name: f"{name}:1" for name in names}
-    with pytest.raises(UsageError, match="keyspace 'x' does not exist; there are default"):
+    with pytest.raises(UsageError, match="keyspace 'x' does not exist; there are: default"):
         locate_key(state(5), "x", b"k")
 
 
@@ -70,7 +70,7 @@ def test_replicas_that_hold_the_same_agree() -> None:
 
 def test_nothing_anywhere_is_agreement_too() -> None:
     found = shown(NOTHING, NOTHING, NOTHING)
-    assert (found.summary, found.exit_code) == ("all 3 replicas agree (nothing)", 0)
+    assert (found.summary, found.exit_code) == ("all 3 replicas agree (absent)", 0)
     assert set(states(found).values()) == {"empty"}
 
 
@@ -80,13 +80,13 @@ def test_nothing_anywhere_is_agreement_too() -> None:
 def test_an_older_register_or_none_is_behind(older: pb.InspectKeyResponse) -> None:
     found = shown(held(), older, held())
     assert states(found) == {"n1": "newest", "n2": "behind", "n3": "newest"}
-    assert found.summary == "2 of 3 replicas hold the newest known (value); behind: n2"
+    assert found.summary == "2 of 3 replicas have the newest known version (value); behind: n2"
     assert found.exit_code == 2
 
 
 def test_nothing_on_some_and_silence_on_others_is_no_agreement() -> None:
     found = shown(NOTHING, "no connection", NOTHING)
-    assert found.summary == "2 of 3 replicas hold nothing; silent: n2"
+    assert found.summary == "2 of 3 replicas do not have the key; unreachable: n2"
     assert found.exit_code == 2
 
 
@@ -94,27 +94,30 @@ def test_the_newest_on_too_few_replicas_is_said() -> None:
     found = shown(held(), held(TIME + 1, state=pb.RECORD_STATE_TOMBSTONE), NOTHING)
     assert states(found) == {"n1": "behind", "n2": "newest", "n3": "behind"}
     assert found.summary == (
-        "1 of 3 replicas hold the newest known (tombstone); behind: n1, n3; "
-        "fewer than the 2 of a quorum write"
+        "1 of 3 replicas have the newest known version (tombstone); behind: n1, n3; "
+        "fewer replicas have it than the write quorum of 2"
     )
 
 
 def test_one_stamp_with_two_contents_is_somebody_s_bug_and_shown() -> None:
     found = shown(held(), held(checksum=0xCD), held())
-    assert set(states(found).values()) == {"differs"}
+    assert set(states(found).values()) == {"conflict"}
     assert found.exit_code == 2
 
 
 def test_damaged_and_silent_replicas_are_told_apart() -> None:
     found = shown(held(), DAMAGED, "no connection")
-    assert states(found) == {"n1": "newest", "n2": "damaged", "n3": "silent"}
-    assert "damaged: n2; silent: n3" in found.summary
+    assert states(found) == {"n1": "newest", "n2": "corrupt", "n3": "unreachable"}
+    assert "corrupt: n2; unreachable: n3" in found.summary
     assert found.exit_code == 2
 
 
 def test_no_answer_at_all_is_exit_code_4() -> None:
     found = shown("no connection", "no connection", "no connection")
-    assert (found.summary, found.exit_code) == ("no replica of 3 tells what it holds", 4)
+    assert (found.summary, found.exit_code) == (
+        "none of the 3 replicas returned a readable record",
+        4,
+    )
 
 
 def test_the_table_has_a_line_for_each_replica() -> None:
@@ -126,8 +129,8 @@ def test_the_table_has_a_line_for_each_replica() -> None:
     stamp = "2023-11-14T22:13:20.123Z+0@0000000000000001"
     assert rows == {
         "n1": f"n1 n1:1 newest value 5 {stamp} 2023-11-14T22:14:20.000Z 00000000000000ab",
-        "n2": "n2 n2:1 behind nothing - - - -",
-        "n3": "n3 n3:1 silent no connection",
+        "n2": "n2 n2:1 behind absent - - - -",
+        "n3": "n3 n3:1 unreachable no connection",
     }
     colored = key.format_table(found, color=True)
     assert "\x1b[32mnewest\x1b[0m" in colored

@@ -71,10 +71,10 @@ def test_each_change_sends_what_the_options_say(capsys: pytest.CaptureFixture[st
             pb.DropKeyspaceRequest(name="k", force=True),
         ]
     assert capsys.readouterr().out.splitlines() == [
-        "keyspace k created: layout epoch 5, id 00000000000000ab",
-        "keyspace plain created: layout epoch 5, id 00000000000000ab",
-        "keyspace k altered: layout epoch 5, id 00000000000000ab",
-        *["keyspace k dropped: layout epoch 5, id 00000000000000ab"] * 2,
+        "keyspace k created: layout epoch 5, ID 00000000000000ab",
+        "keyspace plain created: layout epoch 5, ID 00000000000000ab",
+        "keyspace k altered: layout epoch 5, ID 00000000000000ab",
+        *["keyspace k dropped: layout epoch 5, ID 00000000000000ab"] * 2,
     ]
 
 
@@ -87,7 +87,7 @@ def test_who_wants_more_copies_than_there_are_nodes_is_told(
         assert capsys.readouterr().err == ""
         node.ring.members[2].weight = 0
         assert run("create", "k", "-n", "9", "-e", node.address) == 0
-    assert "9 copies are wanted, 2 in effect until more" in capsys.readouterr().err
+    assert "9 replicas were requested, but there will be only 2 until" in capsys.readouterr().err
 
 
 def test_a_keyspace_in_raft_mode_is_shown_without_a_level(
@@ -97,8 +97,8 @@ def test_a_keyspace_in_raft_mode_is_shown_without_a_level(
         show_two(node)
         node.keyspaces.keyspaces[1].mode = ring_pb2.MODE_RAFT
         assert run("list", "-e", node.address) == 0
-        assert capsys.readouterr().out.splitlines()[-1].split()[:5] == [
-            *("sessions", "raft", "3/2", "256", "-")
+        assert capsys.readouterr().out.splitlines()[-1].split()[:7] == [
+            *("sessions", "raft", "2", "of", "3", "256", "-")
         ]
         assert run("show", "sessions", "-e", node.address) == 0
         assert "default level  -" in capsys.readouterr().out
@@ -112,9 +112,9 @@ def test_drop_does_nothing_without_yes(capsys: pytest.CaptureFixture[str]) -> No
         assert run("drop", "k", "--force", "-e", node.address) == 64
         assert node.changes == []
     said = capsys.readouterr().err
-    assert "this removes keyspace k with everything in it, on every node" in said
-    assert "--force goes on although nodes are down that hold it" in said
-    assert "nothing was removed: say --yes to do it" in said
+    assert "this deletes keyspace k and all of its data on every node" in said
+    assert "--force drops the keyspace even if some of its replicas are down" in said
+    assert "nothing was deleted: add --yes to confirm" in said
 
 
 def test_a_refusal_and_an_unknown_outcome_have_exit_codes_of_their_own(
@@ -161,31 +161,13 @@ def test_list_and_show_as_tables_and_as_json(capsys: pytest.CaptureFixture[str])
         show_two(node)
         assert run("list", "-e", node.address) == 0
         head, _, columns, first, second = capsys.readouterr().out.splitlines()
-        assert head == "layout epoch 4, as n1 sees it; all members have it"
-        assert columns.split() == [
-            "NAME",
-            "MODE",
-            "REPLICAS",
-            "GROUPS",
-            "LEVEL",
-            "TTL",
-            "REDIS",
-            "ID",
-        ]
-        assert first.split() == [
-            "default",
-            "leaderless",
-            "3/2",
-            "256",
-            "quorum",
-            "-",
-            "0",
-            "0000000000000007",
-        ]
-        assert second.split()[4:] == ["quorum", "60000", "ms", "-", "0000000000000009"]
+        assert head == "layout epoch 4, reported by n1; all nodes have it"
+        assert " ".join(columns.split()) == "NAME MODE REPLICAS SHARD GROUPS LEVEL TTL REDIS DB ID"
+        assert " ".join(first.split()) == f"default leaderless 2 of 3 256 quorum - 0 {7:016x}"
+        assert second.split()[6:] == ["quorum", "60000", "ms", "-", "0000000000000009"]
         assert run("show", "sessions", "-e", node.address) == 0
         shown = capsys.readouterr().out
-        assert "replicas       3 wanted (fixed), 2 in effect; rq 1, wq 2" in shown
+        assert "replicas       3 (fixed)\nin effect      N=2, R=1, W=2" in shown
         assert run("list", "-o", "json", "-e", node.address) == 0
         told = json.loads(capsys.readouterr().out)
         assert (told["epoch"], told["behind"]) == (4, [])
@@ -205,10 +187,10 @@ def test_the_list_says_who_is_behind_and_that_this_node_is(
         show_two(node)
         node.keyspaces.behind[:] = ["n2", "n3"]
         assert run("list", "-e", node.address) == 0
-        assert "as n1 sees it; not confirmed by n2, n3" in capsys.readouterr().out
+        assert "reported by n1; not yet confirmed by n2, n3" in capsys.readouterr().out
         node.keyspaces.newest_epoch = 6
         assert run("list", "-e", node.address) == 0
-        assert "epoch 6 exists and is not in force there yet" in capsys.readouterr().out
+        assert "epoch 6 exists but is not active on that node yet" in capsys.readouterr().out
 
 
 def test_help_names_every_setting(

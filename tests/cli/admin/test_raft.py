@@ -36,7 +36,14 @@ def test_a_group_is_shown_as_its_leader_sees_it() -> None:
     assert summary == "1 group: n1 leads 1"
     assert silent == "n3: no connection"
     assert head.split()[:3] == ["KEYSPACE", "GROUP", "LEADER"]
-    for words in ("accounts", "n1", "40", "39", "n2 0, n3 34 (learner, snapshot)", "12 (2.0 KiB)"):
+    for words in (
+        "accounts",
+        "n1",
+        "40",
+        "39",
+        "n2: 0, n3: 34 (learner, snapshot)",
+        "12 (2.0 KiB)",
+    ):
         assert words in row
 
 
@@ -49,7 +56,7 @@ def test_of_two_leaders_the_one_of_the_higher_term_leads() -> None:
 def test_groups_without_a_leader_and_members_that_stopped_are_told() -> None:
     told = {"n1": said(group(0), group(1, "stopped", reason="its log was lost"))}
     text = format_table(build_reports(told), told)  # type: ignore[arg-type]
-    assert "2 groups: 2 without a leader that answers, 1 with a member that stopped" in text
+    assert "2 groups: 2 without a reachable leader, 1 with a stopped member" in text
     assert "n1 stopped: its log was lost" in text
 
 
@@ -61,7 +68,7 @@ def test_nothing_to_show_is_told_apart_from_nobody_who_answers() -> None:
 def test_json_holds_everything() -> None:
     told = {"n1": said(led(0)), "n2": said(group(0)), "n3": "away"}
     data = json.loads(format_json(build_reports(told), told))  # type: ignore[arg-type]
-    assert data["silent"] == {"n3": "away"}
+    assert data["errors"] == {"n3": "away"}
     (shown,) = data["groups"]
     assert (shown["leader"], shown["term"], shown["log_bytes"]) == ("n1", 3, 2048)
     assert [one["lag"] for one in shown["followers"]] == [0, 34]
@@ -83,8 +90,8 @@ def test_status_asks_every_node(capsys: pytest.CaptureFixture[str]) -> None:
         assert command("status", "-e", address) == 2
     first, second, *third = capsys.readouterr().out.splitlines()
     assert json.loads(first)["groups"][0]["leader"] == "n1"
-    assert "no answer" in json.loads(second)["silent"]["n3"]
-    assert third[0] == "1 group: 1 without a leader that answers"
+    assert "no answer" in json.loads(second)["errors"]["n3"]
+    assert third[0] == "1 group: 1 without a reachable leader"
 
 
 def test_a_leader_is_moved_by_asking_who_shall_lead(capsys: pytest.CaptureFixture[str]) -> None:
@@ -99,9 +106,10 @@ def test_a_leader_is_moved_by_asking_who_shall_lead(capsys: pytest.CaptureFixtur
         assert len(nodes[2].taken) > 1  # who leads may have changed: the new leader is asked too
         assert command(*words, "--to", "n9") == 64
     shown = capsys.readouterr()
-    assert shown.out == "n2 leads group 5 of keyspace accounts\n"
+    assert shown.out == "n2 is now the leader of group 5 of keyspace accounts\n"
     late, unknown = shown.err.splitlines()
-    assert "n3 does not lead group 5 of keyspace accounts after 0.1 s: n1 does" in late
+    assert "n3 did not become the leader of group 5 of keyspace accounts within 0.1 s" in late
+    assert "The leader is n1" in late
     assert "no node is named 'n9'; there are: n1, n2, n3" in unknown
 
 
@@ -122,5 +130,8 @@ def test_rebalance_tells_every_node(capsys: pytest.CaptureFixture[str]) -> None:
         nodes[2].silent = True
         assert command("rebalance", "-e", nodes[0].address) == 1
     shown = capsys.readouterr()
-    assert shown.out.splitlines()[:2] == ["n1 hands over 1 group", "n2 hands over 0 groups"]
-    assert "n3 was not told: no answer" in shown.err
+    assert shown.out.splitlines()[:2] == [
+        "n1 is handing off the leadership of 1 group",
+        "n2 is handing off the leadership of 0 groups",
+    ]
+    assert "n3 did not rebalance: no answer" in shown.err

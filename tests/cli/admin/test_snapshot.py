@@ -52,7 +52,7 @@ def test_create_asks_the_answering_node_unless_told_and_may_wait(
         assert [len(node.snapshots) for node in nodes] == [2, 1, 1]
         assert run("create", "--node", "n9", "-e", nodes[0].address) == 64
     said = capsys.readouterr().err
-    assert "n1: a begun, /p" in said
+    assert "n1: a started, writing to /p" in said
     assert "n1: a complete" in said
     assert "no node is named 'n9'; there are: n1, n2, n3" in said
 
@@ -62,7 +62,9 @@ def test_create_fails_where_a_node_does_not_answer(capsys: pytest.CaptureFixture
         nodes[1].ring.Clear()
         nodes[0].ring.members[1].client_address = ""
         assert run("create", "--node", "all", "-e", nodes[0].address) == 1
-    assert "n2 did not begin: its client address is not known" in capsys.readouterr().err
+    assert (
+        "n2 did not start the snapshot: its client address is not known" in capsys.readouterr().err
+    )
 
 
 def test_delete_does_nothing_without_yes(capsys: pytest.CaptureFixture[str]) -> None:
@@ -75,8 +77,8 @@ def test_delete_does_nothing_without_yes(capsys: pytest.CaptureFixture[str]) -> 
         assert nodes[0].snapshots == []
         assert run(*words, "--yes") == 1
     said = capsys.readouterr().err
-    assert "nothing was removed: say --yes to do it" in said
-    assert "n1 did not remove it" in said
+    assert "nothing was deleted: add --yes to confirm" in said
+    assert "n1 did not delete the snapshot" in said
 
 
 def test_delete_does_nothing_without_the_name_of_a_node(capsys: pytest.CaptureFixture[str]) -> None:

@@ -129,7 +129,7 @@ def test_all_nodes_are_up_at_the_start_and_stop_at_the_end_of_stdin(tmp: str) ->
         status = prompt.run("status")
         assert status.startswith("OK: 3 of 3 nodes are serving")
         assert status.count("n1 n2 n3") == 3
-        assert "DN" not in prompt.run("ring")
+        assert "DOWN" not in prompt.run("ring")
         nodes = pids(status)
         assert len(nodes) == 3
         assert prompt.end() == 0

@@ -80,7 +80,7 @@ def test_once_shows_the_cluster_and_leaves_nothing_behind() -> None:
     assert lines[9].startswith("put demo:hello world via n1: OK in ")
     assert sorted(lines[11].split("replicas ")[1].split(", ")) == ["n1", "n2", "n3"]
     assert lines[12] == "get demo:hello via n2: world (same stamp)"
-    assert sum(line.startswith("UN  n") for line in lines) == 3
+    assert sum(line.startswith("UP     n") for line in lines) == 3
     assert not Path(lines[0].rpartition(" ")[2]).exists()
 
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from dynakv.cli.admin.ring.show import Balance, Group, RingNode, RingReport
+from dynakv.cli.admin.ring.report import Balance, Group, RingNode, RingReport
 from dynakv.cli.demo import cluster, status
 from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.cli.demo.process import NodeProcess, ProcessState
@@ -12,7 +12,7 @@ from dynakv.cli.demo.status import replicas_of
 def view(*up: str, replicas: list[list[str]] | None = None) -> RingReport:
     """Return a view of the ring of n1, n2 and n3 in which the nodes `up` are up."""
     nodes = [
-        RingNode("UN" if n in up else "DN", n, "alive", "", "", "", 1, 128, 2, 2.0, 0.33)
+        RingNode("up" if n in up else "down", n, "alive", "", "", "", 1, 128, 2, 2.0, 0.33)
         for n in ("n1", "n2", "n3")
     ]
     placed = replicas or [["n1", "n2", "n3"], ["n2", "n3", "n1"]]

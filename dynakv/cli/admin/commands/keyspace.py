@@ -1,50 +1,54 @@
-"""The command line of `dynakv-admin keyspace`; what its commands do is in `cli/admin/keyspace.py`."""
+"""The options and help texts of `dynakv-admin keyspace`. See `cli/admin/keyspace.py`."""
 
 from enum import Enum
 from typing import Annotated
 
 import typer
 
-from dynakv.cli.admin.commands.options import Endpoints, Output, OutputOption
+from dynakv.cli.admin.commands.options import Endpoints, IfEpoch, Output, OutputOption
 from dynakv.cli.common import terminal
 from dynakv.errors import UsageError
 
-app = typer.Typer(help="Make, list, change and remove keyspaces.", no_args_is_help=True)
+app = typer.Typer(help="Create, list, alter and drop keyspaces.", no_args_is_help=True)
 
 
-class Level(Enum):
-    """How many replicas a request waits for that names no level."""
+class LevelChoice(Enum):
+    """The values of `--default-level`, as in `ConsistencyLevel` of `core/topology/layout.py`."""
 
     ONE = "one"
     QUORUM = "quorum"
     ALL = "all"
 
 
-class Mode(Enum):
-    """How writes are ordered: those of `core.layout.Mode` that this version has."""
+class ModeChoice(Enum):
+    """The values of `--mode`, as in `Mode` of `core/topology/layout.py`."""
 
     LEADERLESS = "leaderless"
     RAFT = "raft"
 
 
-Name = Annotated[str, typer.Argument(metavar="NAME")]
-IfEpoch = Annotated[
-    int | None,
-    typer.Option("--if-epoch", metavar="E", help="Only while the layout has this epoch."),
-]
+Name = Annotated[str, typer.Argument(metavar="NAME", help="The name of the keyspace.")]
 Timeout = Annotated[
-    str, typer.Option("--timeout", metavar="TIME", help="How long to wait for the members.")
+    str,
+    typer.Option("--timeout", metavar="TIME", help="Time limit for the nodes to apply the change."),
 ]
 DefaultLevel = Annotated[
-    Level | None, typer.Option("--default-level", help="Of requests that name none.")
+    LevelChoice | None,
+    typer.Option("--default-level", help="Consistency level of requests that do not specify one."),
 ]
-Ttl = Annotated[
+DefaultTtl = Annotated[
     str | None,
-    typer.Option("--default-ttl", metavar="TIME", help="Of puts that name none; 0: they stay."),
+    typer.Option(
+        "--default-ttl",
+        metavar="TIME",
+        help="TTL of writes that do not specify one, such as 1h. 0 means no expiry.",
+    ),
 ]
-Number = Annotated[
+RedisDb = Annotated[
     int | None,
-    typer.Option("--redis-db", metavar="N", help="What SELECT calls it, 1 to 63."),
+    typer.Option(
+        "--redis-db", metavar="N", help="Database number for the Redis SELECT command, 1 to 63."
+    ),
 ]
 
 
@@ -54,28 +58,42 @@ def create(
     *,
     replicas: Annotated[
         int | None,
-        typer.Option("--replicas", "-n", metavar="N", help="Wanted copies. [default: 3]"),
+        typer.Option("--replicas", "-n", metavar="N", help="Replication factor. [default: 3]"),
     ] = None,
     groups: Annotated[
         int | None,
-        typer.Option("--groups", metavar="N", help="A power of two. [default: 256, Raft: 16]"),
+        typer.Option(
+            "--groups",
+            metavar="N",
+            help="Number of shard groups, a power of two. [default: 256, or 16 in Raft mode]",
+        ),
     ] = None,
     hash_tags: Annotated[
-        bool, typer.Option("--hash-tags", help="Keys with the same {tag} share a group.")
+        bool,
+        typer.Option("--hash-tags", help="Put keys with the same {tag} in the same shard group."),
     ] = False,
-    mode: Annotated[Mode, typer.Option("--mode")] = Mode.LEADERLESS,
+    mode: Annotated[
+        ModeChoice,
+        typer.Option(
+            "--mode",
+            help="leaderless uses quorums, and the last write wins. raft adds atomic operations "
+            "such as compare-and-set.",
+        ),
+    ] = ModeChoice.LEADERLESS,
     default_level: DefaultLevel = None,
-    default_ttl: Ttl = None,
-    redis_db: Number = None,
+    default_ttl: DefaultTtl = None,
+    redis_db: RedisDb = None,
     if_epoch: IfEpoch = None,
     timeout: Timeout = "10s",
     endpoints: Endpoints = None,
 ) -> None:
-    """Make a keyspace, empty; done when every member that is up has it on its disk.
+    """Create an empty keyspace.
 
-    Copies, groups, hash tags and mode are fixed for its life. A majority of members must be up.
-    Exit codes: 0 done; 1 refused, nothing was done; 3 unknown, `keyspace list` shows what became
-    of it; 4 no node answered, nothing was done; 64 usage.
+    A majority of the nodes must be up. The command returns when every node that is up has stored
+    the keyspace on disk. --replicas, --groups, --hash-tags and --mode cannot be changed later.
+
+    Exit codes: 0 done; 1 refused, nothing was done; 3 unknown outcome, check with 'keyspace list';
+    4 no node answered, nothing was done; 64 usage error.
     """
     from dynakv.cli.admin import keyspace
     from dynakv.client.keyspaces import build_create_request
@@ -99,18 +117,18 @@ def alter(
     name: Name,
     *,
     default_level: DefaultLevel = None,
-    default_ttl: Ttl = None,
-    redis_db: Number = None,
+    default_ttl: DefaultTtl = None,
+    redis_db: RedisDb = None,
     no_redis_db: Annotated[
-        bool, typer.Option("--no-redis-db", help="Let SELECT not reach it.")
+        bool, typer.Option("--no-redis-db", help="Remove the keyspace's Redis database number.")
     ] = False,
     if_epoch: IfEpoch = None,
     timeout: Timeout = "10s",
     endpoints: Endpoints = None,
 ) -> None:
-    """Change the defaults or the Redis number of a keyspace; what is not given stays.
+    """Change a keyspace's defaults or its Redis database number.
 
-    Exit codes as of `keyspace create`.
+    Settings that you do not give keep their values. The exit codes are those of 'keyspace create'.
     """
     from dynakv.cli.admin import keyspace
     from dynakv.client.keyspaces import build_alter_request
@@ -130,55 +148,57 @@ def alter(
 def drop(
     name: Name,
     *,
-    yes: Annotated[bool, typer.Option("--yes", help="Do it: it cannot be undone.")] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Confirm the deletion. It cannot be undone.")
+    ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Nodes that are down are lost for good.")
+        bool, typer.Option("--force", help="Treat the nodes that are down as permanently lost.")
     ] = False,
     if_epoch: IfEpoch = None,
     timeout: Timeout = "10s",
     endpoints: Endpoints = None,
 ) -> None:
-    """Remove a keyspace with everything in it. The keyspace `default` cannot be dropped.
+    """Delete a keyspace and all of its data.
 
-    Its name may be used again, for a new and empty keyspace. The disks are cleared in the
-    background. Without --force it is refused while nodes are down that could go on answering for it
-    by themselves. Exit codes as of `keyspace create`.
+    The nodes free the disk space in the background, and the name can be reused for a new, empty
+    keyspace. The keyspace 'default' cannot be dropped.
+
+    Without --force, the command is refused if the nodes that are down could keep serving the
+    keyspace on their own. The exit codes are those of 'keyspace create'.
     """
     from dynakv.cli.admin import keyspace
-    from dynakv.client.keyspaces import build_drop_request as dropping
+    from dynakv.client.keyspaces import build_drop_request
 
     if not yes:
-        terminal.print_stderr(f"this removes keyspace {name} with everything in it, on every node")
+        terminal.print_stderr(f"this deletes keyspace {name} and all of its data on every node")
         if force:
             terminal.print_stderr(
-                "--force goes on although nodes are down that hold it. If they are only cut off and"
-                " others still reach them, they go on answering with what was in it"
+                "--force drops the keyspace even if some of its replicas are down. If they are only"
+                " partitioned and clients can still reach them, they keep serving its old data."
             )
-        raise UsageError("nothing was removed: say --yes to do it")
-    request = dropping(name, if_epoch=if_epoch, force=force)
+        raise UsageError("nothing was deleted: add --yes to confirm")
+    request = build_drop_request(name, if_epoch=if_epoch, force=force)
     raise typer.Exit(keyspace.send_change(endpoints, "DropKeyspace", request, timeout))
 
 
 @app.command("list")
 def list_(*, output: OutputOption = Output.TABLE, endpoints: Endpoints = None) -> None:
-    """Show all keyspaces, and whether every member has them, as the first node that answers sees.
+    """List all keyspaces.
 
-    REPLICAS: wanted / in effect; REDIS: the number for SELECT.
+    The list comes from the first node that answers. The first line says whether all nodes have the
+    same list. REPLICAS reads "2 of 3" if there are too few nodes for the requested replication
+    factor. LEVEL and TTL are the defaults for requests that do not specify them.
     """
     from dynakv.cli.admin import keyspace
 
-    found = keyspace.fetch_keyspaces(endpoints)
-    print(keyspace.format_json(found) if output is Output.JSON else keyspace.format_table(found))
+    formatter = keyspace.format_json if output is Output.JSON else keyspace.format_table
+    print(formatter(keyspace.fetch_keyspaces(endpoints)))
 
 
 @app.command()
 def show(name: Name, *, output: OutputOption = Output.TABLE, endpoints: Endpoints = None) -> None:
-    """Show one keyspace."""
+    """Show the settings of one keyspace."""
     from dynakv.cli.admin import keyspace
 
-    found = keyspace.find_keyspace(keyspace.fetch_keyspaces(endpoints), name)
-    print(
-        keyspace.format_details_json(found)
-        if output is Output.JSON
-        else keyspace.format_details(found)
-    )
+    formatter = keyspace.format_details_json if output is Output.JSON else keyspace.format_details
+    print(formatter(keyspace.find_keyspace(keyspace.fetch_keyspaces(endpoints), name)))

@@ -1,10 +1,10 @@
-"""The `dynakv-admin` command: look at a running cluster.
+"""The `dynakv-admin` application and its top-level commands.
 
-Only the command line is here; what a command does is imported when it runs, so that `--help` and
-completion answer at once. Exit codes: 0 healthy, or done; 1 the command failed; 2 degraded; 3
-unavailable; 4 unknown, since no node answered; 64 usage.
+The other modules of this package add the command groups and the membership commands. In a help
+text, a line with only a backspace character stops Typer from re-wrapping the next paragraph.
 """
 
+import sys
 from enum import Enum
 from typing import Annotated, Any, Final, NoReturn
 
@@ -14,248 +14,242 @@ from dynakv.cli.admin.commands import keyspace, raft, ring, snapshot
 from dynakv.cli.admin.commands.options import (
     Endpoints,
     Keyspace,
-    OptionalInterval,
+    KeyspaceFilter,
     Output,
     OutputOption,
     Watch,
+    WatchCommand,
+    parse_wait_timeout_ms,
+    parse_watch_interval_ms,
+    run_and_exit,
 )
-from dynakv.cli.common import terminal
+from dynakv.cli.common import formats, terminal
+from dynakv.client import settings
 from dynakv.errors import UnreachableError, UsageError
 
-EXIT_LOST: Final = 3  # some key would lose a quorum
-# Of errors, whatever the command.
+# The exit codes of errors that any command can raise.
 EXIT_CODES: Final[dict[type[BaseException], int]] = {UnreachableError: 4}
+NEW_NODE_SYNTAX: Final = "NODE[:ZONE[:WEIGHT]]"
 
 app = terminal.create_app(
     "dynakv-admin",
-    "Look at a running DynaKV cluster.\n\nExit codes: 0 healthy, or done; 1 failed; 2 degraded; "
-    "3 unavailable; 4 unknown, no node answered; 64 usage.",
+    "Inspect and manage a running DynaKV cluster. Start with 'dynakv-admin status'.\n\n"
+    "Exit codes: 0 success or healthy; 1 failed; 2 degraded; 3 unavailable, or a change with an "
+    "unknown outcome; 4 no node answered; 64 usage error.",
 )
 
-app.add_typer(snapshot.app, name="snapshot")
+app.add_typer(ring.ring_app, name="ring")
 app.add_typer(keyspace.app, name="keyspace")
 app.add_typer(raft.app, name="raft")
-app.add_typer(ring.ring_app, name="ring")
+app.add_typer(snapshot.app, name="snapshot")
 
 
-NEW_NODE: Final = "NODE[:ZONE[:WEIGHT]]"
-
-
-def _change(name: str, metavar: str, text: str) -> Any:
-    return typer.Option(name, metavar=metavar, help=text)
-
-
-class Wanted(Enum):
-    """What can be waited for."""
+class WaitFor(Enum):
+    """The values of `status --wait-for`."""
 
     HEALTHY = "healthy"
     DEGRADED = "degraded"
 
 
-@app.command(cls=OptionalInterval)
+@app.command(cls=WatchCommand)
 def status(
     *,
     output: OutputOption = Output.TABLE,
     watch: Watch = None,
     wait_for: Annotated[
-        Wanted | None,
-        typer.Option("--wait-for", help="Look until it is so or better, then end."),
+        WaitFor | None,
+        typer.Option("--wait-for", help="Wait until the cluster is at least this healthy."),
     ] = None,
     timeout: Annotated[
         str | None,
-        typer.Option("--timeout", metavar="TIME", help="Of --wait-for. [default: 30s]"),
+        typer.Option("--timeout", metavar="TIME", help="Time limit of --wait-for. [default: 30s]"),
     ] = None,
     endpoints: Endpoints = None,
 ) -> None:
-    """Ask every node, say in a sentence how the cluster is, and show what each node says.
+    """Show the health of the cluster and of each node.
 
-    Takes less than two seconds whatever state the nodes are in. CLOCK is the node's clock
-    against the others'. WAITING are keys of clients without an answer yet. The verdict counts
-    replicas that are up and Raft groups that have a leader, not whether replicas hold the same: ALL
-    SINCE says when every replica of a keyspace was last compared with every other one, TO DROP how
-    many deleted and expired records are old enough to go.
+    The command queries all nodes and finishes within two seconds, even if some of them hang. The
+    health depends on which replicas are up and which Raft groups have a leader, not on whether the
+    replicas have the same data. Below the tables, "!" marks a problem and "-" marks a note.
+
+    \b
+    Health and exit code:
+      HEALTHY      0  All nodes are up, and none has a problem.
+      DEGRADED     2  There is a problem, but every key has a quorum.
+      UNAVAILABLE  3  Some keys cannot be read or written at level quorum.
+      UNKNOWN      4  No node answered.
+
+    \b
+    Columns:
+      LATENCY           Round-trip time of this command's status request.
+      CLOCK OFFSET      How far the node's clock is ahead of the others.
+      PENDING           Keys of client requests that are in progress.
+      STARTS            How often the node has been started.
+      PAIRS REPAIRED    Pairs of nodes that have completed a repair.
+      LAST FULL REPAIR  Every pair has completed a repair since then.
+      SLOWEST REPAIR    Duration of the slowest pair's latest repair.
+      TOMBSTONES DUE    Deleted or expired records old enough to be purged.
+      GC BLOCKED BY     Nodes that must be back before they can be purged.
     """
-    import asyncio
-    import sys
-
-    from dynakv.cli.admin.status import render
+    from dynakv.cli.admin.status import polling
     from dynakv.cli.admin.status.cluster import Health
-    from dynakv.cli.common.tables import use_color
-    from dynakv.client.settings import endpoints as chosen
 
     if timeout is not None and wait_for is None:
-        raise UsageError("--timeout is for --wait-for")
-    wanted = Health(wait_for.value) if wait_for is not None else None
-    plan = render.StatusOptions(watch, wanted, timeout, json=output is Output.JSON)
-    looking = render.run(chosen(endpoints), plan, color=use_color(), clear=sys.stdout.isatty())
-    raise typer.Exit(asyncio.run(looking))
+        raise UsageError("--timeout requires --wait-for")
+    options = polling.StatusOptions(
+        interval_ms=parse_watch_interval_ms(watch),
+        wait_for=None if wait_for is None else Health(wait_for.value),
+        timeout_ms=parse_wait_timeout_ms(timeout, default="30s"),
+        json_output=output is Output.JSON,
+    )
+    run_and_exit(polling.show(settings.endpoints(endpoints), options))
 
 
-@app.command()
-def key(
-    name: Annotated[str, typer.Argument(metavar="KEY", help="1 to 4,096 bytes.")],
+@app.command("key")
+def show_key(
+    name: Annotated[str, typer.Argument(metavar="KEY", help="The key, 1 to 4,096 bytes.")],
     *,
     output: OutputOption = Output.TABLE,
     keyspace: Keyspace = "default",
     endpoints: Endpoints = None,
 ) -> None:
-    """Show where a key lives and what each of its replicas holds itself.
+    """Show the replicas of a key and what each one stores.
+
+    The command reads each replica directly and does not trigger read repair. STAMP is the version
+    of the value: the time of the write and the ID of the writer.
 
     Exit codes: 0 all replicas agree; 2 they differ, or one did not answer; 4 none answered.
     """
-    import asyncio
+    from dynakv.cli.admin import key
 
-    from dynakv.cli.admin import key as admin_key
-    from dynakv.cli.common import fanout, formats
-    from dynakv.cli.common.tables import use_color
-    from dynakv.client.settings import endpoints as chosen
-
-    raw = formats.parse_key(name)
-    asked = chosen(endpoints)
-
-    async def look() -> admin_key.KeyReport:
-        where = admin_key.locate_key(await fanout.first_ring_state(asked), keyspace, raw)
-        return admin_key.build_report(
-            raw, where, await fanout.inspect_key(where.replicas, raw, keyspace)
-        )
-
-    shown = asyncio.run(look())
-    print(
-        admin_key.format_json(shown)
-        if output is Output.JSON
-        else admin_key.format_table(shown, color=use_color())
+    raw_key = formats.parse_key(name)
+    json_output = output is Output.JSON
+    run_and_exit(
+        key.show(settings.endpoints(endpoints), keyspace, raw_key, json_output=json_output)
     )
-    raise typer.Exit(shown.exit_code)
+
+
+def _option(name: str, metavar: str, text: str) -> Any:
+    return typer.Option(name, metavar=metavar, help=text)
 
 
 @app.command("what-if")
 def what_if(
     *,
-    down: Annotated[
-        str, typer.Option("--down", metavar="NODE,...", help="Nodes to think away.")
-    ] = "",
-    join: Annotated[list[str] | None, _change("--join", NEW_NODE, "A node that comes.")] = None,
-    leave: Annotated[list[str] | None, _change("--leave", "NODE,...", "Nodes that go.")] = None,
+    down: Annotated[str, _option("--down", "NODE,...", "Nodes to treat as down.")] = "",
+    join: Annotated[list[str] | None, _option("--join", NEW_NODE_SYNTAX, "A node to add.")] = None,
+    leave: Annotated[list[str] | None, _option("--leave", "NODE,...", "Nodes to remove.")] = None,
     replace: Annotated[
-        list[str] | None, _change("--replace", f"OLD={NEW_NODE}", "One for another.")
+        list[str] | None,
+        _option("--replace", f"OLD={NEW_NODE_SYNTAX}", "A node to replace with a new one."),
     ] = None,
     weight: Annotated[
-        list[str] | None, _change("--set-weight", "NODE=WEIGHT", "A share that changes.")
+        list[str] | None, _option("--set-weight", "NODE=WEIGHT", "A new weight for a node.")
     ] = None,
     zone: Annotated[
-        list[str] | None, _change("--set-zone", "NODE=ZONE", "A node that stands elsewhere.")
+        list[str] | None, _option("--set-zone", "NODE=ZONE", "A new zone for a node.")
     ] = None,
     output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
 ) -> None:
-    """Say which share of the keys would lose a quorum with nodes down, or what a change would move.
+    """Predict the effect of an outage or a ring change.
 
-    Computed from the layout, whatever state the nodes are in now; nothing is changed. Changes may
-    be given together and more than once. Exit codes: 0 every key keeps its quorums; 3 some would
-    lose one; 4 no node answered.
+    With --down, show the percentage of keys that would lose a quorum. With the other options, which
+    can be combined and repeated, show how much data would move, as 'ring plan' does. The command
+    changes nothing, and ignores which nodes are actually up.
+
+    Exit codes: 0 every key keeps its quorums; 3 some keys would lose one; 4 no node answered.
     """
-    import asyncio
-
     from dynakv.cli.admin.ring import plan
     from dynakv.cli.admin.status import outage
-    from dynakv.cli.common import fanout
-    from dynakv.client.settings import endpoints as chosen
 
-    wanted = plan.ChangeOptions(join or (), leave or (), replace or (), weight or (), zone or ())
-    changing = wanted != plan.ChangeOptions((), (), (), (), ())
-    if bool(down) == changing:
-        raise UsageError("name either nodes that are --down or a change such as --join n4")
-    state = asyncio.run(fanout.first_ring_state(chosen(endpoints)))
-    if changing:
-        moved = plan.build_plan(state, plan.parse_changes(wanted, state))
-        as_json = output is Output.JSON
-        print(plan.format_json(moved) if as_json else plan.format_table(moved))
-        return
-    shown = outage.build_report(state, outage.parse_down_nodes(down, state))
-    print(outage.format_json(shown) if output is Output.JSON else outage.format_table(shown))
-    raise typer.Exit(EXIT_LOST if shown.loses_a_quorum else 0)
+    if bool(down) == bool(join or leave or replace or weight or zone):
+        raise UsageError("give either --down or a ring change such as --join n4, but not both")
+    addresses, json_output = settings.endpoints(endpoints), output is Output.JSON
+    if down:
+        run_and_exit(outage.show(addresses, down, json_output=json_output))
+    changes = plan.ChangeOptions(join or (), leave or (), replace or (), weight or (), zone or ())
+    run_and_exit(plan.show(addresses, changes, json_output=json_output))
 
 
-@app.command(cls=OptionalInterval)
-def tasks(
+@app.command("tasks", cls=WatchCommand)
+def show_tasks(
     *,
     output: OutputOption = Output.TABLE,
     watch: Watch = None,
     endpoints: Endpoints = None,
 ) -> None:
-    """Show what every node works on: anti-entropy, repairs, rebuilds, sweeps, recovery, hints.
+    """Show the background tasks of all nodes.
 
-    DONE counts shard groups, for deliveries of hints it counts hints; SHIPPED are bytes of keys and
-    values in either direction.
+    The list has the running and the recently finished tasks, such as repairs, hint deliveries,
+    Merkle tree rebuilds, cleanups and recoveries. PROGRESS counts shard groups, or hints for a hint
+    delivery. TRANSFERRED is the size of the keys and values that were sent or received.
     """
-    import asyncio
-    import sys
+    from dynakv.cli.admin import tasks
 
-    from dynakv.cli.admin import maintenance
-    from dynakv.cli.admin.status import render
-    from dynakv.client.settings import endpoints as chosen
-
-    interval_ms = 0 if watch is None else render.interval_ms(watch)
-    looking = maintenance.show(
-        chosen(endpoints),
-        interval_ms,
-        json_output=output is Output.JSON,
-        clear=sys.stdout.isatty(),
+    interval_ms = parse_watch_interval_ms(watch)
+    json_output, clear = output is Output.JSON, sys.stdout.isatty()
+    run_and_exit(
+        tasks.show(settings.endpoints(endpoints), interval_ms, json_output=json_output, clear=clear)
     )
-    raise typer.Exit(asyncio.run(looking))
 
 
-@app.command()
-def repair(
+@app.command("repair")
+def run_repair(
     *,
-    keyspace: Annotated[
-        str, typer.Option("--keyspace", "-k", metavar="NAME", help="[default: all]")
-    ] = "",
+    keyspace: KeyspaceFilter = "",
     group: Annotated[
-        int | None, typer.Option("--group", "-g", metavar="N", min=0, help="One shard group.")
+        int | None,
+        typer.Option(
+            "--group", "-g", metavar="N", min=0, help="Only this shard group. Requires --keyspace."
+        ),
     ] = None,
     node: Annotated[
         str, typer.Option("--node", metavar="NODE,...", help="Nodes to repair. [default: all]")
     ] = "",
-    wait: Annotated[bool, typer.Option("--wait", help="Until all replicas are equal.")] = False,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Wait until all replicas are in sync.")
+    ] = False,
     timeout: Annotated[
-        str | None, typer.Option("--timeout", metavar="TIME", help="Of --wait. [default: 10m]")
+        str | None,
+        typer.Option("--timeout", metavar="TIME", help="Time limit of --wait. [default: 10m]"),
     ] = None,
     pause: Annotated[
-        bool, typer.Option("--pause", help="Let nodes compare nothing by themselves.")
+        bool, typer.Option("--pause", help="Pause automatic repair instead of starting one.")
     ] = False,
-    resume: Annotated[bool, typer.Option("--resume", help="Let them do so again.")] = False,
+    resume: Annotated[bool, typer.Option("--resume", help="Resume automatic repair.")] = False,
     endpoints: Endpoints = None,
 ) -> None:
-    """Let nodes compare their replicas with those of their peers now, and ship what differs.
+    """Start, pause or resume anti-entropy repair.
 
-    They do so by themselves, every 10 minutes and after each return, unless they are paused: until
-    --resume, or a restart of the node. Hints, recovery and the collection of deleted keys go on.
-    Exit codes: 0 begun, or with --wait equal; 1 some node did not begin, or was not equal in time;
-    4 no node answered.
+    In a repair, each node compares its data with the other replicas, and they exchange the
+    differences. Nodes do this automatically every 10 minutes, and whenever a node comes back.
+
+    --pause stops automatic repair until --resume or until the node restarts. Hinted handoff,
+    recovery and tombstone GC continue.
+
+    Exit codes: 0 started or, with --wait, in sync; 1 a node did not start or did not finish in
+    time; 4 no node answered.
     """
-    import asyncio
-
-    from dynakv.cli.admin import maintenance
-    from dynakv.cli.common import formats
-    from dynakv.client.settings import endpoints as chosen
+    from dynakv.cli.admin import repair
 
     if timeout is not None and not wait:
-        raise UsageError("--timeout is for --wait")
+        raise UsageError("--timeout requires --wait")
     if group is not None and not keyspace:
-        raise UsageError("--group is one of a keyspace: name it with --keyspace")
+        raise UsageError("--group requires --keyspace")
     nodes = tuple(name for name in node.split(",") if name)
     if pause or resume:
         if pause and resume:
-            raise UsageError("--pause or --resume, not both")
+            raise UsageError("give either --pause or --resume, but not both")
         if wait or keyspace:
-            raise UsageError("--pause and --resume go with --node only: they are for all of a node")
-        raise typer.Exit(asyncio.run(maintenance.pause(chosen(endpoints), nodes, paused=pause)))
-    timeout_ms = maintenance.WAIT_MS_DEFAULT
-    if timeout is not None:
-        timeout_ms = formats.parse_duration_ms(timeout, "--timeout", maintenance.WAIT_MS_MAX)
-    plan = maintenance.RepairOptions(keyspace, group, nodes, wait, timeout_ms)
-    raise typer.Exit(asyncio.run(maintenance.run(chosen(endpoints), plan)))
+            raise UsageError(
+                "--pause and --resume apply to whole nodes and cannot be combined with --keyspace"
+                " or --wait"
+            )
+        run_and_exit(repair.pause(settings.endpoints(endpoints), nodes, paused=pause))
+    timeout_ms = parse_wait_timeout_ms(timeout, default="10m")
+    options = repair.RepairOptions(keyspace, group, nodes, timeout_ms if wait else 0)
+    run_and_exit(repair.run(settings.endpoints(endpoints), options))
 
 
 @app.command("accept-data-loss")
@@ -265,16 +259,13 @@ def accept_data_loss(
         str,
         typer.Option("--node", metavar="NODE", help="The node that lost data or has corrupt rows."),
     ],
-    keyspace: Annotated[
-        str,
-        typer.Option("--keyspace", "-k", metavar="NAME", help="Only this keyspace. [default: all]"),
-    ] = "",
+    keyspace: KeyspaceFilter = "",
     yes: Annotated[
         bool, typer.Option("--yes", help="Confirm the data loss. It cannot be undone.")
     ] = False,
     endpoints: Endpoints = None,
 ) -> None:
-    """Make a recovering node serve the data that it has left.
+    """Make a recovering node serve the data it has left.
 
     A node that was restored from a snapshot, was down for too long or has corrupt rows repairs
     itself from the other replicas. Use this command only if too few of them will ever return.
@@ -282,15 +273,12 @@ def accept_data_loss(
 
     Without --yes, the command only prints what may be lost.
     """
-    import asyncio
-
     from dynakv.cli.admin import data_loss
-    from dynakv.client.settings import endpoints as chosen
 
-    raise typer.Exit(asyncio.run(data_loss.accept(chosen(endpoints), node, keyspace, yes=yes)))
+    run_and_exit(data_loss.accept(settings.endpoints(endpoints), node, keyspace, yes=yes))
 
 
-ring.add_to(app)
+ring.add_membership_commands(app)
 
 
 def main() -> NoReturn:

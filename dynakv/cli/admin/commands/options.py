@@ -1,14 +1,24 @@
-"""Options that several commands of `dynakv-admin` have."""
+"""Options and helpers that several `dynakv-admin` commands share."""
 
+import re
+from collections.abc import Coroutine, Sequence
 from enum import Enum
-from typing import Annotated, Any
+from typing import Annotated, Any, Final, NoReturn
 
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from dynakv.cli.common import formats
+
+WATCH_SECONDS_DEFAULT: Final = "2"
+WATCH_INTERVAL_MS_MAX: Final = 3_600_000
+WAIT_MS_MAX: Final = 24 * 3_600_000
+
+_BARE_NUMBER: Final = re.compile(r"[0-9]+(\.[0-9]+)?")
+
 
 class Output(Enum):
-    """How data is written to stdout."""
+    """The format of the data on stdout."""
 
     TABLE = "table"
     JSON = "json"
@@ -20,35 +30,79 @@ Endpoints = Annotated[
         "--endpoints",
         "-e",
         metavar="HOST:PORT,...",
-        help="Nodes to ask. [default: $DYNAKV_ENDPOINTS, else 127.0.0.1:50051]",
+        help="Client addresses of one or more nodes. "
+        "[default: $DYNAKV_ENDPOINTS, else 127.0.0.1:50051]",
     ),
 ]
-Keyspace = Annotated[str, typer.Option("--keyspace", "-k", metavar="NAME")]
-OutputOption = Annotated[Output, typer.Option("--output", "-o")]
+Keyspace = Annotated[str, typer.Option("--keyspace", "-k", metavar="NAME", help="The keyspace.")]
+KeyspaceFilter = Annotated[
+    str, typer.Option("--keyspace", "-k", metavar="NAME", help="Only this keyspace. [default: all]")
+]
+IfEpoch = Annotated[
+    int | None,
+    typer.Option(
+        "--if-epoch",
+        metavar="EPOCH",
+        help="Do nothing unless the cluster layout still has this epoch (version number).",
+    ),
+]
+OutputOption = Annotated[Output, typer.Option("--output", "-o", help="The output format.")]
 Watch = Annotated[
     str | None,
-    typer.Option("--watch", metavar="[SECONDS]", help="Look again and again, every 2 s."),
+    typer.Option(
+        "--watch", metavar="[SECONDS]", help="Refresh every SECONDS (2 if omitted) until Ctrl-C."
+    ),
 ]
 
 
-def _with_interval(args: list[str]) -> list[str]:
-    """Let `--watch` stand alone, which typer's options cannot."""
-    if "--watch" not in args:
-        return args
-    from dynakv.cli.admin.status.render import with_interval
+def run_and_exit(command: Coroutine[Any, Any, int]) -> NoReturn:
+    """Run a coroutine and end the command with its result as the exit code."""
+    import asyncio
 
-    return with_interval(args)
+    raise typer.Exit(asyncio.run(command))
 
 
-class OptionalInterval(TyperCommand):
-    """A command with `Watch`."""
+def parse_wait_timeout_ms(timeout: str | None, default: str) -> int:
+    """Parse the `--timeout` of `--wait` or `--wait-for`. Raise UsageError if it is invalid."""
+    text = default if timeout is None else timeout
+    return formats.parse_duration_ms(text, "--timeout", WAIT_MS_MAX)
+
+
+def parse_watch_interval_ms(watch: str | None) -> int:
+    """Parse `--watch`, where a bare number means seconds. Return 0 if it was not given.
+
+    Raises:
+        UsageError: The value is not a duration, or is out of range.
+    """
+    if watch is None:
+        return 0
+    unit = "s" if _BARE_NUMBER.fullmatch(watch) else ""
+    return formats.parse_duration_ms(f"{watch}{unit}", "--watch", WATCH_INTERVAL_MS_MAX)
+
+
+def add_default_interval(args: Sequence[str]) -> list[str]:
+    """Insert the default interval after a `--watch` that has no value.
+
+    Typer does not support options whose value is optional.
+    """
+    completed: list[str] = []
+    for i, arg in enumerate(args):
+        completed.append(arg)
+        following = args[i + 1] if i + 1 < len(args) else ""
+        if arg == "--watch" and not following[:1].isdigit():
+            completed.append(WATCH_SECONDS_DEFAULT)
+    return completed
+
+
+class WatchCommand(TyperCommand):
+    """A command that accepts `--watch` with or without an interval."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, _with_interval(args))
+        return super().parse_args(ctx, add_default_interval(args))
 
 
-class OptionalIntervalGroup(TyperGroup):
-    """A command with `Watch` that has commands of its own."""
+class WatchGroup(TyperGroup):
+    """A command group that accepts `--watch` with or without an interval."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, _with_interval(args))
+        return super().parse_args(ctx, add_default_interval(args))

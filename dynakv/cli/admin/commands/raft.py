@@ -1,78 +1,83 @@
-"""The command line of `dynakv-admin raft`; what its commands do is in `cli/admin/raft.py`."""
+"""The options and help texts of `dynakv-admin raft`. See `cli/admin/raft.py`."""
 
 from typing import Annotated
 
 import typer
 
-from dynakv.cli.admin.commands.options import Endpoints, Output, OutputOption
-
-app = typer.Typer(
-    help="Look at the Raft groups of keyspaces in Raft mode, and say who leads them.",
-    no_args_is_help=True,
+from dynakv import limits
+from dynakv.cli.admin.commands.options import (
+    Endpoints,
+    Keyspace,
+    KeyspaceFilter,
+    Output,
+    OutputOption,
+    run_and_exit,
 )
+from dynakv.cli.common import formats
+from dynakv.client import settings
 
-AnyKeyspace = Annotated[
-    str, typer.Option("--keyspace", "-k", metavar="NAME", help="[default: all in Raft mode]")
-]
+app = typer.Typer(help="Inspect Raft groups and move their leaders.", no_args_is_help=True)
 
 
 @app.command()
 def status(
-    *, keyspace: AnyKeyspace = "", output: OutputOption = Output.TABLE, endpoints: Endpoints = None
+    *,
+    keyspace: KeyspaceFilter = "",
+    output: OutputOption = Output.TABLE,
+    endpoints: Endpoints = None,
 ) -> None:
-    """Show each Raft group: who leads it, how far it is, and how far its followers lag.
+    """Show each Raft group's leader and follower lag.
 
-    COMMIT and APPLIED are those of the leader; LAG is in log entries; LOG is what the leader keeps
-    of the log. Exit codes: 0 every group has a leader and all its members; 2 some has not; 4 no
-    node answered.
+    COMMIT and APPLIED are the leader's log indexes. FOLLOWER LAG is the number of log entries by
+    which each follower is behind. LOG ENTRIES is the part of the log that the leader retains. A
+    quiesced group is idle and sends no heartbeats, which is normal. The group (meta) replicates the
+    cluster layout.
+
+    Exit codes: 0 every group has a leader and all of its members; 2 some group does not; 4 no node
+    answered.
     """
-    import asyncio
-
     from dynakv.cli.admin import raft
-    from dynakv.client.settings import endpoints as chosen
 
-    as_data = output is Output.JSON
-    raise typer.Exit(asyncio.run(raft.show(chosen(endpoints), keyspace, json_output=as_data)))
+    json_output = output is Output.JSON
+    run_and_exit(raft.show(settings.endpoints(endpoints), keyspace, json_output=json_output))
 
 
 @app.command("transfer-leader")
 def transfer_leader(
     *,
-    keyspace: Annotated[str, typer.Option("--keyspace", "-k", metavar="NAME")],
-    group: Annotated[int, typer.Option("--group", "-g", metavar="N", min=0)],
-    to: Annotated[str, typer.Option("--to", metavar="NODE", help="That shall lead it.")],
-    timeout: Annotated[str, typer.Option("--timeout", metavar="TIME")] = "5s",
+    keyspace: Keyspace,
+    group: Annotated[
+        int, typer.Option("--group", "-g", metavar="N", min=0, help="The number of the Raft group.")
+    ],
+    to: Annotated[str, typer.Option("--to", metavar="NODE", help="The new leader.")],
+    timeout: Annotated[
+        str, typer.Option("--timeout", metavar="TIME", help="Time limit for the transfer.")
+    ] = "5s",
     endpoints: Endpoints = None,
 ) -> None:
-    """Let a node lead a Raft group, until it is lost or `raft rebalance` says otherwise.
+    """Make a node the leader of a Raft group.
 
-    The leader must be up, and the node up to date. Exit codes: 0 it leads; 1 it does not; 4
-    no node answered.
+    The current leader must be up, and the new leader's log must be up to date. Automatic balancing
+    leaves the group alone until the node loses the leadership or you run 'raft rebalance'.
+
+    Exit codes: 0 the node is the leader; 1 it is not; 4 no node answered.
     """
-    import asyncio
-
-    from dynakv import limits
     from dynakv.cli.admin import raft
-    from dynakv.cli.common import formats
-    from dynakv.client.settings import endpoints as chosen
 
-    within_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
-    moving = raft.transfer_leader(
-        chosen(endpoints), raft.TransferTarget(keyspace, group, to), within_ms
-    )
-    raise typer.Exit(asyncio.run(moving))
+    timeout_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
+    target = raft.TransferTarget(keyspace, group, to)
+    run_and_exit(raft.transfer_leader(settings.endpoints(endpoints), target, timeout_ms))
 
 
 @app.command()
-def rebalance(*, keyspace: AnyKeyspace = "", endpoints: Endpoints = None) -> None:
-    """Spread the leaders evenly over the nodes again, now.
+def rebalance(*, keyspace: KeyspaceFilter = "", endpoints: Endpoints = None) -> None:
+    """Spread the Raft leaders evenly over the nodes.
 
-    They do so by themselves every few seconds, but for groups that were transferred by hand. Exit
-    codes: 0 every node was told; 1 some was not; 4 no node answered.
+    The nodes do this automatically every few seconds, except for groups that were moved with 'raft
+    transfer-leader'. This command includes those groups.
+
+    Exit codes: 0 every node accepted the request; 1 some node did not; 4 no node answered.
     """
-    import asyncio
-
     from dynakv.cli.admin import raft
-    from dynakv.client.settings import endpoints as chosen
 
-    raise typer.Exit(asyncio.run(raft.rebalance(chosen(endpoints), keyspace)))
+    run_and_exit(raft.rebalance(settings.endpoints(endpoints), keyspace))

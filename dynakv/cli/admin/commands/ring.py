@@ -1,8 +1,10 @@
-"""The command line of `dynakv-admin ring`, `join`, `leave` and their like
-(`cli/admin/ring/staging.py`).
+"""The options and help texts of `dynakv-admin ring` and of the membership commands.
+
+The membership commands (`join`, `leave` and so on) are top-level commands that stage a ring change.
+The implementation is in `cli/admin/ring/`.
 """
 
-from collections.abc import Callable
+import sys
 from enum import Enum
 from typing import TYPE_CHECKING, Annotated
 
@@ -10,41 +12,51 @@ import typer
 
 from dynakv.cli.admin.commands.options import (
     Endpoints,
+    IfEpoch,
     Keyspace,
-    OptionalIntervalGroup,
     Output,
     OutputOption,
     Watch,
+    WatchGroup,
+    parse_wait_timeout_ms,
+    parse_watch_interval_ms,
+    run_and_exit,
 )
+from dynakv.client import settings
 from dynakv.errors import UsageError
 
 if TYPE_CHECKING:
-    from dynakv.cli.admin.ring.staging import State
-    from dynakv.core.topology.layout import MemberChange
+    from dynakv.cli.admin.ring.staging import ChangeBuilder
 
-ring_app = typer.Typer(cls=OptionalIntervalGroup)
+ring_app = typer.Typer(cls=WatchGroup)
 
 
 class RingOutput(Enum):
-    """How a ring is written to stdout."""
+    """The output formats of `dynakv-admin ring`."""
 
     TABLE = "table"
     JSON = "json"
     SVG = "svg"
 
 
-Node = Annotated[str, typer.Argument(metavar="NODE")]
+Node = Annotated[str, typer.Argument(metavar="NODE", help="The ID of the node.")]
 Address = Annotated[
     str | None,
-    typer.Option("--address", metavar="HOST:PORT", help="For its peers. [default: as it says]"),
+    typer.Option(
+        "--address",
+        metavar="HOST:PORT",
+        help="The new node's peer address. [default: from its join request]",
+    ),
 ]
-Zone = Annotated[str | None, typer.Option("--zone", metavar="NAME", help="Where it stands.")]
+Zone = Annotated[
+    str | None,
+    typer.Option("--zone", metavar="NAME", help="The new node's failure domain, such as a rack."),
+]
 Weight = Annotated[
-    int | None, typer.Option("--weight", metavar="N", min=0, help="Share of the ring; 0: no data.")
-]
-IfEpoch = Annotated[
     int | None,
-    typer.Option("--if-epoch", metavar="E", help="Only while the layout has this epoch."),
+    typer.Option(
+        "--weight", metavar="N", min=0, help="The new node's relative share of data. 0 means none."
+    ),
 ]
 
 
@@ -52,7 +64,9 @@ IfEpoch = Annotated[
 def ring(
     ctx: typer.Context,
     *,
-    output: Annotated[RingOutput, typer.Option("--output", "-o")] = RingOutput.TABLE,
+    output: Annotated[
+        RingOutput, typer.Option("--output", "-o", help="The output format.")
+    ] = RingOutput.TABLE,
     groups: Annotated[
         bool, typer.Option("--groups", help="Also list each shard group's replicas.")
     ] = False,
@@ -61,38 +75,40 @@ def ring(
     keyspace: Keyspace = "default",
     endpoints: Endpoints = None,
 ) -> None:
-    """Show which node holds how much of a keyspace, and change that.
+    """Show how data is distributed, and apply ring changes.
 
-    As the first endpoint that answers sees it. Changes are staged first (join, leave, replace,
-    remove, set-weight, set-zone), then looked at (ring plan) and applied together (ring apply).
+    Without a subcommand, show each node's share of a keyspace, as the first endpoint that answers
+    reports it. GROUPS is the number of shard groups that a node replicates, and IDEAL is the number
+    that it would have with a perfect balance. N is the replication factor, and R and W are the read
+    and write quorums.
+
+    To change the ring, first stage changes with join, leave, replace, remove, set-weight or
+    set-zone. Then review them with 'ring plan', and start them together with 'ring apply'.
     """
-    import asyncio
-    import sys
-
     from dynakv.cli.admin.ring import show
-    from dynakv.cli.admin.status import render
-    from dynakv.cli.common.tables import use_color
-    from dynakv.client.settings import endpoints as chosen
 
     if ctx.invoked_subcommand is not None:
-        _hand_on(ctx, ctx.invoked_subcommand, endpoints)
+        _forward_endpoints(ctx, ctx.invoked_subcommand, endpoints)
         return
     if watch is not None and output is RingOutput.SVG:
-        raise UsageError("--watch is for tables and JSON, not for a drawing")
-    asked = show.RingOptions(keyspace, groups, vnodes, output.value)
-    interval_ms = 0 if watch is None else render.interval_ms(watch)
-    clear = sys.stdout.isatty()
-    asyncio.run(show.show(chosen(endpoints), asked, interval_ms, color=use_color(), clear=clear))
+        raise UsageError("--watch cannot be combined with --output svg")
+    options = show.RingOptions(keyspace, groups, vnodes, output.value)
+    interval_ms, clear = parse_watch_interval_ms(watch), sys.stdout.isatty()
+    run_and_exit(show.show(settings.endpoints(endpoints), options, interval_ms, clear=clear))
 
 
-def _hand_on(ctx: typer.Context, command: str, endpoints: str | None) -> None:
-    """Let a command that follows ask the same nodes, unless it names others; no other option of
-    `ring` means anything to it. Raises UsageError."""
+def _forward_endpoints(ctx: typer.Context, command: str, endpoints: str | None) -> None:
+    """Make the `--endpoints` of `ring` the default of its subcommand.
+
+    Raises:
+        UsageError: Another option comes before the subcommand, where it would have no effect.
+    """
     for name in ctx.params:
         source = ctx.get_parameter_source(name)
         if name != "endpoints" and source is not None and source.name == "COMMANDLINE":
             raise UsageError(
-                f"--{name} belongs to 'ring' itself, not to 'ring {command}', whose options follow"
+                f"--{name} cannot come before '{command}': put the options of 'ring {command}'"
+                " after it"
             )
     if endpoints is not None:
         ctx.default_map = {command: {"endpoints": endpoints}}
@@ -100,15 +116,16 @@ def _hand_on(ctx: typer.Context, command: str, endpoints: str | None) -> None:
 
 @ring_app.command()
 def plan(*, output: OutputOption = Output.TABLE, endpoints: Endpoints = None) -> None:
-    """Show what is staged, what it would copy to which node, and how even the outcome is.
+    """Show the staged changes and the data that they would move.
 
-    BYTES and the time are estimates, from the sizes of the databases now and the pace of a move on
-    idle nodes. Requests of clients come first: under load it takes several times as long.
+    The size and the duration are estimates, based on the current database sizes and the transfer
+    rate of idle nodes. Client requests have priority, so a change takes several times as long under
+    load. MINIMUM is the number of shard group replicas that an ideal placement would copy.
     """
     from dynakv.cli.admin.ring import staging
-    from dynakv.client.settings import endpoints as chosen
 
-    raise typer.Exit(staging.show_plan(chosen(endpoints), json_output=output is Output.JSON))
+    json_output = output is Output.JSON
+    raise typer.Exit(staging.show_plan(settings.endpoints(endpoints), json_output=json_output))
 
 
 @ring_app.command()
@@ -116,46 +133,52 @@ def apply(
     *,
     if_epoch: IfEpoch = None,
     force: Annotated[
-        bool, typer.Option("--force", help="Go on without a replica that is down; needs --yes.")
+        bool,
+        typer.Option("--force", help="Proceed without a replica that is down. Requires --yes."),
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", help="Do what may break a promise.")] = False,
-    wait: Annotated[bool, typer.Option("--wait", help="Until the change is over.")] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Confirm --force, which can cause stale reads.")
+    ] = False,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until the change is done.")] = False,
     timeout: Annotated[
-        str | None, typer.Option("--timeout", metavar="TIME", help="Of --wait. [default: 1h]")
+        str | None,
+        typer.Option("--timeout", metavar="TIME", help="Time limit of --wait. [default: 1h]"),
     ] = None,
     output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
 ) -> None:
-    """Begin with everything that is staged. Clients are served all the time.
+    """Apply all staged changes and start moving data.
 
-    With --wait and nothing staged it stays until the change under way is over, if there is one.
-    It goes on by itself, whichever nodes are restarted meanwhile. --force is for keyspaces with two
-    replicas of which one is lost. Exit codes: 0 begun, or with --wait over; 1 refused, or not over
-    in time, or reverted; 3 unknown, `ring` shows what became of it; 4 no node answered; 64 usage.
+    The cluster keeps serving clients, and the change continues even if nodes restart. If nothing is
+    staged, --wait waits for the change that is already running, if there is one. --force is for
+    keyspaces with two replicas, of which one is permanently lost.
+
+    Exit codes: 0 started or, with --wait, done; 1 refused, reverted or not done in time; 3 unknown
+    outcome, check with 'ring'; 4 no node answered; 64 usage error.
     """
     from dynakv.cli.admin.ring import staging
-    from dynakv.cli.common import formats
-    from dynakv.client.settings import endpoints as chosen
 
     if timeout is not None and not wait:
-        raise UsageError("--timeout is for --wait")
-    wait_ms = 0
-    if wait:
-        wait_ms = formats.parse_duration_ms(timeout or "1h", "--timeout", staging.WAIT_MS_MAX)
+        raise UsageError("--timeout requires --wait")
+    wait_ms = parse_wait_timeout_ms(timeout, default="1h") if wait else 0
     options = staging.ApplyOptions(if_epoch, force, yes, wait_ms)
-    raise typer.Exit(staging.apply(chosen(endpoints), options, json_output=output is Output.JSON))
+    json_output = output is Output.JSON
+    raise typer.Exit(staging.apply(settings.endpoints(endpoints), options, json_output=json_output))
 
 
 @ring_app.command()
 def revert(
     *, if_epoch: IfEpoch = None, output: OutputOption = Output.TABLE, endpoints: Endpoints = None
 ) -> None:
-    """Forget what is staged; if nothing is, lead the change under way back to where it began."""
-    from dynakv.cli.admin.ring import staging
-    from dynakv.client.settings import endpoints as chosen
+    """Discard the staged changes, or undo the running change.
 
-    as_data = output is Output.JSON
-    raise typer.Exit(staging.revert(chosen(endpoints), if_epoch, json_output=as_data))
+    If changes are staged, they are discarded. Otherwise the running change is reversed, and its
+    shard groups move back to their previous nodes.
+    """
+    from dynakv.cli.admin.ring import staging
+
+    addresses = settings.endpoints(endpoints)
+    raise typer.Exit(staging.revert(addresses, if_epoch, json_output=output is Output.JSON))
 
 
 def join(
@@ -167,16 +190,19 @@ def join(
     output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
 ) -> None:
-    """Stage that a new node joins; one that waits (dynakv start --join) has said where it is."""
+    """Stage adding a new node.
+
+    If the node was started with 'dynakv start --join' and is waiting, its address, zone and weight
+    come from its join request. Otherwise --address is required. No data moves until 'ring apply'.
+    """
     from dynakv.cli.admin.ring import staging
 
-    change = staging.join_change(staging.NewNode(node, address, zone, weight))
-    _stage(change, output, endpoints)
+    _stage(staging.join_change(staging.NewNode(node, address, zone, weight)), output, endpoints)
 
 
 def replace(
-    old: Annotated[str, typer.Argument(metavar="OLD", help="Dead or alive.")],
-    new: Annotated[str, typer.Argument(metavar="NEW")],
+    old: Annotated[str, typer.Argument(metavar="OLD", help="The node to replace, up or down.")],
+    new: Annotated[str, typer.Argument(metavar="NEW", help="The ID of the new node.")],
     *,
     address: Address = None,
     zone: Zone = None,
@@ -184,7 +210,11 @@ def replace(
     output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
 ) -> None:
-    """Stage that a new node takes the place of another one, its groups, zone and weight."""
+    """Stage replacing a node with a new one.
+
+    The new node takes over the old node's shard groups and, by default, its zone and weight. No
+    data moves until 'ring apply'.
+    """
     from dynakv.cli.admin.ring import staging
 
     change = staging.replace_change(old, staging.NewNode(new, address, zone, weight))
@@ -192,64 +222,69 @@ def replace(
 
 
 def leave(node: Node, *, output: OutputOption = Output.TABLE, endpoints: Endpoints = None) -> None:
-    """Stage that a node leaves: it hands over what it holds, and then stops."""
-    _go(node, output, endpoints, dead=False)
+    """Stage decommissioning a node that is up.
+
+    After 'ring apply', the node hands off its data and then stops. Use 'remove' for a dead node.
+    """
+    from dynakv.cli.admin.ring import staging
+
+    _stage(staging.leave_change(node, dead=False), output, endpoints)
 
 
 def remove(node: Node, *, output: OutputOption = Output.TABLE, endpoints: Endpoints = None) -> None:
-    """Stage that a dead node is removed: the others make the copies that it held anew.
+    """Stage removing a node that is permanently down.
 
-    What was acknowledged at level quorum is on them. Should it come back, it does not serve.
+    After 'ring apply', the other nodes re-replicate its data. They have every write that was
+    acknowledged at level quorum. If the node comes back, it does not serve requests.
     """
-    _go(node, output, endpoints, dead=True)
-
-
-def _go(node: str, output: Output, endpoints: str | None, *, dead: bool) -> None:
     from dynakv.cli.admin.ring import staging
 
-    change = staging.leave_change(node, dead=dead)
-    _stage(change, output, endpoints)
+    _stage(staging.leave_change(node, dead=True), output, endpoints)
 
 
 def set_weight(
     node: Node,
-    weight: Annotated[int, typer.Argument(metavar="N", min=0, help="Share of the ring.")],
+    weight: Annotated[int, typer.Argument(metavar="N", min=0, help="The new weight, 0 to 64.")],
     *,
     output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
 ) -> None:
-    """Stage that a node gets another weight, 0 to 64; with 0 it holds no data."""
+    """Stage changing a node's share of the data.
+
+    A node's share is proportional to its weight, and a node with weight 0 stores no data. No data
+    moves until 'ring apply'.
+    """
     from dynakv.core.topology.layout import NodeId, SetWeight
 
-    change = SetWeight(NodeId(node), weight)
-    _stage(lambda _: change, output, endpoints)
+    _stage(lambda _: SetWeight(NodeId(node), weight), output, endpoints)
 
 
 def set_zone(
     node: Node,
-    zone: Annotated[str, typer.Argument(metavar="ZONE", help="Empty: none.")],
+    zone: Annotated[str, typer.Argument(metavar="ZONE", help="The new zone, or '' for none.")],
     *,
     output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
 ) -> None:
-    """Stage that a node stands in another zone."""
+    """Stage moving a node to another zone.
+
+    A zone is a failure domain, such as a rack. The replicas of a key are spread over the zones. No
+    data moves until 'ring apply'.
+    """
     from dynakv.core.topology.layout import NodeId, SetZone
 
-    change = SetZone(NodeId(node), zone)
-    _stage(lambda _: change, output, endpoints)
+    _stage(lambda _: SetZone(NodeId(node), zone), output, endpoints)
 
 
-def _stage(
-    change: "Callable[[State], MemberChange]", output: Output, endpoints: str | None
-) -> None:
+def _stage(build_change: "ChangeBuilder", output: Output, endpoints: str | None) -> None:
     from dynakv.cli.admin.ring import staging
-    from dynakv.client.settings import endpoints as chosen
 
-    raise typer.Exit(staging.stage(chosen(endpoints), change, json_output=output is Output.JSON))
+    addresses = settings.endpoints(endpoints)
+    raise typer.Exit(staging.stage(addresses, build_change, json_output=output is Output.JSON))
 
 
-def add_to(app: typer.Typer) -> None:
-    """Give an application the commands that stage changes."""
+def add_membership_commands(app: typer.Typer) -> None:
+    """Register the commands that stage ring changes as top-level commands of `app`."""
     for name, command in (
         ("join", join),
         ("leave", leave),

@@ -1,77 +1,82 @@
-"""The command line of `dynakv-admin snapshot`; what its commands do is in `cli/admin/snapshot.py`."""
+"""The options and help texts of `dynakv-admin snapshot`. See `cli/admin/snapshot.py`."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
-from dynakv.cli.admin.commands.options import Endpoints, Output, OutputOption
+from dynakv.cli.admin.commands.options import Endpoints, Output, OutputOption, run_and_exit
 from dynakv.cli.common import terminal
+from dynakv.client import settings
 from dynakv.errors import UsageError
 
-app = typer.Typer(help="Make, list and remove snapshots of nodes.", no_args_is_help=True)
+app = typer.Typer(help="Create, list and delete snapshots of nodes.", no_args_is_help=True)
 
-Nodes = Annotated[
-    str, typer.Option("--node", metavar="NODE,...|all", help="[default: the one that answers]")
-]
+
+def _node_option(text: str) -> Any:
+    return typer.Option("--node", metavar="NODE,...|all", help=text)
 
 
 @app.command()
 def create(
     *,
-    node: Nodes = "",
-    name: Annotated[str, typer.Option("--name", metavar="NAME", help="[default: the time]")] = "",
-    wait: Annotated[bool, typer.Option("--wait", help="Until it is complete.")] = False,
+    node: Annotated[
+        str, _node_option("Nodes to snapshot. [default: the first node that answers]")
+    ] = "",
+    name: Annotated[
+        str,
+        typer.Option("--name", metavar="NAME", help="The snapshot's name. [default: a timestamp]"),
+    ] = "",
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Wait until the snapshot is complete.")
+    ] = False,
     endpoints: Endpoints = None,
 ) -> None:
-    """Copy a node's database while it serves; it stays on the node's machine.
+    """Take a snapshot of a running node's database.
 
-    A snapshot restores that node and no other (see `dynakv restore`). Snapshots of several nodes
-    are of different moments. Exit codes: 0 begun, or with --wait complete; 1 not; 4 no
-    node answered.
+    The snapshot is stored on the node's machine, and can restore only that node (see 'dynakv
+    restore'). Snapshots of several nodes are not taken at the same instant.
+
+    Exit codes: 0 started or, with --wait, complete; 1 failed on some node; 4 no node answered.
     """
-    import asyncio
-
     from dynakv.cli.admin import snapshot
-    from dynakv.client.settings import endpoints as chosen
 
-    raise typer.Exit(asyncio.run(snapshot.create(chosen(endpoints), node, name, wait=wait)))
+    run_and_exit(snapshot.create(settings.endpoints(endpoints), node, name, wait=wait))
 
 
 @app.command("list")
 def list_(
     *,
-    node: Annotated[str, typer.Option("--node", metavar="NODE,...", help="[default: all]")] = "all",
+    node: Annotated[str, _node_option("Nodes whose snapshots to list.")] = "all",
     output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
 ) -> None:
-    """Show the snapshots that lie on the nodes, and the one that each is making."""
-    import asyncio
+    """List the nodes' snapshots, including those in progress.
 
+    COMMIT is the sequence number of the node's last storage commit that the snapshot contains.
+    """
     from dynakv.cli.admin import snapshot
-    from dynakv.client.settings import endpoints as chosen
 
-    as_data = output is Output.JSON
-    raise typer.Exit(asyncio.run(snapshot.show(chosen(endpoints), node, json_output=as_data)))
+    json_output = output is Output.JSON
+    run_and_exit(snapshot.show(settings.endpoints(endpoints), node, json_output=json_output))
 
 
 @app.command()
 def delete(
-    name: Annotated[str, typer.Argument(metavar="NAME")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the snapshot.")],
     *,
-    node: Annotated[str, typer.Option("--node", metavar="NODE,...|all", help="Whose.")],
-    yes: Annotated[bool, typer.Option("--yes", help="Do it: it cannot be undone.")] = False,
+    node: Annotated[str, _node_option("Nodes on which to delete it.")],
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Confirm the deletion. It cannot be undone.")
+    ] = False,
     endpoints: Endpoints = None,
 ) -> None:
-    """Remove a snapshot from a node's machine."""
-    import asyncio
-
+    """Delete a snapshot from a node's machine."""
     from dynakv.cli.admin import snapshot
-    from dynakv.client.settings import endpoints as chosen
 
     if not any(node.split(",")):
-        raise UsageError("--node names no node")
+        raise UsageError("--node must name at least one node")
     if not yes:
-        whose = "all nodes" if node == "all" else node
-        terminal.print_stderr(f"this removes snapshot {name} of {whose}")
-        raise UsageError("nothing was removed: say --yes to do it")
-    raise typer.Exit(asyncio.run(snapshot.delete(chosen(endpoints), node, name)))
+        nodes = "all nodes" if node == "all" else node
+        terminal.print_stderr(f"this deletes snapshot {name} on {nodes}")
+        raise UsageError("nothing was deleted: add --yes to confirm")
+    run_and_exit(snapshot.delete(settings.endpoints(endpoints), node, name))

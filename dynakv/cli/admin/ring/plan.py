@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynakv.cli.common import formats
+from dynakv.cli.common import fanout, formats
 from dynakv.cli.common.tables import align_columns
 from dynakv.core.topology import planner
 from dynakv.core.topology.layout import (
@@ -67,7 +67,7 @@ class KeyspacePlan(Struct, frozen=True):
 
 
 class NodePlan(Struct, frozen=True):
-    """The effect of a change on one node. The counts are shard groups, summed over all keyspaces."""
+    """The effect of a change on one node. It counts the shard groups of all keyspaces."""
 
     node: str
     zone: str
@@ -90,6 +90,14 @@ class ChangePlan(Struct, frozen=True):
     duration_ms: int | None = None  # The estimated duration on idle nodes.
 
 
+async def show(endpoints: list[str], options: ChangeOptions, *, json_output: bool) -> int:
+    """Print the plan for the changes that `what-if` was given, and return the exit code."""
+    state = await fanout.first_ring_state(endpoints)
+    plan = build_plan(state, parse_changes(options, state))
+    print(format_json(plan) if json_output else format_table(plan))
+    return 0
+
+
 def add_estimates(plan: ChangePlan, sizes: Mapping[str, int]) -> ChangePlan:
     """Add size and time estimates to a plan, given the current database size of each node in bytes.
 
@@ -110,8 +118,8 @@ def add_estimates(plan: ChangePlan, sizes: Mapping[str, int]) -> ChangePlan:
     duration_ms = round(1000 * (copies / _GROUPS_PER_S + node_bytes_max / _BYTES_PER_S))
     total = round(copies * bytes_per_group)
     summary = (
-        f"{plan.summary}: about {formats.format_size(total)}, in "
-        f"{formats.format_duration(duration_ms)} on idle nodes, several times as long under load"
+        f"{plan.summary}; about {formats.format_size(total)}, which takes "
+        f"{formats.format_duration(duration_ms)} on idle nodes and several times as long under load"
     )
     return replace(plan, summary=summary, nodes=nodes, bytes=total, duration_ms=duration_ms)
 
@@ -165,9 +173,9 @@ def build_plan(state: ring_pb2.GetRingStateResponse, changes: Sequence[MemberCha
         for old, new in pairs
     ]
     copies, replicas = sum(m.copies for m in keyspaces), sum(m.replicas for m in keyspaces)
-    summary = f"this copies {copies:,} of {replicas:,} replicas of shard groups"
+    summary = f"this change copies {copies:,} of {replicas:,} shard group replicas"
     if ideal := sum(m.ideal_copies for m in keyspaces):
-        summary += f", {copies / ideal:.2f} x what rising shares ask for"
+        summary += f" ({copies / ideal:.2f} x the minimum)"
     return ChangePlan(summary, state.epoch, keyspaces, _build_node_plans(layout, after, pairs))
 
 
@@ -178,7 +186,7 @@ def format_json(plan: ChangePlan) -> str:
 
 def format_table(plan: ChangePlan) -> str:
     """Format the plan as a summary line, a table of keyspaces and a table of nodes."""
-    keyspaces = [["KEYSPACE", "N", "RQ", "WQ", "COPIES", "OF", "IDEAL"]]
+    keyspaces = [["KEYSPACE", "N", "R", "W", "REPLICAS TO COPY", "TOTAL REPLICAS", "MINIMUM"]]
     for k in plan.keyspaces:
         quorums = [
             (k.n, k.n_after),
@@ -189,8 +197,8 @@ def format_table(plan: ChangePlan) -> str:
         copy_counts = [f"{k.copies:,}", f"{k.replicas:,}", f"{k.ideal_copies:,.1f}"]
         keyspaces.append([k.keyspace, *quorum_cells, *copy_counts])
     has_sizes = any(n.bytes is not None for n in plan.nodes)
-    heading = ["NODE", "ZONE", "WEIGHT", "GROUPS", "THEN", "IDEAL", "COPIES"]
-    nodes = [[*heading, "BYTES"] if has_sizes else heading]
+    heading = ["NODE", "ZONE", "WEIGHT", "GROUPS NOW", "GROUPS AFTER", "IDEAL", "TO RECEIVE"]
+    nodes = [[*heading, "SIZE"] if has_sizes else heading]
     for n in plan.nodes:
         counts = [
             f"{n.groups:,}",
@@ -278,7 +286,7 @@ def _decode_keyspace(keyspace: ring_pb2.Keyspace, names: Sequence[NodeId]) -> Ke
 
 
 def _parse_member(text: str, option: str, replaced: Member | None) -> Member:
-    """Parse NODE[:ZONE[:WEIGHT]]. A missing zone or weight is taken from the node that is replaced."""
+    """Parse NODE[:ZONE[:WEIGHT]]. A missing zone or weight is taken from `replaced`."""
     parts = text.split(":")
     if not 1 <= len(parts) <= 3 or not parts[0]:
         raise UsageError(f"{option} {text!r}: must be {_NEW_NODE_SYNTAX}")
@@ -298,5 +306,5 @@ def _parse_pair(text: str, option: str, form: str) -> tuple[str, str]:
 
 def _parse_weight(text: str, option: str, argument: str) -> int:
     if not text.isascii() or not text.isdigit():
-        raise UsageError(f"{option} {argument!r}: the weight {text!r} is no whole number")
+        raise UsageError(f"{option} {argument!r}: the weight {text!r} is not a whole number")
     return int(text)

@@ -92,30 +92,27 @@ def _blocked_keyspaces(state: ring_pb2.GetRingStateResponse) -> list[str]:
 
 
 def _summarize(progress: ChangeProgress) -> str:
-    action = (
-        "a change of the ring is being reverted" if progress.reverting else "the ring is changing"
-    )
-    parts = [
-        f"{action}: {progress.groups_moved:,} of {progress.groups:,} shard groups have arrived"
-    ]
+    action = "a ring change is being reverted" if progress.reverting else "the ring is changing"
+    parts = [f"{action}: {progress.groups_moved:,} of {progress.groups:,} shard groups moved"]
     if (
         progress.remaining_ms is not None
         and progress.groups_per_second
         and progress.groups_moved < progress.groups
     ):
         parts.append(
-            f"{progress.groups_per_second:g} a second, about "
+            f"{progress.groups_per_second:g} per second, about "
             f"{formats.format_duration(progress.remaining_ms)} left"
         )
     if progress.groups_moved == progress.groups and progress.leaving:
-        parts.append(f"still handing over: {', '.join(progress.leaving)}")
+        parts.append(f"still handing off data: {', '.join(progress.leaving)}")
     if progress.waits_for:
         verb = "is" if len(progress.waits_for) == 1 else "are"
-        parts.append(f"it waits for {', '.join(progress.waits_for)}, which {verb} down")
+        parts.append(f"waiting for {', '.join(progress.waits_for)}, which {verb} down")
     if progress.blocked_keyspaces:
         parts.append(
-            f"too few replicas are up of shard groups of {', '.join(progress.blocked_keyspaces)}: "
-            "start the others, or if they are lost for good see docs/recovery.md"
+            f"some shard groups of {', '.join(progress.blocked_keyspaces)} have too few replicas up"
+            " (start the nodes that are down or, if they are permanently lost, see"
+            " docs/recovery.md)"
         )
     return ", ".join(parts)
 
@@ -129,10 +126,10 @@ def describe_change(change: MemberChange) -> str:
         case Leave(node_id):
             return f"{node_id} leaves"
         case Replace(node_id, member):
-            return f"{member.node_id} ({member.address}) takes the place of {node_id}"
+            return f"{member.node_id} ({member.address}) replaces {node_id}"
         case SetWeight(node_id, weight):
             return f"{node_id} gets weight {weight}"
         case SetZone(node_id, zone):
-            return f"{node_id} stands in zone {zone or '(none)'}"
+            return f"{node_id} moves to zone {zone or '(none)'}"
         case SetAddress(node_id, address):
-            return f"{node_id} is reached at {address}"
+            return f"{node_id} gets the address {address}"

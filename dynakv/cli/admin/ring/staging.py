@@ -38,13 +38,14 @@ from dynakv.v1 import ring_pb2
 EXIT_UNKNOWN: Final = 3
 RETRY_FOR_S: Final = 5.0  # A refused change is retried for this long.
 POLL_INTERVAL_S: Final = 0.5  # Used by `ring apply --wait`.
-WAIT_MS_MAX: Final = 24 * 3_600_000
 
 RingState = ring_pb2.GetRingStateResponse
+# Builds a change from the current state of the ring, or raises UsageError.
+ChangeBuilder = Callable[[RingState], MemberChange]
 
 
 class NewNode(Struct, frozen=True):
-    """The options for a new node. A field that is None comes from its join request or the default."""
+    """The options for a new node. None selects its join request's value or the default."""
 
     node_id: str
     address: str | None = None
@@ -64,12 +65,12 @@ class ApplyOptions(Struct, frozen=True):
 # --- Staging ---------------------------------------------------------------------------------
 
 
-def join_change(new: NewNode) -> Callable[[RingState], MemberChange]:
+def join_change(new: NewNode) -> ChangeBuilder:
     """Return a builder for the change that adds a node."""
     return lambda state: Join(_build_member(new, state, None))
 
 
-def replace_change(old: str, new: NewNode) -> Callable[[RingState], MemberChange]:
+def replace_change(old: str, new: NewNode) -> ChangeBuilder:
     """Return a builder for the change that replaces the node `old`.
 
     The new node inherits the zone and weight of the old node by default.
@@ -81,7 +82,7 @@ def replace_change(old: str, new: NewNode) -> Callable[[RingState], MemberChange
     return build
 
 
-def leave_change(node: str, *, dead: bool) -> Callable[[RingState], MemberChange]:
+def leave_change(node: str, *, dead: bool) -> ChangeBuilder:
     """Return a builder for the change that takes a node out of the cluster.
 
     The builder raises UsageError unless the node's state matches `dead`: the `leave_change` command
@@ -92,12 +93,12 @@ def leave_change(node: str, *, dead: bool) -> Callable[[RingState], MemberChange
         down = _find_member(node, state).state == ring_pb2.MEMBER_STATE_DOWN
         if down and not dead:
             raise UsageError(
-                f"{node} is down and cannot hand over what it holds: start it, or if it will not"
-                f" come back: dynakv-admin remove {node}"
+                f"{node} is down and cannot hand off its data: start it or, if it is permanently"
+                f" lost, run 'dynakv-admin remove {node}'"
             )
         if dead and not down:
             raise UsageError(
-                f"{node} is up: dynakv-admin leave {node} lets it hand over what it holds, and go"
+                f"{node} is up: run 'dynakv-admin leave {node}' to hand off its data first"
             )
         return Leave(NodeId(node))
 
@@ -106,7 +107,7 @@ def leave_change(node: str, *, dead: bool) -> Callable[[RingState], MemberChange
 
 def stage(
     endpoints: Sequence[str],
-    build_change: Callable[[RingState], MemberChange],
+    build_change: ChangeBuilder,
     *,
     json_output: bool,
 ) -> int:
@@ -131,16 +132,18 @@ def stage(
     if isinstance(change, Leave | Replace):
         terminal.print_stderr(_removal_warning(change))
     terminal.print_stderr(
-        "nothing moves yet: 'dynakv-admin ring plan' shows what would, 'ring apply' begins"
+        "No data moves yet. Review the change with 'dynakv-admin ring plan', and start it with"
+        " 'dynakv-admin ring apply'."
     )
     return 0
 
 
 def _removal_warning(change: Leave | Replace) -> str:
     return (
-        f"a node that is up hands over what it holds and then stops. If {change.node_id} is lost:"
-        " what was acknowledged at level quorum is on the others; a write at level one that had"
-        " reached nobody else is lost with it. Should it come back, it does not serve"
+        f"If {change.node_id} is up, it will hand off its data and then stop. If it is permanently"
+        " down, the other nodes have every write that was acknowledged at level quorum, but writes"
+        " at level one that reached no other node are lost. If it comes back after its removal, it"
+        " does not serve requests."
     )
 
 
@@ -149,7 +152,7 @@ def _find_member(node: str, state: RingState) -> ring_pb2.Member:
         if member.node_id == node:
             return member
     names = ", ".join(m.node_id for m in state.members)
-    raise UsageError(f"{node!r} is no member; members are {names}")
+    raise UsageError(f"{node!r} is not a member; the members are {names}")
 
 
 def _build_member(new: NewNode, state: RingState, replaced: ring_pb2.Member | None) -> Member:
@@ -171,8 +174,8 @@ def _build_member(new: NewNode, state: RingState, replaced: ring_pb2.Member | No
     else:
         waiting_ids = ", ".join(c.node_id for c in state.join_requests) or "none"
         raise UsageError(
-            f"no node {new.node_id!r} waits to join (who waits: {waiting_ids}): start it with"
-            " 'dynakv start --join', or say where its peers will reach it with --address"
+            f"no node {new.node_id!r} is waiting to join (waiting nodes: {waiting_ids}):"
+            " start it with 'dynakv start --join', or give its peer address with --address"
         )
     defaults = join_request or Member(NodeId(new.node_id), address)
     zone, weight = new.zone, new.weight
@@ -203,7 +206,7 @@ def show_plan(endpoints: Sequence[str], *, json_output: bool) -> int:
 async def _fetch_plan(
     endpoints: Sequence[str],
 ) -> tuple[tuple[MemberChange, ...], ring_plan.ChangePlan | None]:
-    """Return the staged changes of the newest layout and their plan, or None if nothing is staged."""
+    """Return the newest layout's staged changes, and their plan or None if there are none."""
     cluster = await fanout.query_cluster(endpoints)
     states = [reply.state for reply in cluster.replies.values() if reply.state is not None]
     if not states:
@@ -245,7 +248,8 @@ def apply(endpoints: Sequence[str], options: ApplyOptions, *, json_output: bool)
     if options.wait_ms:
         return asyncio.run(_wait_for_change(endpoints, epoch, options.wait_ms))
     terminal.print_stderr(
-        "groups move now: 'dynakv-admin ring --watch' shows it, 'ring revert' leads back"
+        "Data is moving now. Follow it with 'dynakv-admin ring --watch', or undo the change with"
+        " 'dynakv-admin ring revert'."
     )
     return 0
 
@@ -259,24 +263,26 @@ def _wait_for_running_change(
         UsageError: `--wait` was not given, or `--if-epoch` was given.
     """
     if not options.wait_ms or options.if_epoch is not None:
-        raise UsageError("nothing is staged: say first who joins, leaves or changes")
+        raise UsageError(
+            "nothing is staged: first run join, leave, replace, remove, set-weight or set-zone"
+        )
     state = asyncio.run(fanout.newest_ring_state(endpoints))
     if json_output:
         print(json.dumps({"epoch": state.epoch, "applied": []}, indent=2))
     if not state.HasField("change"):
-        terminal.print_stderr("nothing is staged, and no change is under way")
+        terminal.print_stderr("nothing is staged, and no ring change is running")
         return 0
-    terminal.print_stderr("nothing is staged; a change is under way already")
+    terminal.print_stderr("nothing is staged; waiting for the running ring change")
     return asyncio.run(_wait_for_change(endpoints, state.epoch, options.wait_ms))
 
 
 def _require_confirmation(options: ApplyOptions) -> None:
     if options.force and not options.yes:
         terminal.print_stderr(
-            "--force goes on although a replica that is down has not heard of it. If it is only cut"
-            " off and others still reach it, what it answers may be old: reads can go backwards"
+            "--force applies the change even if a replica that is down has not received it. If that"
+            " node is only partitioned and clients can still reach it, reads can return stale data."
         )
-        raise UsageError("nothing was applied: say --yes to do it")
+        raise UsageError("nothing was applied: add --yes to confirm")
 
 
 def revert(endpoints: Sequence[str], if_epoch: int | None, *, json_output: bool) -> int:
@@ -289,13 +295,13 @@ def revert(endpoints: Sequence[str], if_epoch: int | None, *, json_output: bool)
     epoch = _send(endpoints, "RevertRing", request)
     if epoch is None:
         return EXIT_UNKNOWN
-    outcome = "forgotten" if before.staged else "reverting"
+    outcome = "discarded" if before.staged else "reverting"
     if json_output:
         print(json.dumps({"epoch": epoch, "outcome": outcome}, indent=2))
     elif before.staged:
-        print(f"forgotten: what was staged; layout epoch {epoch}")
+        print(f"discarded the staged changes; layout epoch {epoch}")
     else:
-        print(f"reverting: groups go back to where they were; layout epoch {epoch}")
+        print(f"reverting: shard groups are moving back; layout epoch {epoch}")
     return 0
 
 
@@ -314,8 +320,7 @@ def _send(endpoints: Sequence[str], method: str, request: Any) -> int | None:
 
 
 async def _send_with_retries(connection: AdminConnection, method: str, request: Any) -> int:
-    """Send a change, retry while it is refused, and return the epoch of the layout that contains
-    it.
+    """Send a change, retry while it is refused, and return the new layout epoch.
 
     While shard groups are moving, new layouts follow each other quickly, and a change is refused
     for a moment whenever a node has not received the latest one.
@@ -333,14 +338,14 @@ async def _send_with_retries(connection: AdminConnection, method: str, request: 
 
 
 async def apply_now(endpoints: Sequence[str], change: MemberChange) -> None:
-    """Apply one change at once, independently of any staged changes. Raise DynaKVError on failure."""
+    """Apply one change now, without any staged changes. Raise DynaKVError on failure."""
     request = pb.ChangeRingRequest(changes=encode_member_changes([change]), apply=True, alone=True)
     async with AdminConnection(endpoints) as connection:
         await _send_with_retries(connection, "ChangeRing", request)
 
 
 async def fetch_member_ids(endpoints: Sequence[str]) -> list[str]:
-    """Return the node IDs in the endpoints' newest layout. Raise UnreachableError if none responds."""
+    """Return the node IDs in the newest layout. Raise UnreachableError if no node responds."""
     return [member.node_id for member in (await fanout.newest_ring_state(endpoints)).members]
 
 
@@ -366,7 +371,7 @@ async def _wait_for_change(endpoints: Sequence[str], epoch: int, wait_ms: int) -
                 message, reverted = progress.summary, progress.reverting
             elif state.epoch >= epoch:
                 names = ", ".join(m.node_id for m in state.members)
-                outcome = "somebody has reverted it" if reverted else "done"
+                outcome = "the change was reverted" if reverted else "done"
                 terminal.print_stderr(f"{outcome}: layout epoch {state.epoch}, members {names}")
                 return int(reverted)
         except DynaKVError as error:
@@ -376,6 +381,7 @@ async def _wait_for_change(endpoints: Sequence[str], epoch: int, wait_ms: int) -
             terminal.print_stderr(last_message)
         await asyncio.sleep(POLL_INTERVAL_S)
     terminal.print_stderr(
-        f"dynakv-admin: not over within {formats.format_duration(wait_ms)}; it goes on"
+        f"dynakv-admin: the ring change did not finish within {formats.format_duration(wait_ms)};"
+        " it continues in the background"
     )
     return 1

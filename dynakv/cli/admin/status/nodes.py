@@ -10,7 +10,7 @@ from statistics import median, mode
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.cli.admin.ring.show import GOSSIP_STATES
+from dynakv.cli.admin.ring.report import GOSSIP_STATES
 from dynakv.cli.admin.status.outage import format_percent
 from dynakv.cli.common import formats
 from dynakv.cli.common.fanout import ClusterReplies, NodeReply
@@ -29,7 +29,7 @@ class PendingHints(Struct, frozen=True):
 
 
 class RepairExchange(Struct, frozen=True):
-    """The latest complete anti-entropy exchange that a node started with one peer, in one keyspace."""
+    """The latest complete repair of one keyspace that a node started with one peer."""
 
     keyspace: str
     node: str  # The peer.
@@ -84,37 +84,38 @@ class NodeReport(Struct, frozen=True):
     @property
     def notes(self) -> list[str]:
         """Observations that do not affect the cluster's health. Each one follows the node's ID."""
-        corrupt_rows = self.counters.get("corrupt_rows", 0)
-        notes = [f"met damaged rows since its start: {corrupt_rows:,}"] if corrupt_rows else []
-        dropped_hints = self.counters.get("hints_dropped_for_space", 0)
-        if dropped_hints:
+        notes = []
+        if corrupt_rows := self.counters.get("corrupt_rows", 0):
+            notes.append(f"has detected corrupt rows since it started: {corrupt_rows:,}")
+        if dropped_hints := self.counters.get("hints_dropped_for_space", 0):
             notes.append(
-                f"had no room for hints since its start: {dropped_hints:,}, left to anti-entropy"
+                f"has dropped hints for lack of space since it started: {dropped_hints:,}"
+                " (anti-entropy repair will deliver these writes)"
             )
         if self.downtime_ms is not None and self.downtime_ms_max:
-            downtime, downtime_max = (
-                formats.format_duration(self.downtime_ms),
-                formats.format_duration(self.downtime_ms_max),
-            )
+            downtime = formats.format_duration(self.downtime_ms)
+            downtime_max = formats.format_duration(self.downtime_ms_max)
             notes.append(
-                f"has been silent for {downtime}; after {downtime_max} it rebuilds its groups"
+                f"has been down for {downtime}; after {downtime_max} it must rebuild its data"
             )
         if self.tree_drifts:
-            notes.append(f"had hash trees unlike its rows since its start: {self.tree_drifts:,}")
-        under_replicated = self.counters.get("under_replicated_versions", 0)
-        if under_replicated:
             notes.append(
-                f"found {under_replicated:,} versions older than the horizon on fewer than a "
-                "write quorum of replicas since its start: they never were acknowledged, or "
-                "others lost them"
+                "has found Merkle trees that did not match its rows since it started:"
+                f" {self.tree_drifts:,}"
+            )
+        if under_replicated := self.counters.get("under_replicated_versions", 0):
+            notes.append(
+                f"has found {under_replicated:,} under-replicated versions since it started. They"
+                " are older than the maximum downtime but on fewer replicas than a write quorum,"
+                " so they were never acknowledged or other replicas lost them"
             )
         if self.gossip:
-            states = ", ".join(f"{state} to {node}" for node, state in self.gossip.items())
-            notes.append(f"is by gossip {states}")
-        waiting = sum(self.tombstones_waiting.values())
+            states = ", ".join(f"{state} on {node}" for node, state in self.gossip.items())
+            notes.append(f"has the gossip state {states}")
         if self.gc_waits_for:
+            waiting = sum(self.tombstones_waiting.values())
             blockers = ", ".join(self.gc_waits_for)
-            notes.append(f"cannot drop {waiting:,} deleted or expired records without {blockers}")
+            notes.append(f"cannot purge {waiting:,} deleted or expired records without {blockers}")
         return [*notes, *map(_describe_hints, self.hints)]
 
 
@@ -251,11 +252,11 @@ def _has_full_disk(reply: NodeReply) -> bool:
 def _describe_hints(hints: PendingHints) -> str:
     count = f"{hints.rows:,} {'hint' if hints.rows == 1 else 'hints'}"
     age = f", up to {formats.format_duration(hints.age_ms)} old" if hints.age_ms is not None else ""
-    return f"keeps {count} for {hints.node} ({formats.format_size(hints.bytes)}{age})"
+    return f"stores {count} for {hints.node} ({formats.format_size(hints.bytes)}{age})"
 
 
 def _gossip_states(name: str, replies: dict[str, NodeReply]) -> dict[str, str]:
-    """Return the node's gossip state according to each other node, or {} if all report it as alive."""
+    """Return the node's gossip state on each other node, or {} if all report it as alive."""
     states = {
         other: GOSSIP_STATES[member.gossip]
         for other, reply in sorted(replies.items())
@@ -288,30 +289,31 @@ def _find_problems(
     state, status = reply.state, reply.status
     assert state is not None
     if not _layouts_agree(state, layout):
-        yield f"has another layout (epoch {state.epoch}, digest {state.digest:016x})"
+        yield f"has a different layout (epoch {state.epoch}, digest {state.digest:016x})"
     if status is not None:
         yield from _setting_mismatches(status, replies)
     unreachable_from = sorted(
         other for other, r in replies.items() if other != name and _is_down(name, r)
     )
     if unreachable_from:
-        yield f"is not reached by {', '.join(unreachable_from)}"
+        yield f"is unreachable from {', '.join(unreachable_from)}"
     if status is None:
-        yield f"does not tell its figures: {reply.error}"
+        yield f"did not report its status: {reply.error}"
         return
     if not status.clock.in_sync:
         yield _describe_clock_problem(status)
     offset_ms = _clock_offset_ms(name, replies)
     if offset_ms is not None and abs(offset_ms) > limits.clock.OFFSET_WARNING_MS:
-        yield f"has a clock {offset_ms:+,} ms off"
+        yield f"has a clock offset of {offset_ms:+,} ms"
     yield from _data_problems(name, status)
     if status.disk_full:
-        yield "has a nearly full disk and takes at most deletions: make room there"
+        yield "is low on disk space and rejects writes, except possibly deletes: free up space"
     if not status.HasField("store"):
-        yield "has a disk that does not answer"
+        yield "has an unresponsive disk"
     keys_max = status.load.client_keys_max
     if keys_max and status.load.client_keys > keys_max // 2:
-        yield f"is loaded to {format_percent(status.load.client_keys, keys_max)}"
+        load = format_percent(status.load.client_keys, keys_max)
+        yield f"is at {load} of its limit of pending keys"
 
 
 def _layouts_agree(
@@ -337,7 +339,7 @@ def _setting_mismatches(
     for name, own in sorted(status.shared_settings.items()):
         most_common = mode(settings[name] for settings in all_settings if name in settings)
         if own != most_common:
-            yield f"has {name} {own}, and others {most_common}: it must be the same on all nodes"
+            yield f"has {name} {own}, but most nodes have {most_common}: all nodes must agree"
 
 
 def _data_problems(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
@@ -345,14 +347,14 @@ def _data_problems(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
     command = f"dynakv-admin accept-data-loss --node {name}"
     if status.recovering_groups:
         yield (
-            f"recovers {status.recovering_groups:,} shard groups;"
-            " its answers do not count there until it merged enough others"
-            f" (if they never return: {command})"
+            f"is recovering {status.recovering_groups:,} shard groups and serves no reads for them"
+            " until it has repaired them from other replicas"
+            f" (if those are permanently lost, run '{command}')"
         )
     if status.corrupt_rows:
         yield (
-            f"has damaged rows: {status.corrupt_rows:,}; other replicas heal them within minutes"
-            f" (if too few will ever answer: {command})"
+            f"has corrupt rows: {status.corrupt_rows:,}; it repairs them from other replicas within"
+            f" minutes (if too few of those are left, run '{command}')"
         )
 
 
@@ -360,8 +362,8 @@ def _describe_clock_problem(status: GetNodeStatusResponse) -> str:
     """Explain why a node rejects requests: its clock is off, or was compared with too few peers."""
     unknown = [peer.node_id for peer in status.peers if not peer.HasField("clock_offset_ms")]
     if status.clock.jumps or len(status.peers) - len(unknown) >= (len(status.peers) + 1) // 2:
-        return "doubts its clock and takes no requests"
-    return f"takes no requests before it can compare its clock with {', '.join(unknown)}"
+        return "rejects requests because its clock is out of sync"
+    return f"rejects requests until it can compare its clock with {', '.join(unknown)}"
 
 
 def _is_down(name: str, reply: NodeReply) -> bool:

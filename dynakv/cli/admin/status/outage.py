@@ -19,12 +19,19 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from dynakv.cli.common import fanout
 from dynakv.cli.common.tables import align_columns
 from dynakv.core.topology.layout import majority
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 
+EXIT_QUORUM_LOST: Final = 3
+
 _HUNDRED: Final = 100
+_HEADINGS: Final = [
+    *("KEYSPACE", "N", "R", "W"),
+    *("UNDER-REPLICATED", "NO READ QUORUM", "NO WRITE QUORUM", "NO REPLICA UP"),
+]
 
 
 class OutageImpact(Struct, frozen=True):
@@ -100,20 +107,18 @@ def _compute_impact(
 
 
 def parse_down_nodes(text: str, state: ring_pb2.GetRingStateResponse) -> list[str]:
-    """Parse `--down` into distinct node IDs. Raise UsageError if it is empty or names a non-member."""
+    """Parse `--down` into distinct node IDs. Raise UsageError unless they are members."""
     known = [member.node_id for member in state.members]
     named = list(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
     unknown = [name for name in named if name not in known]
     if unknown or not named:
-        problem = f"{unknown[0]!r} is no member" if unknown else f"{text!r} names no node"
-        raise UsageError(f"--down: {problem}; members are {', '.join(known)}")
+        problem = f"{unknown[0]!r} is not a member" if unknown else f"{text!r} names no node"
+        raise UsageError(f"--down: {problem}; the members are {', '.join(known)}")
     return named
 
 
 def format_percent(part: int, total: int) -> str:
-    """Format a fraction as a percentage. Only exactly none is "0 %", and only exactly all is "100
-    %".
-    """
+    """Format a fraction as a percentage, without ever rounding to 0 % or 100 %."""
     if not part:
         return "0 %"
     rounded = round(_HUNDRED * part / total)
@@ -141,7 +146,7 @@ def _describe_worst(impacts: Sequence[OutageImpact]) -> str:
             max(impact.no_read_quorum, impact.no_write_quorum) / max(impact.groups, 1)
         ),
     )
-    scope = f" of keyspace {worst.keyspace}" if len(impacts) > 1 else ""
+    scope = f" in keyspace {worst.keyspace}" if len(impacts) > 1 else ""
     read = format_percent(worst.no_read_quorum, worst.groups)
     write = format_percent(worst.no_write_quorum, worst.groups)
     if worst.no_read_quorum == worst.no_write_quorum and worst.no_read_quorum:
@@ -171,10 +176,18 @@ class OutageReport(Struct, frozen=True):
         return any(impact.loses_a_quorum for impact in self.keyspaces)
 
 
+async def show(endpoints: list[str], down: str, *, json_output: bool) -> int:
+    """Print the effect of an outage of the nodes in `--down`, and return the exit code."""
+    state = await fanout.first_ring_state(endpoints)
+    report = build_report(state, parse_down_nodes(down, state))
+    print(format_json(report) if json_output else format_table(report))
+    return EXIT_QUORUM_LOST if report.loses_a_quorum else 0
+
+
 def build_report(state: ring_pb2.GetRingStateResponse, down: Sequence[str]) -> OutageReport:
     """Return the effect that it would have if the nodes in `down` were down."""
     impacts = compute_impacts(state, frozenset(down))
-    summary = f"without {', '.join(down)} {describe_impacts(impacts)}"
+    summary = f"with {', '.join(down)} down, {describe_impacts(impacts)}"
     return OutageReport(summary, list(down), state.epoch, impacts)
 
 
@@ -185,7 +198,7 @@ def format_json(report: OutageReport) -> str:
 
 def format_table(report: OutageReport) -> str:
     """Format the report as a summary line and a table of keyspaces."""
-    rows = [["KEYSPACE", "N", "RQ", "WQ", "FEWER COPIES", "NO READ", "NO WRITE", "NO COPY"]]
+    rows = [_HEADINGS]
     for k in report.keyspaces:
         shares = [
             format_percent(c, k.groups)

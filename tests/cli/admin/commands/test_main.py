@@ -51,7 +51,7 @@ def test_the_ring_goes_to_stdout_and_nothing_else_does(
 ) -> None:
     assert run("ring", "-e", endpoint) == 0
     output = capsys.readouterr()
-    assert "UN  n1" in output.out
+    assert "UP     n1" in output.out
     assert "\x1b" not in output.out
     assert output.err == ""
 
@@ -105,7 +105,7 @@ def test_an_unknown_keyspace_is_a_usage_error(
     endpoint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("ring", "-e", endpoint, "-k", "x") == 64
-    line = "dynakv-admin: keyspace 'x' does not exist; there are default\n"
+    line = "dynakv-admin: keyspace 'x' does not exist; there are: default\n"
     assert capsys.readouterr().err == line
 
 
@@ -131,4 +131,4 @@ def test_the_package_is_the_command() -> None:
     words = [sys.executable, "-m", "dynakv.cli.admin", "what-if"]
     done = subprocess.run(words, capture_output=True, check=False, text=True)
     assert done.returncode == 64
-    assert done.stderr.startswith("dynakv-admin: name either nodes that are --down or a change")
+    assert done.stderr.startswith("dynakv-admin: give either --down or a ring change")

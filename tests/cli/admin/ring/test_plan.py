@@ -9,7 +9,7 @@ from dynakv.cli.admin.ring.plan import ChangeOptions, build_plan, parse_changes
 from dynakv.cli.common import formats
 from dynakv.core.topology.layout import Join, Leave, Member, NodeId, Replace, SetWeight, SetZone
 from dynakv.errors import UsageError
-from tests.cli.admin.ring.test_show import FIVE, member, state_of
+from tests.cli.admin.ring.test_report import FIVE, member, state_of
 
 STATE = state_of([member(1, "a"), member(2, "b"), member(3, "c"), member(4, "a", weight=2)])
 
@@ -38,9 +38,9 @@ def test_the_command_line_becomes_changes_in_one_order() -> None:
     [
         (ChangeOptions(join=[""]), "--join '': must be NODE"),
         (ChangeOptions(join=["a:b:c:d"]), "--join 'a:b:c:d': must be NODE"),
-        (ChangeOptions(join=["a:b:x"]), "the weight 'x' is no whole number"),
+        (ChangeOptions(join=["a:b:x"]), "the weight 'x' is not a whole number"),
         (ChangeOptions(weight=["n1"]), "--set-weight 'n1': must be NODE=WEIGHT"),
-        (ChangeOptions(weight=["n1=-1"]), "the weight '-1' is no whole number"),
+        (ChangeOptions(weight=["n1=-1"]), "the weight '-1' is not a whole number"),
         (ChangeOptions(zone=["=a"]), "--set-zone '=a': must be NODE=ZONE"),
         (ChangeOptions(replace=["n1"]), "--replace 'n1': must be OLD=NODE"),
     ],
@@ -65,7 +65,7 @@ def test_a_join_shows_what_moves_for_every_keyspace_and_node() -> None:
     new = shown.nodes[-1]
     assert (new.node, new.groups, new.groups_after, new.groups_to_receive) == ("n6", 0, 131, 131)
     assert sum(n.groups_to_receive for n in shown.nodes) == default.copies + small.copies
-    assert shown.summary.startswith("this copies 131 of 784 replicas of shard groups, 1.0")
+    assert shown.summary.startswith("this change copies 131 of 784 shard group replicas (1.0")
 
 
 def test_the_time_it_takes_is_said_to_be_that_of_idle_nodes() -> None:
@@ -74,7 +74,7 @@ def test_the_time_it_takes_is_said_to_be_that_of_idle_nodes() -> None:
     shown = plan.add_estimates(joining, {f"n{i}": 1 << 30 for i in range(1, 6)})
     assert shown.duration_ms is not None
     lasting = formats.format_duration(shown.duration_ms)
-    end = f", in {lasting} on idle nodes, several times as long under load"
+    end = f", which takes {lasting} on idle nodes and several times as long under load"
     assert shown.summary.endswith(end)
 
 
@@ -82,7 +82,7 @@ def test_fewer_nodes_show_smaller_quorums_and_who_goes() -> None:
     state = state_of(FIVE[:3])
     shown = build_plan(state, parse_changes(ChangeOptions(leave=["n3"]), state))
     lines = plan.format_table(shown).splitlines()
-    assert lines[2].split() == ["KEYSPACE", "N", "RQ", "WQ", "COPIES", "OF", "IDEAL"]
+    assert " ".join(lines[2].split()) == "KEYSPACE N R W REPLICAS TO COPY TOTAL REPLICAS MINIMUM"
     assert lines[3].split()[:7] == ["default", "3", "->", "2", "2", "->", "1"]
     assert lines[-1].split() == ["n3", "-", "1", "262", "0", "0.0", "0"]
     assert json.loads(plan.format_json(shown))["nodes"][2]["groups_after"] == 0

@@ -23,11 +23,11 @@ def test_nothing_is_said_where_nothing_moves() -> None:
 def test_pace_and_rest_are_told_once_they_are_known() -> None:
     early = change_progress(changing(groups=10, groups_arrived=0, elapsed_ms=100))
     assert early is not None
-    assert early.summary == "the ring is changing: 0 of 10 shard groups have arrived"
+    assert early.summary == "the ring is changing: 0 of 10 shard groups moved"
     later = change_progress(changing(groups=10, groups_arrived=4, elapsed_ms=2_000))
     assert later is not None
     assert (later.groups_per_second, later.remaining_ms) == (2.0, 3_000)
-    assert later.summary.endswith("4 of 10 shard groups have arrived, 2 a second, about 3s left")
+    assert later.summary.endswith("4 of 10 shard groups moved, 2 per second, about 3s left")
 
 
 def test_it_says_who_has_to_come_back() -> None:
@@ -37,7 +37,7 @@ def test_it_says_who_has_to_come_back() -> None:
     progress = change_progress(found)
     assert progress is not None
     assert progress.waits_for == ["n3"]
-    assert "it waits for n3, which is down" in progress.summary
+    assert "waiting for n3, which is down" in progress.summary
 
 
 def test_it_says_which_keyspaces_an_operator_has_to_help() -> None:
@@ -51,7 +51,7 @@ def test_it_says_which_keyspaces_an_operator_has_to_help() -> None:
     progress = change_progress(found)
     assert progress is not None
     assert progress.blocked_keyspaces == ["default"]
-    assert "too few replicas are up of shard groups of default" in progress.summary
+    assert "some shard groups of default have too few replicas up" in progress.summary
 
 
 def test_a_revert_and_a_handover_are_called_so() -> None:
@@ -60,5 +60,5 @@ def test_a_revert_and_a_handover_are_called_so() -> None:
     found.change.leaving.append("n2")
     progress = change_progress(found)
     assert progress is not None
-    assert progress.summary.startswith("a change of the ring is being reverted: 4 of 4")
-    assert progress.summary.endswith("still handing over: n2")
+    assert progress.summary.startswith("a ring change is being reverted: 4 of 4")
+    assert progress.summary.endswith("still handing off data: n2")

@@ -74,7 +74,7 @@ def test_weight_and_zone(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_who_is_unknown_or_nowhere_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(1) as (node,):
-        assert "'n7' is no member; members are n1" in refusal(capsys, node, "leave", "n7")
+        assert "'n7' is not a member; the members are n1" in refusal(capsys, node, "leave", "n7")
         assert "--join" in refusal(capsys, node, "join", "n7")
         text = refusal(capsys, node, "join", "n7", "--address", "here")
         assert "--address = 'here': must be host:port" in text
@@ -92,7 +92,7 @@ def test_the_plan_shows_what_moves_and_apply_begins(capsys: pytest.CaptureFixtur
         assert run("ring", "plan", "-o", "json", *where) == 0
         plan = json.loads(capsys.readouterr().out)["plan"]
         assert [load["node"] for load in plan["nodes"]] == ["n1", "n2", "n9"]
-        assert plan["nodes"][2]["gains"] > 0
+        assert plan["nodes"][2]["groups_to_receive"] > 0
         assert plan["bytes"] > 0
         assert run("ring", "apply", "--if-epoch", "4", *where) == 0
         seen = pb.StagedChanges(changes=node.ring.staged)
@@ -100,7 +100,7 @@ def test_the_plan_shows_what_moves_and_apply_begins(capsys: pytest.CaptureFixtur
         assert capsys.readouterr().out == "applied: layout epoch 5\n"
         assert run("ring", "revert", *where) == 0
         assert node.changes[-1] == pb.RevertRingRequest(if_staged=seen)
-        assert "forgotten" in capsys.readouterr().out
+        assert "discarded the staged changes" in capsys.readouterr().out
 
 
 def test_waiting_ends_when_those_who_know_of_the_change_say_that_it_is_over(
@@ -115,7 +115,7 @@ def test_waiting_ends_when_those_who_know_of_the_change_say_that_it_is_over(
         keyspace.destinations.extend(keyspace.groups)
         node.ring.change.CopyFrom(ring_pb2.RingChange(groups=8, groups_arrived=3))
         assert run(*words, f"{node.address},{cut_off.address}") == 1
-        assert "3 of 8 shard groups have arrived" in capsys.readouterr().err
+        assert "3 of 8 shard groups moved" in capsys.readouterr().err
         cut_off.ring.staged.extend(node.ring.staged)
         assert run(*words, cut_off.address) == 1
         node.ring.ClearField("change")
@@ -130,12 +130,12 @@ def test_waiting_without_anything_staged_is_for_the_change_under_way(
     with cluster(1) as (node,):
         words = ("ring", "apply", "-e", node.address, "--wait", "--timeout", "100ms")
         assert run(*words) == 0  # it may have ended just now
-        assert capsys.readouterr().err == "nothing is staged, and no change is under way\n"
+        assert capsys.readouterr().err == "nothing is staged, and no ring change is running\n"
         keyspace = node.ring.keyspaces[0]
         keyspace.destinations.extend(keyspace.groups)
         node.ring.change.CopyFrom(ring_pb2.RingChange(groups=8, groups_arrived=3))
         assert run(*words) == 1
-        assert "3 of 8 shard groups have arrived" in capsys.readouterr().err
+        assert "3 of 8 shard groups moved" in capsys.readouterr().err
         refusal(capsys, node, "ring", "apply")  # it begins nothing
         refusal(capsys, node, *words, "--if-epoch", "4")
 
@@ -156,7 +156,7 @@ def test_a_change_that_somebody_reverts_does_not_pass_for_done(
 
         monkeypatch.setattr(staging.terminal, "print_stderr", said)
         assert asyncio.run(staging._wait_for_change([node.address], 5, 5_000)) == 1
-    assert "somebody has reverted it: layout epoch 6" in capsys.readouterr().err
+    assert "the change was reverted: layout epoch 6" in capsys.readouterr().err
 
 
 def test_the_end_is_told_by_others_where_the_node_that_was_asked_leaves(
@@ -195,7 +195,7 @@ def test_other_options_before_a_command_are_refused(
 ) -> None:
     with cluster(1) as (node,):
         said = refusal(capsys, node, "ring", *words, "revert")
-        assert "belongs to 'ring' itself, not to 'ring revert'" in said
+        assert "cannot come before 'revert'" in said
 
 
 def test_a_revert_is_told_by_the_newest_layout(capsys: pytest.CaptureFixture[str]) -> None:
@@ -203,7 +203,7 @@ def test_a_revert_is_told_by_the_newest_layout(capsys: pytest.CaptureFixture[str
         staged_by(cut_off, "set-zone", "n1", "east")  # and forgotten since
         node.ring.epoch, cut_off.ring.epoch, node.late_s = 5, 4, 0.05
         assert run("ring", "revert", "-e", f"{node.address},{cut_off.address}") == 0
-        assert "reverting: groups go back" in capsys.readouterr().out
+        assert "reverting: shard groups are moving back" in capsys.readouterr().out
         (request,) = node.changes
         assert request.HasField("if_staged")
         assert not request.if_staged.changes
@@ -212,7 +212,7 @@ def test_a_revert_is_told_by_the_newest_layout(capsys: pytest.CaptureFixture[str
 def test_force_says_what_it_breaks_first(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(1) as (node,):
         staged_by(node, "set-zone", "n1", "east")
-        assert "reads can go backwards" in refusal(capsys, node, "ring", "apply", "--force")
+        assert "reads can return stale data" in refusal(capsys, node, "ring", "apply", "--force")
         assert run("ring", "apply", "--force", "--yes", "-e", node.address) == 0
         assert node.changes[-1].force
 

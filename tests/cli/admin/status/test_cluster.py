@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from dynakv.cli.admin.status.cluster import ClusterStatus, Health, RepairStatus, build_status
+from dynakv.cli.admin.status.cluster import ClusterStatus, Health, build_status
 from dynakv.cli.admin.status.render import format_json, format_table
 from dynakv.cli.common.fanout import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply
 from dynakv.v1 import node_status_pb2 as pb
@@ -27,14 +27,14 @@ def shown(**changes: NodeReply) -> ClusterStatus:
 def test_three_nodes_that_answer_alike_are_healthy() -> None:
     found = shown()
     assert found.summary == "HEALTHY - 3 of 3 nodes up; all replicas of every key are up"
-    assert found.layout_agreement == "layout 1 agreed by 3/3"
+    assert found.layout_agreement == "layout epoch 1 on 3 of 3 nodes"
     assert (found.health, found.exit_code, found.problems) == (Health.HEALTHY, 0, [])
 
 
 def test_a_silent_node_counts_as_down_whatever_the_others_believe() -> None:
     found = shown(n3=SILENT)
     assert found.summary == "DEGRADED - 1 of 3 nodes down; every key still has a quorum"
-    assert found.layout_agreement == "layout 1 agreed by 2/3"
+    assert found.layout_agreement == "layout epoch 1 on 2 of 3 nodes"
     assert found.exit_code == 2
     assert (found.nodes[2].state, found.nodes[2].error) == ("down", "no answer within 1.2 s")
     assert found.nodes[2].database_bytes is None
@@ -65,21 +65,21 @@ def test_nobody_who_answers_is_unknown() -> None:
 def test_an_address_for_peers_is_told_from_silence() -> None:
     replies = {"a:1": NodeReply(error=NOT_A_CLIENT_PORT), "b:2": SILENT}
     verdict = build_status(ClusterReplies(["a:1", "b:2"], replies, 1_200)).summary
-    assert verdict.startswith("UNKNOWN - a:1 answered, but serves no clients (perhaps")
+    assert verdict.startswith("UNKNOWN - a:1 answered, but is not a client port (if it is")
 
 
 @pytest.mark.parametrize(
     ("reply", "problem"),
     [
-        (status("n2", clock=pb.ClockStatus()), "doubts its clock and takes no requests"),
+        (status("n2", clock=pb.ClockStatus()), "rejects requests because its clock is out of sync"),
         (
             status("n2", disk_full=True),
-            "has a nearly full disk and takes at most deletions: make room there",
+            "is low on disk space and rejects writes, except possibly deletes: free up space",
         ),
-        (status("n2", store=None), "has a disk that does not answer"),
+        (status("n2", store=None), "has an unresponsive disk"),
         (
             status("n2", load=pb.LoadStatus(client_keys=15_000, client_keys_max=20_000)),
-            "is loaded to 75 %",
+            "is at 75 % of its limit of pending keys",
         ),
     ],
 )
@@ -96,7 +96,9 @@ def test_what_a_node_says_of_itself_degrades_the_cluster(
 def test_damage_that_was_met_is_a_note_and_no_verdict() -> None:
     found = shown(n2=NodeReply(state(3, "n2"), status("n2", counters={"corrupt_rows": 7}), 1.0))
     assert (found.health, found.problems) == (Health.HEALTHY, [])
-    assert format_table(found, color=False).endswith("- n2 met damaged rows since its start: 7")
+    assert format_table(found, color=False).endswith(
+        "- n2 has detected corrupt rows since it started: 7"
+    )
 
 
 def kept(*hints: tuple[str, int]) -> list[pb.HintStatus]:
@@ -112,11 +114,11 @@ def test_hints_of_all_nodes_are_added_up_for_each_that_missed_writes() -> None:
     )
     assert found.summary == (
         "DEGRADED - 1 of 3 nodes down; every key still has a quorum;"
-        " 1 hint for n1, 1,284 hints for n3"
+        " 1 hint pending for n1, 1,284 hints pending for n3"
     )
     table = format_table(found, color=False)
-    assert "- n1 keeps 1,000 hints for n3 (87.9 KiB)" in table
-    assert "- n2 keeps 1 hint for n1 (90 B)" in table
+    assert "- n1 stores 1,000 hints for n3 (87.9 KiB)" in table
+    assert "- n2 stores 1 hint for n1 (90 B)" in table
     assert json.loads(format_json(found))["nodes"][0]["hints"] == [
         {"node": "n3", "rows": 1_000, "bytes": 90_000, "age_ms": None}
     ]
@@ -127,7 +129,7 @@ def test_the_age_of_hints_is_told_where_it_is_known() -> None:
     n1.hints.extend(kept(("n3", 5)))
     n1.hints[0].age_ms = 125_000
     found = shown(n1=NodeReply(state(3, "n1"), n1, 1.0))
-    assert found.nodes[0].notes == ["keeps 5 hints for n3 (450 B, up to 2m05s old)"]
+    assert found.nodes[0].notes == ["stores 5 hints for n3 (450 B, up to 2m05s old)"]
 
 
 def test_a_silent_node_is_told_when_it_has_to_rebuild() -> None:
@@ -137,7 +139,7 @@ def test_a_silent_node_is_told_when_it_has_to_rebuild() -> None:
     found = shown(
         n1=NodeReply(state(3, "n1"), n1, 1.0), n2=NodeReply(state(3, "n2"), n2, 1.0), n3=SILENT
     )
-    note = "- n3 has been silent for 1m00s; after 10d00h it rebuilds its groups"
+    note = "- n3 has been down for 1m00s; after 10d00h it must rebuild its data"
     assert format_table(found, color=False).endswith(note)
 
 
@@ -145,20 +147,22 @@ def test_a_node_that_is_not_alive_to_all_by_gossip_is_a_note() -> None:
     first, second = state(3, "n1"), state(3, "n2")
     first.members[2].gossip = ring_pb2.GOSSIP_STATE_SUSPECT
     found = shown(n1=NodeReply(first, status("n1"), 1.0), n2=NodeReply(second, status("n2"), 1.0))
-    assert found.nodes[2].notes == ["is by gossip suspect to n1, alive to n2"]
+    assert found.nodes[2].notes == ["has the gossip state suspect on n1, alive on n2"]
     assert found.nodes[0].notes == []
 
 
 def test_hash_trees_that_drifted_are_a_note() -> None:
     found = shown(n2=NodeReply(state(3, "n2"), status("n2", tree_drifts=2), 1.0))
-    assert found.nodes[1].notes == ["had hash trees unlike its rows since its start: 2"]
+    assert found.nodes[1].notes == [
+        "has found Merkle trees that did not match its rows since it started: 2"
+    ]
 
 
 def test_old_versions_that_hardly_any_replica_holds_are_a_note() -> None:
     counters = {"under_replicated_versions": 1_234}
     found = shown(n2=NodeReply(state(3, "n2"), status("n2", counters=counters), 1.0))
     (note,) = found.nodes[1].notes
-    assert note.startswith("found 1,234 versions older than the horizon on fewer than a write")
+    assert note.startswith("has found 1,234 under-replicated versions since it started")
 
 
 def test_hints_alone_are_no_fault_they_are_on_their_way() -> None:
@@ -166,7 +170,7 @@ def test_hints_alone_are_no_fault_they_are_on_their_way() -> None:
     n1.hints.extend(kept(("n3", 5)))
     found = shown(n1=NodeReply(state(3, "n1"), n1, 1.0))
     assert (found.health, found.exit_code) == (Health.HEALTHY, 0)
-    assert found.summary.endswith("; 5 hints for n3")
+    assert found.summary.endswith("; 5 hints pending for n3")
 
 
 def test_it_is_told_how_many_tombstones_wait_and_for_whom() -> None:
@@ -177,9 +181,9 @@ def test_it_is_told_how_many_tombstones_wait_and_for_whom() -> None:
     found = shown(
         n1=NodeReply(state(3, "n1"), n1, 1.0), n2=NodeReply(state(3, "n2"), n2, 1.0), n3=SILENT
     )
-    assert found.summary.endswith("; 1,000 tombstones wait for n3")
+    assert found.summary.endswith("; GC of 1,000 tombstones is blocked by n3")
     table = format_table(found, color=False)
-    assert "- n1 cannot drop 1,000 deleted or expired records without n3" in table
+    assert "- n1 cannot purge 1,000 deleted or expired records without n3" in table
     shown_n1 = json.loads(format_json(found))["nodes"][0]
     assert shown_n1["tombstones_waiting"] == {"default": 1_000}
     assert shown_n1["gc_waits_for"] == {"n3": 2}
@@ -207,7 +211,8 @@ def test_hints_that_found_no_room_are_a_note() -> None:
     counters = {"hints_dropped_for_space": 7}
     found = shown(n2=NodeReply(state(3, "n2"), status("n2", counters=counters), 1.0))
     assert format_table(found, color=False).endswith(
-        "- n2 had no room for hints since its start: 7, left to anti-entropy"
+        "- n2 has dropped hints for lack of space since it started: 7"
+        " (anti-entropy repair will deliver these writes)"
     )
 
 
@@ -229,7 +234,7 @@ def recovering(**groups: int) -> ClusterStatus:
 
 def test_nodes_that_recover_all_their_groups_answer_no_read() -> None:
     found = recovering(n2=256, n3=256)
-    text = "UNAVAILABLE - 3 of 3 nodes up; 100 % of keys have no read quorum; n2 recovers 256 shard"
+    text = "UNAVAILABLE - 3 of 3 nodes up; 100 % of keys have no read quorum; n2 is recovering 256"
     assert found.summary.startswith(text)
     assert found.exit_code == 3
     found = recovering(n2=256)
@@ -239,13 +244,13 @@ def test_nodes_that_recover_all_their_groups_answer_no_read() -> None:
 def test_damaged_rows_are_told_with_the_way_out() -> None:
     found = shown(n2=NodeReply(state(3, "n2"), status("n2", corrupt_rows=3), 1.0))
     assert found.health is Health.DEGRADED
-    assert "n2 has damaged rows: 3; other replicas heal them" in found.summary
+    assert "n2 has corrupt rows: 3; it repairs them from other replicas" in found.summary
     assert "dynakv-admin accept-data-loss --node n2" in found.summary
 
 
 def test_quorums_are_not_certain_where_nodes_recover_some_groups() -> None:
     found = recovering(n1=1, n2=256)
-    text = "DEGRADED - 3 of 3 nodes up; read quorums are not certain while groups recover on n1; n1"
+    text = "DEGRADED - 3 of 3 nodes up; read quorums may be missing during the recovery of n1; n1"
     assert found.summary.startswith(text)
     assert recovering(n1=1).summary.startswith("DEGRADED - 3 of 3 nodes up; every key still has")
 
@@ -257,7 +262,7 @@ def test_a_cluster_where_no_clock_is_trusted_takes_no_requests() -> None:
     }
     found = shown(**doubting)
     assert found.health is Health.UNAVAILABLE
-    assert found.problems[0] == "no node trusts its clock, so none takes requests"
+    assert found.problems[0] == "all clocks are out of sync, so no node accepts requests"
     assert found.summary.endswith("; and 1 more")
 
 
@@ -267,10 +272,10 @@ def test_a_cluster_of_which_too_few_run_is_told_whom_to_start() -> None:
     found = shown(n1=NodeReply(state(3, "n1"), first, 1.0), n2=SILENT, n3=SILENT)
     assert found.health is Health.UNAVAILABLE
     assert found.problems[0] == (
-        "no node takes requests before a majority of the 3 members runs: start n2, n3"
+        "no node accepts requests until a majority of the 3 nodes is up: start n2, n3"
     )
-    assert "n1 takes no requests before it can compare its clock with n2, n3" in found.problems
-    assert "doubts its clock" not in found.summary
+    assert "n1 rejects requests until it can compare its clock with n2, n3" in found.problems
+    assert "out of sync" not in found.summary
 
 
 def test_the_clock_offset_is_the_median_of_what_the_others_measured() -> None:
@@ -280,13 +285,13 @@ def test_the_clock_offset_is_the_median_of_what_the_others_measured() -> None:
         n3=NodeReply(state(3, "n3"), status("n3", offsets={"n1": 6, "n2": 170}), 1.0),
     )
     assert [node.clock_offset_ms for node in found.nodes] == [5, 160, -25]
-    assert found.problems == ["n2 has a clock +160 ms off"]
+    assert found.problems == ["n2 has a clock offset of +160 ms"]
 
 
 def test_a_node_that_others_do_not_reach_is_named_with_them() -> None:
     found = shown(n1=NodeReply(state(3, "n1", down=["n3"]), status("n1"), 1.0))
     assert found.health is Health.DEGRADED
-    assert found.problems == ["n3 is not reached by n1"]
+    assert found.problems == ["n3 is unreachable from n1"]
 
 
 def test_what_differs_and_has_to_be_the_same_on_all_nodes_is_told() -> None:
@@ -296,14 +301,14 @@ def test_what_differs_and_has_to_be_the_same_on_all_nodes_is_told() -> None:
     found = shown(**{name: NodeReply(state(3, name), one, 1.0) for name, one in told.items()})
     assert found.health is Health.DEGRADED
     assert found.problems == [
-        "n1 has protocol version 3, and others 2: it must be the same on all nodes"
+        "n1 has protocol version 3, but most nodes have 2: all nodes must agree"
     ]
 
 
 def test_another_layout_is_told_and_does_not_count_as_agreement() -> None:
     found = shown(n3=NodeReply(state(3, "n3", epoch=2, digest=0xAB), status("n3"), 1.0))
-    assert found.layout_agreement == "layout 1 agreed by 2/3"
-    assert found.problems == ["n3 has another layout (epoch 2, digest 00000000000000ab)"]
+    assert found.layout_agreement == "layout epoch 1 on 2 of 3 nodes"
+    assert found.problems == ["n3 has a different layout (epoch 2, digest 00000000000000ab)"]
 
 
 def test_the_steps_of_a_change_do_not_reach_all_nodes_at_the_same_moment() -> None:
@@ -319,7 +324,7 @@ def test_a_node_that_reports_only_its_ring_state_is_up_without_statistics() -> N
     partial = NodeReply(state(3, "n2"), error="deadline exceeded")
     found = shown(n2=partial)
     assert (found.nodes[1].state, found.nodes[1].database_bytes) == ("up", None)
-    assert found.problems == ["n2 does not tell its figures: deadline exceeded"]
+    assert found.problems == ["n2 did not report its status: deadline exceeded"]
 
 
 def test_a_member_that_no_node_has_heard_from_has_no_address() -> None:
@@ -346,17 +351,18 @@ def test_the_table_of_a_degraded_cluster() -> None:
     assert (
         format_table(found, color=False)
         == f"""{found.summary}
-layout 1 agreed by 2/3; cluster {found.cluster_id}
+layout epoch 1 on 2 of 3 nodes; cluster ID {found.cluster_id}
 
-ST  NODE  ADDRESS    PROBE     SIZE      CLOCK  WAITING  CACHE HITS  UPTIME  STARTS  VERSION
-UN  n1    n1:1      1.2 ms  3.0 MiB          -        0      75.0 %   3m12s       1  0.1.0
-DN  n2    n2:1     no answer within 1.2 s
-UN  n3    n3:1     12.3 ms  3.0 MiB  - doubted        0      75.0 %   3m12s       1  0.1.0
+STATE  NODE  ADDRESS  LATENCY  DB SIZE     CLOCK OFFSET  PENDING  CACHE HITS  UPTIME  STARTS  \
+VERSION
+UP     n1    n1:1      1.2 ms  3.0 MiB                -        0      75.0 %   3m12s       1  0.1.0
+DOWN   n2    n2:1     no answer within 1.2 s
+UP     n3    n3:1     12.3 ms  3.0 MiB  - (out of sync)        0      75.0 %   3m12s       1  0.1.0
 
-KEYSPACE  PAIRS COMPARED  ALL SINCE  SLOWEST  TO DROP  WAITS FOR
-default   0 of 3           none yet        -        0  -
+KEYSPACE  PAIRS REPAIRED  LAST FULL REPAIR  SLOWEST REPAIR  TOMBSTONES DUE  GC BLOCKED BY
+default   0 of 3                  none yet               -               0  -
 
-! n3 doubts its clock and takes no requests"""
+! n3 rejects requests because its clock is out of sync"""
     )
 
 
@@ -365,7 +371,7 @@ def test_color_marks_the_verdict_and_the_states_only() -> None:
     plain, colored = format_table(found, color=False), format_table(found, color=True)
     assert "\x1b" not in plain
     assert colored.startswith("\x1b[33mDEGRADED\x1b[0m - ")
-    assert "\x1b[31mDN\x1b[0m" in colored
+    assert "\x1b[31mDOWN\x1b[0m" in colored
     for mark in ("\x1b[33m", "\x1b[32m", "\x1b[31m", "\x1b[0m"):
         colored = colored.replace(mark, "")
     assert colored == plain
@@ -373,76 +379,8 @@ def test_color_marks_the_verdict_and_the_states_only() -> None:
 
 def test_json_has_all_figures_also_the_empty_ones() -> None:
     found = json.loads(format_json(shown(n2=SILENT)))
-    assert found["state"] == "degraded"
+    assert found["health"] == "degraded"
     assert found["nodes"][0]["counters"] == {"puts": 5}
     assert found["nodes"][1]["database_bytes"] is None
-    assert found["keyspaces"][0]["short"] == 256
+    assert found["keyspaces"][0]["under_replicated"] == 256
     assert "\n" not in format_json(shown(), indent=None)
-
-
-MINUTE = 60_000
-
-
-def told(rounds: dict[str, list[tuple[str, int, int]]], keyspaces: int = 1) -> ClusterStatus:
-    """Return the status of three nodes of which each began these rounds: peer, age, duration."""
-    replies = {}
-    for name in ("n1", "n2", "n3"):
-        said = status(name)
-        said.exchanges.extend(
-            pb.ExchangeStatus(keyspace="default", node_id=peer, age_ms=age_ms, duration_ms=took_ms)
-            for peer, age_ms, took_ms in rounds.get(name, [])
-        )
-        replies[f"{name}:1"] = NodeReply(state(3, name, keyspaces=keyspaces), said, 1.0)
-    return build_status(survey_of(replies))
-
-
-def test_the_oldest_pair_dates_a_keyspace_and_the_younger_report_a_pair() -> None:
-    found = told(
-        {
-            "n1": [("n2", 9 * MINUTE, 100), ("n3", 3 * MINUTE, 730)],
-            "n2": [("n1", 2 * MINUTE, 50), ("n3", 4 * MINUTE, 200)],
-        }
-    )
-    assert found.repairs == [RepairStatus("default", 3, 3, 4 * MINUTE, 730, 0, [])]
-    row = "default   3 of 3          4m00s ago    730ms        0  -"
-    assert row in format_table(found, color=False)
-
-
-def test_a_pair_that_was_not_compared_leaves_the_keyspace_undated() -> None:
-    found = told({"n1": [("n2", MINUTE, 100), ("n3", MINUTE, 100)]})
-    assert found.repairs == [RepairStatus("default", 3, 2, None, 100, 0, [])]
-    assert "2 of 3          not all yet" in format_table(found, color=False)
-    assert json.loads(format_json(found))["repairs"][0]["oldest_ms"] is None
-
-
-def test_a_round_with_who_shares_nothing_or_is_no_member_counts_nothing() -> None:
-    assert told({"n1": [("n1", 1, 1), ("n9", 1, 1)]}).repairs[0].pairs_repaired == 0
-
-
-def test_records_that_wait_to_be_dropped_stand_with_whom_they_wait_for() -> None:
-    n1, n2 = status("n1"), status("n2")
-    n1.gc.tombstones_waiting["default"] = 1_000
-    n1.gc.waits_for["n3"] = 2
-    n2.gc.tombstones_waiting["default"] = 5
-    replies = {
-        "n1:1": NodeReply(state(3, "n1"), n1, 1.0),
-        "n2:1": NodeReply(state(3, "n2"), n2, 1.0),
-    }
-    found = build_status(survey_of(replies))
-    assert found.repairs[0].purgeable_tombstones == 1_005
-    assert found.repairs[0].gc_waits_for == ["n3"]
-    assert "-    1,005  n3" in format_table(found, color=False)
-
-
-def test_a_keyspace_in_raft_mode_has_nothing_to_compare() -> None:
-    rings = {name: state(3, name, keyspaces=2) for name in ("n1", "n2", "n3")}
-    for ring in rings.values():
-        ring.keyspaces[0].mode = ring_pb2.MODE_RAFT
-    replies = {f"{name}:1": NodeReply(ring, status(name), 1.0) for name, ring in rings.items()}
-    assert "default" not in [repair.keyspace for repair in build_status(survey_of(replies)).repairs]
-
-
-def test_a_single_node_has_no_pairs_and_no_table() -> None:
-    found = build_status(survey_of({"n1:1": NodeReply(state(1, "n1"), status("n1"), 1.0)}))
-    assert found.repairs[0].pairs == 0
-    assert "PAIRS" not in format_table(found, color=False)

@@ -155,7 +155,10 @@ def test_a_share_is_never_rounded_to_nothing_or_to_all(part: int, whole: int, te
 
 
 def loss(name: str = "default", **counts: int) -> OutageImpact:
-    fields = dict.fromkeys(("short", "no_read", "no_write", "gone"), 0) | counts
+    fields = (
+        dict.fromkeys(("under_replicated", "no_read_quorum", "no_write_quorum", "no_replica"), 0)
+        | counts
+    )
     return OutageImpact(name, 3, 2, 2, 100, **fields)
 
 
@@ -176,7 +179,7 @@ def loss(name: str = "default", **counts: int) -> OutageImpact:
         ),
         (
             [loss(no_write_quorum=3), loss("b", no_write_quorum=9)],
-            "9 % of keys of keyspace b have no write quorum, and 1 more keyspace lacks quorums",
+            "9 % of keys in keyspace b have no write quorum, and 1 more keyspace lacks quorums",
         ),
         (
             [
@@ -185,7 +188,7 @@ def loss(name: str = "default", **counts: int) -> OutageImpact:
                 loss("c", no_read_quorum=9),
                 loss("d", under_replicated=9),
             ],
-            "100 % of keys of keyspace b have no read quorum, and 2 more keyspaces lack quorums",
+            "100 % of keys in keyspace b have no read quorum, and 2 more keyspaces lack quorums",
         ),
         ([loss(), loss("b", under_replicated=1)], "every key still has a quorum"),
     ],
@@ -199,7 +202,9 @@ def test_the_sentence_names_the_worst_and_counts_the_others(
 def test_nodes_are_named_once_and_must_be_members() -> None:
     found = state(3)
     assert parse_down_nodes(" n2,n1,,n2 ", found) == ["n2", "n1"]
-    with pytest.raises(UsageError, match=r"--down: 'n9' is no member; members are n1, n2, n3"):
+    with pytest.raises(
+        UsageError, match=r"--down: 'n9' is not a member; the members are n1, n2, n3"
+    ):
         parse_down_nodes("n1,n9", found)
     with pytest.raises(UsageError, match=r"--down: ',' names no node"):
         parse_down_nodes(",", found)
@@ -224,7 +229,7 @@ def run(*words: str) -> int:
 def test_one_node_of_three_may_go(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("-e", endpoint, "--down", "n2") == 0
     lines = capsys.readouterr().out.splitlines()
-    assert lines[0] == "without n2 every key still has a quorum"
+    assert lines[0] == "with n2 down, every key still has a quorum"
     assert lines[2].split("  ")[0] == "KEYSPACE"
     assert lines[3].split() == ["default", "3", "2", "2", "100", "%", "0", "%", "0", "%", "0", "%"]
 
@@ -234,16 +239,20 @@ def test_two_of_three_may_not(endpoint: str, capsys: pytest.CaptureFixture[str])
     found = json.loads(capsys.readouterr().out)
     assert found["down"] == ["n2", "n3"]
     keyspace = found["keyspaces"][0]
-    assert (keyspace["groups"], keyspace["no_read"], keyspace["no_write"]) == (256, 256, 256)
+    assert (keyspace["groups"], keyspace["no_read_quorum"], keyspace["no_write_quorum"]) == (
+        256,
+        256,
+        256,
+    )
 
 
 def test_a_stranger_is_a_usage_error(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("-e", endpoint, "--down", "n9") == 64
-    line = "dynakv-admin: --down: 'n9' is no member; members are n1, n2, n3\n"
+    line = "dynakv-admin: --down: 'n9' is not a member; the members are n1, n2, n3\n"
     assert capsys.readouterr().err == line
     for words in ([], ["--down", "n1", "--join", "n4"]):
         assert run("-e", endpoint, *words) == 64
-        assert "name either nodes that are --down or a change" in capsys.readouterr().err
+        assert "give either --down or a ring change" in capsys.readouterr().err
 
 
 def test_a_change_is_computed_and_nothing_is_lost(
@@ -253,6 +262,6 @@ def test_a_change_is_computed_and_nothing_is_lost(
     found = json.loads(capsys.readouterr().out)
     assert found["keyspaces"][0]["copies"] == found["nodes"][3]["groups_after"] == 192
     assert run("-e", endpoint, "--leave", "n3", "--set-weight", "n1=2") == 0
-    assert capsys.readouterr().out.startswith("this copies 0 of 512 replicas of shard groups")
+    assert capsys.readouterr().out.startswith("this change copies 0 of 512 shard group replicas")
     assert run("-e", endpoint, "--leave", "n9") == 64
     assert "'n9' is not a member; the members are n1, n2, n3" in capsys.readouterr().err

@@ -6,23 +6,23 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from dynakv.cli.admin.ring import show
-from dynakv.cli.admin.ring.show import OUTER_RADIUS, format_svg
-from tests.cli.admin.ring.test_show import FIVE, member, state_of
+from dynakv.cli.admin.ring.report import build_report
+from dynakv.cli.admin.ring.svg import OUTER_RADIUS, format_svg
+from tests.cli.admin.ring.test_report import FIVE, member, state_of
 
 SVG = "{http://www.w3.org/2000/svg}"
-TITLE = re.compile(r"(\S+): shard groups (\d+) to (\d+), copy (\d+)")
+TITLE = re.compile(r"(\S+): shard groups (\d+) to (\d+), replica (\d+)")
 
 
 def drawn(count: int = 5, **changes: object) -> ET.Element:
     members = [member(i, **changes) for i in range(1, count + 1)]  # type: ignore[arg-type]
     return ET.fromstring(
-        format_svg(show.build_report(state_of(members, down=["n1"]), "default", groups=True))
+        format_svg(build_report(state_of(members, down=["n1"]), "default", groups=True))
     )
 
 
 def test_arcs_are_exactly_the_replicas_of_all_groups() -> None:
-    shown = show.build_report(state_of(FIVE), "default", groups=True)
+    shown = build_report(state_of(FIVE), "default", groups=True)
     found: dict[tuple[int, int], str] = {}
     for path in ET.fromstring(format_svg(shown)).iter(f"{SVG}path"):
         match = TITLE.fullmatch(path.findtext(f"{SVG}title") or "")

@@ -7,16 +7,17 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from dynakv.cli.admin.commands.main import app
-from dynakv.cli.admin.status import render
+from dynakv.cli.admin.commands.options import add_default_interval, parse_watch_interval_ms
+from dynakv.cli.admin.status import polling
 from dynakv.cli.admin.status.cluster import ClusterStatus, Health
-from dynakv.cli.admin.status.render import StatusOptions, poll, with_interval
+from dynakv.cli.admin.status.polling import StatusOptions, poll
 from dynakv.cli.common import terminal
 from dynakv.errors import UsageError
 from tests.support.admin_nodes import cluster
 
 
 def status(state: Health) -> ClusterStatus:
-    return ClusterStatus(state, f"{state.name} - as told", "", "", 1, [], [], [])
+    return ClusterStatus(state, f"{state.name} - summary", "", "", 1, [], [], [])
 
 
 def looked(plan: StatusOptions, states: Sequence[Health]) -> tuple[int, int]:
@@ -33,7 +34,7 @@ def looked(plan: StatusOptions, states: Sequence[Health]) -> tuple[int, int]:
 
 @pytest.fixture(autouse=True)
 def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(render, "POLL_INTERVAL_MS", 1)
+    monkeypatch.setattr(polling, "POLL_INTERVAL_MS", 1)
 
 
 @pytest.mark.parametrize(
@@ -41,25 +42,27 @@ def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
     [(Health.HEALTHY, 0), (Health.DEGRADED, 2), (Health.UNAVAILABLE, 3), (Health.UNKNOWN, 4)],
 )
 def test_one_look_ends_with_the_code_of_what_it_saw(state: Health, code: int) -> None:
-    assert looked(StatusOptions(None, None, None, json=False), [state]) == (code, 1)
+    assert looked(StatusOptions(), [state]) == (code, 1)
 
 
 def test_wait_for_looks_until_it_is_so_and_tells_changes_on_stderr(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     states = [Health.UNKNOWN, Health.UNKNOWN, Health.DEGRADED, Health.HEALTHY]
-    assert looked(StatusOptions(None, Health.HEALTHY, None, json=False), states) == (0, 4)
+    assert looked(StatusOptions(wait_for=Health.HEALTHY, timeout_ms=30_000), states) == (0, 4)
     output = capsys.readouterr()
-    assert output.out == "HEALTHY - as told\n"
-    assert output.err == "UNKNOWN - as told\nDEGRADED - as told\n"
+    assert output.out == "HEALTHY - summary\n"
+    assert output.err == "UNKNOWN - summary\nDEGRADED - summary\n"
 
 
 def test_better_than_what_was_waited_for_is_good_enough() -> None:
-    assert looked(StatusOptions(None, Health.DEGRADED, None, json=False), [Health.HEALTHY]) == (
+    assert looked(StatusOptions(wait_for=Health.DEGRADED, timeout_ms=30_000), [Health.HEALTHY]) == (
         0,
         1,
     )
-    assert looked(StatusOptions(None, Health.DEGRADED, None, json=False), [Health.DEGRADED]) == (
+    assert looked(
+        StatusOptions(wait_for=Health.DEGRADED, timeout_ms=30_000), [Health.DEGRADED]
+    ) == (
         2,
         1,
     )
@@ -68,29 +71,32 @@ def test_better_than_what_was_waited_for_is_good_enough() -> None:
 def test_wait_for_ends_at_its_timeout_with_what_it_saw_last(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    code, looks = looked(StatusOptions(None, Health.HEALTHY, "20ms", json=False), [Health.DEGRADED])
+    code, looks = looked(StatusOptions(wait_for=Health.HEALTHY, timeout_ms=20), [Health.DEGRADED])
     assert code == 2
     assert looks > 1
     output = capsys.readouterr()
-    assert output.out == "DEGRADED - as told\n"
-    assert output.err.endswith("dynakv-admin: not healthy within 20ms\n")
+    assert output.out == "DEGRADED - summary\n"
+    assert output.err.endswith("dynakv-admin: the cluster was not healthy within 20ms\n")
 
 
 def test_watch_prints_every_look_and_json_a_line_each(capsys: pytest.CaptureFixture[str]) -> None:
     states = [Health.DEGRADED, Health.DEGRADED, Health.HEALTHY]
-    assert looked(StatusOptions("1ms", Health.HEALTHY, None, json=True), states) == (0, 3)
+    assert looked(
+        StatusOptions(interval_ms=1, wait_for=Health.HEALTHY, timeout_ms=30_000, json_output=True),
+        states,
+    ) == (0, 3)
     lines = capsys.readouterr().out.splitlines()
-    assert [json.loads(line)["state"] for line in lines] == ["degraded", "degraded", "healthy"]
+    assert [json.loads(line)["health"] for line in lines] == ["degraded", "degraded", "healthy"]
 
 
 def test_watch_takes_an_interval_or_none() -> None:
-    assert with_interval(["--watch"]) == ["--watch", "2"]
-    assert with_interval(["--watch", "-o", "json"]) == ["--watch", "2", "-o", "json"]
-    assert with_interval(["-e", "h:1", "--watch", "0.5"]) == ["-e", "h:1", "--watch", "0.5"]
-    assert StatusOptions("0.5", None, None, json=False).interval_ms == 500
-    assert StatusOptions("250ms", None, None, json=False).interval_ms == 250
+    assert add_default_interval(["--watch"]) == ["--watch", "2"]
+    assert add_default_interval(["--watch", "-o", "json"]) == ["--watch", "2", "-o", "json"]
+    assert add_default_interval(["-e", "h:1", "--watch", "0.5"]) == ["-e", "h:1", "--watch", "0.5"]
+    assert parse_watch_interval_ms("0.5") == 500
+    assert parse_watch_interval_ms("250ms") == 250
     with pytest.raises(UsageError, match=r"--watch = '0s': must be between 1ms and 1h"):
-        StatusOptions("0", None, None, json=False)
+        parse_watch_interval_ms("0")
 
 
 # --- from the command line -------------------------------------------------------------------
@@ -111,15 +117,15 @@ def test_a_healthy_cluster_is_told_in_the_first_sentence(
 ) -> None:
     assert run("-e", endpoint) == 0
     output = capsys.readouterr()
-    head = "HEALTHY - 3 of 3 nodes up; all replicas of every key are up\nlayout 1 agreed by 3/3; "
-    assert output.out.startswith(head)
+    head = "HEALTHY - 3 of 3 nodes up; all replicas of every key are up\n"
+    assert output.out.startswith(f"{head}layout epoch 1 on 3 of 3 nodes; ")
     assert "\x1b" not in output.out
     assert output.err == ""
 
 
 def test_json_and_watch_go_together(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("-e", endpoint, "-o", "json", "--watch", "--wait-for", "healthy") == 0
-    assert json.loads(capsys.readouterr().out)["verdict"].startswith("HEALTHY")
+    assert json.loads(capsys.readouterr().out)["summary"].startswith("HEALTHY")
 
 
 def test_nobody_who_answers_is_exit_code_4(capsys: pytest.CaptureFixture[str]) -> None:
@@ -131,7 +137,7 @@ def test_nobody_who_answers_is_exit_code_4(capsys: pytest.CaptureFixture[str]) -
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        (["--timeout", "3s"], "--timeout is for --wait-for"),
+        (["--timeout", "3s"], "--timeout requires --wait-for"),
         (["--wait-for", "healthy", "--timeout", "x"], "--timeout = 'x': must be a number and"),
         (["--wait-for", "perfect"], "'perfect' is not one of 'healthy', 'degraded'"),
         (["--watch", "0"], "--watch = '0s': must be between 1ms and 1h"),

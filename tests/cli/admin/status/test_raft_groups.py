@@ -51,8 +51,8 @@ def test_groups_without_a_leader_are_unavailable_although_all_nodes_are_up() -> 
     assert (found.health, found.exit_code) == (Health.UNAVAILABLE, 3)
     assert found.problems == [
         "256 of 256 Raft groups of keyspace default have no leader",
-        f"n1 takes no part in 256 of its Raft groups: {LOST}",
-        f"n3 takes no part in 256 of its Raft groups: {LOST}",
+        f"n1 is not participating in 256 of its Raft groups: {LOST}",
+        f"n3 is not participating in 256 of its Raft groups: {LOST}",
     ]
 
 

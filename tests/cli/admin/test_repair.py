@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from dynakv.cli.admin import maintenance
+from dynakv.cli.admin import repair
 from dynakv.cli.admin.commands import main
-from dynakv.cli.admin.maintenance import RepairOptions
+from dynakv.cli.admin.repair import RepairOptions
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 from dynakv.v1 import tasks_pb2 as pb
@@ -17,9 +17,9 @@ DONE, FAILED, RUNNING = pb.TASK_STATE_DONE, pb.TASK_STATE_FAILED, pb.TASK_STATE_
 
 @pytest.fixture(autouse=True)
 def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(maintenance, "POLL_INTERVAL_MS", 1)
-    monkeypatch.setattr(maintenance, "PROGRESS_INTERVAL_MS", 0)
-    monkeypatch.setattr(maintenance, "REQUEST_TIMEOUT_MS", 500)
+    monkeypatch.setattr(repair, "POLL_INTERVAL_MS", 1)
+    monkeypatch.setattr(repair, "PROGRESS_INTERVAL_MS", 0)
+    monkeypatch.setattr(repair, "REQUEST_TIMEOUT_MS", 500)
 
 
 def task(state: int, done: int = 0, why: str = "") -> list[pb.Task]:
@@ -27,7 +27,7 @@ def task(state: int, done: int = 0, why: str = "") -> list[pb.Task]:
 
 
 def run(nodes: list[Node], plan: RepairOptions) -> int:
-    return asyncio.run(maintenance.run([nodes[0].address], plan))
+    return asyncio.run(repair.run([nodes[0].address], plan))
 
 
 def test_repair_begins_on_all_nodes_or_on_the_chosen_ones() -> None:
@@ -47,19 +47,19 @@ def test_waiting_ends_when_every_node_is_done_and_shows_progress_before(
     with cluster(2) as nodes:
         nodes[0].looks = [task(RUNNING, 3), task(DONE, 9)]
         nodes[1].looks = [task(DONE, 9)]
-        assert run(nodes, RepairOptions(wait=True)) == 0
+        assert run(nodes, RepairOptions(wait_ms=600_000)) == 0
     said = capsys.readouterr().err
-    assert "12 of 18 groups compared" in said
-    assert said.endswith("all replicas are equal, 0 B shipped\n")
+    assert "12 of 18 shard groups compared" in said
+    assert said.endswith("all replicas are in sync, 0 B transferred\n")
 
 
 def test_nothing_compared_is_not_called_equal(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(1) as nodes:
         nodes[0].repair_ids = []
-        assert run(nodes, RepairOptions(wait=True)) == 0
+        assert run(nodes, RepairOptions(wait_ms=600_000)) == 0
     said = capsys.readouterr().err
-    assert "nothing was compared" in said
-    assert "equal" not in said
+    assert "nothing to repair" in said
+    assert "in sync" not in said
 
 
 def test_a_keyspace_without_anything_to_compare_is_refused() -> None:
@@ -76,7 +76,7 @@ def test_a_node_that_failed_begins_again() -> None:
     with cluster(2) as nodes:
         nodes[0].looks = [task(FAILED, 3, "n2 is down"), task(DONE, 9)]
         nodes[1].looks = [task(DONE, 9)]
-        assert run(nodes, RepairOptions(wait=True)) == 0
+        assert run(nodes, RepairOptions(wait_ms=600_000)) == 0
         assert [len(node.repairs) for node in nodes] == [2, 1]
 
 
@@ -84,47 +84,50 @@ def test_time_that_is_over_is_told_with_the_reason(capsys: pytest.CaptureFixture
     with cluster(2) as nodes:
         nodes[0].looks = [task(FAILED, 3, "n2 is down")]
         nodes[1].looks = [task(DONE, 9)]
-        assert run(nodes, RepairOptions(wait=True, timeout_ms=100)) == 1
+        assert run(nodes, RepairOptions(wait_ms=100)) == 1
     said = capsys.readouterr().err
-    assert "not equal within 100 ms: n1: n1 with n2: n2 is down" in said.replace("100ms", "100 ms")
+    assert "did not finish within 100ms on n1 (n1 with n2: n2 is down)" in said
 
 
 def test_a_node_that_falls_silent_has_compared_nothing(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(2) as nodes:
         nodes[0].looks = [task(DONE, 9)]
         nodes[1].silent_after = "StartRepair"
-        assert run(nodes, RepairOptions(wait=True, timeout_ms=100)) == 1
+        assert run(nodes, RepairOptions(wait_ms=100)) == 1
     said = capsys.readouterr().err
-    assert "2 comparisons begun on 2 of 2 nodes" in said
-    assert "not equal within" in said
-    assert said.endswith(": n2: n2: no answer within 1.2 s\n")
+    assert "started 2 repair tasks on 2 of 2 nodes" in said
+    assert "did not finish within" in said
+    assert said.endswith(" on n2 (n2: no answer within 1.2 s)\n")
 
 
 def test_a_node_that_does_not_begin_is_told(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(2) as nodes:
         nodes[1].silent = True
         assert run(nodes, RepairOptions()) == 1
-    assert "n2 did not begin: no answer within 0.5 s" in capsys.readouterr().err
+    assert "n2 did not start the repair: no answer within 0.5 s" in capsys.readouterr().err
 
 
 def test_repair_is_paused_and_resumed_on_all_nodes_or_on_the_chosen_ones(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with cluster(2) as nodes:
-        assert asyncio.run(maintenance.pause([nodes[0].address], (), paused=True)) == 0
-        assert asyncio.run(maintenance.pause([nodes[0].address], ("n2",), paused=False)) == 0
+        assert asyncio.run(repair.pause([nodes[0].address], (), paused=True)) == 0
+        assert asyncio.run(repair.pause([nodes[0].address], ("n2",), paused=False)) == 0
         assert [node.paused for node in nodes] == [[True], [True, False]]
     said = capsys.readouterr().err.splitlines()
-    assert said == ["repair is paused: 2 of 2 nodes", "repair goes on: 1 of 1 nodes"]
+    assert said == [
+        "automatic repair paused on 2 of 2 nodes",
+        "automatic repair resumed on 1 of 1 nodes",
+    ]
 
 
 def test_a_node_that_could_not_be_told_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(2) as nodes:
         nodes[1].silent = True
-        assert asyncio.run(maintenance.pause([nodes[0].address], (), paused=True)) == 1
+        assert asyncio.run(repair.pause([nodes[0].address], (), paused=True)) == 1
     said = capsys.readouterr().err
-    assert "n2 was not reached: no answer within 0.5 s" in said
-    assert said.endswith("repair is paused: 1 of 2 nodes\n")
+    assert "n2 did not answer: no answer within 0.5 s" in said
+    assert said.endswith("automatic repair paused on 1 of 2 nodes\n")
 
 
 @pytest.mark.parametrize(

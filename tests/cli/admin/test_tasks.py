@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dynakv.cli.admin.commands.main import app
-from dynakv.cli.admin.maintenance import format_json, format_table
+from dynakv.cli.admin.tasks import format_json, format_table
 from dynakv.cli.common import terminal
 from dynakv.v1 import tasks_pb2 as pb
 from tests.support.admin_nodes import cluster
@@ -45,7 +45,7 @@ def test_json_holds_everything() -> None:
     assert second == {"node": "n2", "error": "away"}
     (shown,) = first["tasks"]
     assert (shown["id"], shown["kind"], shown["state"]) == (1, "anti-entropy", "running")
-    assert (shown["done"], shown["total"], shown["left_ms"]) == (64, 256, 12_000)
+    assert (shown["done"], shown["total"], shown["remaining_ms"]) == (64, 256, 12_000)
 
 
 def test_the_command_asks_every_node(capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,0 +1,89 @@
+"""The main loop of `dynakv-admin status`, which implements `--watch` and `--wait-for`."""
+
+import asyncio
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from msgspec import Struct
+
+from dynakv.cli.admin.status.cluster import ClusterStatus, Health, build_status
+from dynakv.cli.admin.status.render import format_json, format_table
+from dynakv.cli.common import formats, terminal
+from dynakv.cli.common.fanout import query_cluster
+from dynakv.cli.common.tables import CLEAR, use_color
+
+POLL_INTERVAL_MS: Final = 250  # Used by --wait-for.
+
+_RANK: Final = {health: rank for rank, health in enumerate(Health)}  # Lower is better.
+
+FetchStatus = Callable[[], Awaitable[ClusterStatus]]
+
+
+class StatusOptions(Struct, frozen=True):
+    """The options of `dynakv-admin status`."""
+
+    interval_ms: int = 0  # The interval of `--watch`, or 0 without it.
+    wait_for: Health | None = None
+    timeout_ms: int = 0  # The time limit of `--wait-for`.
+    json_output: bool = False
+
+
+async def show(endpoints: list[str], options: StatusOptions) -> int:
+    """Query the cluster and print its status as `options` specify, and return the exit code."""
+
+    async def fetch_status() -> ClusterStatus:
+        return build_status(await query_cluster(endpoints))
+
+    return await poll(fetch_status, options, color=use_color(), clear=sys.stdout.isatty())
+
+
+async def poll(
+    fetch_status: FetchStatus, options: StatusOptions, *, color: bool, clear: bool
+) -> int:
+    """Call `fetch_status` once, or until the wanted health or the timeout is reached, or forever.
+
+    With `--watch`, every status is printed. With `--wait-for` alone, only the last one is, and
+    changes of the summary line go to stderr. Return the exit code of the last status.
+    """
+    deadline = time.monotonic() + options.timeout_ms / 1000
+    last_summary = ""
+    polls = 0
+    while True:
+        status = await fetch_status()
+        reached = options.wait_for is not None and _RANK[status.health] <= _RANK[options.wait_for]
+        timed_out = options.wait_for is not None and time.monotonic() >= deadline
+        last = reached or timed_out or (options.wait_for is None and not options.interval_ms)
+        if options.interval_ms or last:
+            _print_status(status, options, color=color, clear=clear, first=not polls)
+        elif status.summary != last_summary:
+            last_summary = status.summary
+            terminal.print_stderr(last_summary)
+        polls += 1
+        if timed_out and not reached:
+            assert options.wait_for is not None
+            terminal.print_stderr(
+                f"dynakv-admin: the cluster was not {options.wait_for.value} within "
+                f"{formats.format_duration(options.timeout_ms)}"
+            )
+        if last:
+            return status.exit_code
+        pause_ms = options.interval_ms or POLL_INTERVAL_MS
+        if options.wait_for is not None:
+            pause_ms = min(pause_ms, max(0, round((deadline - time.monotonic()) * 1000)))
+        await asyncio.sleep(pause_ms / 1000)
+
+
+def _print_status(
+    status: ClusterStatus, options: StatusOptions, *, color: bool, clear: bool, first: bool
+) -> None:
+    if options.json_output:
+        print(format_json(status, indent=None if options.interval_ms else 2), flush=True)
+        return
+    table = format_table(status, color=color)
+    if options.interval_ms and clear:
+        table = CLEAR + table
+    elif options.interval_ms and not first:
+        table = f"\n{table}"
+    print(table, flush=True)

@@ -1,0 +1,67 @@
+"""The problems of Raft groups that `dynakv-admin status` reports.
+
+The layout lists the groups, and their members report the leaders. A leader counts even if this
+command cannot reach it, because clients elsewhere may still do so. A group without a leader serves
+no requests, no matter how many of its replicas are up.
+"""
+
+from collections.abc import Iterator
+
+from dynakv.cli.common.fanout import ClusterReplies
+from dynakv.v1 import raft_pb2, ring_pb2
+
+
+def describe_leaderless_groups(
+    cluster: ClusterReplies, layout: ring_pb2.GetRingStateResponse
+) -> list[str]:
+    """Return a message for each keyspace that has Raft groups in which no member knows a leader."""
+    with_leader = {
+        (group_state.keyspace, group_state.group)
+        for _, group_state in _reported_groups(cluster)
+        if group_state.leader
+    }
+    messages = []
+    for keyspace in layout.keyspaces:
+        if keyspace.mode == ring_pb2.MODE_RAFT:
+            count = sum(
+                (keyspace.name, group) not in with_leader for group in range(len(keyspace.groups))
+            )
+            if count:
+                subject = (
+                    f"{count} of {len(keyspace.groups)} Raft groups of keyspace {keyspace.name}"
+                )
+                messages.append(f"{subject} have no leader")
+    return messages
+
+
+def describe_stopped_members(
+    cluster: ClusterReplies, layout: ring_pb2.GetRingStateResponse
+) -> list[str]:
+    """Return a message for each node that has stopped participating in some of its Raft groups.
+
+    Groups in transition are ignored, because it is normal that a new replica is not a member yet.
+    """
+    stable_groups = {
+        (keyspace.name, group)
+        for keyspace in layout.keyspaces
+        for group in range(len(keyspace.groups))
+        if group not in keyspace.groups_in_transition
+    }
+    reasons: dict[str, dict[tuple[str, int], str]] = {}
+    for node, group_state in _reported_groups(cluster):
+        group_id = (group_state.keyspace, group_state.group)
+        if group_state.reason and group_id in stable_groups:
+            reasons.setdefault(node, {})[group_id] = group_state.reason
+    return [
+        f"{node} is not participating in {len(groups)} of its Raft groups:"
+        f" {next(iter(groups.values()))}"
+        for node, groups in sorted(reasons.items())
+    ]
+
+
+def _reported_groups(cluster: ClusterReplies) -> Iterator[tuple[str, raft_pb2.RaftGroup]]:
+    """Yield (node ID, group) for every reported group. A node with two addresses appears twice."""
+    for reply in cluster.replies.values():
+        if reply.raft is not None:
+            for group_state in reply.raft.groups:
+                yield reply.raft.node_id, group_state

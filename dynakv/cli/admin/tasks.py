@@ -1,0 +1,113 @@
+"""`dynakv-admin tasks`: show the running and recently finished background tasks of all nodes."""
+
+from typing import Any, Final
+
+from dynakv.cli.common import fanout, formats
+from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.tables import CLEAR, align_columns, nodes_as_json, run_repeatedly
+from dynakv.v1 import tasks_pb2 as pb
+
+EXIT_NO_ANSWER: Final = 4
+REQUEST_TIMEOUT_MS: Final = 1_200
+_HEADINGS: Final = (
+    *("NODE", "ID", "TASK", "SUBJECT", "STATE"),
+    *("PROGRESS", "TRANSFERRED", "ELAPSED", "REMAINING", "ERROR"),
+)
+_STATES: Final = {
+    pb.TASK_STATE_RUNNING: "running",
+    pb.TASK_STATE_DONE: "done",
+    pb.TASK_STATE_FAILED: "failed",
+}
+
+# The response or an error message, by node ID.
+TaskResponses = dict[str, pb.ListTasksResponse | str]
+
+
+async def fetch_tasks(
+    addresses: dict[str, str], timeout_ms: int = REQUEST_TIMEOUT_MS
+) -> TaskResponses:
+    """Fetch the tasks of the nodes in `addresses`, which maps node IDs to client addresses."""
+
+    async def list_tasks(connection: AdminConnection) -> pb.ListTasksResponse:
+        return await connection.tasks(timeout_ms)
+
+    return await fanout.call_each(addresses, list_tasks, timeout_ms)
+
+
+def format_table(responses: TaskResponses) -> str:
+    """Format the tasks of all nodes as a table, followed by the nodes that did not respond."""
+    rows: list[tuple[str, ...]] = [_HEADINGS]
+    errors: list[str] = []
+    paused: list[str] = []
+    for node, response in responses.items():
+        if isinstance(response, str):
+            errors.append(f"{node}: {response}")
+            continue
+        if response.repair_paused:
+            paused.append(node)
+        rows += [_table_row(node, task) for task in response.tasks]
+    lines = list(align_columns(rows, {1, 5, 6, 7, 8})) if len(rows) > 1 else ["no tasks"]
+    if paused:
+        lines.append(f"repair is paused on {', '.join(paused)}")
+    return "\n".join([*lines, *errors])
+
+
+def format_json(responses: TaskResponses) -> str:
+    """Format the tasks of all nodes as one line of JSON."""
+    return nodes_as_json(responses, _json_fields)
+
+
+def _json_fields(response: pb.ListTasksResponse) -> dict[str, Any]:
+    tasks = [
+        {
+            "id": task.task_id,
+            "kind": task.kind,
+            "subject": task.subject,
+            "state": _STATES.get(task.state, "unknown"),
+            "done": task.done,
+            "total": task.total,
+            "bytes": task.bytes,
+            "age_ms": task.age_ms,
+            "duration_ms": task.duration_ms or None,
+            "remaining_ms": task.remaining_ms or None,
+            "error": task.reason,
+        }
+        for task in response.tasks
+    ]
+    return {"repair_paused": response.repair_paused, "tasks": tasks}
+
+
+async def show(endpoints: list[str], interval_ms: int, *, json_output: bool, clear: bool) -> int:
+    """Print the tasks once, or repeatedly if `interval_ms` is not 0.
+
+    Return the exit code, which is 4 if no node responded and 0 otherwise.
+    """
+
+    async def print_tasks() -> int:
+        responses = await fetch_tasks(fanout.addresses(await fanout.first_ring_state(endpoints)))
+        text = format_json(responses) if json_output else format_table(responses)
+        print(CLEAR + text if clear and interval_ms and not json_output else text, flush=True)
+        return (
+            EXIT_NO_ANSWER
+            if all(isinstance(response, str) for response in responses.values())
+            else 0
+        )
+
+    return await run_repeatedly(print_tasks, interval_ms)
+
+
+def _table_row(node: str, task: pb.Task) -> tuple[str, ...]:
+    running = task.state == pb.TASK_STATE_RUNNING
+    elapsed_ms = task.age_ms if running else task.duration_ms
+    return (
+        node,
+        str(task.task_id),
+        task.kind,
+        task.subject,
+        _STATES.get(task.state, "unknown"),
+        f"{task.done}/{task.total}",
+        formats.format_size(task.bytes),
+        formats.format_duration(max(1, elapsed_ms)),
+        formats.format_duration(task.remaining_ms) if task.remaining_ms else "",
+        task.reason,
+    )
