@@ -1,4 +1,4 @@
-"""Answers of made-up nodes: as values, and from servers that can also fall silent."""
+"""Fake nodes for the tests of `dynakv-admin`: canned responses, and gRPC servers that can hang."""
 
 import contextlib
 import threading
@@ -23,23 +23,28 @@ from tests.support.stubs import ClientPortServicer, serve_client_port
 
 
 def state(
-    count: int = 3, by: str = "n1", down: Sequence[str] = (), *, keyspaces: int = 1, **fields: Any
+    count: int = 3,
+    responder: str = "n1",
+    down: Sequence[str] = (),
+    *,
+    keyspaces: int = 1,
+    **fields: Any,
 ) -> ring_pb2.GetRingStateResponse:
-    """Return the ring of n1 to n<count> as the node `by` sees it."""
-    found = state_of([member(i) for i in range(1, count + 1)], down)
-    del found.keyspaces[keyspaces:]
-    found.answered_by = by
-    for one in found.members:
-        one.client_address = f"{one.node_id}:1"
+    """Return the ring state of a cluster of n1 to n<count>, as the node `responder` reports it."""
+    ring = state_of([member(i) for i in range(1, count + 1)], down)
+    del ring.keyspaces[keyspaces:]
+    ring.answered_by = responder
+    for ring_member in ring.members:
+        ring_member.client_address = f"{ring_member.node_id}:1"
     for name, value in fields.items():
-        setattr(found, name, value)
-    return found
+        setattr(ring, name, value)
+    return ring
 
 
 def status(node: str, **fields: Any) -> pb.GetNodeStatusResponse:
-    """Return what a healthy node of three says of itself."""
+    """Return the status of a healthy node, with `fields` overriding the defaults."""
     offsets: dict[str, int] = fields.pop("offsets", {})
-    found = pb.GetNodeStatusResponse(
+    response = pb.GetNodeStatusResponse(
         node_id=node,
         version="0.1.0",
         starts=1,
@@ -53,53 +58,55 @@ def status(node: str, **fields: Any) -> pb.GetNodeStatusResponse:
     )
     for name, value in fields.items():
         if name == "store" and value is None:
-            found.ClearField("store")
+            response.ClearField("store")
         elif name in ("clock", "load", "cache", "store"):
-            getattr(found, name).CopyFrom(value)
+            getattr(response, name).CopyFrom(value)
         elif name == "counters":
-            found.counters.update(value)
+            response.counters.update(value)
         else:
-            setattr(found, name, value)
-    return found
+            setattr(response, name, value)
+    return response
 
 
 def healthy(count: int = 3) -> dict[str, NodeReply]:
-    """Return what all nodes of a cluster answer, by address."""
+    """Return the replies of all nodes of a healthy cluster, by address."""
     names = [f"n{i}" for i in range(1, count + 1)]
     return {f"{name}:1": NodeReply(state(count, name), status(name), 1.25) for name in names}
 
 
-def survey_of(replies: dict[str, NodeReply]) -> ClusterReplies:
+def cluster_replies(replies: dict[str, NodeReply]) -> ClusterReplies:
     return ClusterReplies(["n1:1"], replies, 1_200)
 
 
-class Node(ClientPortServicer):
-    """One node that answers, or waits for ever while `silent` is set."""
+class FakeNode(ClientPortServicer):
+    """A fake node that records requests. While `hangs` is set, it does not respond in time."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.address = ""
-        self.silent = False
-        self.silent_after = ""  # the name of the method that it answers last
-        self.late_s = 0.0  # with every answer
+        self.hangs = False
+        self.hangs_after = ""  # The node starts to hang after it has responded to this method.
+        self.delay_s = 0.0  # Added to every response.
         self.ring = ring_pb2.GetRingStateResponse()
         self.records: dict[bytes, pb.InspectKeyResponse] = {}
         self.released = threading.Event()
-        self.looks: list[list[tasks_pb2.Task]] = [[]]  # what it says of its tasks; the last stays
+        # The results of successive ListTasks calls. The last one is repeated.
+        self.task_lists: list[list[tasks_pb2.Task]] = [[]]
         self.repairs: list[tasks_pb2.StartRepairRequest] = []
-        self.repair_ids = [7]  # one for each peer to compare with
-        self.paused: list[bool] = []  # what it was told, in order
+        self.repair_ids = [7]  # One task ID for each peer to repair with.
+        self.paused: list[bool] = []  # The values of the PauseRepair requests, in order.
         self.snapshots: list[snapshots_pb2.Snapshot] = []
-        self.recovering = 0  # shard groups
-        self.damaged = 0  # rows
-        self.accepted: list[str] = []  # keyspaces whose loss was accepted
+        self.recovering_groups = 0
+        self.corrupt_rows = 0
+        self.accepted: list[str] = []  # The keyspaces of the AcceptDataLoss requests.
         self.keyspaces = keyspaces_pb2.ListKeyspacesResponse(answered_by=name, epoch=1)
-        self.changes: list[Any] = []  # of keyspaces, as they were asked for
+        self.changes: list[Any] = []  # The keyspace and ring change requests that it has received.
         self.raft_groups: list[raft_pb2.RaftGroup] = []
-        self.takes = True  # the leaderships that it is asked to take
-        self.taken: list[tuple[str, int]] = []
-        self.hands_over = 0
-        self.refusal: tuple[grpc.StatusCode, str] | None = None  # of the next changes
+        self.accepts_leadership = True  # If False, TakeLeadership has no effect.
+        self.leadership_requests: list[tuple[str, int]] = []
+        self.groups_to_hand_off = 0
+        # If set, changes fail with this status.
+        self.refusal: tuple[grpc.StatusCode, str] | None = None
 
     def GetRingState(self, request: Any, context: Any) -> ring_pb2.GetRingStateResponse:
         self._wait("GetRingState")
@@ -107,16 +114,18 @@ class Node(ClientPortServicer):
 
     def GetNodeStatus(self, request: Any, context: Any) -> pb.GetNodeStatusResponse:
         self._wait()
-        return status(self.name, recovering_groups=self.recovering, corrupt_rows=self.damaged)
+        return status(
+            self.name, recovering_groups=self.recovering_groups, corrupt_rows=self.corrupt_rows
+        )
 
     def InspectKey(self, request: Any, context: Any) -> pb.InspectKeyResponse:
         self._wait()
-        nothing = pb.InspectKeyResponse(node_id=self.name, state=pb.RECORD_STATE_ABSENT)
-        return self.records.get(request.key, nothing)
+        absent = pb.InspectKeyResponse(node_id=self.name, state=pb.RECORD_STATE_ABSENT)
+        return self.records.get(request.key, absent)
 
     def ListTasks(self, request: Any, context: Any) -> tasks_pb2.ListTasksResponse:
         self._wait()
-        tasks = self.looks.pop(0) if len(self.looks) > 1 else self.looks[0]
+        tasks = self.task_lists.pop(0) if len(self.task_lists) > 1 else self.task_lists[0]
         return tasks_pb2.ListTasksResponse(node_id=self.name, tasks=tasks)
 
     def StartRepair(self, request: Any, context: Any) -> tasks_pb2.StartRepairResponse:
@@ -128,7 +137,7 @@ class Node(ClientPortServicer):
         self._wait()
         self.accepted.append(request.keyspace)
         return tasks_pb2.AcceptDataLossResponse(
-            node_id=self.name, groups=self.recovering, corrupt_rows=self.damaged
+            node_id=self.name, groups=self.recovering_groups, corrupt_rows=self.corrupt_rows
         )
 
     def PauseRepair(self, request: Any, context: Any) -> tasks_pb2.PauseRepairResponse:
@@ -142,33 +151,33 @@ class Node(ClientPortServicer):
 
     def TakeLeadership(self, request: Any, context: Any) -> raft_pb2.TakeLeadershipResponse:
         self._wait()
-        self.taken.append((request.keyspace, request.group))
-        for one in self.raft_groups:
-            if self.takes and one.group == request.group:
-                one.role = "leader"
+        self.leadership_requests.append((request.keyspace, request.group))
+        for group in self.raft_groups:
+            if self.accepts_leadership and group.group == request.group:
+                group.role = "leader"
         return raft_pb2.TakeLeadershipResponse(node_id=self.name)
 
     def RebalanceLeaders(self, request: Any, context: Any) -> raft_pb2.RebalanceLeadersResponse:
         self._wait()
-        return raft_pb2.RebalanceLeadersResponse(node_id=self.name, groups=self.hands_over)
+        return raft_pb2.RebalanceLeadersResponse(node_id=self.name, groups=self.groups_to_hand_off)
 
     def CreateSnapshot(self, request: Any, context: Any) -> snapshots_pb2.CreateSnapshotResponse:
         self._wait()
         running = snapshots_pb2.SNAPSHOT_STATE_RUNNING
-        begun = snapshots_pb2.Snapshot(name=request.name or "given", path="/p", state=running)
-        self.snapshots.append(begun)
-        return snapshots_pb2.CreateSnapshotResponse(snapshot=begun)
+        started = snapshots_pb2.Snapshot(name=request.name or "given", path="/p", state=running)
+        self.snapshots.append(started)
+        return snapshots_pb2.CreateSnapshotResponse(snapshot=started)
 
     def ListSnapshots(self, request: Any, context: Any) -> snapshots_pb2.ListSnapshotsResponse:
-        """Complete at each look what was running at the one before."""
+        """Return the snapshots, and complete the running ones so that the next call sees them done."""
         self._wait()
-        told = snapshots_pb2.ListSnapshotsResponse(
+        response = snapshots_pb2.ListSnapshotsResponse(
             node_id=self.name, wall_ms=10_000, snapshots=self.snapshots
         )
         for snapshot in self.snapshots:
             if snapshot.state == snapshots_pb2.SNAPSHOT_STATE_RUNNING:
                 snapshot.state = snapshots_pb2.SNAPSHOT_STATE_COMPLETE
-        return told
+        return response
 
     def DeleteSnapshot(self, request: Any, context: Any) -> snapshots_pb2.DeleteSnapshotResponse:
         self._wait()
@@ -182,24 +191,24 @@ class Node(ClientPortServicer):
         return self.keyspaces
 
     def CreateKeyspace(self, request: Any, context: Any) -> keyspaces_pb2.CreateKeyspaceResponse:
-        return keyspaces_pb2.CreateKeyspaceResponse(**self._changed(request, context))
+        return keyspaces_pb2.CreateKeyspaceResponse(**self._record_change(request, context))
 
     def AlterKeyspace(self, request: Any, context: Any) -> keyspaces_pb2.AlterKeyspaceResponse:
-        return keyspaces_pb2.AlterKeyspaceResponse(**self._changed(request, context))
+        return keyspaces_pb2.AlterKeyspaceResponse(**self._record_change(request, context))
 
     def DropKeyspace(self, request: Any, context: Any) -> keyspaces_pb2.DropKeyspaceResponse:
-        return keyspaces_pb2.DropKeyspaceResponse(**self._changed(request, context))
+        return keyspaces_pb2.DropKeyspaceResponse(**self._record_change(request, context))
 
     def ChangeRing(self, request: Any, context: Any) -> ring_changes_pb2.ChangeRingResponse:
-        epoch = self._changed(request, context)["epoch"]
+        epoch = self._record_change(request, context)["epoch"]
         self.ring.staged.extend(request.changes)
         return ring_changes_pb2.ChangeRingResponse(epoch=epoch)
 
     def RevertRing(self, request: Any, context: Any) -> ring_changes_pb2.RevertRingResponse:
-        epoch = self._changed(request, context)["epoch"]
+        epoch = self._record_change(request, context)["epoch"]
         return ring_changes_pb2.RevertRingResponse(epoch=epoch)
 
-    def _changed(self, request: Any, context: Any) -> dict[str, int]:
+    def _record_change(self, request: Any, context: Any) -> dict[str, int]:
         self._wait()
         self.changes.append(request)
         if self.refusal is not None:
@@ -207,14 +216,14 @@ class Node(ClientPortServicer):
         return {"epoch": 5, "keyspace_id": 0xAB}
 
     def _wait(self, method: str = "") -> None:
-        self.released.wait(10 if self.silent else self.late_s)
-        self.silent = self.silent or (method != "" and method == self.silent_after)
+        self.released.wait(10 if self.hangs else self.delay_s)
+        self.hangs = self.hangs or (method != "" and method == self.hangs_after)
 
 
 @contextlib.contextmanager
-def cluster(count: int = 3) -> Iterator[list[Node]]:
-    """Serve nodes that all know each other's addresses."""
-    nodes = [Node(f"n{i}") for i in range(1, count + 1)]
+def cluster(count: int = 3) -> Iterator[list[FakeNode]]:
+    """Run `count` fake nodes whose ring states contain each other's real client addresses."""
+    nodes = [FakeNode(f"n{i}") for i in range(1, count + 1)]
     with contextlib.ExitStack() as stack:
         for node in nodes:
             server = grpc.server(ThreadPoolExecutor(max_workers=4))
@@ -225,6 +234,6 @@ def cluster(count: int = 3) -> Iterator[list[Node]]:
             stack.callback(node.released.set)
         for node in nodes:
             node.ring = state(count, node.name)
-            for one, other in zip(node.ring.members, nodes, strict=True):
-                one.client_address = other.address
+            for ring_member, other in zip(node.ring.members, nodes, strict=True):
+                ring_member.client_address = other.address
         yield nodes

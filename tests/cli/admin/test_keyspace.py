@@ -1,4 +1,4 @@
-"""Keyspaces from the command line: what is asked for, what is shown, and how it fails."""
+"""Tests for the requests, the output and the exit codes of `dynakv-admin keyspace`."""
 
 import json
 from pathlib import Path
@@ -11,16 +11,16 @@ from dynakv.cli.admin.keyspace import EXIT_UNKNOWN
 from dynakv.cli.common import terminal
 from dynakv.v1 import keyspaces_pb2 as pb
 from dynakv.v1 import ring_pb2
-from tests.support.admin_nodes import Node, cluster
+from tests.support.admin_nodes import FakeNode, cluster
 
 CREATE = ("create", "k", "-n", "2", "--groups", "16", "--hash-tags", "--mode", "leaderless")
 
 
-def run(*words: str) -> int:
-    return terminal.exit_code("dynakv-admin", app, EXIT_CODES, ["keyspace", *words])
+def run(*args: str) -> int:
+    return terminal.exit_code("dynakv-admin", app, EXIT_CODES, ["keyspace", *args])
 
 
-def show_two(node: Node) -> None:
+def add_two_keyspaces(node: FakeNode) -> None:
     default = ring_pb2.Keyspace(
         name="default",
         keyspace_id=7,
@@ -44,15 +44,15 @@ def show_two(node: Node) -> None:
     )
 
 
-def test_each_change_sends_what_the_options_say(capsys: pytest.CaptureFixture[str]) -> None:
+def test_options_are_passed_on_in_the_requests(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(1) as (node,):
-        where = ("-e", node.address)
+        endpoint_args = ("-e", node.address)
         options = ("--default-level", "all", "--default-ttl", "1m", "--redis-db", "3")
-        assert run(*CREATE, *options, "--if-epoch", "4", *where) == 0
-        assert run("create", "plain", *where) == 0
-        assert run("alter", "k", "--default-ttl", "0", "--no-redis-db", *where) == 0
-        assert run("drop", "k", "--yes", *where) == 0
-        assert run("drop", "k", "--yes", "--force", *where) == 0
+        assert run(*CREATE, *options, "--if-epoch", "4", *endpoint_args) == 0
+        assert run("create", "plain", *endpoint_args) == 0
+        assert run("alter", "k", "--default-ttl", "0", "--no-redis-db", *endpoint_args) == 0
+        assert run("drop", "k", "--yes", *endpoint_args) == 0
+        assert run("drop", "k", "--yes", "--force", *endpoint_args) == 0
         assert node.changes == [
             pb.CreateKeyspaceRequest(
                 name="k",
@@ -78,7 +78,7 @@ def test_each_change_sends_what_the_options_say(capsys: pytest.CaptureFixture[st
     ]
 
 
-def test_who_wants_more_copies_than_there_are_nodes_is_told(
+def test_create_warns_if_there_are_fewer_nodes_than_replicas(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with cluster(3) as (node, *_):
@@ -94,7 +94,7 @@ def test_a_keyspace_in_raft_mode_is_shown_without_a_level(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with cluster(1) as (node,):
-        show_two(node)
+        add_two_keyspaces(node)
         node.keyspaces.keyspaces[1].mode = ring_pb2.MODE_RAFT
         assert run("list", "-e", node.address) == 0
         assert capsys.readouterr().out.splitlines()[-1].split()[:7] == [
@@ -103,18 +103,18 @@ def test_a_keyspace_in_raft_mode_is_shown_without_a_level(
         assert run("show", "sessions", "-e", node.address) == 0
         assert "default level  -" in capsys.readouterr().out
         assert run("list", "-o", "json", "-e", node.address) == 0
-    told = json.loads(capsys.readouterr().out)["keyspaces"]
-    assert [k["default_level"] for k in told] == ["quorum", None]
+    data = json.loads(capsys.readouterr().out)["keyspaces"]
+    assert [k["default_level"] for k in data] == ["quorum", None]
 
 
 def test_drop_does_nothing_without_yes(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(1) as (node,):
         assert run("drop", "k", "--force", "-e", node.address) == 64
         assert node.changes == []
-    said = capsys.readouterr().err
-    assert "this deletes keyspace k and all of its data on every node" in said
-    assert "--force drops the keyspace even if some of its replicas are down" in said
-    assert "nothing was deleted: add --yes to confirm" in said
+    stderr = capsys.readouterr().err
+    assert "this deletes keyspace k and all of its data on every node" in stderr
+    assert "--force drops the keyspace even if some of its replicas are down" in stderr
+    assert "nothing was deleted: add --yes to confirm" in stderr
 
 
 def test_a_refusal_and_an_unknown_outcome_have_exit_codes_of_their_own(
@@ -126,19 +126,19 @@ def test_a_refusal_and_an_unknown_outcome_have_exit_codes_of_their_own(
         node.refusal = (grpc.StatusCode.UNKNOWN, "it may have been made")
         assert run("create", "k", "-e", node.address) == EXIT_UNKNOWN
         node.refusal = None
-        node.silent = True
+        node.hangs = True
         assert run("drop", "k", "--yes", "--timeout", "100ms", "-e", node.address) == EXIT_UNKNOWN
-    said = capsys.readouterr().err
-    assert "keyspace 'k' exists already" in said
-    assert "it may have been made" in said
+    stderr = capsys.readouterr().err
+    assert "keyspace 'k' exists already" in stderr
+    assert "it may have been made" in stderr
 
 
-def test_nothing_was_done_where_no_node_answers() -> None:
+def test_the_exit_code_is_4_if_no_node_responds() -> None:
     assert run("create", "k", "--timeout", "200ms", "-e", "127.0.0.1:1") == 4
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("args", "message"),
     [
         (("create", "k", "--groups", "5000"), "groups = 5000: must be an int from 1 to 4096"),
         (("create", "k", "-n", "17"), "replicas = 17: must be an int from 1 to 16"),
@@ -149,16 +149,16 @@ def test_nothing_was_done_where_no_node_answers() -> None:
         (("alter", "k", "--timeout", "0s"), "--timeout = '0s': must be between 1ms and 1m"),
     ],
 )
-def test_a_value_that_cannot_be_is_named_with_its_limit(
-    words: tuple[str, ...], said: str, capsys: pytest.CaptureFixture[str]
+def test_an_invalid_value_is_reported_with_its_limit(
+    args: tuple[str, ...], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(*words, "-e", "127.0.0.1:1") == 64
-    assert said in capsys.readouterr().err
+    assert run(*args, "-e", "127.0.0.1:1") == 64
+    assert message in capsys.readouterr().err
 
 
 def test_list_and_show_as_tables_and_as_json(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(1) as (node,):
-        show_two(node)
+        add_two_keyspaces(node)
         assert run("list", "-e", node.address) == 0
         head, _, columns, first, second = capsys.readouterr().out.splitlines()
         assert head == "layout epoch 4, reported by n1; all nodes have it"
@@ -166,25 +166,25 @@ def test_list_and_show_as_tables_and_as_json(capsys: pytest.CaptureFixture[str])
         assert " ".join(first.split()) == f"default leaderless 2 of 3 256 quorum - 0 {7:016x}"
         assert second.split()[6:] == ["quorum", "60000", "ms", "-", "0000000000000009"]
         assert run("show", "sessions", "-e", node.address) == 0
-        shown = capsys.readouterr().out
-        assert "replicas       3 (fixed)\nin effect      N=2, R=1, W=2" in shown
+        output = capsys.readouterr().out
+        assert "replicas       3 (fixed)\nin effect      N=2, R=1, W=2" in output
         assert run("list", "-o", "json", "-e", node.address) == 0
-        told = json.loads(capsys.readouterr().out)
-        assert (told["epoch"], told["behind"]) == (4, [])
-        assert [k["keyspace_id"] for k in told["keyspaces"]] == [f"{7:016x}", f"{9:016x}"]
+        data = json.loads(capsys.readouterr().out)
+        assert (data["epoch"], data["behind"]) == (4, [])
+        assert [k["keyspace_id"] for k in data["keyspaces"]] == [f"{7:016x}", f"{9:016x}"]
         assert run("show", "sessions", "-o", "json", "-e", node.address) == 0
-        assert json.loads(capsys.readouterr().out) == told["keyspaces"][1]
+        assert json.loads(capsys.readouterr().out) == data["keyspaces"][1]
         assert run("show", "none", "-e", node.address) == 64
         assert "keyspace 'none' does not exist; there are: default, sessions" in (
             capsys.readouterr().err
         )
 
 
-def test_the_list_says_who_is_behind_and_that_this_node_is(
+def test_list_reports_nodes_with_an_outdated_layout(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with cluster(1) as (node,):
-        show_two(node)
+        add_two_keyspaces(node)
         node.keyspaces.behind[:] = ["n2", "n3"]
         assert run("list", "-e", node.address) == 0
         assert "reported by n1; not yet confirmed by n2, n3" in capsys.readouterr().out
@@ -198,6 +198,6 @@ def test_help_names_every_setting(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert run("create", "--help") == 0
-    said = capsys.readouterr().out
+    help_text = capsys.readouterr().out
     for option in ("replicas", "groups", "hash-tags", "mode", "default-level", "default-ttl"):
-        assert f"--{option}" in said
+        assert f"--{option}" in help_text

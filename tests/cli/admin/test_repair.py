@@ -1,4 +1,4 @@
-"""Repair begins on the chosen nodes; waiting ends when all of them are done, or time is over."""
+"""Tests for `dynakv-admin repair`: starting repairs, waiting for them, and pausing."""
 
 import asyncio
 
@@ -10,7 +10,7 @@ from dynakv.cli.admin.repair import RepairOptions
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 from dynakv.v1 import tasks_pb2 as pb
-from tests.support.admin_nodes import Node, cluster
+from tests.support.admin_nodes import FakeNode, cluster
 
 DONE, FAILED, RUNNING = pb.TASK_STATE_DONE, pb.TASK_STATE_FAILED, pb.TASK_STATE_RUNNING
 
@@ -22,15 +22,15 @@ def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(repair, "REQUEST_TIMEOUT_MS", 500)
 
 
-def task(state: int, done: int = 0, why: str = "") -> list[pb.Task]:
-    return [pb.Task(task_id=7, state=state, done=done, total=9, reason=why, subject="with n2")]  # type: ignore[arg-type]
+def task(state: int, done: int = 0, error: str = "") -> list[pb.Task]:
+    return [pb.Task(task_id=7, state=state, done=done, total=9, reason=error, subject="with n2")]  # type: ignore[arg-type]
 
 
-def run(nodes: list[Node], plan: RepairOptions) -> int:
-    return asyncio.run(repair.run([nodes[0].address], plan))
+def run(nodes: list[FakeNode], options: RepairOptions) -> int:
+    return asyncio.run(repair.run([nodes[0].address], options))
 
 
-def test_repair_begins_on_all_nodes_or_on_the_chosen_ones() -> None:
+def test_repair_starts_on_all_nodes_or_on_the_selected_ones() -> None:
     with cluster(3) as nodes:
         assert run(nodes, RepairOptions("default", 3)) == 0
         assert [[(r.keyspace, r.group) for r in n.repairs] for n in nodes] == [[("default", 3)]] * 3
@@ -41,28 +41,30 @@ def test_repair_begins_on_all_nodes_or_on_the_chosen_ones() -> None:
             run(nodes, RepairOptions(nodes=("n9",)))
 
 
-def test_waiting_ends_when_every_node_is_done_and_shows_progress_before(
+def test_wait_prints_progress_until_every_node_is_done(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with cluster(2) as nodes:
-        nodes[0].looks = [task(RUNNING, 3), task(DONE, 9)]
-        nodes[1].looks = [task(DONE, 9)]
+        nodes[0].task_lists = [task(RUNNING, 3), task(DONE, 9)]
+        nodes[1].task_lists = [task(DONE, 9)]
         assert run(nodes, RepairOptions(wait_ms=600_000)) == 0
-    said = capsys.readouterr().err
-    assert "12 of 18 shard groups compared" in said
-    assert said.endswith("all replicas are in sync, 0 B transferred\n")
+    stderr = capsys.readouterr().err
+    assert "12 of 18 shard groups compared" in stderr
+    assert stderr.endswith("all replicas are in sync, 0 B transferred\n")
 
 
-def test_nothing_compared_is_not_called_equal(capsys: pytest.CaptureFixture[str]) -> None:
+def test_replicas_are_not_reported_in_sync_if_nothing_was_repaired(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     with cluster(1) as nodes:
         nodes[0].repair_ids = []
         assert run(nodes, RepairOptions(wait_ms=600_000)) == 0
-    said = capsys.readouterr().err
-    assert "nothing to repair" in said
-    assert "in sync" not in said
+    stderr = capsys.readouterr().err
+    assert "nothing to repair" in stderr
+    assert "in sync" not in stderr
 
 
-def test_a_keyspace_without_anything_to_compare_is_refused() -> None:
+def test_an_unknown_or_raft_keyspace_is_rejected() -> None:
     with cluster(2) as nodes:
         with pytest.raises(UsageError, match="keyspace 'no' does not exist; there are: default"):
             run(nodes, RepairOptions("no"))
@@ -72,37 +74,41 @@ def test_a_keyspace_without_anything_to_compare_is_refused() -> None:
         assert [node.repairs for node in nodes] == [[], []]
 
 
-def test_a_node_that_failed_begins_again() -> None:
+def test_wait_restarts_a_failed_repair() -> None:
     with cluster(2) as nodes:
-        nodes[0].looks = [task(FAILED, 3, "n2 is down"), task(DONE, 9)]
-        nodes[1].looks = [task(DONE, 9)]
+        nodes[0].task_lists = [task(FAILED, 3, "n2 is down"), task(DONE, 9)]
+        nodes[1].task_lists = [task(DONE, 9)]
         assert run(nodes, RepairOptions(wait_ms=600_000)) == 0
         assert [len(node.repairs) for node in nodes] == [2, 1]
 
 
-def test_time_that_is_over_is_told_with_the_reason(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_timeout_is_reported_with_the_last_error(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(2) as nodes:
-        nodes[0].looks = [task(FAILED, 3, "n2 is down")]
-        nodes[1].looks = [task(DONE, 9)]
+        nodes[0].task_lists = [task(FAILED, 3, "n2 is down")]
+        nodes[1].task_lists = [task(DONE, 9)]
         assert run(nodes, RepairOptions(wait_ms=100)) == 1
-    said = capsys.readouterr().err
-    assert "did not finish within 100ms on n1 (n1 with n2: n2 is down)" in said
+    stderr = capsys.readouterr().err
+    assert "did not finish within 100ms on n1 (n1 with n2: n2 is down)" in stderr
 
 
-def test_a_node_that_falls_silent_has_compared_nothing(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_node_that_stops_responding_does_not_count_as_finished(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     with cluster(2) as nodes:
-        nodes[0].looks = [task(DONE, 9)]
-        nodes[1].silent_after = "StartRepair"
+        nodes[0].task_lists = [task(DONE, 9)]
+        nodes[1].hangs_after = "StartRepair"
         assert run(nodes, RepairOptions(wait_ms=100)) == 1
-    said = capsys.readouterr().err
-    assert "started 2 repair tasks on 2 of 2 nodes" in said
-    assert "did not finish within" in said
-    assert said.endswith(" on n2 (n2: no answer within 1.2 s)\n")
+    stderr = capsys.readouterr().err
+    assert "started 2 repair tasks on 2 of 2 nodes" in stderr
+    assert "did not finish within" in stderr
+    assert stderr.endswith(" on n2 (n2: no answer within 1.2 s)\n")
 
 
-def test_a_node_that_does_not_begin_is_told(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_node_that_does_not_start_the_repair_is_reported(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     with cluster(2) as nodes:
-        nodes[1].silent = True
+        nodes[1].hangs = True
         assert run(nodes, RepairOptions()) == 1
     assert "n2 did not start the repair: no answer within 0.5 s" in capsys.readouterr().err
 
@@ -114,30 +120,30 @@ def test_repair_is_paused_and_resumed_on_all_nodes_or_on_the_chosen_ones(
         assert asyncio.run(repair.pause([nodes[0].address], (), paused=True)) == 0
         assert asyncio.run(repair.pause([nodes[0].address], ("n2",), paused=False)) == 0
         assert [node.paused for node in nodes] == [[True], [True, False]]
-    said = capsys.readouterr().err.splitlines()
-    assert said == [
+    stderr = capsys.readouterr().err.splitlines()
+    assert stderr == [
         "automatic repair paused on 2 of 2 nodes",
         "automatic repair resumed on 1 of 1 nodes",
     ]
 
 
-def test_a_node_that_could_not_be_told_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+def test_pause_reports_a_node_that_does_not_respond(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(2) as nodes:
-        nodes[1].silent = True
+        nodes[1].hangs = True
         assert asyncio.run(repair.pause([nodes[0].address], (), paused=True)) == 1
-    said = capsys.readouterr().err
-    assert "n2 did not answer: no answer within 0.5 s" in said
-    assert said.endswith("automatic repair paused on 1 of 2 nodes\n")
+    stderr = capsys.readouterr().err
+    assert "n2 did not answer: no answer within 0.5 s" in stderr
+    assert stderr.endswith("automatic repair paused on 1 of 2 nodes\n")
 
 
 @pytest.mark.parametrize(
-    "words",
+    "args",
     [
         ["--pause", "--resume"],
         ["--pause", "--wait"],
         ["--resume", "--keyspace", "default"],
     ],
 )
-def test_what_makes_no_sense_together_is_refused(words: list[str]) -> None:
+def test_conflicting_options_are_rejected(args: list[str]) -> None:
     with pytest.raises(UsageError):
-        main.app(["repair", *words], standalone_mode=False)
+        main.app(["repair", *args], standalone_mode=False)

@@ -45,7 +45,7 @@ def test_raft_groups_are_fetched_only_if_a_raft_keyspace_exists() -> None:
 
 def test_an_unresponsive_node_delays_the_result_only_until_the_timeout() -> None:
     with cluster() as nodes:
-        nodes[2].silent = True
+        nodes[2].hangs = True
         began = time.monotonic()
         found = asyncio.run(query_cluster([n.address for n in nodes], 300))
         took_s = time.monotonic() - began
@@ -95,7 +95,7 @@ def test_an_unreachable_endpoint_is_reported_as_an_error() -> None:
 
 def test_first_ring_state_returns_the_first_response() -> None:
     with cluster() as nodes:
-        nodes[0].silent = True
+        nodes[0].hangs = True
         found = asyncio.run(
             first_ring_state([nodes[0].address, CLOSED_PORT, nodes[1].address], 5_000)
         )
@@ -106,7 +106,7 @@ def test_first_ring_state_returns_the_first_response() -> None:
 
 def test_newest_ring_state_returns_the_highest_epoch() -> None:
     with cluster() as nodes:
-        nodes[0].ring.epoch, nodes[1].ring.epoch, nodes[1].late_s = 3, 4, 0.1
+        nodes[0].ring.epoch, nodes[1].ring.epoch, nodes[1].delay_s = 3, 4, 0.1
         addresses = [CLOSED_PORT, nodes[0].address, nodes[1].address]
         assert asyncio.run(newest_ring_state(addresses, 5_000)).epoch == 4
     with pytest.raises(UnreachableError, match=r"no endpoint answered within 0.3 s; tried 127"):
@@ -117,7 +117,7 @@ def test_inspect_key_returns_a_record_or_an_error_per_node() -> None:
     with cluster() as nodes:
         mine = pb.InspectKeyResponse(node_id="n1", state=pb.RECORD_STATE_VALUE, value_time=7)
         nodes[0].records[b"k"] = mine
-        nodes[1].silent = True
+        nodes[1].hangs = True
         addresses = {"n1": nodes[0].address, "n2": nodes[1].address, "n3": CLOSED_PORT, "n4": ""}
         found = asyncio.run(inspect_key(addresses, b"k", "default", 300))
     assert found["n1"] == mine

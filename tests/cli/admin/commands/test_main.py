@@ -1,3 +1,5 @@
+"""Tests for behaviour that all `dynakv-admin` commands share: endpoints, errors and startup."""
+
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -42,11 +44,11 @@ def endpoint() -> Iterator[str]:
     server.stop(None).wait()
 
 
-def run(*words: str) -> int:
-    return terminal.exit_code("dynakv-admin", app, EXIT_CODES, list(words))
+def run(*args: str) -> int:
+    return terminal.exit_code("dynakv-admin", app, EXIT_CODES, list(args))
 
 
-def test_the_ring_goes_to_stdout_and_nothing_else_does(
+def test_ring_prints_uncolored_text_to_stdout_only(
     endpoint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("ring", "-e", endpoint) == 0
@@ -65,14 +67,14 @@ def test_endpoints_may_come_from_the_environment(
 
 
 @pytest.mark.parametrize(
-    "words",
+    "args",
     ["status", "key k", "tasks", "raft status", "what-if --down n1", "ring plan", "keyspace list"],
 )
-def test_no_node_that_answers_is_exit_code_4_whatever_was_asked(words: str) -> None:
-    assert run(*words.split(), "-e", "127.0.0.1:1") == 4
+def test_every_command_exits_with_4_if_no_node_responds(args: str) -> None:
+    assert run(*args.split(), "-e", "127.0.0.1:1") == 4
 
 
-def test_an_unreachable_cluster_is_told_with_what_was_tried(
+def test_the_unreachable_error_lists_the_endpoints_tried(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert run("ring", "-e", "127.0.0.1:1,127.0.0.1:2") == 4
@@ -86,7 +88,7 @@ def test_an_unreachable_cluster_is_told_with_what_was_tried(
 
 
 @pytest.mark.parametrize(
-    ("words", "text"),
+    ("args", "text"),
     [
         (["ring", "-o", "xml"], "'xml' is not one of 'table', 'json'"),
         (["ring", "-e", "nonsense"], "--endpoints: 'nonsense' must be host:port"),
@@ -94,10 +96,10 @@ def test_an_unreachable_cluster_is_told_with_what_was_tried(
         (["rings"], "No such command 'rings'"),
     ],
 )
-def test_bad_words_are_usage_errors(
-    words: list[str], text: str, capsys: pytest.CaptureFixture[str]
+def test_invalid_arguments_are_usage_errors(
+    args: list[str], text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(*words) == 64
+    assert run(*args) == 64
     assert text in capsys.readouterr().err
 
 
@@ -109,7 +111,7 @@ def test_an_unknown_keyspace_is_a_usage_error(
     assert capsys.readouterr().err == line
 
 
-def test_the_ring_as_a_picture_is_svg(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_ring_can_print_svg(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("ring", "-e", endpoint, "-o", "svg") == 0
     assert ET.fromstring(capsys.readouterr().out).tag == "{http://www.w3.org/2000/svg}svg"
 
@@ -123,12 +125,12 @@ def test_help_imports_neither_grpc_nor_asyncio(command: list[str]) -> None:
         f"code = terminal.exit_code('dynakv-admin', app, {{}}, {[*command, '--help']!r})\n"
         "sys.exit(code or ('grpc' in sys.modules) or ('asyncio' in sys.modules))\n"
     )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=False)
-    assert done.returncode == 0, done.stderr
+    result = subprocess.run([sys.executable, "-c", code], capture_output=True, check=False)
+    assert result.returncode == 0, result.stderr
 
 
-def test_the_package_is_the_command() -> None:
-    words = [sys.executable, "-m", "dynakv.cli.admin", "what-if"]
-    done = subprocess.run(words, capture_output=True, check=False, text=True)
-    assert done.returncode == 64
-    assert done.stderr.startswith("dynakv-admin: give either --down or a ring change")
+def test_the_package_runs_with_python_m() -> None:
+    args = [sys.executable, "-m", "dynakv.cli.admin", "what-if"]
+    result = subprocess.run(args, capture_output=True, check=False, text=True)
+    assert result.returncode == 64
+    assert result.stderr.startswith("dynakv-admin: give either --down or a ring change")

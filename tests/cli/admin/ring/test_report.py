@@ -1,3 +1,5 @@
+"""Tests for the ring report and its table and JSON formats."""
+
 import json
 from collections.abc import Sequence
 
@@ -57,56 +59,56 @@ def state_of(
 FIVE = [member(i) for i in range(1, 6)]
 
 
-def test_shares_add_up_to_one_and_groups_to_all_copies() -> None:
-    shown = build_report(state_of(FIVE), "default")
-    assert sum(n.groups for n in shown.nodes) == 256 * 3
-    assert sum(n.share for n in shown.nodes) == pytest.approx(1, abs=1e-5)
-    assert [n.ideal_groups for n in shown.nodes] == [153.6] * 5
+def test_shares_add_up_to_one_and_group_counts_to_all_replicas() -> None:
+    report = build_report(state_of(FIVE), "default")
+    assert sum(n.groups for n in report.nodes) == 256 * 3
+    assert sum(n.share for n in report.nodes) == pytest.approx(1, abs=1e-5)
+    assert [n.ideal_groups for n in report.nodes] == [153.6] * 5
 
 
 def test_balance_compares_each_node_with_its_own_ideal() -> None:
     members = [member(1, "a"), member(2, "b"), member(3, "c"), member(4, "c")]
-    shown = build_report(state_of(members), "default")
-    assert shown.balance.min < 150
-    assert (shown.balance.max, shown.balance.ideal_max) == (256, 256)
-    assert shown.balance.ideal_min == 128
-    assert 1 <= shown.balance.worst_ratio <= 1.11
+    report = build_report(state_of(members), "default")
+    assert report.balance.min < 150
+    assert (report.balance.max, report.balance.ideal_max) == (256, 256)
+    assert report.balance.ideal_min == 128
+    assert 1 <= report.balance.worst_ratio <= 1.11
 
 
-def test_a_node_of_weight_0_is_shown_but_is_no_part_of_the_balance() -> None:
-    shown = build_report(state_of([*FIVE, member(6, weight=0)]), "default")
-    last = shown.nodes[-1]
+def test_a_node_with_weight_0_is_listed_but_excluded_from_the_balance() -> None:
+    report = build_report(state_of([*FIVE, member(6, weight=0)]), "default")
+    last = report.nodes[-1]
     assert (last.node, last.vnodes, last.groups, last.share) == ("n6", 0, 0, 0)
-    assert shown.balance.min > 0
+    assert report.balance.min > 0
 
 
 def test_vnodes_follow_the_weight_and_are_listed_in_ring_order() -> None:
-    shown = build_report(state_of([member(1), member(2, weight=2)]), "default", vnodes=True)
-    assert [n.vnodes for n in shown.nodes] == [128, 256]
-    assert shown.vnodes is not None
-    tokens = [v.token for v in shown.vnodes]
+    report = build_report(state_of([member(1), member(2, weight=2)]), "default", vnodes=True)
+    assert [n.vnodes for n in report.nodes] == [128, 256]
+    assert report.vnodes is not None
+    tokens = [v.token for v in report.vnodes]
     assert tokens == sorted(tokens)
     assert len(tokens) == 384
 
 
-def test_groups_are_listed_with_the_start_of_their_arc() -> None:
-    shown = build_report(state_of(FIVE), "small", groups=True)
-    assert shown.groups is not None
-    assert [g.start for g in shown.groups] == [f"{i << 61:016x}" for i in range(8)]
-    assert all(len(set(g.replicas)) == 2 for g in shown.groups)
+def test_groups_are_listed_with_their_first_token() -> None:
+    report = build_report(state_of(FIVE), "small", groups=True)
+    assert report.groups is not None
+    assert [g.start for g in report.groups] == [f"{i << 61:016x}" for i in range(8)]
+    assert all(len(set(g.replicas)) == 2 for g in report.groups)
 
 
-def test_a_state_is_up_down_or_not_known() -> None:
-    shown = build_report(state_of(FIVE, down=["n2"], unknown=["n3"]), "default")
-    assert [n.state for n in shown.nodes] == ["up", "down", "unknown", "up", "up"]
+def test_a_node_is_up_down_or_unknown() -> None:
+    report = build_report(state_of(FIVE, down=["n2"], unknown=["n3"]), "default")
+    assert [n.state for n in report.nodes] == ["up", "down", "unknown", "up", "up"]
 
 
-def test_gossip_is_shown_in_its_own_words_and_an_unspecified_state_as_unknown() -> None:
+def test_gossip_states_are_named_and_an_unspecified_one_is_a_question_mark() -> None:
     state = state_of(FIVE)
-    for one, heard in zip(state.members, ring_pb2.GossipState.values(), strict=True):
-        one.gossip = heard  # type: ignore[assignment]
-    shown = build_report(state, "default")
-    assert [n.gossip for n in shown.nodes] == ["?", "alive", "suspect", "dead", "left"]
+    for ring_member, gossip_state in zip(state.members, ring_pb2.GossipState.values(), strict=True):
+        ring_member.gossip = gossip_state  # type: ignore[assignment]
+    report = build_report(state, "default")
+    assert [n.gossip for n in report.nodes] == ["?", "alive", "suspect", "dead", "left"]
 
 
 def test_a_keyspace_that_does_not_exist_is_a_usage_error() -> None:
@@ -117,10 +119,10 @@ def test_a_keyspace_that_does_not_exist_is_a_usage_error() -> None:
 def test_the_table_of_three_nodes() -> None:
     state = state_of(FIVE[:3], down=["n3"])
     state.members[2].gossip = ring_pb2.GOSSIP_STATE_DEAD
-    shown = build_report(state, "small")
-    lines = format_table(shown, color=False).splitlines()
+    report = build_report(state, "small")
+    lines = format_table(report, color=False).splitlines()
     assert lines[0] == "keyspace small: leaderless, 8 shard groups, N=2, R=1, W=2"
-    assert lines[1] == f"layout epoch 1, digest {shown.digest}, reported by n1"
+    assert lines[1] == f"layout epoch 1, digest {report.digest}, reported by n1"
     header = "STATE  NODE  GOSSIP  ZONE  PEER ADDRESS     VNODES  GROUPS  IDEAL   SHARE  OWNERSHIP"
     assert lines[3] == header
     assert lines[4].startswith("UP     n1    alive   -     127.0.0.1:50151     128  ")
@@ -135,15 +137,15 @@ def test_the_bar_of_the_largest_share_is_full() -> None:
 
 
 def test_color_marks_only_the_state() -> None:
-    shown = build_report(state_of(FIVE[:2], down=["n2"]), "default")
-    plain = format_table(shown, color=False)
-    colored = format_table(shown, color=True)
+    report = build_report(state_of(FIVE[:2], down=["n2"]), "default")
+    plain = format_table(report, color=False)
+    colored = format_table(report, color=True)
     assert "\x1b" not in plain
     assert "\x1b[32mUP\x1b[0m" in colored
     assert "\x1b[31mDOWN\x1b[0m" in colored
 
 
-def test_json_has_the_content_of_the_table_and_what_was_asked_for() -> None:
+def test_json_includes_groups_and_vnodes_only_on_request() -> None:
     state = state_of(FIVE)
     content = json.loads(format_json(build_report(state, "small")))
     assert content["epoch"] == 1

@@ -1,6 +1,6 @@
-"""What is lost without some nodes: against what a coordinator waits for, group by group.
+"""Tests for the computation of lost quorums, and for `dynakv-admin what-if`.
 
-What would be lost without some nodes, from the command line.
+The computation is checked against the quorums that a real coordinator waits for in each group.
 """
 
 import asyncio
@@ -40,40 +40,43 @@ from dynakv.v1 import ring_pb2
 from tests.support.admin_nodes import cluster, state
 from tests.support.rpc import FakeNodeHandle
 
-KEYS = [b"%d" % i for i in range(2_000)]  # some of every group
+KEYS = [b"%d" % i for i in range(2_000)]  # Enough keys to cover every shard group.
 
 
 def member(name: str) -> Member:
     return Member(NodeId(name), f"{name}:1")
 
 
-def at_rest(nodes: str, replicas: int) -> Layout:
+def stable_layout(nodes: str, replicas: int) -> Layout:
     settings = KeyspaceSettings("default", replicas=replicas, groups=64)
     return first_layout([member(name) for name in nodes], [settings])
 
 
-def replacing_the_dead() -> Layout:
-    """Return a, b and the dead c while some groups have taken d in, and none let c go."""
-    before = at_rest("abc", 3)
+def layout_during_replace() -> Layout:
+    """Return a layout in which d is replacing the dead node c.
+
+    Some shard groups have already added d, and none has dropped c yet.
+    """
+    before = stable_layout("abc", 3)
     planned = plan_ring_change(before, [Replace(NodeId("c"), member("d"))])
     assert isinstance(planned, RingPlan)
     alive = frozenset(map(NodeId, "abd"))
-    found = transition.advance_change(
+    result = transition.advance_change(
         transition.begin_change(before, planned.after),
         transition.ClusterObservation(alive, alive, {}, {}),
     )
-    assert found is not None
-    return found
+    assert result is not None
+    return result
 
 
-def seen_by_clients(layout: Layout) -> ring_pb2.GetRingStateResponse:
-    inbox = FakeNodeHandle()
-    inbox.the_layout = layout
-    return asyncio.run(RingState(inbox).get(ring_pb2.GetRingStateRequest(), None))
+def ring_state_of(layout: Layout) -> ring_pb2.GetRingStateResponse:
+    handle = FakeNodeHandle()
+    handle.the_layout = layout
+    return asyncio.run(RingState(handle).get(ring_pb2.GetRingStateRequest(), None))
 
 
-def waited_for(keyspace: Keyspace) -> dict[int, tuple[int, int]]:
-    """Return for each group how many replicas a quorum read and a quorum write wait for."""
+def coordinator_quorums(keyspace: Keyspace) -> dict[int, tuple[int, int]]:
+    """Return, by shard group, how many replicas a quorum read and a quorum write wait for."""
     placement, quorum = Placement(keyspace, NodeId("a")), Consistency(ConsistencyLevel.QUORUM)
     return {
         group: (max(quorum.read_quorums(part)), quorum.write_quorum(part))
@@ -84,37 +87,39 @@ def waited_for(keyspace: Keyspace) -> dict[int, tuple[int, int]]:
 
 @pytest.mark.parametrize(
     "layout",
-    [replacing_the_dead(), *(at_rest("abcde", replicas) for replicas in range(1, 6))],
+    [layout_during_replace(), *(stable_layout("abcde", replicas) for replicas in range(1, 6))],
     ids=["moving", "N=1", "N=2", "N=3", "N=4", "N=5"],
 )
-def test_a_group_lacks_a_quorum_where_a_coordinator_would_wait_in_vain(layout: Layout) -> None:
+def test_lost_quorums_match_the_quorums_of_the_coordinator(layout: Layout) -> None:
     (keyspace,) = layout.keyspaces
-    needed = waited_for(keyspace)
-    shown = seen_by_clients(layout)
+    needed = coordinator_quorums(keyspace)
+    ring = ring_state_of(layout)
     names = [m.node_id for m in layout.members]
     for size in range(len(names) + 1):
-        for away in itertools.combinations(names, size):
-            up = [len(set(replicas) - set(away)) for replicas in keyspace.placement]
-            (loss,) = compute_impacts(shown, frozenset(away))
-            assert loss.no_read_quorum == sum(
+        for down in itertools.combinations(names, size):
+            up = [len(set(replicas) - set(down)) for replicas in keyspace.placement]
+            (impact,) = compute_impacts(ring, frozenset(down))
+            assert impact.no_read_quorum == sum(
                 up[group] < read for group, (read, _) in needed.items()
             )
-            assert loss.no_write_quorum == sum(
+            assert impact.no_write_quorum == sum(
                 up[group] < write for group, (_, write) in needed.items()
             )
 
 
-def test_groups_on_the_move_lose_their_quorum_with_the_newcomer() -> None:
-    (loss,) = compute_impacts(seen_by_clients(replacing_the_dead()), {"c", "d"})
-    assert (loss.no_read_quorum, loss.no_write_quorum) == (32, 32)
+def test_groups_in_transition_lose_their_quorum_without_the_new_replica() -> None:
+    (impact,) = compute_impacts(ring_state_of(layout_during_replace()), {"c", "d"})
+    assert (impact.no_read_quorum, impact.no_write_quorum) == (32, 32)
 
 
-def test_half_of_the_replicas_is_no_quorum() -> None:
-    (loss,) = compute_impacts(seen_by_clients(at_rest("ab", 2)), frozenset(), recovering={"b"})
-    assert (loss.no_read_quorum, loss.no_write_quorum) == (64, 0)
+def test_half_of_the_replicas_is_not_a_read_quorum() -> None:
+    (impact,) = compute_impacts(
+        ring_state_of(stable_layout("ab", 2)), frozenset(), recovering={"b"}
+    )
+    assert (impact.no_read_quorum, impact.no_write_quorum) == (64, 0)
 
 
-def test_one_node_of_three_costs_no_quorum_and_two_cost_all() -> None:
+def test_quorums_survive_one_of_three_nodes_down_but_not_two() -> None:
     default = compute_impacts(state(3), {"n2"})[0]
     assert (
         default.under_replicated,
@@ -127,21 +132,21 @@ def test_one_node_of_three_costs_no_quorum_and_two_cost_all() -> None:
     assert compute_impacts(state(3), {"n1", "n2", "n3"})[0].no_replica == 256
 
 
-def test_a_full_disk_costs_the_write_quorum_alone() -> None:
+def test_a_full_disk_affects_only_the_write_quorum() -> None:
     default = compute_impacts(state(3), {"n1"}, {"n2"})[0]
     assert (default.no_read_quorum, default.no_write_quorum) == (0, 256)
 
 
-def test_recovering_replicas_cost_the_read_quorum_of_leaderless_keyspaces_alone() -> None:
-    found = state(3)
-    default = compute_impacts(found, frozenset(), recovering={"n1", "n2"})[0]
+def test_recovering_replicas_affect_only_leaderless_read_quorums() -> None:
+    result = state(3)
+    default = compute_impacts(result, frozenset(), recovering={"n1", "n2"})[0]
     assert (default.no_read_quorum, default.no_write_quorum) == (256, 0)
-    found.keyspaces[0].mode = ring_pb2.MODE_RAFT
-    assert not compute_impacts(found, frozenset(), recovering={"n1", "n2"})[0].loses_a_quorum
+    result.keyspaces[0].mode = ring_pb2.MODE_RAFT
+    assert not compute_impacts(result, frozenset(), recovering={"n1", "n2"})[0].loses_a_quorum
 
 
 @pytest.mark.parametrize(
-    ("part", "whole", "text"),
+    ("part", "total", "text"),
     [
         (0, 256, "0 %"),
         (1, 256, "under 1 %"),
@@ -150,11 +155,11 @@ def test_recovering_replicas_cost_the_read_quorum_of_leaderless_keyspaces_alone(
         (256, 256, "100 %"),
     ],
 )
-def test_a_share_is_never_rounded_to_nothing_or_to_all(part: int, whole: int, text: str) -> None:
-    assert format_percent(part, whole) == text
+def test_a_percentage_is_never_rounded_to_0_or_100(part: int, total: int, text: str) -> None:
+    assert format_percent(part, total) == text
 
 
-def loss(name: str = "default", **counts: int) -> OutageImpact:
+def make_impact(name: str = "default", **counts: int) -> OutageImpact:
     fields = (
         dict.fromkeys(("under_replicated", "no_read_quorum", "no_write_quorum", "no_replica"), 0)
         | counts
@@ -163,57 +168,60 @@ def loss(name: str = "default", **counts: int) -> OutageImpact:
 
 
 @pytest.mark.parametrize(
-    ("found", "text"),
+    ("result", "text"),
     [
-        ([loss()], "all replicas of every key are up"),
-        ([loss(under_replicated=100)], "every key still has a quorum"),
-        ([loss(under_replicated=12, no_write_quorum=12)], "12 % of keys have no write quorum"),
-        ([loss(under_replicated=12, no_read_quorum=12)], "12 % of keys have no read quorum"),
+        ([make_impact()], "all replicas of every key are up"),
+        ([make_impact(under_replicated=100)], "every key still has a quorum"),
         (
-            [loss(no_read_quorum=7, no_write_quorum=7)],
+            [make_impact(under_replicated=12, no_write_quorum=12)],
+            "12 % of keys have no write quorum",
+        ),
+        ([make_impact(under_replicated=12, no_read_quorum=12)], "12 % of keys have no read quorum"),
+        (
+            [make_impact(no_read_quorum=7, no_write_quorum=7)],
             "7 % of keys have no write quorum and no read quorum",
         ),
         (
-            [loss(no_read_quorum=5, no_write_quorum=7)],
+            [make_impact(no_read_quorum=5, no_write_quorum=7)],
             "7 % of keys have no write quorum, 5 % no read quorum",
         ),
         (
-            [loss(no_write_quorum=3), loss("b", no_write_quorum=9)],
+            [make_impact(no_write_quorum=3), make_impact("b", no_write_quorum=9)],
             "9 % of keys in keyspace b have no write quorum, and 1 more keyspace lacks quorums",
         ),
         (
             [
-                loss("b", no_read_quorum=100),
-                loss(no_read_quorum=100),
-                loss("c", no_read_quorum=9),
-                loss("d", under_replicated=9),
+                make_impact("b", no_read_quorum=100),
+                make_impact(no_read_quorum=100),
+                make_impact("c", no_read_quorum=9),
+                make_impact("d", under_replicated=9),
             ],
             "100 % of keys in keyspace b have no read quorum, and 2 more keyspaces lack quorums",
         ),
-        ([loss(), loss("b", under_replicated=1)], "every key still has a quorum"),
+        ([make_impact(), make_impact("b", under_replicated=1)], "every key still has a quorum"),
     ],
 )
-def test_the_sentence_names_the_worst_and_counts_the_others(
-    found: list[OutageImpact], text: str
+def test_the_summary_names_the_worst_keyspace_and_counts_the_others(
+    result: list[OutageImpact], text: str
 ) -> None:
-    assert describe_impacts(found) == text
+    assert describe_impacts(result) == text
 
 
-def test_nodes_are_named_once_and_must_be_members() -> None:
-    found = state(3)
-    assert parse_down_nodes(" n2,n1,,n2 ", found) == ["n2", "n1"]
+def test_down_nodes_are_deduplicated_and_must_be_members() -> None:
+    result = state(3)
+    assert parse_down_nodes(" n2,n1,,n2 ", result) == ["n2", "n1"]
     with pytest.raises(
         UsageError, match=r"--down: 'n9' is not a member; the members are n1, n2, n3"
     ):
-        parse_down_nodes("n1,n9", found)
+        parse_down_nodes("n1,n9", result)
     with pytest.raises(UsageError, match=r"--down: ',' names no node"):
-        parse_down_nodes(",", found)
+        parse_down_nodes(",", result)
 
 
 def test_a_loss_of_either_quorum_counts() -> None:
     assert not outage.compute_impacts(state(3), {"n1"})[0].loses_a_quorum
-    assert loss(no_read_quorum=1).loses_a_quorum
-    assert loss(no_write_quorum=1).loses_a_quorum
+    assert make_impact(no_read_quorum=1).loses_a_quorum
+    assert make_impact(no_write_quorum=1).loses_a_quorum
 
 
 @pytest.fixture
@@ -222,11 +230,13 @@ def endpoint() -> Iterator[str]:
         yield nodes[0].address
 
 
-def run(*words: str) -> int:
-    return terminal.exit_code("dynakv-admin", app, {}, ["what-if", *words])
+def run(*args: str) -> int:
+    return terminal.exit_code("dynakv-admin", app, {}, ["what-if", *args])
 
 
-def test_one_node_of_three_may_go(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_if_exits_with_0_if_all_quorums_remain(
+    endpoint: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run("-e", endpoint, "--down", "n2") == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "with n2 down, every key still has a quorum"
@@ -234,11 +244,13 @@ def test_one_node_of_three_may_go(endpoint: str, capsys: pytest.CaptureFixture[s
     assert lines[3].split() == ["default", "3", "2", "2", "100", "%", "0", "%", "0", "%", "0", "%"]
 
 
-def test_two_of_three_may_not(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_if_exits_with_3_if_a_quorum_is_lost(
+    endpoint: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run("-e", endpoint, "--down", "n2,n3", "-o", "json") == 3
-    found = json.loads(capsys.readouterr().out)
-    assert found["down"] == ["n2", "n3"]
-    keyspace = found["keyspaces"][0]
+    result = json.loads(capsys.readouterr().out)
+    assert result["down"] == ["n2", "n3"]
+    keyspace = result["keyspaces"][0]
     assert (keyspace["groups"], keyspace["no_read_quorum"], keyspace["no_write_quorum"]) == (
         256,
         256,
@@ -246,21 +258,23 @@ def test_two_of_three_may_not(endpoint: str, capsys: pytest.CaptureFixture[str])
     )
 
 
-def test_a_stranger_is_a_usage_error(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_if_rejects_unknown_nodes_and_invalid_option_combinations(
+    endpoint: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run("-e", endpoint, "--down", "n9") == 64
     line = "dynakv-admin: --down: 'n9' is not a member; the members are n1, n2, n3\n"
     assert capsys.readouterr().err == line
-    for words in ([], ["--down", "n1", "--join", "n4"]):
-        assert run("-e", endpoint, *words) == 64
+    for args in ([], ["--down", "n1", "--join", "n4"]):
+        assert run("-e", endpoint, *args) == 64
         assert "give either --down or a ring change" in capsys.readouterr().err
 
 
-def test_a_change_is_computed_and_nothing_is_lost(
+def test_what_if_shows_the_plan_for_a_ring_change(
     endpoint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("-e", endpoint, "--join", "n4", "-o", "json") == 0
-    found = json.loads(capsys.readouterr().out)
-    assert found["keyspaces"][0]["copies"] == found["nodes"][3]["groups_after"] == 192
+    result = json.loads(capsys.readouterr().out)
+    assert result["keyspaces"][0]["copies"] == result["nodes"][3]["groups_after"] == 192
     assert run("-e", endpoint, "--leave", "n3", "--set-weight", "n1=2") == 0
     assert capsys.readouterr().out.startswith("this change copies 0 of 512 shard group replicas")
     assert run("-e", endpoint, "--leave", "n9") == 64

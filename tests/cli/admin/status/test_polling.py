@@ -1,4 +1,4 @@
-"""Looking once, again and again, and until something is so; and the exit codes."""
+"""Tests for `dynakv-admin status`: `--watch`, `--wait-for` and the exit codes."""
 
 import asyncio
 import json
@@ -20,16 +20,16 @@ def status(state: Health) -> ClusterStatus:
     return ClusterStatus(state, f"{state.name} - summary", "", "", 1, [], [], [])
 
 
-def looked(plan: StatusOptions, states: Sequence[Health]) -> tuple[int, int]:
-    """Return the exit code and how often was looked; the last state stays."""
-    looks = 0
+def run_polls(options: StatusOptions, states: Sequence[Health]) -> tuple[int, int]:
+    """Poll through `states`, repeating the last one. Return the exit code and the number of polls."""
+    polls = 0
 
-    async def look() -> ClusterStatus:
-        nonlocal looks
-        looks += 1
-        return status(states[min(looks, len(states)) - 1])
+    async def fetch_status() -> ClusterStatus:
+        nonlocal polls
+        polls += 1
+        return status(states[min(polls, len(states)) - 1])
 
-    return asyncio.run(poll(look, plan, color=False, clear=False)), looks
+    return asyncio.run(poll(fetch_status, options, color=False, clear=False)), polls
 
 
 @pytest.fixture(autouse=True)
@@ -41,26 +41,28 @@ def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
     ("state", "code"),
     [(Health.HEALTHY, 0), (Health.DEGRADED, 2), (Health.UNAVAILABLE, 3), (Health.UNKNOWN, 4)],
 )
-def test_one_look_ends_with_the_code_of_what_it_saw(state: Health, code: int) -> None:
-    assert looked(StatusOptions(), [state]) == (code, 1)
+def test_the_exit_code_follows_the_health(state: Health, code: int) -> None:
+    assert run_polls(StatusOptions(), [state]) == (code, 1)
 
 
-def test_wait_for_looks_until_it_is_so_and_tells_changes_on_stderr(
+def test_wait_for_polls_until_healthy_and_prints_changes_to_stderr(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     states = [Health.UNKNOWN, Health.UNKNOWN, Health.DEGRADED, Health.HEALTHY]
-    assert looked(StatusOptions(wait_for=Health.HEALTHY, timeout_ms=30_000), states) == (0, 4)
+    assert run_polls(StatusOptions(wait_for=Health.HEALTHY, timeout_ms=30_000), states) == (0, 4)
     output = capsys.readouterr()
     assert output.out == "HEALTHY - summary\n"
     assert output.err == "UNKNOWN - summary\nDEGRADED - summary\n"
 
 
-def test_better_than_what_was_waited_for_is_good_enough() -> None:
-    assert looked(StatusOptions(wait_for=Health.DEGRADED, timeout_ms=30_000), [Health.HEALTHY]) == (
+def test_wait_for_accepts_a_better_health() -> None:
+    assert run_polls(
+        StatusOptions(wait_for=Health.DEGRADED, timeout_ms=30_000), [Health.HEALTHY]
+    ) == (
         0,
         1,
     )
-    assert looked(
+    assert run_polls(
         StatusOptions(wait_for=Health.DEGRADED, timeout_ms=30_000), [Health.DEGRADED]
     ) == (
         2,
@@ -68,20 +70,22 @@ def test_better_than_what_was_waited_for_is_good_enough() -> None:
     )
 
 
-def test_wait_for_ends_at_its_timeout_with_what_it_saw_last(
+def test_wait_for_prints_the_last_status_on_a_timeout(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    code, looks = looked(StatusOptions(wait_for=Health.HEALTHY, timeout_ms=20), [Health.DEGRADED])
+    code, polls = run_polls(
+        StatusOptions(wait_for=Health.HEALTHY, timeout_ms=20), [Health.DEGRADED]
+    )
     assert code == 2
-    assert looks > 1
+    assert polls > 1
     output = capsys.readouterr()
     assert output.out == "DEGRADED - summary\n"
     assert output.err.endswith("dynakv-admin: the cluster was not healthy within 20ms\n")
 
 
-def test_watch_prints_every_look_and_json_a_line_each(capsys: pytest.CaptureFixture[str]) -> None:
+def test_watch_prints_one_json_line_per_poll(capsys: pytest.CaptureFixture[str]) -> None:
     states = [Health.DEGRADED, Health.DEGRADED, Health.HEALTHY]
-    assert looked(
+    assert run_polls(
         StatusOptions(interval_ms=1, wait_for=Health.HEALTHY, timeout_ms=30_000, json_output=True),
         states,
     ) == (0, 3)
@@ -89,7 +93,7 @@ def test_watch_prints_every_look_and_json_a_line_each(capsys: pytest.CaptureFixt
     assert [json.loads(line)["health"] for line in lines] == ["degraded", "degraded", "healthy"]
 
 
-def test_watch_takes_an_interval_or_none() -> None:
+def test_the_watch_interval_is_optional_and_validated() -> None:
     assert add_default_interval(["--watch"]) == ["--watch", "2"]
     assert add_default_interval(["--watch", "-o", "json"]) == ["--watch", "2", "-o", "json"]
     assert add_default_interval(["-e", "h:1", "--watch", "0.5"]) == ["-e", "h:1", "--watch", "0.5"]
@@ -99,7 +103,7 @@ def test_watch_takes_an_interval_or_none() -> None:
         parse_watch_interval_ms("0")
 
 
-# --- from the command line -------------------------------------------------------------------
+# --- Through the command line ----------------------------------------------------------------
 
 
 @pytest.fixture
@@ -108,11 +112,11 @@ def endpoint() -> Iterator[str]:
         yield nodes[0].address
 
 
-def run(*words: str) -> int:
-    return terminal.exit_code("dynakv-admin", app, {}, ["status", *words])
+def run(*args: str) -> int:
+    return terminal.exit_code("dynakv-admin", app, {}, ["status", *args])
 
 
-def test_a_healthy_cluster_is_told_in_the_first_sentence(
+def test_the_first_line_reports_a_healthy_cluster(
     endpoint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("-e", endpoint) == 0
@@ -123,19 +127,21 @@ def test_a_healthy_cluster_is_told_in_the_first_sentence(
     assert output.err == ""
 
 
-def test_json_and_watch_go_together(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output_can_be_combined_with_watch(
+    endpoint: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run("-e", endpoint, "-o", "json", "--watch", "--wait-for", "healthy") == 0
     assert json.loads(capsys.readouterr().out)["summary"].startswith("HEALTHY")
 
 
-def test_nobody_who_answers_is_exit_code_4(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_exit_code_is_4_if_no_node_responds(capsys: pytest.CaptureFixture[str]) -> None:
     assert run("-e", "127.0.0.1:1") == 4
     text = "UNKNOWN - the endpoint did not answer within 1.2 s; tried 127.0.0.1:1\n"
     assert capsys.readouterr() == (text, "")
 
 
 @pytest.mark.parametrize(
-    ("words", "text"),
+    ("args", "text"),
     [
         (["--timeout", "3s"], "--timeout requires --wait-for"),
         (["--wait-for", "healthy", "--timeout", "x"], "--timeout = 'x': must be a number and"),
@@ -144,10 +150,10 @@ def test_nobody_who_answers_is_exit_code_4(capsys: pytest.CaptureFixture[str]) -
         (["-o", "svg"], "'svg' is not one of 'table', 'json'"),
     ],
 )
-def test_bad_words_are_usage_errors(
-    words: list[str], text: str, capsys: pytest.CaptureFixture[str]
+def test_invalid_arguments_are_usage_errors(
+    args: list[str], text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(*words) == 64
+    assert run(*args) == 64
     output = capsys.readouterr()
     assert (output.out, output.err.count("\n")) == ("", 1)
     assert text in output.err
