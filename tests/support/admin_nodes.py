@@ -169,7 +169,7 @@ class FakeNode(ClientPortServicer):
         return snapshots_pb2.CreateSnapshotResponse(snapshot=started)
 
     def ListSnapshots(self, request: Any, context: Any) -> snapshots_pb2.ListSnapshotsResponse:
-        """Return the snapshots, and complete the running ones so that the next call sees them done."""
+        """Return the snapshots, and mark the running ones as complete for the next call."""
         self._wait()
         response = snapshots_pb2.ListSnapshotsResponse(
             node_id=self.name, wall_ms=10_000, snapshots=self.snapshots

@@ -35,11 +35,11 @@ def test_the_table_shows_size_age_commit_and_progress() -> None:
 
 
 def test_a_failed_snapshot_shows_its_error() -> None:
-    failed = snapshot(state=pb.SNAPSHOT_STATE_FAILED, error="given up: no room")
+    failed = snapshot(state=pb.SNAPSHOT_STATE_FAILED, error="aborted: disk full")
     response = pb.ListSnapshotsResponse(wall_ms=64_000, snapshots=[failed])
-    assert format_table({"n1": response}).endswith("given up: no room")
+    assert format_table({"n1": response}).endswith("aborted: disk full")
     (node,) = json.loads(format_json({"n1": response}))["nodes"]
-    assert node["snapshots"][0]["error"] == "given up: no room"
+    assert node["snapshots"][0]["error"] == "aborted: disk full"
 
 
 def test_create_defaults_to_the_responding_node_and_can_wait(

@@ -21,7 +21,7 @@ def status(state: Health) -> ClusterStatus:
 
 
 def run_polls(options: StatusOptions, states: Sequence[Health]) -> tuple[int, int]:
-    """Poll through `states`, repeating the last one. Return the exit code and the number of polls."""
+    """Poll through `states`, repeating the last one. Return the exit code and the poll count."""
     polls = 0
 
     async def fetch_status() -> ClusterStatus:
