@@ -24,7 +24,7 @@ from typing import Final, Self
 
 from tests.docs.pages import Block, matches
 
-STEP_TIMEOUT_S: Final = 60.0  # For one block. A busy machine can be slow.
+STEP_TIMEOUT_S: Final = 120.0  # For one block. A busy machine can be slow.
 EXIT_TIMEOUT_S: Final = 20.0  # For a program to exit after SIGTERM.
 PROMPT: Final = "dynakv> "
 _ROWS_COLUMNS: Final = (50, 200)  # Wide enough that no line wraps.

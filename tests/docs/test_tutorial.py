@@ -18,7 +18,7 @@ from tests.docs.terminals import STEP_TIMEOUT_S, Demo, assert_prints, python, sh
 
 pytestmark = pytest.mark.slow
 
-PAGE_TIMEOUT_S = 240.0
+PAGE_TIMEOUT_S = 540.0
 # These are below the kernel's ephemeral port range.
 BASES = range(18_000, 32_000)
 

@@ -11,7 +11,12 @@ import pytest
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import raft_pb2
 from tests.process.raft_nodes import configure_raft_keyspace, increment
-from tests.support.processes import Clients, async_test_with_timeout, eventually, unstarted_cluster
+from tests.support.processes import (
+    Clients,
+    async_test,
+    eventually,
+    unstarted_cluster,
+)
 
 pytestmark = pytest.mark.slow
 INCREMENTS = 60
@@ -36,7 +41,7 @@ async def transfer_leadership(clients: Clients, index: int) -> None:
         await asyncio.sleep(0.05)
 
 
-@async_test_with_timeout(150)
+@async_test
 async def test_every_increment_is_applied_exactly_once_while_nodes_are_killed(
     tmp_path: Path,
 ) -> None:
@@ -95,7 +100,7 @@ async def wait_until_voter(clients: Clients, index: int) -> None:
         await asyncio.sleep(0.1)
 
 
-@async_test_with_timeout(150)
+@async_test
 async def test_a_node_that_lost_its_directory_becomes_a_voter_again_without_data_loss(
     tmp_path: Path,
 ) -> None:

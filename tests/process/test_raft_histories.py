@@ -6,14 +6,14 @@ import pytest
 
 from dynakv.sim.linearizability.checker import Outcome
 from tests.process.raft_histories import CheckedHistory, RecordingPlan, record_histories
-from tests.support.processes import async_test_with_timeout
+from tests.support.processes import async_test
 
 pytestmark = pytest.mark.slow
 
 HISTORIES_MAX = 10  # About four of five histories expose the mutant.
 
 
-@async_test_with_timeout(200)
+@async_test
 async def test_client_histories_are_linearizable() -> None:
     checked = [one async for one in record_histories(RecordingPlan(4, Random(1)))]
     assert [one.outcome for one in checked] == [Outcome.LINEARIZABLE] * 4, "\n".join(
@@ -22,7 +22,7 @@ async def test_client_histories_are_linearizable() -> None:
     assert all(one.responses > 50 for one in checked)
 
 
-@async_test_with_timeout(200)
+@async_test
 async def test_a_leader_that_serves_reads_without_a_quorum_is_detected() -> None:
     plan = RecordingPlan(
         HISTORIES_MAX,

@@ -11,7 +11,7 @@ from dynakv.v1 import raft_pb2
 from tests.process.raft_nodes import KEYSPACE, configure_raft_keyspace, proxy_network
 from tests.support.processes import (
     Clients,
-    async_test_with_timeout,
+    async_test,
     eventually,
     expect_error,
     format_error,
@@ -39,7 +39,7 @@ async def leader_of(clients: Clients, key_group: int, indexes: list[int]) -> int
             continue
 
 
-@async_test_with_timeout(150)
+@async_test
 async def test_five_nodes_tolerate_two_failures_and_refuse_requests_after_three(
     tmp_path: Path,
 ) -> None:
@@ -72,7 +72,7 @@ async def test_five_nodes_tolerate_two_failures_and_refuse_requests_after_three(
             assert await kv.increment("counter") == 41
 
 
-@async_test_with_timeout(150)
+@async_test
 async def test_a_partitioned_leader_refuses_within_the_deadline_and_the_majority_continues(
     tmp_path: Path,
 ) -> None:

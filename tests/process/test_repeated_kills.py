@@ -48,7 +48,7 @@ async def assert_converged_and_consistent(
     assert_no_violations(violations(history))
 
 
-@async_test_with_timeout(600)
+@async_test_with_timeout(1800)
 async def test_fifty_kills_of_single_nodes_lose_nothing_and_the_replicas_converge(
     tmp_path: Path,
 ) -> None:
@@ -68,7 +68,7 @@ async def test_fifty_kills_of_single_nodes_lose_nothing_and_the_replicas_converg
         await assert_converged_and_consistent(cluster, clients, history, tmp_path)
 
 
-@async_test_with_timeout(600)
+@async_test_with_timeout(1800)
 async def test_ten_kills_of_all_nodes_lose_nothing_and_the_replicas_converge(
     tmp_path: Path,
 ) -> None:

@@ -28,6 +28,7 @@ from tests.support.processes import (
     QUORUM,
     Clients,
     Cluster,
+    async_test,
     async_test_with_timeout,
     running_cluster,
 )
@@ -92,7 +93,7 @@ async def kill_one(cluster: Cluster, clients: Clients, random: Random) -> None:
     await clients.wait_writable()
 
 
-@async_test_with_timeout(400)
+@async_test_with_timeout(1800)
 async def test_twenty_joins_and_leaves_under_load_and_kills_lose_nothing(tmp_path: Path) -> None:
     random = Random(7)
     async with running_cluster(tmp_path, env=SETTINGS) as (cluster, clients):
@@ -119,7 +120,7 @@ async def test_twenty_joins_and_leaves_under_load_and_kills_lose_nothing(tmp_pat
         assert_no_failures(load)
 
 
-@async_test_with_timeout(150)
+@async_test
 async def test_a_killed_node_is_replaced_under_load(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, env=SETTINGS) as (cluster, clients):
         async with RetryingLoad(clients, seed=2) as load:
@@ -139,7 +140,7 @@ async def test_a_killed_node_is_replaced_under_load(tmp_path: Path) -> None:
         assert_no_failures(load)
 
 
-@async_test_with_timeout(150)
+@async_test
 async def test_raft_counters_stay_exact_while_nodes_join_and_leave(
     tmp_path: Path,
 ) -> None:

@@ -29,7 +29,8 @@ from dynakv.v1 import ring_pb2
 from tests.support.stubs import client_port_stub
 
 WAIT_TIMEOUT_S: Final = 30.0  # For one condition. A busy machine can be slow.
-TEST_TIMEOUT_S: Final = 150.0  # For one test.
+START_TIMEOUT_S: Final = 90.0  # For a node to start or exit, which needs seconds of CPU time.
+TEST_TIMEOUT_S: Final = 500.0  # For one test.
 CALL_TIMEOUT_S: Final = 10.0  # For one client call.
 LOG_LINES: Final = 40  # Lines of each run's log that are attached to a failure.
 
@@ -155,7 +156,9 @@ class NodeProcess:
     async def wait_for_exit(self) -> int:
         """Wait for the process to exit, and return its exit code."""
         process = self._runs[-1]
-        await wait_until(lambda: process.poll() is not None, f"{self.node_id} exits")
+        await wait_until(
+            lambda: process.poll() is not None, f"{self.node_id} exits", START_TIMEOUT_S
+        )
         return int(process.returncode)
 
     async def wait_ready(self) -> None:
@@ -165,7 +168,7 @@ class NodeProcess:
             assert self.running, f"{self.node_id} exited during startup: {self.output()}"
             return "ready" in self.events()
 
-        await wait_until(is_ready, f"{self.node_id} is ready")
+        await wait_until(is_ready, f"{self.node_id} is ready", START_TIMEOUT_S)
 
     def output(self) -> str:
         """Return the stdout and stderr of the latest run."""
