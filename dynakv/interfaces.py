@@ -23,16 +23,25 @@ class NodeView(Protocol):
     """Read-only access to a node's identity and to its view of the cluster."""
 
     def header(self) -> Header:
-        """Return the header for a frame sent now, with the node's identity, clock and epoch."""
+        """Return the header for an outgoing frame (one transmission of messages to a peer).
+
+        It holds this node's identity, its clock and the epoch of its cluster metadata.
+        """
 
     def layout(self) -> Layout:
-        """Return the node's current cluster layout."""
+        """Return the node's current layout: the cluster's members, keyspaces and replica placement."""
 
     def former_clusters(self) -> Collection[int]:
-        """Return the IDs that this cluster had earlier. Each unsafe recovery assigns a new ID."""
+        """Return the IDs that this cluster had earlier.
+
+        Each unsafe recovery (a forced restart after a permanent loss of quorum) assigns a new ID.
+        """
 
     def member_views(self) -> dict[str, MemberView]:
-        """Return this node's view of each member, including itself, by node ID."""
+        """Return what this node knows about each cluster member, such as its liveness, by node ID.
+
+        The result includes this node.
+        """
 
 
 class ClientHandler(NodeView, Protocol):
@@ -44,7 +53,7 @@ class ClientHandler(NodeView, Protocol):
         Args:
             message: The request, which may contain many keys.
             on_response: Receives the response. It is called several times if the keys are answered
-                in parts; each part lists the entries of the request that it covers.
+                in parts; each response lists the indexes of the request's keys that it answers.
 
         Returns:
             False if admission control rejected the request. `on_response` is then never called.
@@ -75,7 +84,9 @@ class PeerHandler(NodeView, Protocol):
         """
 
     def handle_header(self, header: Header) -> bool:
-        """Process the header of a received frame. Call this once, before the frame's messages.
+        """Process the header of a frame (one transmission of messages from a peer).
+
+        Call this once per frame, before submitting the frame's messages.
 
         Returns:
             False if the sender is not a member of this cluster. The caller must then discard the
@@ -90,7 +101,7 @@ class PeerHandler(NodeView, Protocol):
 
 
 class NodeHandle(ClientHandler, PeerHandler, Protocol):
-    """Both the data path and the peer path, for gRPC servers that need the two together."""
+    """A running node that accepts both client requests and messages from other nodes."""
 
 
 class NodeAdmin(Protocol):
@@ -114,7 +125,7 @@ class NodeAdmin(Protocol):
 
         Args:
             keyspace_id: The keyspace to repair, or None for all keyspaces.
-            group: The shard group to repair, or None for all groups.
+            group: The shard group (token range) to repair, or None for all groups.
         """
 
     def pause_repair(self, *, paused: bool) -> None:
@@ -123,8 +134,9 @@ class NodeAdmin(Protocol):
     def accept_data_loss(self, keyspace_id: int | None) -> tuple[int, int]:
         """Stop waiting for lost data, and continue with the data that is left.
 
-        Recovering shard groups serve reads again, and corrupt rows are repaired from the replicas
-        that are available, although acknowledged writes may be missing.
+        Shard groups (token ranges) that reject reads while they wait for repair serve them again.
+        Corrupt rows are repaired from the replicas that are available. Acknowledged writes may be
+        missing afterwards.
 
         Args:
             keyspace_id: The keyspace, or None for all keyspaces.

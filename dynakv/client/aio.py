@@ -131,7 +131,7 @@ class AsyncClient:
         options = self._options(keyspace, level, r=r, max_age=max_age)
         op = await self._prepare(OperationKind.GET, key, options, timeout)
         self._dispatcher.submit(op)
-        value: bytes | None = await op.done
+        value: bytes | None = await op.future
         return value
 
     async def get_entry(
@@ -144,7 +144,7 @@ class AsyncClient:
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> Entry:
-        """Read the value of a key together with its stamp and expiry.
+        """Read the value of a key together with its stamp (its version) and expiry.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -165,7 +165,7 @@ class AsyncClient:
         op = await self._prepare(OperationKind.GET, key, options, timeout)
         op.wants_entry = True
         self._dispatcher.submit(op)
-        entry: Entry = await op.done
+        entry: Entry = await op.future
         return entry
 
     async def put(
@@ -197,7 +197,7 @@ class AsyncClient:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The stamp of the write, and the previous entry if it was requested.
+            The stamp (version) of the write, and the previous entry if it was requested.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
@@ -213,7 +213,7 @@ class AsyncClient:
         op.ttl_ms, op.expires_at_ms = expiry
         op.keep_ttl = keep_ttl
         self._dispatcher.submit(op)
-        result: WriteResult = await op.done
+        result: WriteResult = await op.future
         return result
 
     async def delete(
@@ -237,7 +237,7 @@ class AsyncClient:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The stamp of the delete, and the previous entry if it was requested.
+            The stamp (version) of the delete, and the previous entry if it was requested.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
@@ -247,7 +247,7 @@ class AsyncClient:
         options = self._options(keyspace, level, w=w, previous=previous)
         op = await self._prepare(OperationKind.DELETE, key, options, timeout)
         self._dispatcher.submit(op)
-        result: WriteResult = await op.done
+        result: WriteResult = await op.future
         return result
 
     async def expire(
@@ -286,7 +286,7 @@ class AsyncClient:
         )
         op.ttl_ms, op.expires_at_ms = expiry
         self._dispatcher.submit(op)
-        applied: bool = await op.done
+        applied: bool = await op.future
         return applied
 
     async def persist(
@@ -319,7 +319,7 @@ class AsyncClient:
             OperationKind.PERSIST, key, self._options(keyspace, level, w=w), timeout
         )
         self._dispatcher.submit(op)
-        applied: bool = await op.done
+        applied: bool = await op.future
         return applied
 
     # --- atomic operations (Raft keyspaces only) ---------------------------------------------
@@ -394,7 +394,7 @@ class AsyncClient:
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
-            expected: A value, a stamp, `ANY_VALUE` (the key exists) or None (it is absent).
+            expected: A value, a stamp (version), `ANY_VALUE` (the key exists) or None (absent).
             value: The new value, or None to delete the key.
             ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
@@ -473,7 +473,7 @@ class AsyncClient:
     def transaction(
         self, *, keyspace: str | None = None, timeout: Timeout | None = None
     ) -> AsyncTransaction:
-        """Create a transaction: an atomic batch of operations on keys of one shard group.
+        """Create a transaction: an atomic batch on the keys of one shard group (token range).
 
         Args:
             keyspace: Default: the client's keyspace.
@@ -547,7 +547,7 @@ class AsyncClient:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            One result with a stamp per item, in order.
+            One result per item, in order, with the stamp (version) of its write.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
@@ -579,7 +579,7 @@ class AsyncClient:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            One result with a stamp per key, in order.
+            One result per key, in order, with the stamp (version) of its delete.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
@@ -685,7 +685,7 @@ class AsyncClient:
     # --- the cluster -------------------------------------------------------------------------
 
     async def ring(self, *, timeout: Timeout | None = None) -> Ring:
-        """Fetch the layout of the cluster from one of its nodes.
+        """Fetch the cluster's members, keyspaces and replica placement from one of its nodes.
 
         Args:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
@@ -786,4 +786,4 @@ class AsyncClient:
         op.decode = decode
         op.size_bytes += sum(operation.ByteSize() for operation in operations)
         self._dispatcher.submit(op)
-        return await op.done
+        return await op.future

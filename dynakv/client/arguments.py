@@ -32,7 +32,7 @@ _REPR_CHARACTERS_MAX: Final = 80  # Characters of an invalid value that an error
 
 
 def key(given: object, name: str = "key") -> bytes:
-    """Return a key as bytes. `name` is the argument's name in error messages."""
+    """Validate a key and return it as bytes. `name` is the argument's name in error messages."""
     raw = given if type(given) is bytes else _to_bytes(given, name)
     if not 0 < len(raw) <= limits.api.KEY_BYTES_MAX:
         raise UsageError(f"{name} has {len(raw)} bytes: must have 1 to {limits.api.KEY_BYTES_MAX}")
@@ -40,7 +40,7 @@ def key(given: object, name: str = "key") -> bytes:
 
 
 def value(given: object, name: str = "value") -> bytes:
-    """Return a value as bytes. The value may be empty."""
+    """Check the size of a value, which may be empty, and return the value as bytes."""
     raw = given if type(given) is bytes else _to_bytes(given, name)
     if len(raw) > limits.api.VALUE_BYTES_HARD_MAX:
         raise UsageError(
@@ -148,7 +148,7 @@ def level(given: object) -> int:
 
 
 def replicas(given: object, name: str) -> int:
-    """Return an explicit replica count (`r` or `w`), or 0 for None."""
+    """Validate `r` or `w`, the number of replicas to wait for. Return 0 if it is None."""
     if given is None:
         return 0
     if type(given) is not int or not 1 <= given <= limits.topology.REPLICAS_MAX:

@@ -32,8 +32,8 @@ class BulkRequest(NamedTuple):
     async def run(self, dispatcher: Dispatcher, timeout_ms: int, attempt_ms: int) -> list[Any]:
         """Run the operations and return their results in the order of the keys.
 
-        At most `WINDOW_KEYS` keys are in flight at a time, which bounds the memory that a request
-        of any length uses in the dispatcher.
+        The keys are processed in consecutive chunks of at most `BULK_CHUNK_KEYS`, which bounds the
+        memory that a call of any length uses in the dispatcher.
 
         Raises:
             BatchError: At least one operation failed.
@@ -43,20 +43,20 @@ class BulkRequest(NamedTuple):
         await dispatcher.cluster.wait_ready(self.options.keyspace, deadline_ms)
         results: list[Any] = []
         while len(results) < len(self.keys):
-            window = self._window(dispatcher, len(results))
-            ops = [self._make_operation(loop, i, deadline_ms, attempt_ms) for i in window]
+            chunk = self._next_chunk(dispatcher, len(results))
+            ops = [self._make_operation(loop, i, deadline_ms, attempt_ms) for i in chunk]
             results += await _submit_and_wait(dispatcher, ops)
         if any(isinstance(result, DynaKVError) for result in results):
             raise BatchError(results)
         return results
 
-    def _window(self, dispatcher: Dispatcher, begin: int) -> range:
-        """Return the indexes, starting at `begin`, of the operations that may run concurrently.
+    def _next_chunk(self, dispatcher: Dispatcher, begin: int) -> range:
+        """Return the indexes of the next keys, from `begin` on, that may be sent concurrently.
 
-        Raft keyspaces apply writes in order of arrival, not by stamp. To let the later value of a
-        repeated key win, a window of puts in a Raft keyspace contains each key only once.
+        Raft keyspaces apply writes in order of arrival, not by timestamp. To let the later value of
+        a repeated key win, a chunk of puts in a Raft keyspace ends before the first repeated key.
         """
-        end = min(begin + settings.WINDOW_KEYS, len(self.keys))
+        end = min(begin + settings.BULK_CHUNK_KEYS, len(self.keys))
         if self.kind is OperationKind.PUT and dispatcher.cluster.router.is_raft(
             self.options.keyspace
         ):
@@ -70,10 +70,10 @@ class BulkRequest(NamedTuple):
     def _make_operation(
         self, loop: asyncio.AbstractEventLoop, i: int, deadline_ms: int, attempt_ms: int
     ) -> Operation:
-        done = loop.create_future()
+        future = loop.create_future()
         value = b"" if self.values is None else self.values[i]
         op = Operation(
-            self.kind, self.keys[i], self.options, done, deadline_ms, attempt_ms, value=value
+            self.kind, self.keys[i], self.options, future, deadline_ms, attempt_ms, value=value
         )
         op.ttl_ms, op.expires_at_ms = self.expiry
         op.keep_ttl = self.keep_ttl
@@ -86,8 +86,8 @@ async def _submit_and_wait(dispatcher: Dispatcher, ops: Sequence[Operation]) -> 
         try:
             dispatcher.submit(op)
         except DynaKVError as error:
-            op.done.set_exception(error)
-    futures = [op.done for op in ops]
+            op.future.set_exception(error)
+    futures = [op.future for op in ops]
     try:
         await asyncio.wait(futures)
     except asyncio.CancelledError:
@@ -124,7 +124,7 @@ def build_list_request(
 class AsyncEntryIterator:
     """An async iterator over the entries of a listing, which fetches pages on demand.
 
-    Unlike a generator, it survives an error: the next step requests the same page again.
+    Unlike a generator, it survives an error: advancing it again retries the failed page.
     """
 
     def __init__(
@@ -179,7 +179,10 @@ class AsyncEntryIterator:
 
 
 class EntryIterator:
-    """The blocking counterpart of `AsyncEntryIterator`. It switches threads once per page."""
+    """A blocking iterator over the entries of a key listing, which wraps `AsyncEntryIterator`.
+
+    It calls into the client's background thread once per page, not once per entry.
+    """
 
     def __init__(
         self, entries: AsyncEntryIterator, wait: Callable[[Coroutine[Any, Any, bool]], bool]

@@ -3,6 +3,8 @@
 The module encodes operations as Pipeline requests, decodes the responses into the types of
 `client/results.py`, and classifies gRPC statuses and per-key errors as `AttemptFailure` values.
 
+A Pipeline request is a list of steps. A step holds operations of one kind, such as a batch of puts.
+
 In a Raft keyspace, a write is sent as an atomic batch of operations with a request ID. A plain put,
 delete, expire or persist becomes a batch of one operation, so that its retries are also applied
 exactly once.
@@ -77,7 +79,10 @@ def to_raft_batch(op: Operation) -> None:
 
 
 def from_raft_batch(op: Operation) -> None:
-    """Undo `to_raft_batch` in place. Other operations are left unchanged."""
+    """Convert a write that `to_raft_batch` wrapped in an atomic batch back to a plain write.
+
+    The conversion is in place. Any other operation is left unchanged.
+    """
     if op.original_kind is not None:
         op.kind, op.original_kind = op.original_kind, None
         op.keep_ttl = op.operations[0].put.keep_ttl
@@ -119,7 +124,10 @@ def encode_condition(expected: bytes | Stamp | AnyValue | None) -> pb.Condition:
 
 
 def single_decoder(decode: Callable[[Result], Any]) -> BatchDecoder:
-    """Return a decoder for a batch of one operation, which yields its result or an error."""
+    """Return a function that decodes the result of an atomic batch with exactly one operation.
+
+    That function applies `decode` to the result, or returns a DynaKVError if the operation failed.
+    """
 
     def decode_batch(results: Sequence[Result]) -> Any:
         (result,) = results
@@ -190,7 +198,7 @@ def decode_check(_: Result) -> None:
 
 
 def decode_entry(key: bytes, result: Result) -> Entry:
-    """Decode the entry that the key had before the operation."""
+    """Decode the value, version and expiry that the key had before the operation."""
     previous_value = result.previous
     if not previous_value.found:
         return Entry(key, None, None)
@@ -235,10 +243,12 @@ def no_response_error(text: str, *, writes: bool) -> RefusedError | UnknownOutco
 
 
 def retry_advice(error: grpc.aio.AioRpcError) -> str | None:
-    """Return the node's retry advice from a gRPC status: "never", "safe" or "same-stamp".
+    """Return the node's retry advice from the ErrorInfo of a gRPC status.
 
-    The advice is the `retry` field of the status's ErrorInfo. Return None if the status did not
-    come from a DynaKV node, for example after a transport error.
+    Returns:
+        "never" if the request is invalid, "safe" if the node did nothing, or "same-stamp" if a
+        write may have been applied, so that a retry must reuse its timestamp. None if the status
+        did not come from a DynaKV node, for example after a transport error.
     """
     from google.protobuf.message import DecodeError
     from google.rpc import error_details_pb2, status_pb2
@@ -272,12 +282,15 @@ _TOO_LARGE: Final = "larger than max"
 
 
 def group_into_steps(ops: Iterable[Operation]) -> list[list[Operation]]:
-    """Group consecutive operations of the same kind into pipeline steps, keeping their order."""
+    """Split operations into lists of consecutive operations of the same kind, keeping their order.
+
+    Each list becomes one step of a Pipeline request, such as a batch of puts.
+    """
     return [list(run) for _, run in groupby(ops, attrgetter("kind", "keep_ttl"))]
 
 
 def sort_by_kind(ops: list[Operation]) -> list[Operation]:
-    """Sort concurrent operations by kind, so that they need as few pipeline steps as possible."""
+    """Sort concurrent operations by kind, so that all those of one kind are encoded as one batch."""
     first = ops[0]
     if all(op.kind is first.kind and op.keep_ttl == first.keep_ttl for op in ops):
         return ops
@@ -285,7 +298,11 @@ def sort_by_kind(ops: list[Operation]) -> list[Operation]:
 
 
 def encode_pipeline(steps: Sequence[Sequence[Operation]], writer: int) -> pb.PipelineRequest:
-    """Encode steps as a Pipeline request. All operations must have the same request options."""
+    """Encode a Pipeline request. Each of its `steps` is a list of operations of one kind.
+
+    All operations must have the same request options. `writer` is the client's random ID, which
+    breaks ties between writes with equal timestamps.
+    """
     options = steps[0][0].options
     return pb.PipelineRequest(
         keyspace=options.keyspace,
@@ -311,12 +328,12 @@ def _encode_step(ops: Sequence[Operation], writer: int, *, previous: bool) -> pb
                     expires_at_ms=_omit_if_all_zero([op.expires_at_ms for op in ops]),
                     keep_ttl=ops[0].keep_ttl,
                     previous=previous,
-                    times=[op.time for op in ops],
+                    times=[op.timestamp for op in ops],
                     writers=(writer,),
                 )
             )
         case OperationKind.DELETE:
-            times = [op.time for op in ops]
+            times = [op.timestamp for op in ops]
             return pb.Step(
                 delete=pb.DeleteStep(keys=keys, previous=previous, times=times, writers=(writer,))
             )
@@ -336,7 +353,7 @@ def _encode_step(ops: Sequence[Operation], writer: int, *, previous: bool) -> pb
 
 
 def _encode_batch(op: Operation) -> pb.Batch:
-    window = op.window
+    window = op.sequence_window
     assert window is not None
     assert op.sequence
     request_id = pb.RequestId(
@@ -369,29 +386,33 @@ def decode_pipeline(
         step_outcomes = _decode_step(step, result)
         if step_outcomes is None:
             step_outcomes = [mismatch] * len(step)
-        for entry, failure in decode_step_failures(result, endpoint).items():
-            if entry < len(step_outcomes):
-                step_outcomes[entry] = failure
+        for index, failure in decode_step_failures(result, endpoint).items():
+            if index < len(step_outcomes):
+                step_outcomes[index] = failure
         outcomes += step_outcomes
     return ops, outcomes
 
 
 def decode_step_failures(result: pb.StepResult, node: str) -> dict[int, AttemptFailure]:
-    """Return the failures in the result of a step, by index of the operation."""
+    """Return the failures in one step (a batch of one kind) of a Pipeline response.
+
+    The keys of the result are the indexes of the failed operations within the step.
+    """
     failures: dict[int, AttemptFailure] = {}
     for error in result.errors:
         failure = AttemptFailure(
             _entry_cause(error), f"{node}: {error.message}", node, error.message
         )
-        for entry in error.entries:
-            failures[entry] = failure
+        for index in error.entries:
+            failures[index] = failure
     return failures
 
 
 def _decode_step(ops: Sequence[Operation], result: pb.StepResult) -> list[Any] | None:
-    """Return one result per operation of a step. The results of failed operations are undefined.
+    """Decode the results of one step (a batch of one kind) of a Pipeline request, in order.
 
-    Return None if the response does not match the request, which a DynaKV node never causes.
+    The results of failed operations are undefined. Return None if the response does not match the
+    request, which a DynaKV node never causes.
     """
     count = len(ops)
     match ops[0].kind:
@@ -425,14 +446,18 @@ def _decode_batches(
 
 
 def leader_hints(result: pb.StepResult) -> Iterator[tuple[int, str]]:
-    """Yield `(operation index, leader node ID)` for each leader hint in the result of a step."""
+    """Yield the Raft leaders that a node reported for one step (batch) of a Pipeline request.
+
+    Each item is the index of an operation in the step, and the ID of the node that leads the Raft
+    group of its key.
+    """
     for hint in result.leaders:
-        for entry in hint.entries:
-            yield entry, hint.leader
+        for index in hint.entries:
+            yield index, hint.leader
     for error in result.errors:
         if error.leader:
-            for entry in error.entries:
-                yield entry, error.leader
+            for index in error.entries:
+                yield index, error.leader
 
 
 def _decode_values(ops: Sequence[Operation], columns: pb.GetResults) -> list[Any] | None:
@@ -477,7 +502,7 @@ def _decode_writes(ops: Sequence[Operation], columns: pb.PutResults) -> list[Wri
 
 
 def _decode_previous(key: bytes, previous_value: pb.PreviousValue) -> Entry:
-    """Decode the entry that a key had before a write."""
+    """Decode the value, version and expiry that a key had before a write."""
     if not previous_value.found:
         return Entry(key, None, None)
     return Entry(
@@ -486,7 +511,7 @@ def _decode_previous(key: bytes, previous_value: pb.PreviousValue) -> Entry:
 
 
 def decode_listed(entry: pb.ListedEntry, *, keys_only: bool) -> Entry:
-    """Decode one entry of a listing."""
+    """Convert one key of a List response to the public `Entry` type."""
     value = None if keys_only else entry.value
     return Entry(entry.key, value, _decode_stamp(entry.stamp), entry.expires_at_ms)
 
@@ -496,7 +521,7 @@ def _decode_stamp(stamp: pb.Stamp) -> Stamp:
 
 
 def decode_ring(ring: ring_pb2.GetRingStateResponse, endpoints: dict[str, str]) -> Ring:
-    """Convert a layout to the public `Ring` type. `endpoints` maps node IDs to endpoints."""
+    """Convert a GetRingState response to a `Ring`. `endpoints` maps node IDs to endpoints."""
     ids = [member.node_id for member in ring.members]
     return Ring(
         answered_by=ring.answered_by,

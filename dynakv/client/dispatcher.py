@@ -1,11 +1,11 @@
-"""The request dispatcher, which batches, sends and retries single-key operations.
+"""The request dispatcher, which batches, sends and retries the client's reads and writes.
 
 Each client has one `Dispatcher`. A caller submits an `Operation` and awaits its future. The
-dispatcher assigns a stamp or a request ID, appends the operation to a `BatchQueue`, sends the batch
-as one Pipeline request, and retries failures when that is safe. There is one asyncio task per
-request, not per key. The decisions are made by code without I/O: `cluster/routing.py` chooses the
-node, `BatchQueue` the time to send, `retry.py` the retries, `cluster/clock.py` the stamp and
-`request_ids.py` the request ID.
+dispatcher gives a write a stamp (its HLC timestamp and writer ID) or, in a Raft keyspace, a request
+ID. It appends the operation to a `BatchQueue`, sends the batch as one Pipeline request, and retries
+failures when that is safe. There is one asyncio task per request, not per key. The decisions are
+made by code without I/O: `cluster/routing.py` chooses the node, `BatchQueue` the time to send,
+`retry.py` the retries, `cluster/clock.py` the stamp and `request_ids.py` the request ID.
 
 Batching follows Nagle's algorithm (RFC 896). If a queue has no request in flight, its operations
 are sent at the end of the current event loop iteration. Otherwise they wait until the response
@@ -112,8 +112,8 @@ class BatchQueue:
         size = 0
         while queue and len(batch) < keys_limit:
             op = queue[0]
-            if op.batch_max:
-                keys_limit = min(keys_limit, op.batch_max)
+            if op.batch_keys_max:
+                keys_limit = min(keys_limit, op.batch_keys_max)
                 if len(batch) >= keys_limit:
                     break
             if batch and size + op.size_bytes > settings.BATCH_BYTES_MAX:
@@ -129,7 +129,7 @@ class BatchQueue:
             return True
         if self.in_flight < self.partial_in_flight_max:
             return True
-        keys_limit = min(self.keys_max, keys_max, self._queue[0].batch_max or keys_max)
+        keys_limit = min(self.keys_max, keys_max, self._queue[0].batch_keys_max or keys_max)
         is_full = len(self._queue) >= keys_limit or self._bytes >= settings.BATCH_BYTES_MAX
         return (is_full or overdue) and self.in_flight < settings.IN_FLIGHT_MAX
 
@@ -179,7 +179,7 @@ STAMPED_KINDS: Final = (OperationKind.PUT, OperationKind.DELETE)
 
 
 class Dispatcher:
-    """The dispatcher of one client's operations, bound to the first event loop that uses it."""
+    """Batches, sends and retries one client's operations, in the first event loop that uses it."""
 
     def __init__(self, client_settings: ClientSettings, random: Random) -> None:
         """Create a dispatcher. It connects to the cluster when the first call is made."""
@@ -225,7 +225,7 @@ class Dispatcher:
         return loop
 
     def submit(self, op: Operation) -> None:
-        """Start an operation. The cluster state must be open.
+        """Queue an operation for sending. The client must already have completed a handshake.
 
         Raises:
             RefusedError: The operation was not admitted, and nothing was sent.
@@ -237,12 +237,14 @@ class Dispatcher:
             self._route(op, mono_ms())
 
     def admit(self, op: Operation) -> None:
-        """Count an operation against the limit of unfinished operations, and stamp it if needed.
+        """Count an operation against the client's limit of unfinished operations, and prepare it.
 
-        A write in a Raft keyspace becomes an EXECUTE, which gets its ID from `assign_request_id`.
+        A put or delete in a leaderless keyspace gets its HLC timestamp. A write in a Raft keyspace
+        becomes an atomic batch (EXECUTE), which later gets a request ID from `assign_request_id`.
 
         Raises:
-            RefusedError: The deadline has passed, the limit is reached, or no stamp can be issued.
+            RefusedError: The deadline has passed, the limit is reached, or no timestamp can be
+                issued.
         """
         retry.check_deadline(op, mono_ms())
         if self.unfinished >= self.unfinished_max:
@@ -252,13 +254,15 @@ class Dispatcher:
             )
         if self._router.is_raft(op.options.keyspace):
             codec.to_raft_batch(op)
-        elif op.kind in STAMPED_KINDS and not op.time:
+        elif op.kind in STAMPED_KINDS and not op.timestamp:
             self.stamp(op)
         op.is_counted = True
         self.unfinished += 1
 
     def admit_all(self, ops: Sequence[Operation]) -> None:
-        """Admit all of the operations, or admit none and raise RefusedError."""
+        """Count all operations against the limit of unfinished ones, or none and raise
+        RefusedError.
+        """
         try:
             for op in ops:
                 self.admit(op)
@@ -268,17 +272,17 @@ class Dispatcher:
             raise
 
     def stamp(self, op: Operation) -> None:
-        """Assign a new stamp to a put or a delete.
+        """Assign a new HLC timestamp to a put or a delete.
 
         The keyspace may have been recreated in another mode since the last attempt. In a Raft
-        keyspace the write is converted to an EXECUTE instead. In a leaderless keyspace an earlier
-        conversion is undone.
+        keyspace the write gets no timestamp and is converted to an atomic batch (EXECUTE) instead.
+        In a leaderless keyspace an earlier conversion is undone.
 
         Raises:
-            RefusedError: The cluster's clock is too far behind this client's earlier stamps.
+            RefusedError: The cluster's clock is too far behind this client's earlier timestamps.
         """
         if self._router.is_raft(op.options.keyspace):
-            op.time = 0
+            op.timestamp = 0
             codec.to_raft_batch(op)
             return
         codec.from_raft_batch(op)
@@ -290,12 +294,12 @@ class Dispatcher:
                 "the cluster's clock is behind the stamps that this client has already issued; "
                 "nothing was changed, try again later"
             )
-        op.time = time
+        op.timestamp = time
 
     # --- request ids -------------------------------------------------------------------------
 
     def _start_execute(self, op: Operation) -> None:
-        """Queue an EXECUTE as soon as it has a request ID."""
+        """Queue a write to a Raft keyspace as soon as it has a request ID, or fail it on timeout."""
         if self.assign_request_id(op, partial(self._on_window_space, op)):
             self._route(op, mono_ms())
         else:
@@ -304,10 +308,11 @@ class Dispatcher:
             self._loop.call_later(remaining_ms / 1000, self._on_window_timeout, op)
 
     def assign_request_id(self, op: Operation, on_space: Callable[[], None] | None) -> bool:
-        """Assign a request ID to an operation, or return False if its group's window is full.
+        """Give a write to a Raft keyspace the request ID by which its retries are deduplicated.
 
-        If the window is full, `on_space` is called once a sequence number is free or the client is
-        closed. The callback may then take several IDs before other waiters get any.
+        Return False if the client has too many unfinished requests to the key's Raft group. In that
+        case `on_space` is called once an ID is available or the client is closed. The callback may
+        then take several IDs before other waiters get any.
         """
         keyspace = op.options.keyspace
         window = self._request_ids.window(keyspace, self._router.group_of(keyspace, op.key))
@@ -315,14 +320,14 @@ class Dispatcher:
             if on_space is not None:
                 window.waiting.append(on_space)
             return False
-        op.window = window
+        op.sequence_window = window
         op.sequence = window.issue()
         op.issued_ms = self.cluster.clock.wall_ms(mono_ms())
         return True
 
     def _on_window_space(self, op: Operation) -> None:
         """Queue an operation that waited for a request ID, unless it has already finished."""
-        if op.done.done():
+        if op.future.done():
             self._release(op)
         elif self.is_closed:
             self.fail(op, retry.closed_error(op, is_sent=False))
@@ -332,42 +337,42 @@ class Dispatcher:
             self._route(op, mono_ms())
 
     def _on_window_timeout(self, op: Operation) -> None:
-        if not op.sequence and not op.done.done():
+        if not op.sequence and not op.future.done():
             self.fail(op, window_full_error())
 
     # --- finishing operations ----------------------------------------------------------------
 
     def succeed(self, op: Operation, result: Any) -> None:
-        """Finish an operation with its result. The result of an EXECUTE may be an error."""
+        """Finish an operation with its result, or fail it if an atomic batch resulted in an error."""
         if op.kind is OperationKind.EXECUTE and isinstance(result, DynaKVError):
             self.fail(op, result)
             return
-        if not op.done.done():
-            op.done.set_result(result)
+        if not op.future.done():
+            op.future.set_result(result)
         self._release(op)
 
     def fail(self, op: Operation, error: BaseException) -> None:
         """Finish an operation with an error."""
-        if not op.done.done():
-            op.done.set_exception(error)
+        if not op.future.done():
+            op.future.set_exception(error)
         self._release(op)
 
     def abandon(self, op: Operation) -> None:
         """Finish an operation whose caller was cancelled."""
-        op.done.cancel()
+        op.future.cancel()
         self._release(op)
 
     def _release(self, op: Operation) -> None:
         if op.is_counted:
             op.is_counted = False
             self.unfinished -= 1
-            if op.window is not None:
-                op.window.finish(op.sequence)
-                if op.window.waiting and not op.window.is_full:
+            if op.sequence_window is not None:
+                op.sequence_window.finish(op.sequence)
+                if op.sequence_window.waiting and not op.sequence_window.is_full:
                     # Wake the waiters in a separate callback, so that their errors do not reach
                     # this caller.
                     assert self._loop is not None
-                    self._loop.call_soon(op.window.wake_waiters)
+                    self._loop.call_soon(op.sequence_window.wake_waiters)
 
     async def close(self) -> None:
         """Fail all unfinished operations and close the connections.
@@ -393,10 +398,10 @@ class Dispatcher:
         remaining_ms = op.deadline_ms - now_ms
         if remaining_ms < attempt_ms:
             # Allow at least 1 ms, because the caller has already checked the deadline.
-            attempt_ms = max(retry.attempt_timeout_ms(remaining_ms, attempt_ms), 1)
+            attempt_ms = max(retry.next_timeout_ms(remaining_ms, attempt_ms), 1)
         any_replica = op.options.max_age_ms > 0
         endpoint = self._router.choose(
-            op.options.keyspace, op.key, op.avoided, now_ms, any_replica=any_replica
+            op.options.keyspace, op.key, op.endpoints_to_avoid, now_ms, any_replica=any_replica
         )
         key = BatchKey(endpoint, op.options, attempt_ms, op.kind is OperationKind.GET)
         queue = self._queues.get(key)
@@ -413,7 +418,7 @@ class Dispatcher:
         now_ms = mono_ms()
         for op in ops:
             self._awaiting_retry.discard(op)
-            if op.done.done():
+            if op.future.done():
                 self._release(op)
             elif op.kind is OperationKind.EXECUTE and not op.sequence:
                 self._start_execute(op)
@@ -421,7 +426,7 @@ class Dispatcher:
                 self._route(op, now_ms)
 
     def _flush(self, queue: BatchQueue, *, overdue: bool = False) -> None:
-        """Send every batch of the queue that is ready, and start the linger timer for the rest."""
+        """Send every batch of the queue that is ready, and set a timer for operations that remain."""
         queue.is_flushing = False
         keys_limit = (
             self._response_sizes[queue.key.reads].keys_max()
@@ -496,9 +501,9 @@ class Dispatcher:
     ) -> None:
         """Pass the Raft leader hints in a response on to the router."""
         for step, result in zip(steps, response.results, strict=False):
-            for entry, node_id in codec.leader_hints(result):
-                if entry < len(step):
-                    self._router.set_leader(step[entry].options.keyspace, step[entry].key, node_id)
+            for index, node_id in codec.leader_hints(result):
+                if index < len(step):
+                    self._router.set_leader(step[index].options.keyspace, step[index].key, node_id)
 
     # --- failures ----------------------------------------------------------------------------
 
@@ -558,17 +563,18 @@ class Dispatcher:
     ) -> int | None:
         """Count a failed attempt and return the backoff in ms, or None if no retry is possible.
 
-        If one of `waits` is in the allowed range, it is reused, so that operations that failed
-        together are retried in the same batch.
+        `waits` are the backoffs already chosen for other operations. If one of them is in the
+        allowed range, it is reused, so that operations that failed together are retried in the same
+        batch.
         """
         op.attempts += 1
         op.tried = (*op.tried, endpoint)
-        op.avoided = (
-            self._router.others(endpoint)
+        op.endpoints_to_avoid = (
+            self._router.endpoints_except(endpoint)
             if failure.cause is FailureCause.RESULT_ON_NODE
             else op.tried
         )
-        has_untried = self._router.has_untried(op.avoided, now_ms)
+        has_untried = self._router.has_untried(op.endpoints_to_avoid, now_ms)
         least_ms, most_ms = retry.backoff_ms(op.attempts, failure.cause, has_untried=has_untried)
         wait_ms = next((ms for ms in waits if least_ms <= ms <= most_ms), None)
         if wait_ms is None:
@@ -583,7 +589,9 @@ class Dispatcher:
                 self._reroute(queue.drain())
 
     async def _restamp(self, refused: Sequence[Operation]) -> None:
-        """Resynchronize the clock, then retry writes whose stamps were rejected with new stamps."""
+        """Resynchronize the clock, then retry writes that were rejected because of their
+        timestamps.
+        """
         await self.cluster.refresh()
         for op in refused:
             op.attempts += 1
@@ -591,7 +599,10 @@ class Dispatcher:
         self._reroute(refused)
 
     def restamp(self, op: Operation) -> None:
-        """Give a new stamp to a write that was certainly not applied, or else fail the write."""
+        """Give a new timestamp to a write that a node rejected without applying it.
+
+        Fail the write if its deadline has passed or no timestamp can be issued.
+        """
         try:
             retry.check_deadline(op, mono_ms())
             self.stamp(op)

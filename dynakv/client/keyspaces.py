@@ -1,6 +1,6 @@
 """Keyspace administration: the `keyspaces` attribute of both clients.
 
-A keyspace change has no stamp or request ID, so a repeated request would be a second change. The
+Nodes cannot deduplicate keyspace changes, so a repeated request would be a second change. The
 client therefore tries another node only if the first one certainly did nothing. After an unknown
 outcome, the caller lists the keyspaces to see if the change was applied.
 
@@ -36,7 +36,7 @@ class KeyspaceChanged(Struct, frozen=True):
     """The result of a keyspace change, which every reachable node has applied.
 
     Attributes:
-        epoch: The epoch of the first layout that contains the change.
+        epoch: The first version of the cluster metadata (the layout) that contains the change.
         keyspace_id: The ID of the keyspace.
     """
 
@@ -52,7 +52,7 @@ class KeyspaceInfo(Struct, frozen=True):
         keyspace_id: A random ID that is never reused.
         mode: "leaderless" or "raft". Fixed at creation, like the next three settings.
         replicas: The requested replication factor.
-        groups: The number of shard groups.
+        groups: The number of shard groups (token ranges).
         hash_tags: True if keys with the same `{tag}` are placed in the same shard group.
         default_level: The consistency level of requests that do not specify one.
         default_ttl_ms: The TTL of writes that do not specify one, or 0 for none.
@@ -81,7 +81,7 @@ class KeyspaceList(Struct, frozen=True):
 
     Attributes:
         answered_by: The ID of the node that responded.
-        epoch: The epoch of that node's layout.
+        epoch: The version of that node's layout (its copy of the cluster metadata).
         newest_epoch: The highest epoch that the node has seen on any peer. If it is higher than
             `epoch`, the node is about to fetch a newer layout.
         behind: IDs of the nodes that are not known to have this layout yet.
@@ -197,7 +197,7 @@ class AsyncKeyspaces:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The keyspaces sorted by name, and the epoch of the layout.
+            The keyspaces sorted by name, and the epoch (version) of the cluster metadata.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
@@ -236,23 +236,23 @@ class AsyncKeyspaces:
         Args:
             name: The name of the keyspace, 1 to 64 bytes.
             replicas: The replication factor. Default: 3.
-            groups: The number of shard groups, a power of two up to 4,096. Default: 256, or 16 in
-                Raft mode.
+            groups: The number of shard groups (token ranges), a power of two up to 4,096.
+                Default: 256, or 16 in Raft mode.
             hash_tags: Place keys with the same `{tag}` in the same shard group.
             mode: "leaderless" (the default) or "raft".
             default_level: The consistency level of requests that do not specify one: "one",
                 "quorum" or "all".
             default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
             redis_db: The database number for the Redis SELECT command, 1 to 63.
-            if_epoch: Apply the change only if the layout still has this epoch.
+            if_epoch: Apply the change only if the cluster metadata still has this version.
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The keyspace's ID and the new layout epoch.
+            The keyspace's ID and the new epoch (version) of the cluster metadata.
 
         Raises:
             UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
-            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            RefusedError: Nothing was changed, for example because metadata changes lack a quorum.
             UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
         """
         request = build_create_request(
@@ -288,15 +288,15 @@ class AsyncKeyspaces:
             default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
             redis_db: The database number for the Redis SELECT command, 1 to 63.
             no_redis_db: Remove the keyspace's Redis database number.
-            if_epoch: Apply the change only if the layout still has this epoch.
+            if_epoch: Apply the change only if the cluster metadata still has this version.
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The keyspace's ID and the new layout epoch.
+            The keyspace's ID and the new epoch (version) of the cluster metadata.
 
         Raises:
             UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
-            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            RefusedError: Nothing was changed, for example because metadata changes lack a quorum.
             UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
         """
         request = build_alter_request(
@@ -321,17 +321,17 @@ class AsyncKeyspaces:
 
         Args:
             name: The name of the keyspace, 1 to 64 bytes.
-            if_epoch: Apply the change only if the layout still has this epoch.
+            if_epoch: Apply the change only if the cluster metadata still has this version.
             force: Drop the keyspace even while nodes that could still serve it are down. Use this
                 only if those nodes are permanently lost.
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The keyspace's ID and the new layout epoch.
+            The keyspace's ID and the new epoch (version) of the cluster metadata.
 
         Raises:
             UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
-            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            RefusedError: Nothing was changed, for example because metadata changes lack a quorum.
             UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
         """
         request = build_drop_request(name, if_epoch=if_epoch, force=force)
@@ -384,7 +384,7 @@ class Keyspaces:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The keyspaces sorted by name, and the epoch of the layout.
+            The keyspaces sorted by name, and the epoch (version) of the cluster metadata.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
@@ -414,23 +414,23 @@ class Keyspaces:
         Args:
             name: The name of the keyspace, 1 to 64 bytes.
             replicas: The replication factor. Default: 3.
-            groups: The number of shard groups, a power of two up to 4,096. Default: 256, or 16 in
-                Raft mode.
+            groups: The number of shard groups (token ranges), a power of two up to 4,096.
+                Default: 256, or 16 in Raft mode.
             hash_tags: Place keys with the same `{tag}` in the same shard group.
             mode: "leaderless" (the default) or "raft".
             default_level: The consistency level of requests that do not specify one: "one",
                 "quorum" or "all".
             default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
             redis_db: The database number for the Redis SELECT command, 1 to 63.
-            if_epoch: Apply the change only if the layout still has this epoch.
+            if_epoch: Apply the change only if the cluster metadata still has this version.
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The keyspace's ID and the new layout epoch.
+            The keyspace's ID and the new epoch (version) of the cluster metadata.
 
         Raises:
             UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
-            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            RefusedError: Nothing was changed, for example because metadata changes lack a quorum.
             UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
         """
         call = self._keyspaces.create(
@@ -468,15 +468,15 @@ class Keyspaces:
             default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
             redis_db: The database number for the Redis SELECT command, 1 to 63.
             no_redis_db: Remove the keyspace's Redis database number.
-            if_epoch: Apply the change only if the layout still has this epoch.
+            if_epoch: Apply the change only if the cluster metadata still has this version.
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The keyspace's ID and the new layout epoch.
+            The keyspace's ID and the new epoch (version) of the cluster metadata.
 
         Raises:
             UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
-            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            RefusedError: Nothing was changed, for example because metadata changes lack a quorum.
             UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
         """
         call = self._keyspaces.alter(
@@ -503,17 +503,17 @@ class Keyspaces:
 
         Args:
             name: The name of the keyspace, 1 to 64 bytes.
-            if_epoch: Apply the change only if the layout still has this epoch.
+            if_epoch: Apply the change only if the cluster metadata still has this version.
             force: Drop the keyspace even while nodes that could still serve it are down. Use this
                 only if those nodes are permanently lost.
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The keyspace's ID and the new layout epoch.
+            The keyspace's ID and the new epoch (version) of the cluster metadata.
 
         Raises:
             UsageError: The change is invalid, or `if_epoch` does not match. Do not retry.
-            RefusedError: Nothing was changed, for example because the meta group has no quorum.
+            RefusedError: Nothing was changed, for example because metadata changes lack a quorum.
             UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
         """
         changed: KeyspaceChanged = self._wait(

@@ -1,4 +1,8 @@
-"""The state of one single-key operation, from its submission through all of its attempts."""
+"""The client's state for one read or write, from its submission through all of its attempts.
+
+An operation is a read or a write of one key, or one atomic batch (such as a transaction) in a Raft
+keyspace. `client/dispatcher.py` sends many operations together in one Pipeline RPC.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -15,7 +19,11 @@ PER_KEY_BYTES: Final = 32  # Approximate protobuf overhead per key.
 
 
 class OperationKind(IntEnum):
-    """The type of an operation. Steps of concurrent operations are sent in this order."""
+    """The type of an operation.
+
+    Concurrent operations that share one request are sorted in this order, so that all operations of
+    the same kind are adjacent and can be encoded together.
+    """
 
     GET = 0
     PUT = 1
@@ -26,7 +34,10 @@ class OperationKind(IntEnum):
 
 
 class RequestOptions(NamedTuple):
-    """The options that apply to all keys of a request. Only equal options can share a request."""
+    """The options that apply to all keys of a request, such as the keyspace and consistency level.
+
+    Two operations can be sent in the same request only if their options are equal.
+    """
 
     keyspace: str
     level: int  # The protobuf number of the consistency level.
@@ -39,21 +50,25 @@ class RequestOptions(NamedTuple):
 class Operation:
     """A read or write of one key, or one atomic batch, together with its retry state.
 
-    Invariants: a put or a delete gets its `time` before the first attempt, and `time` changes only
-    while `may_be_applied` is false. One logical write therefore never exists under two stamps. In a
-    Raft keyspace every write is an EXECUTE, whose `sequence` is set before the first attempt and
-    never changes.
+    Two invariants make retries safe:
+
+    * In a leaderless keyspace, a put or a delete gets its HLC `timestamp` before the first attempt.
+      The timestamp changes only while `may_be_applied` is false, so that one write is never stored
+      under two different versions.
+    * In a Raft keyspace, every write is an EXECUTE (an atomic batch). The `sequence` number of its
+      request ID is set before the first attempt and never changes, so that the Raft group
+      recognizes a retry.
     """
 
     __slots__ = (
         "attempt_ms",
         "attempts",
-        "avoided",
-        "batch_max",
+        "batch_keys_max",
         "deadline_ms",
         "decode",
-        "done",
+        "endpoints_to_avoid",
         "expires_at_ms",
+        "future",
         "is_counted",
         "is_restamped",
         "issued_ms",
@@ -65,13 +80,13 @@ class Operation:
         "options",
         "original_kind",
         "sequence",
+        "sequence_window",
         "size_bytes",
-        "time",
+        "timestamp",
         "tried",
         "ttl_ms",
         "value",
         "wants_entry",
-        "window",
     )
 
     def __init__(
@@ -79,17 +94,17 @@ class Operation:
         kind: OperationKind,
         key: bytes,
         options: RequestOptions,
-        done: "asyncio.Future[Any]",
+        future: "asyncio.Future[Any]",
         deadline_ms: int,
         attempt_ms: int,
         *,
         value: bytes = b"",
     ) -> None:
-        """Create an operation. The future `done` receives its result or error."""
+        """Create an operation that has not been attempted yet. `future` gets its result or error."""
         self.kind = kind
         self.key = key
         self.options = options
-        self.done = done
+        self.future = future
         self.deadline_ms = deadline_ms  # Monotonic time after which no attempt may run.
         self.attempt_ms = attempt_ms
         self.value = value
@@ -98,11 +113,13 @@ class Operation:
         self.expires_at_ms = 0
         self.keep_ttl = False
         self.wants_entry = False
-        self.time = 0  # HLC timestamp of the stamp. 0 lets the coordinator assign one.
+        self.timestamp = 0  # HLC timestamp of the stamp. 0 lets the coordinator assign one.
         self.attempts = 0
         self.tried: tuple[str, ...] = ()  # Endpoints of the failed attempts.
-        self.avoided: tuple[str, ...] = ()  # Endpoints that the next attempt should avoid.
-        self.batch_max = 0  # Maximum size of a batch that contains it. 0 means no limit.
+        # Endpoints that the next attempt should avoid.
+        self.endpoints_to_avoid: tuple[str, ...] = ()
+        # Most keys of a request that includes this operation. 0 means no limit.
+        self.batch_keys_max = 0
         self.may_be_applied = False  # True once an attempt has had an unknown outcome.
         self.is_restamped = False
         self.is_counted = False  # True while it counts towards `Dispatcher.unfinished`.
@@ -110,7 +127,7 @@ class Operation:
         # The original kind, if a plain write was converted to an EXECUTE.
         self.original_kind: OperationKind | None = None
         self.decode: Callable[[Sequence[pb.OperationResult]], Any] | None = None
-        self.window: SequenceWindow | None = None  # The window that issued its request ID.
+        self.sequence_window: SequenceWindow | None = None  # Issued its request ID.
         self.sequence = 0  # Sequence number of the request ID. 0 until one is assigned.
         self.issued_ms = 0  # Cluster time at which the request ID was assigned.
 
@@ -121,5 +138,5 @@ class Operation:
 
     @property
     def is_idempotent(self) -> bool:
-        """True if the write has a stamp or a request ID, which makes a retry idempotent."""
-        return bool(self.time or (self.sequence and self.kind is OperationKind.EXECUTE))
+        """True if a retry cannot apply the write twice, because it has a timestamp or request ID."""
+        return bool(self.timestamp or (self.sequence and self.kind is OperationKind.EXECUTE))

@@ -43,7 +43,7 @@ class PendingResult(Generic[T]):
         """Return the result of the operation.
 
         Returns:
-            The value that the method which added the operation documents.
+            The same kind of value as the corresponding method of the client.
 
         Raises:
             UsageError: The pipeline or transaction has not been executed yet.
@@ -96,7 +96,10 @@ class DeferredBatch:
         raise NotImplementedError
 
     def _add_result(self, size_bytes: int) -> PendingResult[Any]:
-        """Check the limits for an operation with `size_bytes` of values, and add its result."""
+        """Return the pending result for a new operation whose values have `size_bytes` bytes.
+
+        Raise UsageError if the pipeline or transaction is full or has already run.
+        """
         self._check_not_executed()
         if len(self._results) >= settings.PIPELINE_KEYS_MAX:
             raise UsageError(
@@ -194,7 +197,7 @@ class PipelineBase(DeferredBatch):
         return self._add(OperationKind.GET, key)
 
     def get_entry(self, key: Key) -> PendingResult[Entry]:
-        """Add a read of a key's value, stamp and expiry.
+        """Add a read of a key's value, stamp (version) and expiry.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -226,7 +229,7 @@ class PipelineBase(DeferredBatch):
             keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
 
         Returns:
-            A pending result: the stamp of the write.
+            A pending result: the stamp (version) of the write.
 
         Raises:
             UsageError: An argument is invalid, or the pipeline is full or has already run.
@@ -249,7 +252,7 @@ class PipelineBase(DeferredBatch):
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
 
         Returns:
-            A pending result: the stamp of the delete.
+            A pending result: the stamp (version) of the delete.
 
         Raises:
             UsageError: An argument is invalid, or the pipeline is full or has already run.
@@ -315,18 +318,18 @@ class PipelineBase(DeferredBatch):
         ]
         dispatcher.admit_all(ops)
         await run_pipeline(dispatcher, ops)
-        return [op.done.exception() or op.done.result() for op in ops]
+        return [op.future.exception() or op.future.result() for op in ops]
 
 
 def _make_operation(
     fields: dict[str, Any],
     options: RequestOptions,
-    done: "asyncio.Future[Any]",
+    future: "asyncio.Future[Any]",
     deadline_ms: int,
     attempt_ms: int,
 ) -> Operation:
     rest = dict(fields)
-    op = Operation(rest.pop("kind"), rest.pop("key"), options, done, deadline_ms, attempt_ms)
+    op = Operation(rest.pop("kind"), rest.pop("key"), options, future, deadline_ms, attempt_ms)
     for name, given in rest.items():
         setattr(op, name, given)
     return op

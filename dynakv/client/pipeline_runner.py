@@ -1,10 +1,14 @@
 """Sending and retrying a pipeline while preserving the order of the operations on each key.
 
 A node keeps the order only within one request. When an operation is retried, the later operations
-on its key are therefore resent with it if that is harmless: reads, and writes that keep their
-stamps. An operation fails instead of being retried if the retry would run after a later write of
-its key. This applies to a read, which would see that write, and to a write in a Raft keyspace,
-where resending the later write would not apply it again.
+on its key are therefore resent with it if that is harmless. It is harmless for reads, and for
+writes that keep their timestamps.
+
+Two kinds of operation fail instead of being retried once a later write of their key has run:
+
+* A read, because the retry would see that later write.
+* A write in a Raft keyspace, because the retry would overwrite the later write. Resending the
+  later write does not help, since the Raft group would treat it as a duplicate.
 
 If a response exceeds the message size limit, the node has still executed the whole request. The
 reads are then repeated in smaller requests.
@@ -38,7 +42,9 @@ async def run_pipeline(dispatcher: Dispatcher, ops: Sequence[Operation]) -> None
 
 async def _attempt(dispatcher: Dispatcher, pending: list[Operation]) -> list[Operation]:
     """Make one attempt, wait for the backoff, and return the operations that remain to be sent."""
-    batch_size = min((op.batch_max for op in pending if op.batch_max), default=len(pending))
+    batch_size = min(
+        (op.batch_keys_max for op in pending if op.batch_keys_max), default=len(pending)
+    )
     ready = await _wait_for_request_ids(dispatcher, pending[:batch_size])
     if not ready:
         for op in pending:
@@ -49,9 +55,9 @@ async def _attempt(dispatcher: Dispatcher, pending: list[Operation]) -> list[Ope
     cluster = dispatcher.cluster
     now_ms = mono_ms()
     first = pending[0]
-    avoided = max((op.avoided for op in pending), key=len)
+    avoided = max((op.endpoints_to_avoid for op in pending), key=len)
     endpoint = cluster.router.choose(first.options.keyspace, first.key, avoided, now_ms)
-    attempt_ms = max(retry.attempt_timeout_ms(first.deadline_ms - now_ms, first.attempt_ms), 1)
+    attempt_ms = max(retry.next_timeout_ms(first.deadline_ms - now_ms, first.attempt_ms), 1)
     steps = codec.group_into_steps(pending)
     request = codec.encode_pipeline(steps, cluster.clock.writer)
     response = await cluster.channels.pipeline(endpoint, request, attempt_ms)
@@ -70,16 +76,17 @@ async def _attempt(dispatcher: Dispatcher, pending: list[Operation]) -> list[Ope
         await cluster.refresh()
         for op in restamped:
             dispatcher.restamp(op)
-        retries = [op for op in retries if not op.done.done()]
+        retries = [op for op in retries if not op.future.done()]
     if retries:
         await cluster.pause(wait_ms)
     return retries + rest
 
 
 async def _wait_for_request_ids(dispatcher: Dispatcher, pending: Sequence[Operation]) -> int:
-    """Assign request IDs and return how many leading operations can be sent now.
+    """Give request IDs to a pipeline's Raft writes, and return how many operations can be sent.
 
-    Return 0 if the first operation gets no ID before the deadline, or if the client is closed.
+    The count refers to the start of `pending`. It is 0 if the first operation gets no ID before the
+    deadline, or if the client is closed.
     """
     ready_count: asyncio.Future[int] = asyncio.get_running_loop().create_future()
     _assign_request_ids(dispatcher, pending, ready_count)
@@ -94,10 +101,11 @@ async def _wait_for_request_ids(dispatcher: Dispatcher, pending: Sequence[Operat
 def _assign_request_ids(
     dispatcher: Dispatcher, pending: Sequence[Operation], ready_count: "asyncio.Future[int]"
 ) -> None:
-    """Assign IDs to as many leading operations as possible, and set `ready_count` to their number.
+    """Give request IDs to as many leading operations as possible, and set `ready_count` to that.
 
-    Only the first operation waits for window space. A later one must not wait, because the window
-    may be full of the earlier operations of this pipeline, which have not been sent yet.
+    A client may have only a limited number of unfinished request IDs per Raft group. Only the first
+    operation waits for a free ID. A later one must not wait, because the earlier operations of this
+    pipeline, which have not been sent yet, may hold all the IDs.
     """
     if ready_count.done():  # The caller timed out or was cancelled.
         return
@@ -120,7 +128,7 @@ def _process_outcomes(
     """Finish the operations that need no retry.
 
     Returns:
-        The operations to retry, the backoff in ms, and the subset that needs a new stamp.
+        The operations to retry, the backoff in ms, and the retries that need a new timestamp.
     """
     now_ms = mono_ms()
     retries: list[Operation] = []
@@ -138,7 +146,7 @@ def _process_outcomes(
         last_writes = last_possibly_applied if op.is_read else last_applied
         is_overtaken = last_writes.get(op.key, -1) > index
         if not isinstance(outcome, AttemptFailure):
-            if op.key not in retried_keys or not (op.is_read or op.time):
+            if op.key not in retried_keys or not (op.is_read or op.timestamp):
                 dispatcher.succeed(op, outcome)
             elif is_overtaken:
                 dispatcher.fail(op, retry.final_error(op, _overtaken_failure(retried_keys[op.key])))

@@ -1,9 +1,10 @@
 """Request IDs, which make retried writes in Raft keyspaces take effect exactly once.
 
-A shard group stores the results of each client's recent requests, and answers a retry with the
-stored result (Raft dissertation, section 6.3). It discards a result when the client reports that
-the request is finished, or when the client has more than `limits.raft.SESSION_RESULTS_MAX` (256)
-results. The client therefore keeps its newest request within that distance of its oldest
+A request ID is a client ID and a sequence number. Each shard group (a token range with its own Raft
+group) stores the results of each client's recent requests, and answers a retry with the stored
+result (Raft dissertation, section 6.3). It discards a result when the client reports that the
+request is finished, or when the client has more than `limits.raft.SESSION_RESULTS_MAX` (256)
+results. The client therefore never issues a sequence number that is 256 or more above its oldest
 unfinished one, so that a result that it still needs is never discarded.
 
 The client uses a separate client ID and sequence for each shard group, because a shared sequence
@@ -22,7 +23,7 @@ SEQUENCES_MAX: Final = limits.raft.SESSION_RESULTS_MAX
 
 
 class SequenceWindow:
-    """The sequence numbers of one client's requests to one shard group.
+    """A sliding window of the sequence numbers in one client's request IDs for one Raft group.
 
     Invariants: every sequence number below `oldest_pending` is finished, and at most SEQUENCES_MAX
     numbers have been issued from `oldest_pending` on.
@@ -66,7 +67,10 @@ class SequenceWindow:
             self.oldest_pending += 1
 
     def wake_waiters(self) -> None:
-        """Call the waiters in order until the window is full. Each takes its numbers at once."""
+        """Call the callbacks that wait for a sequence number, oldest first, until none is free.
+
+        Each callback takes the numbers that it needs before it returns.
+        """
         self._is_waking = True
         try:
             while self.waiting and not self.is_full:
@@ -76,15 +80,19 @@ class SequenceWindow:
 
 
 class RequestIds:
-    """A client's sequence windows, by keyspace and shard group (-1 if the group is unknown)."""
+    """The sources of one client's request IDs: a `SequenceWindow` for each Raft group.
+
+    They are stored by keyspace name and group index. The index is -1 while the group of a key is
+    unknown.
+    """
 
     def __init__(self, random: Random) -> None:
-        """Use `random` to generate a client ID for each window."""
+        """Start empty. `random` generates a separate client ID for each Raft group."""
         self._random = random
         self._windows: dict[tuple[str, int], SequenceWindow] = {}
 
     def window(self, keyspace: str, group: int) -> SequenceWindow:
-        """Return the window for a shard group, creating it on first use."""
+        """Return the object that issues request IDs for one Raft group, creating it on first use."""
         window = self._windows.get((keyspace, group))
         if window is None:
             client = self._random.randrange(1, 1 << 64)
@@ -92,7 +100,7 @@ class RequestIds:
         return window
 
     def take_waiting(self) -> Iterable[Callable[[], None]]:
-        """Remove and return the waiters of all windows."""
+        """Remove and return all callbacks that are waiting for a request ID, for any Raft group."""
         waiters = [waiter for window in self._windows.values() for waiter in window.waiting]
         for window in self._windows.values():
             window.waiting.clear()

@@ -52,8 +52,8 @@ class Entry(Struct, frozen=True, gc=False):
     Attributes:
         key: The key.
         value: The value. None if the key is absent, or in a listing with `keys_only`.
-        stamp: The stamp of the value, or of the delete that removed it. None if the cluster has no
-            record of the key.
+        stamp: The version of the value, or of the delete that removed it. None if the cluster has
+            no record of the key.
         expires_at_ms: The expiry time in Unix milliseconds, or 0 if the key does not expire.
     """
 
@@ -124,7 +124,7 @@ class RingMember(Struct, frozen=True):
 
 
 class RingKeyspace(Struct, frozen=True):
-    """A keyspace and the placement of its shard groups.
+    """A keyspace and the placement of its shard groups (token ranges).
 
     Attributes:
         name: The name of the keyspace.

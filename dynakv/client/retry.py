@@ -5,9 +5,9 @@ After a transport failure there is no such advice, so the client assumes that th
 arrived.
 
 A read can always be retried. A write can be retried if it was certainly not applied, or if the
-retry is idempotent because it reuses the stamp or (in a Raft keyspace) the request ID of the first
-attempt. In a leaderless keyspace, expire and persist have neither, so they are not retried after an
-unknown outcome.
+retry is idempotent because it reuses the timestamp or (in a Raft keyspace) the request ID of the
+first attempt. In a leaderless keyspace, expire and persist have neither, so they are not retried
+after an unknown outcome.
 """
 
 from collections.abc import Iterable
@@ -95,7 +95,7 @@ def decide(op: Operation, failure: AttemptFailure, batch_keys: int) -> RetryDeci
 
 def _after_rejected_stamp(op: Operation) -> RetryDecision:
     # Never restamp a write that may have been applied: it would then exist under two stamps.
-    if op.may_be_applied or op.is_restamped or not (op.time or op.original_kind):
+    if op.may_be_applied or op.is_restamped or not (op.timestamp or op.original_kind):
         return RetryDecision.FAIL
     op.is_restamped = True
     return RetryDecision.RESTAMP
@@ -105,7 +105,7 @@ def _split_batch(op: Operation, batch_keys: int) -> RetryDecision:
     if batch_keys == 1:
         return RetryDecision.FAIL
     # Dividing by eight isolates the bad key of a full batch (512 keys) in three retries.
-    op.batch_max = max(1, batch_keys // 8)
+    op.batch_keys_max = max(1, batch_keys // 8)
     return RetryDecision.SPLIT
 
 
@@ -177,7 +177,7 @@ def backoff_ms(attempts: int, cause: FailureCause, *, has_untried: bool) -> tupl
     return step_ms // 2, step_ms
 
 
-def attempt_timeout_ms(remaining_ms: int, attempt_ms: int) -> int:
+def next_timeout_ms(remaining_ms: int, attempt_ms: int) -> int:
     """Return the timeout of the next attempt, or 0 if the deadline has passed.
 
     The remaining time is rounded down to a multiple of BUCKET_MS, because only operations with the

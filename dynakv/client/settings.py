@@ -74,7 +74,7 @@ BUCKET_MS: Final = 100
 
 # --- messages --------------------------------------------------------------------------------
 BATCH_KEYS_MAX: Final = 512  # A node processes at most this many keys in one internal batch.
-# A node would have to forward a larger batch on the slow lane of its peer links.
+# A node would have to forward a larger batch over its slower connections for bulk transfers.
 BATCH_BYTES_MAX: Final = limits.transport.FRAME_BYTES_MAX
 # Target response size. Recent value sizes determine how many keys fit.
 RESPONSE_BYTES_MAX: Final = 4 << 20
@@ -92,7 +92,7 @@ QUEUES_MAX: Final = 1_024  # Above this number of batch queues, idle ones are di
 OPERATIONS_MAX: Final = 100_000
 PIPELINE_KEYS_MAX: Final = limits.api.REQUEST_KEYS_MAX
 PIPELINE_BYTES_MAX: Final = limits.api.REQUEST_BYTES_MAX
-WINDOW_KEYS: Final = 8_192  # Keys of a bulk call that are in flight at the same time.
+BULK_CHUNK_KEYS: Final = 8_192  # Keys of a bulk call that are in flight at the same time.
 ENDPOINTS_MAX: Final = limits.topology.MEMBERS_MAX
 
 

@@ -1,4 +1,8 @@
-"""`Client`, the blocking DynaKV client. It runs an `AsyncClient` in `client/loop_thread.py`."""
+"""`Client`, the blocking DynaKV client. See docs/clients.md for examples.
+
+Each method passes its call to an `AsyncClient` that runs in a background thread
+(`client/loop_thread.py`), and waits for the result.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
@@ -124,7 +128,7 @@ class Client:
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> Entry:
-        """Read the value of a key together with its stamp and expiry.
+        """Read the value of a key together with its stamp (its version) and expiry.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -175,7 +179,7 @@ class Client:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The stamp of the write, and the previous entry if it was requested.
+            The stamp (version) of the write, and the previous entry if it was requested.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
@@ -217,7 +221,7 @@ class Client:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The stamp of the delete, and the previous entry if it was requested.
+            The stamp (version) of the delete, and the previous entry if it was requested.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
@@ -369,7 +373,7 @@ class Client:
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
-            expected: A value, a stamp, `ANY_VALUE` (the key exists) or None (it is absent).
+            expected: A value, a stamp (version), `ANY_VALUE` (the key exists) or None (absent).
             value: The new value, or None to delete the key.
             ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
@@ -453,7 +457,7 @@ class Client:
     def transaction(
         self, *, keyspace: str | None = None, timeout: Timeout | None = None
     ) -> Transaction:
-        """Create a transaction: an atomic batch of operations on keys of one shard group.
+        """Create a transaction: an atomic batch on the keys of one shard group (token range).
 
         Args:
             keyspace: Default: the client's keyspace.
@@ -527,7 +531,7 @@ class Client:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            One result with a stamp per item, in order.
+            One result per item, in order, with the stamp (version) of its write.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
@@ -565,7 +569,7 @@ class Client:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            One result with a stamp per key, in order.
+            One result per key, in order, with the stamp (version) of its delete.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
@@ -677,7 +681,7 @@ class Client:
     # --- the cluster -------------------------------------------------------------------------
 
     def ring(self, *, timeout: Timeout | None = None) -> Ring:
-        """Fetch the layout of the cluster from one of its nodes.
+        """Fetch the cluster's members, keyspaces and replica placement from one of its nodes.
 
         Args:
             timeout: Seconds or a timedelta, including retries. Default: the client's.

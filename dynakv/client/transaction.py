@@ -1,8 +1,9 @@
-"""Transactions: atomic batches of operations on the keys of one shard group of a Raft keyspace.
+"""Transactions: atomic batches of operations in a Raft keyspace.
 
-A transaction is not interactive. The client collects its operations and sends them as one Raft log
-entry, which the group applies completely or not at all. The base classes are in
-`client/pipeline.py`.
+All keys of a transaction must be in one shard group (token range), because each shard group is a
+separate Raft group. A transaction is not interactive. The client collects its operations and sends
+them as one Raft log entry, which the group applies completely or not at all. The base classes are
+in `client/pipeline.py`.
 """
 
 from collections.abc import Awaitable, Callable
@@ -53,7 +54,7 @@ class TransactionBase(DeferredBatch):
         return self._add(key, pb.Operation(read=pb.ReadOperation()), codec.decode_value)
 
     def get_entry(self, key: Key) -> PendingResult[Entry]:
-        """Add a read of a key's value, stamp and expiry.
+        """Add a read of a key's value, stamp (version) and expiry.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -72,7 +73,7 @@ class TransactionBase(DeferredBatch):
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
-            expected: A value, a stamp, `ANY_VALUE` (the key exists) or None (it is absent).
+            expected: A value, a stamp (version), `ANY_VALUE` (the key exists) or None (absent).
 
         Raises:
             UsageError: An argument is invalid, or the transaction is full or has already run.
@@ -100,7 +101,7 @@ class TransactionBase(DeferredBatch):
             keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
 
         Returns:
-            A pending result: the stamp of the write and the previous entry.
+            A pending result: the stamp (version) of the write and the previous entry.
 
         Raises:
             UsageError: An argument is invalid, or the transaction is full or has already run.
@@ -122,7 +123,7 @@ class TransactionBase(DeferredBatch):
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
 
         Returns:
-            A pending result: the stamp of the delete and the previous entry.
+            A pending result: the stamp (version) of the delete and the previous entry.
 
         Raises:
             UsageError: An argument is invalid, or the transaction is full or has already run.
@@ -222,8 +223,8 @@ class AsyncTransaction(AsyncBatchBase, TransactionBase):
     async def execute(self) -> list[Any]:
         """Commit the transaction. A transaction can be executed only once.
 
-        All keys must be in one shard group. In a keyspace with hash tags, keys with the same
-        `{tag}` are.
+        All keys must be in one shard group (token range). To ensure that, use a keyspace with hash
+        tags and give all keys the same `{tag}`.
 
         Returns:
             The results, in the order in which the operations were added. A check's result is None.
@@ -249,8 +250,8 @@ class Transaction(BatchBase, TransactionBase):
     def execute(self) -> list[Any]:
         """Commit the transaction. A transaction can be executed only once.
 
-        All keys must be in one shard group. In a keyspace with hash tags, keys with the same
-        `{tag}` are.
+        All keys must be in one shard group (token range). To ensure that, use a keyspace with hash
+        tags and give all keys the same `{tag}`.
 
         Returns:
             The results, in the order in which the operations were added. A check's result is None.

@@ -1,7 +1,7 @@
 """The server process, which connects the pure `node` package to real clocks, disks and sockets.
 
 Read `process.py` first: it assembles a node, starts it and shuts it down. `driver.py` is the loop
-that passes events to the node and executes its effects.
+that passes events to the node and executes the effects (I/O actions) that the node returns.
 
 * Request queues: `inbox.py`, with `admission.py` and `batching.py`, and `disk_queue.py`.
 * Cluster membership of the process: `join.py` and `membership.py`.

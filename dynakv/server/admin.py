@@ -12,10 +12,11 @@ from dynakv.server.driver import Driver
 
 
 class AdminService:
-    """Implements `interfaces.NodeAdmin`, which documents the arguments and results.
+    """The status and maintenance operations of a running node, for `dynakv-admin`.
 
-    An operation that makes the node queue effects also schedules a driver iteration to execute
-    them. Use this class only in the driver's event loop.
+    `interfaces.NodeAdmin` documents the arguments and results. An operation that makes the node
+    request I/O also wakes the driver, which performs that I/O. Use this class only in the driver's
+    event loop.
     """
 
     def __init__(self, node: Node, disk: Disk, driver: Driver) -> None:
@@ -49,7 +50,11 @@ class AdminService:
         self._node.context.tasks.set_repair_paused(paused=paused)
 
     def accept_data_loss(self, keyspace_id: int | None) -> tuple[int, int]:
-        """Stop waiting for lost data. Return the numbers of affected groups and corrupt rows."""
+        """Stop waiting for lost data to be repaired, and serve reads from the data that is left.
+
+        Return the number of affected shard groups (token ranges) and the number of affected corrupt
+        rows.
+        """
         recovery = self._node.recovery
         accepted = recovery.accept_loss(keyspace_id), recovery.accept_corruption_loss(keyspace_id)
         self._driver.schedule()

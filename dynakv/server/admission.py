@@ -14,9 +14,9 @@ soon as it became free, and a large request would never be admitted. The weight 
 capped (`bytes_weight`), so that one large value cannot shut all small requests out of a slow node.
 Memory use is limited separately, in `server/inbox.py`.
 
-Throughput can be measured only while the node is busy, so windows in which the backlog became empty
-are ignored. Reads and writes have separate limits, because writes wait for disks and reads usually
-do not.
+Throughput can be measured only while the node is busy, so a measurement is discarded if the backlog
+became empty during it. Reads and writes have separate limits, because writes wait for disks and
+reads usually do not.
 
 This module reads no clock. The caller passes the monotonic time in milliseconds.
 """
@@ -30,14 +30,16 @@ _MS_PER_S: Final = 1_000
 _WEIGHT_KEYS_MAX: Final = limits.server.ADMITTED_KEYS_MIN // 2
 
 
-def bytes_weight(keys: int, extra: int) -> int:
-    """Return the weight that a request's value bytes add to its number of keys.
+def bytes_weight(keys: int, size_in_keys: int) -> int:
+    """Return how many additional keys a request counts as in admission control, for its values.
+
+    The result is capped, so that one large value cannot shut out all small requests.
 
     Args:
         keys: Number of keys in the request.
-        extra: Size of its values, in units of `BYTES_PER_KEY`.
+        size_in_keys: Size of its values, in units of `BYTES_PER_KEY`.
     """
-    return min(extra, max(_WEIGHT_KEYS_MAX - keys, 0))
+    return min(size_in_keys, max(_WEIGHT_KEYS_MAX - keys, 0))
 
 
 class AdmissionController:
@@ -48,10 +50,10 @@ class AdmissionController:
     """
 
     __slots__ = (
-        "_answered",
-        "_emptied",
-        "_rate",
+        "_answered_keys",
+        "_keys_per_s",
         "_rejected",
+        "_was_empty",
         "_window_start_ms",
         "keys_max",
         "waiting",
@@ -61,12 +63,12 @@ class AdmissionController:
         """Start with the highest limit, because the throughput is not known yet."""
         self.waiting = 0
         self.keys_max = limits.server.CLIENT_KEYS_MAX
-        self._rate = 0  # Keys answered per second while busy; 0 if not measured yet.
+        self._keys_per_s = 0  # Keys answered per second while busy; 0 if not measured yet.
         # State of the current measurement window:
         self._window_start_ms = now_ms
-        self._answered = 0
+        self._answered_keys = 0
         self._rejected = False
-        self._emptied = True  # The backlog was empty at some point.
+        self._was_empty = True  # The backlog was empty at some point.
 
     def admit(self, keys: int, timeout_ms: int, now_ms: int) -> bool:
         """Add a request of `keys` keys to the backlog, or return False to reject it.
@@ -88,30 +90,34 @@ class AdmissionController:
     def release(self, keys: int) -> None:
         """Remove answered keys from the backlog."""
         self.waiting -= keys
-        self._answered += keys
+        self._answered_keys += keys
         if not self.waiting:
-            self._emptied = True
+            self._was_empty = True
 
     def _end_window(self, now_ms: int) -> None:
-        """Update the throughput estimate. Apply the limit if the wait is long, or raise it."""
-        if not self._emptied:
-            rate = self._answered * _MS_PER_S // (now_ms - self._window_start_ms)
+        """End a measurement period: update the throughput estimate and the limit on waiting keys.
+
+        If requests were rejected or would wait too long, the limit becomes the number of keys that
+        the node can answer within `ADMISSION_WAIT_MS_MAX`. Otherwise the limit doubles.
+        """
+        if not self._was_empty:
+            rate = self._answered_keys * _MS_PER_S // (now_ms - self._window_start_ms)
             # Responses arrive in bursts, one per transaction, so samples are noisy. The estimate
             # rises faster than it falls, because a slightly long queue is better than an idle node.
-            if not self._rate:
-                self._rate = rate
-            elif rate > self._rate:
-                self._rate += (rate - self._rate) // 2
+            if not self._keys_per_s:
+                self._keys_per_s = rate
+            elif rate > self._keys_per_s:
+                self._keys_per_s += (rate - self._keys_per_s) // 2
             else:
                 # This never reaches 0, which would make a stalled node look unmeasured.
-                self._rate -= (self._rate - rate) // 4
-        bound = self._rate * limits.server.ADMISSION_WAIT_MS_MAX // _MS_PER_S
-        if self._rate and (self._rejected or self.waiting > bound):
+                self._keys_per_s -= (self._keys_per_s - rate) // 4
+        bound = self._keys_per_s * limits.server.ADMISSION_WAIT_MS_MAX // _MS_PER_S
+        if self._keys_per_s and (self._rejected or self.waiting > bound):
             self.keys_max = max(bound, limits.server.ADMITTED_KEYS_MIN)
         else:
             self.keys_max *= 2
         self.keys_max = min(self.keys_max, limits.server.CLIENT_KEYS_MAX)
         self._window_start_ms = now_ms
-        self._answered = 0
+        self._answered_keys = 0
         self._rejected = False
-        self._emptied = not self.waiting
+        self._was_empty = not self.waiting

@@ -1,6 +1,6 @@
 """Adaptive batching of client requests on their way into the node.
 
-Most of a request's cost is per message: frames to the replicas and back, and a transaction on each
+Most of a request's cost is per message: a round trip to the replicas, and a transaction on each
 replica. A node that dispatched every request on arrival would pay this cost for a few keys at a
 time. Instead, requests wait while the previous batch is unanswered and are then dispatched
 together. This is group commit (DeWitt et al., "Implementation techniques for main memory database
@@ -9,9 +9,9 @@ idle node dispatches immediately. The slower a node is, the larger its batches b
 
 A client usually sends its next request as soon as it gets a response. A batch dispatched at that
 moment would miss those requests, and the clients would split into two alternating half-size
-batches. The batcher therefore lingers until as many keys are waiting as the node had before, but no
-longer than the typical response time (Iyer and Druschel, "Anticipatory scheduling", 2001). A single
-client that sends requests of constant size never waits.
+batches. The batcher therefore waits until as many keys are queued as were in flight or queued
+during the previous batch, but no longer than the typical response time (Iyer and Druschel,
+"Anticipatory scheduling", 2001). A single client that sends requests of constant size never waits.
 
 The wait for the previous batch is limited to twice the recent response time and to
 `BATCH_HOLD_MS_MAX`, so that one slow response does not delay all requests. A shorter limit would
@@ -42,7 +42,7 @@ class AdaptiveBatcher(Generic[T]):
 
     __slots__ = (
         "_batch_number",
-        "_costly",
+        "_causes_fsync",
         "_due_s",
         "_expected_keys",
         "_hold_until_s",
@@ -53,9 +53,9 @@ class AdaptiveBatcher(Generic[T]):
         "waiting_keys",
     )
 
-    def __init__(self, now_ms: int, *, costly: bool = False) -> None:
-        """Start empty. Set `costly` if each batch causes fsyncs, so that batches linger longer."""
-        self._costly = costly
+    def __init__(self, now_ms: int, *, causes_fsync: bool = False) -> None:
+        """Start empty. Set `causes_fsync` for writes, so that a batch waits longer to fill up."""
+        self._causes_fsync = causes_fsync
         self.admission = AdmissionController(now_ms)
         self.queue: deque[tuple[T, int]] = deque()  # Each request with its key count.
         self.waiting_keys = 0
@@ -93,7 +93,7 @@ class AdaptiveBatcher(Generic[T]):
         return self._batch_number
 
     def take(self) -> T:
-        """Move the oldest queued request into the latest batch, and return it."""
+        """Remove and return the oldest queued request, and count it as part of the latest batch."""
         request, keys = self.queue.popleft()
         self.waiting_keys -= keys
         self._in_flight_keys += keys
@@ -110,7 +110,7 @@ class AdaptiveBatcher(Generic[T]):
         self._in_flight_keys -= keys
         if not self._in_flight_keys:
             fraction = 1 / limits.server.BATCH_LINGER_DIVISOR
-            if self._costly:  # More clients take longer to send their next requests.
+            if self._causes_fsync:  # More clients take longer to send their next requests.
                 fraction = max(
                     fraction, min(self._expected_keys / limits.server.BATCH_TARGET_KEYS, 1.0)
                 )

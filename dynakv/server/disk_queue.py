@@ -97,11 +97,11 @@ class DiskQueue:
         self._reading = 0
 
     def append(self, call_id: int, message: object, deadline_ms: int = 0) -> None:
-        """Queue a storage operation. The next `pump` passes it to the store.
+        """Queue a storage operation. The next call of `pump` passes it to the storage engine.
 
-        If `deadline_ms` is not 0 and passes first, the operation is skipped. A `ReadRecords` then
-        gets a result without rows, as if its size limit had been reached, and any other operation
-        gets a failure. A caller that sets a deadline must handle these results.
+        If `deadline_ms` is not 0 and passes before the operation starts, the operation is skipped.
+        A `ReadRecords` then gets a result without rows, as if its size limit had been reached, and
+        any other operation gets a failure. A caller that sets a deadline must handle these results.
         """
         if isinstance(message, ReadOperation):
             self._reads.append((call_id, message, deadline_ms))
@@ -115,7 +115,10 @@ class DiskQueue:
 
     @property
     def usage(self) -> DiskUsage:
-        """The disk usage level, including queued writes and commits since the last measurement."""
+        """The disk usage level: normal, almost full or full.
+
+        Queued writes, and commits since the free space was last measured, count as used space.
+        """
         space = self._disk.free_bytes()
         if space is not self._space:
             self._space, self._bytes_since_measurement = space, 0
@@ -194,7 +197,7 @@ class DiskQueue:
 
 
 def _read_cost(request: ReadOperation) -> int:
-    """Return the cost of a read in keys, which limits how many reads share one task."""
+    """Estimate how many keys a read touches, to limit the work given to a reader thread at once."""
     match request:
         case ReadRecords():
             return len(request.keys)

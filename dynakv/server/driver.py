@@ -1,8 +1,11 @@
-"""The driver, which passes events to the pure node and executes the effects that it returns.
+"""The driver: the loop that passes events to the node and performs the node's I/O.
+
+The node itself performs no I/O. It returns effects, which are actions such as sending a request to
+a peer or writing to storage.
 
 The APIs and the peer transport submit messages with a callback, which is cheaper than a future per
-request. The driver queues the messages and processes them in iterations. An iteration takes a
-limited number from each queue, in this order: storage results, peer responses, peer control
+request. The driver queues the messages and processes them in iterations of its loop. An iteration
+takes a limited number from each queue, in this order: storage results, peer responses, peer control
 requests such as heartbeats, other peer requests, and client requests. It then executes the node's
 effects and yields to the event loop. A request is rejected on submission if its queue is full.
 Storage operations go through `server/disk_queue.py`.
@@ -64,10 +67,13 @@ def read_clocks() -> Now:
 
 
 class Driver:
-    """Runs a node in the event loop; implements `interfaces.NodeHandle`."""
+    """Feeds queued messages and timers to a node, and performs the I/O that the node requests.
+
+    It implements `interfaces.NodeHandle`.
+    """
 
     def __init__(self, node: Node, disk: Disk, clocks: Callable[[], Now] = read_clocks) -> None:
-        """Take ownership of the node. No iteration may run before `start` is called."""
+        """Take ownership of the node. Call `start` before any queued message is processed."""
         self._node = node
         self._clocks = clocks
         self._started_ms = clocks().mono_ms
@@ -97,7 +103,7 @@ class Driver:
         self.halted: asyncio.Future[str] = self._loop.create_future()
 
     def start(self, transport: Transport) -> None:
-        """Connect the peer transport and schedule the first iteration."""
+        """Connect the peer transport, and start passing messages and timer events to the node."""
         self._transport = transport
         self.schedule()
 
@@ -149,7 +155,11 @@ class Driver:
         return True
 
     def handle_header(self, header: Header) -> bool:
-        """Process a frame's header. Return False if the whole frame must be discarded."""
+        """Process the header of a frame (one transmission from a peer), before its messages.
+
+        Return False if the whole frame must be discarded, because the sender is not a member of
+        this cluster.
+        """
         return self._node.handle_header(header, self._clocks())
 
     def handle_response(self, call_id: int, response: PeerResponse) -> None:
@@ -158,19 +168,19 @@ class Driver:
         self.schedule()
 
     def header(self) -> Header:
-        """Return the header for a frame that is sent now."""
+        """Return the header for a transmission to a peer: this node's identity, clock and epoch."""
         return self._node.header()
 
     def layout(self) -> Layout:
-        """Return the current cluster layout."""
+        """Return the current layout: the cluster's members, keyspaces and replica placement."""
         return self._node.layout
 
     def former_clusters(self) -> Collection[int]:
-        """Return the IDs that this cluster had before its unsafe recoveries."""
+        """Return the cluster's earlier IDs. Each forced recovery from a lost quorum changes the ID."""
         return metadata.former_clusters(self._node.context.store.persisted.metadata)
 
     def member_views(self) -> dict[str, MemberView]:
-        """Return this node's view of each member, including itself."""
+        """Return what this node knows about each cluster member, such as its liveness, by node ID."""
         return self._node.member_views()
 
     async def flush(self) -> None:
@@ -215,13 +225,13 @@ class Driver:
     # --- Iterations --------------------------------------------------------------------------
 
     def schedule(self) -> None:
-        """Schedule an iteration, unless one is already scheduled."""
+        """Schedule one pass over the message queues, unless a pass is already scheduled."""
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._iterate_or_halt)
 
     def _iterate_or_halt(self) -> None:
-        """Run one iteration. An exception halts the node, because its state is then undefined."""
+        """Process queued messages once. An exception halts the node, whose state is then undefined."""
         self._scheduled = False
         if self.halted.done():
             return
@@ -237,7 +247,7 @@ class Driver:
                 )
 
     def _iterate(self) -> None:
-        """Pass some messages from each queue to the node, then execute its effects."""
+        """Pass some messages from each queue to the node, then perform the I/O that it requests."""
         node = self._node
         now = self._clocks()
         node.set_disk_usage(self._disk_queue.usage)
@@ -281,7 +291,7 @@ class Driver:
                 )
 
     def _arm_batch_timer(self) -> None:
-        """Schedule an iteration for the time when the next batch of client requests is due."""
+        """Set a timer that wakes the driver when the next batch of client requests is due."""
         now_s = self._loop.time()
         wait_s = self._clients.wait_s(now_s)
         if wait_s == 0.0:
@@ -300,7 +310,7 @@ class Driver:
         self.schedule()
 
     def _arm_node_timer(self, now: Now) -> None:
-        """Schedule an iteration for the node's next timer."""
+        """Set a timer that wakes the driver when the node's earliest internal timer is due."""
         wake_ms = self._node.wake_at()
         if wake_ms is None or (self._timer is not None and self._timer_ms == wake_ms):
             return

@@ -1,7 +1,7 @@
 """The driver's queues of incoming client requests and peer requests.
 
-Each queue limits how much unanswered work it accepts, holds requests until an iteration of the
-driver takes them, and routes each response to the callback of its request.
+Each queue limits how much unanswered work it accepts, holds requests until the driver (the node's
+event loop) passes them to the node, and routes each response to the callback of its request.
 """
 
 from collections import deque
@@ -37,26 +37,26 @@ class _PendingRequest:
     """A client request that has not been answered completely."""
 
     __slots__ = (
-        "admission_extra",
+        "admission_size_in_keys",
         "batch_number",
         "batcher",
         "dispatched_s",
-        "extra",
         "on_response",
         "remaining",
+        "size_in_keys",
     )
 
     def __init__(
         self,
         on_response: Callable[[ClientResponse], None],
         remaining: int,
-        extra: int,
+        size_in_keys: int,
         batcher: AdaptiveBatcher[QueuedRequest],
     ) -> None:
         self.on_response = on_response
-        self.remaining = remaining  # Number of unanswered entries.
-        self.extra = extra  # Size of the values, in units of BYTES_PER_KEY.
-        self.admission_extra = bytes_weight(remaining, extra) if extra else 0
+        self.remaining = remaining  # Number of unanswered keys.
+        self.size_in_keys = size_in_keys  # Size of the values, in units of BYTES_PER_KEY.
+        self.admission_size_in_keys = bytes_weight(remaining, size_in_keys) if size_in_keys else 0
         self.batcher = batcher
         self.batch_number = 0  # Number of the batch in which the request was dispatched.
         self.dispatched_s = 0.0
@@ -71,7 +71,7 @@ class ClientQueue:
         self._unanswered = 0
         # Writes wait for disks and reads usually do not, so they are queued separately.
         self._reads: AdaptiveBatcher[QueuedRequest] = AdaptiveBatcher(now_ms)
-        self._writes: AdaptiveBatcher[QueuedRequest] = AdaptiveBatcher(now_ms, costly=True)
+        self._writes: AdaptiveBatcher[QueuedRequest] = AdaptiveBatcher(now_ms, causes_fsync=True)
 
     def unanswered(self) -> int:
         """Return the number of unanswered keys. Large values count as additional keys."""
@@ -86,20 +86,20 @@ class ClientQueue:
     ) -> bool:
         """Queue a request, or return False if too much work is already waiting."""
         count = count_entries(message)
-        extra = _value_bytes(message) // limits.server.BYTES_PER_KEY
+        size_in_keys = _value_bytes(message) // limits.server.BYTES_PER_KEY
         batcher = (
             self._reads
             if isinstance(message, GetRequest | ListRequest | CountRequest)
             else self._writes
         )
         timeout_ms = message.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS
-        if self._unanswered + count + extra > limits.server.CLIENT_KEYS_MAX:
+        if self._unanswered + count + size_in_keys > limits.server.CLIENT_KEYS_MAX:
             return False
-        pending = _PendingRequest(on_response, count, extra, batcher)
-        weight = count + pending.admission_extra
+        pending = _PendingRequest(on_response, count, size_in_keys, batcher)
+        weight = count + pending.admission_size_in_keys
         if not batcher.admission.admit(weight, timeout_ms, int(now_s * 1000)):
             return False
-        self._unanswered += count + extra
+        self._unanswered += count + size_in_keys
         self._pending[call_id] = pending
         due_s = now_s + timeout_ms / 1000 / limits.server.BATCH_DEADLINE_DIVISOR
         batcher.append((call_id, message, None, now_s + timeout_ms / 1000), count, due_s)
@@ -140,8 +140,8 @@ class ClientQueue:
             batcher.admission.release(count)
         else:
             del self._pending[call_id]
-            self._unanswered -= pending.extra
-            batcher.admission.release(count + pending.admission_extra)
+            self._unanswered -= pending.size_in_keys
+            batcher.admission.release(count + pending.admission_size_in_keys)
         batcher.record_response(pending.batch_number, count, pending.dispatched_s, now_s)
         pending.on_response(response)
         return True
@@ -210,7 +210,7 @@ class PeerQueue:
         return True
 
     def respond(self, call_id: int, response: PeerResponse) -> None:
-        """Deliver the only response to a request."""
+        """Pass the response to the callback of a peer's request, and stop counting the request."""
         on_response, writes, count = self._pending.pop(call_id)
         self._keys[writes] -= count
         on_response(response)

@@ -1,9 +1,9 @@
 """Joining a running cluster with `dynakv start --join`.
 
-The seeds, which are the members named by `--join`, return the layout and thus the addresses of all
-other members. The node repeats its join request to all of them until a layout includes it. That
-requires an operator's approval, unless `--auto` is given. Only then is the data directory created,
-with that layout in it, so a joining node never starts a cluster of its own.
+The seeds are the members named by `--join`. They return the layout (the cluster's members,
+keyspaces and replica placement). The node repeats its join request to all members until a layout
+includes it. That requires an operator's approval, unless `--auto` is given. Only then is the data
+directory created, with that layout in it, so a joining node never starts a cluster of its own.
 
 Later starts do not depend on the seeds. They use them only to check that the data directory belongs
 to the same cluster, and to fetch a newer layout.
@@ -37,7 +37,7 @@ async def join_cluster(config: ServerConfig, stop: asyncio.Event) -> Layout | No
     """Repeat the join request until the cluster admits this node.
 
     Returns:
-        The first layout that includes this node, or None if `stop` was set before that.
+        The first layout (cluster metadata) that lists this node, or None if `stop` was set first.
 
     Raises:
         RefusedError: The cluster cannot accept the node, for example because its ID is taken.
@@ -63,7 +63,7 @@ async def join_cluster(config: ServerConfig, stop: asyncio.Event) -> Layout | No
 async def check_same_cluster(config: ServerConfig, cluster_id: int) -> None:
     """Raise RefusedError if a seed belongs to another cluster than the data directory.
 
-    Seeds that do not respond quickly are ignored, because the stored layout lists the members.
+    Seeds that do not respond quickly are ignored, because a restart does not depend on them.
     """
     seeds = config.cluster.join
     for address, (_, seed_cluster_id) in zip(
@@ -80,9 +80,9 @@ async def check_same_cluster(config: ServerConfig, cluster_id: int) -> None:
 
 
 async def fetch_newer_layout(config: ServerConfig, known: Layout) -> Layout | None:
-    """Return the seeds' newest layout if it is newer than `known`, and otherwise None.
+    """Fetch the seeds' newest layout (cluster metadata), or None if it is not newer than `known`.
 
-    This lets a node return even if all members that it knew were replaced while it was down.
+    This lets a node rejoin even if all members that it knew were replaced while it was down.
     Without the newer layout, it would ignore the new members.
     """
     member = next((m for m in known.members if m.node_id == config.node_id), None)
@@ -114,7 +114,10 @@ class _Joiner:
         self._last_event_s = 0.0
 
     async def try_join(self) -> Layout | None:
-        """Send a join request to all known members. Return the layout if it includes this node."""
+        """Send a join request to all known members.
+
+        Return the cluster's layout if it now lists this node as a member, and otherwise None.
+        """
         addresses = list(self._config.cluster.join)
         if self._layout is not None:
             addresses += [m.address for m in self._layout.members if m.address not in addresses]

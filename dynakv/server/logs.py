@@ -13,7 +13,8 @@ class _Stderr:
     """A wrapper around stderr that drops a log line if it cannot be written.
 
     Writing fails if the terminal was closed or the reader of a pipe has exited. An exception would
-    abort the driver's iteration, and the remaining effects of that iteration would be lost.
+    interrupt the node's event loop, and the messages and writes that it was about to send would be
+    lost.
     """
 
     def write(self, text: str) -> None:

@@ -1,21 +1,23 @@
-"""The process's reaction to layout changes: peer connections, address changes and removal.
+"""The process's reaction to membership changes: peer connections, address changes and removal.
 
-A node that starts at another address than the layout records has moved. It proposes its new address
-until the layout contains it. It refuses to start if another process answers with the same node ID
-at the old address, because a copy of a data directory must not replace the original node.
+The layout (the cluster's metadata) records the address of every member. A node that starts at
+another address has moved, and proposes its new address until the layout contains it. It refuses to
+start if another process answers with the same node ID at the old address, because a copy of a data
+directory must not replace the original node.
 
-An original that is paused at that moment does not answer, and later finds that its address was
-changed. A node therefore repeats the check before every proposal. The changed address alone does
-not prove that a copy exists, because a ring change can be reverted. One positive check is not
-enough either, because the other process may have detected this one and be about to exit.
+If the original is paused while the copy starts, the copy does not detect it. The original later
+finds that its address was changed, and tries to change it back. A node therefore checks for a
+duplicate before every proposal. The changed address alone does not prove that a copy exists,
+because a ring change can be reverted. The node exits only after two consecutive checks have found a
+duplicate, because the other process may be about to exit for the same reason.
 
 If all members move at once, none of them learns a new address. An unreachable peer is therefore
 dialed alternately at its address in the layout and at its address in the current `--cluster` list.
 This is safe because a peer identifies itself when it answers.
 
-A removed node receives the layout that removes it from the meta leader or from any member that it
-can still reach. It then drains and exits, and its data directory cannot be started again
-(`storage/identity.py`).
+A removed node receives the layout that removes it from the leader of the metadata Raft group, or
+from any member that it can still reach. It then drains and exits, and its data directory cannot be
+started again (`storage/identity.py`).
 """
 
 import asyncio
@@ -53,10 +55,10 @@ def peer_addresses(config: ServerConfig, layout: Layout) -> dict[str, str]:
 async def check_no_duplicate(
     config: ServerConfig, layout: Layout, run_id: int | None = None
 ) -> None:
-    """Raise RefusedError if this node is already running at its address in the layout.
+    """Raise RefusedError if this node has moved, but its node ID still answers at the old address.
 
-    Pass this process's `run_id` if it is already listening. One machine can have two addresses, so
-    the process must be able to recognize itself.
+    If this process is already listening, pass its `run_id`, the random ID of this process lifetime.
+    One machine can have two addresses, so the process must be able to recognize itself.
     """
     layout_address = next(m.address for m in layout.members if m.node_id == config.node_id)
     if config.advertised in (None, layout_address):
@@ -72,7 +74,11 @@ async def check_no_duplicate(
 
 
 class LayoutWatcher:
-    """Applies each new layout to the process, once `start` has been called."""
+    """Reacts to changes of the layout (the cluster's members and replica placement).
+
+    It updates the peer connections, proposes this node's address if that has changed, and shuts the
+    process down if the node was removed.
+    """
 
     def __init__(
         self, config: ServerConfig, node: Node, view: NodeView, shutdown: Callable[[], None]
@@ -89,7 +95,7 @@ class LayoutWatcher:
         self._using_configured_address: set[str] = set()
 
     def start(self, peers: PeerTransport) -> None:
-        """Update the peer connections for the current layout and for every later one."""
+        """Connect to the current cluster members, and follow every later membership change."""
         self._peers = peers
         self._node.context.topology.subscribe(self._on_layout_change)
         self._apply_layout()
@@ -97,7 +103,10 @@ class LayoutWatcher:
             self._search_task = start_task(self._search_for_moved_peers())
 
     def _on_layout_change(self) -> None:
-        """Defer the update until the iteration ends, because closing a link calls into the node."""
+        """Schedule the update of the peer connections for after the node's current event.
+
+        It cannot run at once, because closing a connection calls back into the node.
+        """
         asyncio.get_running_loop().call_soon(self._apply_layout)
 
     def _apply_layout(self) -> None:
@@ -120,7 +129,7 @@ class LayoutWatcher:
             self._address_task = start_task(self._change_address(member.address))
 
     async def stop(self) -> None:
-        """Cancel the address proposals and the search for moved peers."""
+        """Cancel the background tasks that propose this node's new address and dial moved peers."""
         tasks = [task for task in (self._address_task, self._search_task) if task is not None]
         for task in tasks:
             task.cancel()
@@ -134,7 +143,7 @@ class LayoutWatcher:
         self._peers.set_peers(peer_addresses(self._config, self._node.layout) | overrides)
 
     def _configured_addresses(self) -> dict[str, str]:
-        """Return the `--cluster` address of each peer for which it differs from the layout."""
+        """Return the peers' `--cluster` addresses that differ from those in the cluster metadata."""
         known = peer_addresses(self._config, self._node.layout)
         via = self._config.peers.via
         return {
@@ -144,7 +153,7 @@ class LayoutWatcher:
         }
 
     async def _search_for_moved_peers(self) -> None:
-        """Periodically switch each unreachable peer to the other of its two addresses."""
+        """Dial each unreachable peer alternately at its stored and at its `--cluster` address."""
         while True:
             await asyncio.sleep(ADDRESS_SWITCH_S)
             views = self._view.member_views()
@@ -158,7 +167,10 @@ class LayoutWatcher:
                 self._update_peers()
 
     async def _change_address(self, old: str) -> None:
-        """Propose this node's new address until the layout contains it."""
+        """Propose this node's new address until the cluster metadata contains it.
+
+        Shut the process down if another process with this node ID is found twice in a row.
+        """
         node_id, new = self._config.node_id, self._config.advertised
         assert new is not None
         last_reason = ""
@@ -190,8 +202,8 @@ class LayoutWatcher:
     async def _propose(self, move: SetAddress) -> str:
         """Ask other members to change this node's address. Return the error, or "" on success.
 
-        This node cannot make the change through its own member of the meta group, because the
-        others still send their Raft messages to its old address.
+        This node cannot propose the change to the metadata Raft group itself, because the other
+        members still send their Raft messages to its old address.
         """
         views = self._view.member_views()
         own = views.pop(self._config.node_id).client_address

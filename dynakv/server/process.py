@@ -181,7 +181,7 @@ async def _serve_with(
 ) -> None:
     """Open the listeners, serve until `stop` is set, and shut down gracefully.
 
-    `newer` is a layout from the seeds that is newer than the stored one, if there is any.
+    `newer` is the seeds' cluster metadata if it is newer than the stored copy, and otherwise None.
     """
     random = Random(secrets.randbits(64))  # noqa: S311 - not used for secrets
     node = Node(store.persisted, _node_config(config), random, read_clocks())
@@ -246,10 +246,10 @@ async def _wait_for_stop(stop: asyncio.Event, driver: Driver) -> None:
 
 
 def _ignore_later_halts(driver: Driver) -> None:
-    """Exit if the driver has halted, and otherwise ignore any later halt.
+    """Exit the process if the driver has stopped on a fatal error, and ignore any later one.
 
-    The store is closed next, whether after a graceful shutdown or a failed start. A late iteration
-    that finds it closed must not be reported as a disk failure.
+    The store is closed next, whether after a graceful shutdown or a failed start. If the driver
+    then still accesses the closed store, that must not be reported as a disk failure.
     """
     _exit_if_halted(driver)
     driver.halted.cancel()

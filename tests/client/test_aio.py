@@ -605,7 +605,7 @@ def test_the_later_value_of_a_key_in_a_batch_wins() -> None:
 
 
 def test_a_batch_sends_nothing_after_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(settings, "WINDOW_KEYS", 1)
+    monkeypatch.setattr(settings, "BULK_CHUNK_KEYS", 1)
 
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:

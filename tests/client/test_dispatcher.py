@@ -14,7 +14,7 @@ MANY = settings.BATCH_KEYS_MAX
 def op(name: str = "k", value: bytes = b"", batch_max: int = 0) -> Operation:
     done: Any = None
     queue = Operation(OperationKind.PUT, name.encode(), TERMS, done, 0, 2_000, value=value)
-    queue.batch_max = batch_max
+    queue.batch_keys_max = batch_max
     return queue
 
 

@@ -24,7 +24,7 @@ C, N = FailureCause, RetryDecision
 def op_of(kind: OperationKind, *, time: int = 0) -> Operation:
     done: Any = asyncio.Future
     op = Operation(kind, b"k", RequestOptions("default", 0), done, 10_000, 2_000)
-    op.time = time
+    op.timestamp = time
     return op
 
 
@@ -86,7 +86,7 @@ def test_a_batch_is_split_until_the_invalid_operation_is_alone() -> None:
     sizes = []
     keys = settings.BATCH_KEYS_MAX
     while decision_for(op, C.USAGE, keys) is N.SPLIT:
-        keys = op.batch_max
+        keys = op.batch_keys_max
         sizes.append(keys)
     assert sizes == [64, 8, 1]
 
@@ -124,11 +124,11 @@ def test_the_first_retry_is_immediate_and_later_ones_back_off() -> None:
 
 
 def test_the_last_attempt_gets_the_remaining_time_rounded_down() -> None:
-    assert retry.attempt_timeout_ms(10_000, 2_000) == 2_000
-    assert retry.attempt_timeout_ms(2_000, 2_000) == 2_000
-    assert retry.attempt_timeout_ms(1_999, 2_000) == 1_900
-    assert retry.attempt_timeout_ms(42, 2_000) == 42
-    assert retry.attempt_timeout_ms(-1, 2_000) == 0
+    assert retry.next_timeout_ms(10_000, 2_000) == 2_000
+    assert retry.next_timeout_ms(2_000, 2_000) == 2_000
+    assert retry.next_timeout_ms(1_999, 2_000) == 1_900
+    assert retry.next_timeout_ms(42, 2_000) == 42
+    assert retry.next_timeout_ms(-1, 2_000) == 0
 
 
 # --- the node's actual messages --------------------------------------------------------------

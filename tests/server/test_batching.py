@@ -95,7 +95,7 @@ def batcher_with_latency(
     in_flight: int, waiting: int, latency_s: float = 0.03, *, costly: bool = False
 ) -> AdaptiveBatcher[str]:
     """Return a batcher with the given latency, whose latest batch was answered at time 2.0."""
-    batcher: AdaptiveBatcher[str] = AdaptiveBatcher(0, costly=costly)
+    batcher: AdaptiveBatcher[str] = AdaptiveBatcher(0, causes_fsync=costly)
     batcher.append("earlier", limits.server.BATCH_LATENCY_WINDOW_KEYS)
     batcher.record_response(
         dispatch(batcher, 0.0)[0], limits.server.BATCH_LATENCY_WINDOW_KEYS, 0.0, latency_s

@@ -82,7 +82,7 @@ class AdminConnection:
             await channel.close()
 
     async def ring_state(self, timeout_ms: int = 0) -> ring_pb2.GetRingStateResponse:
-        """Return the cluster layout as the node sees it."""
+        """Return the cluster's members, keyspaces and replica placement, as the node sees them."""
         request = ring_pb2.GetRingStateRequest()
         response = await self.call("GetRingState", request, timeout_ms)
         return cast("ring_pb2.GetRingStateResponse", response)
@@ -118,7 +118,10 @@ class AdminConnection:
     async def accept_loss(
         self, keyspace: str, timeout_ms: int = 0
     ) -> tasks_pb2.AcceptDataLossResponse:
-        """Make the node serve its recovering groups. An empty `keyspace` selects all keyspaces."""
+        """Make the node serve reads of token ranges whose lost data has not been repaired yet.
+
+        An empty `keyspace` selects all keyspaces.
+        """
         request = tasks_pb2.AcceptDataLossRequest(keyspace=keyspace)
         response = await self.call("AcceptDataLoss", request, timeout_ms)
         return cast("tasks_pb2.AcceptDataLossResponse", response)
@@ -150,7 +153,11 @@ class AdminConnection:
         await self.call("PauseRepair", tasks_pb2.PauseRepairRequest(paused=paused), timeout_ms)
 
     async def administer(self, method: str, request: object, timeout_ms: int = 0) -> Any:
-        """Call a keyspace, ring or Raft RPC by name. Changes of the layout count as writes."""
+        """Call a keyspace, ring or Raft RPC by name.
+
+        An RPC that changes a keyspace or the ring is not repeated on another node after an unknown
+        outcome.
+        """
         writes = method.endswith(("Keyspace", "Ring"))
         return await self.call(method, request, timeout_ms, writes=writes)
 

@@ -27,7 +27,9 @@ T = TypeVar("T")
 
 
 class NodeReply(Struct, frozen=True):
-    """The responses from one address. A field is None if its call failed or was not made."""
+    """One node's responses to the status queries. A field is None if its call failed or was
+    skipped.
+    """
 
     state: GetRingStateResponse | None = None
     status: GetNodeStatusResponse | None = None
@@ -52,7 +54,7 @@ class ClusterReplies(Struct, frozen=True):
 async def query_cluster(
     endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> ClusterReplies:
-    """Discover the nodes behind `endpoints`, and fetch the layout and status of each.
+    """Discover the nodes behind `endpoints`, and fetch the ring state and status of each.
 
     Return as soon as every known node has responded, or after `timeout_ms`. Failures are recorded
     in `NodeReply.error` and are not raised.
@@ -86,7 +88,7 @@ async def query_cluster(
 async def first_ring_state(
     endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> GetRingStateResponse:
-    """Return the layout from the first endpoint that responds, or raise UnreachableError."""
+    """Return the ring state from the first endpoint that responds, or raise UnreachableError."""
 
     async def state(connection: AdminConnection) -> GetRingStateResponse:
         return await connection.ring_state(timeout_ms)
@@ -108,9 +110,10 @@ async def first_ring_state(
 async def newest_ring_state(
     endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> GetRingStateResponse:
-    """Wait for all endpoints and return the layout with the highest epoch.
+    """Query all endpoints and return the ring state with the highest epoch (metadata version).
 
-    A partitioned node can have an outdated layout. Raise UnreachableError if no endpoint responds.
+    A partitioned node can have an outdated ring state. Raise UnreachableError if no endpoint
+    responds.
     """
 
     async def state(connection: AdminConnection) -> GetRingStateResponse:
@@ -131,7 +134,7 @@ def _unreachable_error(endpoints: Sequence[str], timeout_ms: int) -> Unreachable
 
 
 def addresses(state: GetRingStateResponse) -> dict[str, str]:
-    """Return a map from node ID to client address for the nodes in a layout, sorted by ID."""
+    """Return a map from node ID to client address for the cluster's members, sorted by ID."""
     return {member.node_id: member.client_address for member in state.members}
 
 
@@ -208,7 +211,7 @@ def _has_raft(state: GetRingStateResponse | None) -> bool:
 
 
 def _is_complete(replies: dict[str, NodeReply]) -> bool:
-    """Return True if every node that appears in any layout has responded to all calls."""
+    """Return True if every cluster member that any reply lists has responded to all calls."""
     members: set[str] = set()
     for reply in replies.values():
         if reply.state is not None:

@@ -46,7 +46,10 @@ def parse_ttl_ms(text: str, name: str = "--ttl") -> int:
 
 
 def format_stamp(time: int, writer: int) -> str:
-    """Format a stamp as `time+counter@writer`, such as `2026-11-21T07:30:00.123Z+4@00ff...`."""
+    """Format the version of a write (its HLC timestamp and writer ID) as `time+counter@writer`.
+
+    An example is `2026-11-21T07:30:00.123Z+4@00ff00ff00ff00ff`.
+    """
     return f"{format_time(wall_ms_of(time))}+{time & COUNTER_MAX}@{writer:016x}"
 
 

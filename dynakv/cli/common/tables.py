@@ -52,7 +52,7 @@ def use_color() -> bool:
 
 
 def nodes_as_json(results: Mapping[str, T | str], to_fields: Callable[[T], dict[str, Any]]) -> str:
-    """Format the results of a fan-out as JSON. A result that is a string is that node's error."""
+    """Format one result per node as JSON. A result that is a string is that node's error."""
     return json.dumps(
         {
             "nodes": [

@@ -128,7 +128,7 @@ class Channels:
     async def pipeline(
         self, endpoint: str, request: pb.PipelineRequest, attempt_ms: int
     ) -> pb.PipelineResponse | AttemptFailure:
-        """Send a Pipeline request, which carries all single-key reads and writes."""
+        """Send a Pipeline request, the RPC that carries all reads and writes except listings."""
         response: pb.PipelineResponse | AttemptFailure = await self._invoke(
             endpoint, "Pipeline", request, attempt_ms
         )
@@ -137,7 +137,7 @@ class Channels:
     async def list(
         self, endpoint: str, request: pb.ListRequest, attempt_ms: int
     ) -> pb.ListResponse | AttemptFailure:
-        """Fetch one page of a listing."""
+        """Fetch one page of a range listing of keys from the node at `endpoint`."""
         response: pb.ListResponse | AttemptFailure = await self._invoke(
             endpoint, "List", request, attempt_ms
         )
@@ -146,7 +146,7 @@ class Channels:
     async def handshake(
         self, endpoint: str, attempt_ms: int
     ) -> pb.HandshakeResponse | AttemptFailure:
-        """Fetch the node's ID, cluster ID, layout epoch and clock."""
+        """Fetch the node's ID, its cluster ID, its clock and the epoch of its cluster metadata."""
         response: pb.HandshakeResponse | AttemptFailure = await self._invoke(
             endpoint, "Handshake", pb.HandshakeRequest(), attempt_ms
         )
@@ -155,7 +155,7 @@ class Channels:
     async def ring(
         self, endpoint: str, attempt_ms: int
     ) -> ring_pb2.GetRingStateResponse | AttemptFailure:
-        """Fetch the cluster layout as the node at `endpoint` sees it."""
+        """Fetch the cluster's members, keyspaces and replica placement, as one node sees them."""
         request = ring_pb2.GetRingStateRequest()
         response: ring_pb2.GetRingStateResponse | AttemptFailure = await self._invoke(
             endpoint, "GetRingState", request, attempt_ms
@@ -211,7 +211,11 @@ class Channels:
             return failure
 
     def _closed_channel_failure(self, endpoint: str, *, is_sent: bool) -> AttemptFailure | None:
-        """Return the failure for a closed channel, or None if the calling task was cancelled."""
+        """Classify a call that ended because its channel was closed.
+
+        gRPC reports a closed channel as a cancellation. Return None if the calling task itself was
+        cancelled, so that the caller re-raises the cancellation.
+        """
         task = asyncio.current_task()
         if task is None or task.cancelling():
             return None

@@ -39,7 +39,11 @@ class ClientClock:
     def record_handshake(
         self, endpoint: str, wall_ms: int, hlc: int, sent_ms: int, received_ms: int
     ) -> None:
-        """Record a node's clocks. `sent_ms` and `received_ms` are local monotonic times."""
+        """Update the estimate of the cluster's time from a node's handshake response.
+
+        `wall_ms` and `hlc` are the node's wall clock and HLC. `sent_ms` and `received_ms` are the
+        local monotonic times at which the handshake started and ended.
+        """
         self._offsets_ms[endpoint] = wall_ms - (sent_ms + received_ms) // 2
         self._offset_ms = median_low(self._offsets_ms.values())
         self.observe(hlc, received_ms)

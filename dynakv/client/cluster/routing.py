@@ -1,8 +1,9 @@
 """Token-aware routing: the choice of the node for each attempt of a request.
 
 Any node can coordinate a request, but a replica of the key saves one network hop, so replicas are
-tried first. The layout maps shard groups to node IDs, and handshakes map endpoints to node IDs.
-Without a layout, all endpoints are equally good.
+tried first. The layout (the cluster's members, keyspaces and replica placement) maps each shard
+group (token range) to node IDs, and handshakes map endpoints to node IDs. Until the client has
+fetched a layout, all endpoints are equally good.
 
 Configured endpoints are always candidates. An address that was learned from the layout is a
 candidate only after the expected node has responded to a handshake there, and only until it fails.
@@ -23,7 +24,7 @@ from dynakv.v1 import ring_pb2
 
 
 class _KeyspaceRoutes:
-    """The endpoint preference order for each shard group of one keyspace, replicas first.
+    """The endpoint preference order for each shard group (token range), replicas first.
 
     Each order is computed on first use. Endpoints change one at a time, and recomputing thousands
     of groups times hundreds of endpoints at every change would delay requests.
@@ -70,28 +71,36 @@ class _KeyspaceRoutes:
 
 
 class Router:
-    """The known endpoints with their health and replicas, and the choice among them."""
+    """Chooses the node for each request, preferring healthy replicas of the request's key.
+
+    It tracks the known endpoints, the health of each, and the cluster's replica placement.
+    """
 
     def __init__(
         self,
         endpoints: Sequence[str],
         random: Random,
         *,
-        learns: bool = True,
+        learn_endpoints: bool = True,
         in_order: bool = False,
     ) -> None:
         """Route among `endpoints`, in a random order that is fixed for this client.
 
         The order is random because otherwise the first endpoint would coordinate the requests of
-        all clients. With `learns`, addresses from the layout are added once they respond. With
-        `in_order`, the endpoints are tried in the given order regardless of the key, and an
-        endpoint that fails moves to the end.
+        all clients.
+
+        Args:
+            endpoints: The addresses that the application configured.
+            random: The source of the random order.
+            learn_endpoints: Also use the addresses that the nodes advertise, once they respond.
+            in_order: Try the endpoints in the given order regardless of the key, and move an
+                endpoint that fails to the end.
         """
         assert endpoints
         self.configured = tuple(endpoints)
         # The configured endpoints, then the learned ones that respond.
         self.endpoints = self.configured
-        self._learns = learns
+        self._learn_endpoints = learn_endpoints
         self._random = random
         self._addresses: dict[str, str] = {}  # Node ID -> client address in the layout.
         self._learned: dict[str, str] = {}  # Learned address -> the node ID expected there.
@@ -115,7 +124,7 @@ class Router:
 
     @property
     def epoch(self) -> int:
-        """The epoch of the known layout, or 0 if there is none yet."""
+        """The version of the cluster layout that this client knows, or 0 if it has none yet."""
         return 0 if self.ring is None else self.ring.epoch
 
     def identify(self, endpoint: str, node_id: str) -> None:
@@ -132,11 +141,11 @@ class Router:
         self._rebuild_routes()
 
     def update_layout(self, ring: ring_pb2.GetRingStateResponse) -> None:
-        """Adopt a layout, unless a newer one is already known."""
+        """Route by this layout (members and replica placement), unless a newer one is known."""
         if ring.epoch < self.epoch:
             return
         self.ring = ring
-        if self._learns:
+        if self._learn_endpoints:
             # The responding node may not know every address, so keep those learned earlier.
             members = ring.members[: limits.topology.MEMBERS_MAX]
             known = self._addresses
@@ -152,7 +161,10 @@ class Router:
         self._rebuild_routes()
 
     def _update_learned(self) -> None:
-        """Recompute which learned addresses are needed, and drop the others."""
+        """Recompute which advertised node addresses to use in addition to the configured ones.
+
+        An address that is no longer needed is removed from routing and reported by `take_dropped`.
+        """
         before = self._learned
         # Skip nodes that a configured endpoint reaches. With two addresses for one node, a retry
         # could go to the node that has just failed.
@@ -170,7 +182,7 @@ class Router:
                     self._dropped.append(endpoint)
 
     def _reachable_nodes(self, endpoints: Iterable[str]) -> set[str]:
-        """Return the IDs of the nodes at those `endpoints` that are identified and not down."""
+        """Return the IDs of the nodes that answered a handshake at `endpoints` and are not down."""
         nodes, down = self._nodes, self._down
         return {nodes[e] for e in endpoints if e in nodes and e not in down}
 
@@ -186,24 +198,28 @@ class Router:
 
     @property
     def unconfirmed(self) -> tuple[str, ...]:
-        """The learned addresses that are not in use, because they failed or have not responded."""
+        """The addresses learned from the cluster that still need a successful handshake before use."""
         return tuple(endpoint for endpoint in self._learned if endpoint not in self._nodes)
 
     @property
     def lost(self) -> tuple[str, ...]:
-        """The learned addresses that were in use and then failed."""
+        """The addresses learned from the cluster (not configured) that were in use and then failed."""
         return tuple(self._lost)
 
     @property
     def lacks_addresses(self) -> bool:
         """True if some node has no working endpoint, so that refetching the layout may help."""
-        if not self._learns or self.ring is None:
+        if not self._learn_endpoints or self.ring is None:
             return False
         reached = self._reachable_nodes(self._nodes)
         return any(member.node_id not in reached for member in self.ring.members)
 
     def take_dropped(self) -> list[str]:
-        """Return the learned addresses that became unnecessary since the last call."""
+        """Return the addresses that routing has stopped using since the last call.
+
+        These addresses were learned from the cluster, not configured. The caller closes their
+        channels.
+        """
         dropped, self._dropped = self._dropped, []
         return [endpoint for endpoint in dropped if endpoint not in self._learned | self._nodes]
 
@@ -244,7 +260,7 @@ class Router:
         return self._modes.get(keyspace) == ring_pb2.MODE_RAFT
 
     def group_of(self, keyspace: str, key: bytes) -> int:
-        """Return the shard group of a key, or -1 if the keyspace's placement is unknown."""
+        """Return the index of a key's shard group (token range), or -1 if the placement is unknown."""
         routes = self._routes.get(keyspace)
         return -1 if routes is None else routes.group(key)
 
@@ -342,8 +358,11 @@ class Router:
             for endpoint in self.endpoints
         )
 
-    def others(self, endpoint: str) -> tuple[str, ...]:
-        """Return all endpoints except this one. Passing them as `tried` selects this endpoint."""
+    def endpoints_except(self, endpoint: str) -> tuple[str, ...]:
+        """Return all endpoints except `endpoint`.
+
+        Passing the result to `choose` as `tried` directs a retry to `endpoint` again.
+        """
         return tuple(other for other in self.endpoints if other != endpoint)
 
     def _best(self, order: Sequence[str], tried: Sequence[str], now_ms: int) -> str:

@@ -1,9 +1,11 @@
 """The client's view of the cluster (endpoints, layout and time), and its background refresh.
 
-The state opens when the first endpoint responds to a handshake, which provides the time and the
-layout. The other endpoints are added as they respond. A background task probes failed endpoints,
-and periodically handshakes with a few nodes to refresh the time and the layout epoch. A newer epoch
-makes the client fetch the layout.
+The layout is the cluster's members, keyspaces and replica placement, and its epoch is its version.
+
+The client can send requests (`is_open`) once the first endpoint has responded to a handshake, which
+provides the time and the layout. The other endpoints are added as they respond. A background task
+probes failed endpoints, and periodically handshakes with a few nodes to refresh the time and the
+layout epoch. A newer epoch makes the client fetch the layout.
 
 The layout lists the client addresses of all nodes. Addresses that were not configured are probed in
 a separate task, so that an unreachable one delays neither calls nor the configured endpoints.
@@ -32,7 +34,11 @@ class ClusterState:
     """One client's channels, router and clock, kept up to date by handshakes. Not thread-safe."""
 
     def __init__(self, client_settings: ClientSettings, random: Random) -> None:
-        """Create the state without connecting. `random` picks the writer ID and spreads load."""
+        """Create the state without connecting.
+
+        `random` generates the ID that makes this client's write versions unique, and shuffles the
+        endpoints.
+        """
         self._settings = client_settings
         fail_fast = client_settings.fail_fast
         self.channels = Channels(
@@ -42,7 +48,7 @@ class ClusterState:
         self.router = Router(
             client_settings.endpoints,
             random,
-            learns=client_settings.learn_endpoints,
+            learn_endpoints=client_settings.learn_endpoints,
             in_order=fail_fast,
         )
         self.is_open = False  # True once a node has responded to a handshake.
@@ -93,16 +99,21 @@ class ClusterState:
             )
 
     def is_ready(self, keyspace: str) -> bool:
-        """Return True if the state is open and the keyspace needs no layout lookup."""
+        """Return True if a request to the keyspace can be routed without first contacting a node.
+
+        That requires a successful handshake, and a keyspace that is known or was recently found not
+        to exist.
+        """
         return self.is_open and (
             self.router.has_keyspace(keyspace) or keyspace in self._missing_keyspaces
         )
 
     async def wait_ready(self, keyspace: str, deadline_ms: int) -> None:
-        """Wait until the state is open, and refetch the layout if the keyspace is not in it.
+        """Wait for the first handshake, and refetch the cluster layout if it lacks the keyspace.
 
-        The keyspace may be newer than the known layout. The client needs its mode, because writes
-        to Raft keyspaces carry request IDs instead of stamps. Raises the errors of `wait_open`.
+        The keyspace may have been created since the layout was fetched. The client needs its mode,
+        because writes to Raft keyspaces carry request IDs instead of timestamps. Raises the errors
+        of `wait_open`.
         """
         await self.wait_open(deadline_ms)
         if self.is_ready(keyspace):
@@ -178,8 +189,9 @@ class ClusterState:
     async def handshake(self, endpoint: str) -> None:
         """Handshake with a node, record its identity and clock, and fetch its layout if newer.
 
-        An endpoint of another cluster is a configuration error only while the state is opening.
-        Later it is treated as down, because a stopped node's address may have been reassigned.
+        A configured endpoint that belongs to another cluster is a configuration error only when the
+        client first connects. Later it is treated as down, because a stopped node's address may
+        have been reassigned.
         """
         sent_ms, was_open = mono_ms(), self.is_open
         response = await self.channels.handshake(endpoint, settings.CONNECT_MS)
@@ -210,8 +222,9 @@ class ClusterState:
     def _check_identity(self, endpoint: str, response: pb.HandshakeResponse) -> bool:
         """Return True if the handshake came from the expected node of this client's cluster.
 
-        A learned address can lead to a different node from the client's network. If the cluster got
-        a new ID through unsafe recovery, the client adopts that ID.
+        From the client's network, the address that a node advertises can lead to a different node.
+        If the cluster got a new ID through unsafe recovery (a forced restart after losing its
+        quorum), the client adopts that ID.
         """
         if not self.router.is_expected(endpoint, response.node_id):
             return False
@@ -231,7 +244,7 @@ class ClusterState:
     # --- learned addresses -------------------------------------------------------------------
 
     def update_layout(self, ring: Any) -> None:
-        """Adopt a layout, and probe the new addresses in it."""
+        """Route by a fetched cluster layout, and handshake with the new node addresses in it."""
         self.router.update_layout(ring)
         self._close_dropped_endpoints()
         self._start_probe(self.router.unconfirmed)
@@ -242,7 +255,10 @@ class ClusterState:
             self.spawn(self.channels.close_endpoint(endpoint))
 
     def _start_probe(self, endpoints: Sequence[str], *, refetch_layout: bool = False) -> None:
-        """Probe learned addresses in the background, unless an earlier probe is still running."""
+        """Handshake with addresses that nodes advertise, in a background task.
+
+        Do nothing while the previous such task is still running.
+        """
         if not endpoints and not refetch_layout:
             return
         if self._probe_task is None or self._probe_task.done():
@@ -321,7 +337,7 @@ class ClusterState:
         while True:
             now_ms = mono_ms()
             endpoint = self.router.choose_any(tried, now_ms)
-            remaining_ms = max(retry.attempt_timeout_ms(deadline_ms - now_ms, attempt_ms), 1)
+            remaining_ms = max(retry.next_timeout_ms(deadline_ms - now_ms, attempt_ms), 1)
             response = await call(endpoint, remaining_ms)
             now_ms = mono_ms()
             if not isinstance(response, AttemptFailure):
@@ -354,8 +370,9 @@ class ClusterState:
     def allows_retry(self, tried: Sequence[str], cause: FailureCause) -> bool:
         """Return False if the client is `fail_fast` and has tried every endpoint that is up.
 
-        Renewing a stamp and fetching a result that a node holds are always allowed, because they
-        continue an attempt on a working node.
+        Two retries are always allowed, because the node is working: resending a write whose
+        timestamp was rejected, and fetching the result of an applied write from the only node that
+        has it.
         """
         if not self._settings.fail_fast or cause in (
             FailureCause.STAMP,

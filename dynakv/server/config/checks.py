@@ -1,7 +1,8 @@
 """Checks of configuration values that are valid separately but conflict with each other.
 
-The member list and the keyspaces become the first layout, which must be identical on every node. A
-zone, region or weight set for the node itself must therefore match its entry in the member list.
+The member list and the keyspaces become the initial cluster metadata, which must be identical on
+every node. A zone, region or weight set for the node itself must therefore match its entry in the
+member list.
 """
 
 from collections.abc import Iterator
@@ -163,7 +164,10 @@ def _check_own_entry(config: ServerConfig) -> Iterator[Problem]:
 
 
 def _check_peers_via(completed: ServerConfig) -> Iterator[Problem]:
-    """Yield an error if `peers.via` names this node. Unknown IDs are allowed, as they may join."""
+    """Yield an error if `peers.via`, which overrides the addresses of peers, names this node.
+
+    Unknown node IDs are allowed, because those nodes may join later.
+    """
     address = completed.peers.via.get(completed.node_id)
     if address is not None:
         message = "refers to this node itself; only peers can be listed"

@@ -87,7 +87,10 @@ def load(file: Path | None = None, flags: Mapping[str, object] | None = None) ->
 
 
 def resume_at_stored_address(config: ServerConfig, stored_layout: Layout) -> ServerConfig:
-    """Return the configuration with the peer address from the stored layout, if it sets none.
+    """Return the configuration with a missing peer address taken from the data directory.
+
+    A node that restarts without `listen.peer` thus keeps the address that the stored cluster
+    metadata (`stored_layout`) lists for it.
 
     Raises:
         UsageError: The node is not allowed to listen on the stored address.
@@ -109,7 +112,10 @@ def _merge_missing(
     origins: dict[str, str],
     prefix: str = "",
 ) -> None:
-    """Fill gaps in `values` from a lower-priority source. Tables are merged, but lists are not."""
+    """Add the settings of the lower-priority source `layer` that `values` does not have yet.
+
+    The source of each added setting is recorded in `origins`. Tables are merged, but lists are not.
+    """
     for key, value in layer.items():
         name = prefix + key
         if isinstance(value, Mapping):

@@ -39,7 +39,10 @@ def dotted_name(location: tuple[int | str, ...]) -> str:
 
 
 def origin_of(name: str, origins: Mapping[str, str]) -> str | None:
-    """Return the origin of a setting, or of a nested or enclosing one; None for a default."""
+    """Return the flag, environment variable or file that set a setting, or None for a default.
+
+    A setting that is nested in `name`, or that encloses it, also counts.
+    """
     inside = next((origins[n] for n in origins if n.startswith(f"{name}.")), None)
     if inside is not None:
         return inside
@@ -57,7 +60,7 @@ def as_tables(config: BaseModel) -> dict[str, Any]:
 
 
 def as_toml(tables: Mapping[str, Any], origins: Mapping[str, str]) -> str:
-    """Format the tables as loadable TOML, with the origin of each value in a comment."""
+    """Format a configuration as loadable TOML, with a comment that says where each value was set."""
     top_level = {k: v for k, v in tables.items() if not _is_table(v)}
     lines = list(_format_pairs("", top_level, origins))
     for name, table in tables.items():

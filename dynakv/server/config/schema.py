@@ -244,7 +244,7 @@ class ServerConfig(BaseSettings):
         dotenv_settings: PydanticBaseSettingsSource,  # noqa: ARG003
         file_secret_settings: PydanticBaseSettingsSource,  # noqa: ARG003
     ) -> tuple[PydanticBaseSettingsSource, ...]:
-        """Use only the values that `load` passes in, so that it can track their origins."""
+        """Disable pydantic's own sources, so that `load` can track where each value was set."""
         return (init_settings,)
 
     @property
@@ -270,24 +270,26 @@ class ServerConfig(BaseSettings):
 
     @property
     def snapshots(self) -> Path | None:
-        """The directory for this node's snapshots, or None to keep them in the data directory.
+        """The directory for this node's backup snapshots, or None to keep them in the data
+        directory.
 
-        The path contains the node ID, so no other node uses it. The last component ensures that it
-        is not a data directory, whose database could otherwise be deleted as if it were a snapshot.
-        A data directory may well be `snapshots_dir` itself or `snapshots_dir/<node id>`.
+        The path is `<snapshots_dir>/<node id>/snapshots`. The node ID keeps nodes apart that share
+        `snapshots_dir`. The final `snapshots` is needed because `snapshots_dir` or
+        `<snapshots_dir>/<node id>` may be a data directory, whose database could otherwise be
+        deleted as if it were a snapshot.
         """
         shared = self.storage.snapshots_dir
         return None if shared is None else shared / self.node_id / "snapshots"
 
     def members(self) -> list[Member]:
-        """Return the members of the first layout, including this node."""
+        """Return the initial members of the cluster, including this node."""
         return [
             Member(NodeId(m.id), m.address, m.zone, m.region, m.weight)
             for m in self.cluster.members
         ]
 
     def keyspace_settings(self) -> list[KeyspaceSettings]:
-        """Return the settings of the configured keyspaces. The layout adds `default` if needed."""
+        """Return the settings of the configured keyspaces, which need not include `default`."""
         return [
             KeyspaceSettings(
                 k.name,
@@ -303,7 +305,10 @@ class ServerConfig(BaseSettings):
         ]
 
     def layout(self) -> Layout:
-        """Return the layout of epoch 1, which all members derive from the same configuration."""
+        """Return the initial layout: the members, keyspaces and replica placement of a new cluster.
+
+        All members derive the same layout from the same configuration.
+        """
         settings = self.keyspace_settings()
         return first_layout(self.members(), settings, self.cluster.name or "")
 

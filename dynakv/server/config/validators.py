@@ -66,7 +66,7 @@ def normalize_address(value: object) -> object:
 
 
 def check_groups(value: object) -> object:
-    """Reject a number of shard groups that is too large or not a power of two."""
+    """Reject a number of shard groups (token ranges) that is too large or not a power of two."""
     if isinstance(value, int) and not isinstance(value, bool):
         in_range = 1 <= value <= limits.topology.GROUPS_MAX
         if not in_range or value & (value - 1):
