@@ -71,7 +71,7 @@ class AsyncClient:
             keyspace=arguments.keyspace(keyspace),
             level=arguments.level(level),
             timeout_ms=arguments.duration_ms(timeout, "timeout"),
-            attempt_ms=arguments.duration_ms(attempt_timeout, "attempt_timeout"),
+            attempt_timeout_ms=arguments.duration_ms(attempt_timeout, "attempt_timeout"),
             coalesce=coalesce,
             learn_endpoints=learn_endpoints and not fail_fast,
             fail_fast=fail_fast,
@@ -697,11 +697,11 @@ class AsyncClient:
             UsageError: The request is invalid. Do not retry.
             RefusedError: The read failed. It is safe to retry.
         """
-        timeout_ms, attempt_ms = self._timeouts_ms(timeout)
+        timeout_ms, attempt_timeout_ms = self._timeouts_ms(timeout)
         self._dispatcher.attach()
         cluster = self._dispatcher.cluster
         state = await cluster.read_from_any_node(
-            cluster.channels.ring, mono_ms() + timeout_ms, attempt_ms
+            cluster.channels.ring, mono_ms() + timeout_ms, attempt_timeout_ms
         )
         cluster.update_layout(state)
         return codec.decode_ring(state, cluster.router.endpoints_by_node())
@@ -732,8 +732,8 @@ class AsyncClient:
     def _timeouts_ms(self, timeout: Timeout | None) -> tuple[int, int]:
         """Return the timeout of the whole call and that of one attempt."""
         if timeout is None:
-            return self._settings.timeout_ms, self._settings.attempt_ms
-        return arguments.duration_ms(timeout, "timeout"), self._settings.attempt_ms
+            return self._settings.timeout_ms, self._settings.attempt_timeout_ms
+        return arguments.duration_ms(timeout, "timeout"), self._settings.attempt_timeout_ms
 
     async def _prepare(
         self,
@@ -745,14 +745,14 @@ class AsyncClient:
     ) -> Operation:
         """Connect to the cluster if necessary, and return an operation that is ready to submit."""
         raw = arguments.key(key)
-        timeout_ms, attempt_ms = self._timeouts_ms(timeout)
+        timeout_ms, attempt_timeout_ms = self._timeouts_ms(timeout)
         dispatcher = self._dispatcher
         loop = dispatcher.attach()
         deadline_ms = mono_ms() + timeout_ms
         if not dispatcher.cluster.is_ready(options.keyspace):
             await dispatcher.cluster.wait_ready(options.keyspace, deadline_ms)
         return Operation(
-            kind, raw, options, loop.create_future(), deadline_ms, attempt_ms, value=value
+            kind, raw, options, loop.create_future(), deadline_ms, attempt_timeout_ms, value=value
         )
 
     async def _execute_one(

@@ -29,7 +29,9 @@ class BulkRequest(NamedTuple):
     expiry: tuple[int, int] = (0, 0)  # (ttl_ms, expires_at_ms), the same for all keys.
     keep_ttl: bool = False
 
-    async def run(self, dispatcher: Dispatcher, timeout_ms: int, attempt_ms: int) -> list[Any]:
+    async def run(
+        self, dispatcher: Dispatcher, timeout_ms: int, attempt_timeout_ms: int
+    ) -> list[Any]:
         """Run the operations and return their results in the order of the keys.
 
         The keys are processed in consecutive chunks of at most `BULK_CHUNK_KEYS`, which bounds the
@@ -44,7 +46,7 @@ class BulkRequest(NamedTuple):
         results: list[Any] = []
         while len(results) < len(self.keys):
             chunk = self._next_chunk(dispatcher, len(results))
-            ops = [self._make_operation(loop, i, deadline_ms, attempt_ms) for i in chunk]
+            ops = [self._make_operation(loop, i, deadline_ms, attempt_timeout_ms) for i in chunk]
             results += await _submit_and_wait(dispatcher, ops)
         if any(isinstance(result, DynaKVError) for result in results):
             raise BatchError(results)
@@ -68,12 +70,18 @@ class BulkRequest(NamedTuple):
         return range(begin, end)
 
     def _make_operation(
-        self, loop: asyncio.AbstractEventLoop, i: int, deadline_ms: int, attempt_ms: int
+        self, loop: asyncio.AbstractEventLoop, i: int, deadline_ms: int, attempt_timeout_ms: int
     ) -> Operation:
         future = loop.create_future()
         value = b"" if self.values is None else self.values[i]
         op = Operation(
-            self.kind, self.keys[i], self.options, future, deadline_ms, attempt_ms, value=value
+            self.kind,
+            self.keys[i],
+            self.options,
+            future,
+            deadline_ms,
+            attempt_timeout_ms,
+            value=value,
         )
         op.ttl_ms, op.expires_at_ms = self.expiry
         op.keep_ttl = self.keep_ttl
@@ -128,13 +136,17 @@ class AsyncEntryIterator:
     """
 
     def __init__(
-        self, dispatcher: Dispatcher, request: pb.ListRequest, timeout_ms: int, attempt_ms: int
+        self,
+        dispatcher: Dispatcher,
+        request: pb.ListRequest,
+        timeout_ms: int,
+        attempt_timeout_ms: int,
     ) -> None:
         """Start before the first page. `timeout_ms` applies to each page."""
         self._dispatcher = dispatcher
         self._request = request
         self._timeout_ms = timeout_ms
-        self._attempt_ms = attempt_ms
+        self._attempt_ms = attempt_timeout_ms
         self._has_more_pages = True
         self.buffer: deque[Entry] = deque()  # Fetched entries that have not been returned yet.
 

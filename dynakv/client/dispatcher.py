@@ -41,7 +41,7 @@ class BatchKey(NamedTuple):
 
     endpoint: str
     options: RequestOptions
-    attempt_ms: int  # Timeout of this attempt.
+    attempt_timeout_ms: int  # Timeout of this attempt.
     reads: bool  # Reads are batched separately, so that they do not wait for disk writes.
 
     @property
@@ -394,16 +394,16 @@ class Dispatcher:
 
     def _route(self, op: Operation, now_ms: int) -> None:
         """Choose the node for an operation's next attempt, and append it to that node's queue."""
-        attempt_ms = op.attempt_ms
+        attempt_timeout_ms = op.attempt_timeout_ms
         remaining_ms = op.deadline_ms - now_ms
-        if remaining_ms < attempt_ms:
+        if remaining_ms < attempt_timeout_ms:
             # Allow at least 1 ms, because the caller has already checked the deadline.
-            attempt_ms = max(retry.next_timeout_ms(remaining_ms, attempt_ms), 1)
+            attempt_timeout_ms = max(retry.next_timeout_ms(remaining_ms, attempt_timeout_ms), 1)
         any_replica = op.options.max_age_ms > 0
         endpoint = self._router.choose(
             op.options.keyspace, op.key, op.endpoints_to_avoid, now_ms, any_replica=any_replica
         )
-        key = BatchKey(endpoint, op.options, attempt_ms, op.kind is OperationKind.GET)
+        key = BatchKey(endpoint, op.options, attempt_timeout_ms, op.kind is OperationKind.GET)
         queue = self._queues.get(key)
         if queue is None:
             queue = self._queues[key] = BatchQueue(key, self._keys_max)
@@ -451,7 +451,9 @@ class Dispatcher:
         steps = codec.group_into_steps(codec.sort_by_kind(batch))
         endpoint = queue.key.endpoint
         request = codec.encode_pipeline(steps, self.cluster.clock.writer)
-        response = await self.cluster.channels.pipeline(endpoint, request, queue.key.attempt_ms)
+        response = await self.cluster.channels.pipeline(
+            endpoint, request, queue.key.attempt_timeout_ms
+        )
         if isinstance(response, AttemptFailure):
             if response.cause is FailureCause.TOO_LARGE:
                 self._response_sizes[queue.key.reads].record_too_large(len(batch))

@@ -203,7 +203,7 @@ class AsyncKeyspaces:
             UsageError: The request is invalid. Do not retry.
             RefusedError: The read failed. It is safe to retry.
         """
-        timeout_ms, attempt_ms = self._timeouts_ms(timeout)
+        timeout_ms, attempt_timeout_ms = self._timeouts_ms(timeout)
         self._dispatcher.attach()
         cluster = self._dispatcher.cluster
 
@@ -212,7 +212,7 @@ class AsyncKeyspaces:
             return await cluster.channels.call(endpoint, "ListKeyspaces", request, remaining_ms)
 
         return decode_keyspace_list(
-            await cluster.read_from_any_node(call, mono_ms() + timeout_ms, attempt_ms)
+            await cluster.read_from_any_node(call, mono_ms() + timeout_ms, attempt_timeout_ms)
         )
 
     async def create(

@@ -61,7 +61,7 @@ class Operation:
     """
 
     __slots__ = (
-        "attempt_ms",
+        "attempt_timeout_ms",
         "attempts",
         "batch_keys_max",
         "deadline_ms",
@@ -96,7 +96,7 @@ class Operation:
         options: RequestOptions,
         future: "asyncio.Future[Any]",
         deadline_ms: int,
-        attempt_ms: int,
+        attempt_timeout_ms: int,
         *,
         value: bytes = b"",
     ) -> None:
@@ -106,7 +106,7 @@ class Operation:
         self.options = options
         self.future = future
         self.deadline_ms = deadline_ms  # Monotonic time after which no attempt may run.
-        self.attempt_ms = attempt_ms
+        self.attempt_timeout_ms = attempt_timeout_ms
         self.value = value
         self.size_bytes = len(key) + len(value) + PER_KEY_BYTES
         self.ttl_ms = 0

@@ -168,14 +168,18 @@ class PipelineBase(DeferredBatch):
     NAME = "pipeline"
 
     def __init__(
-        self, dispatcher: Dispatcher, options: RequestOptions, timeout_ms: int, attempt_ms: int
+        self,
+        dispatcher: Dispatcher,
+        options: RequestOptions,
+        timeout_ms: int,
+        attempt_timeout_ms: int,
     ) -> None:
         """Create an empty pipeline whose operations share the options and one deadline."""
         super().__init__()
         self._dispatcher = dispatcher
         self._options = options
         self._timeout_ms = timeout_ms
-        self._attempt_ms = attempt_ms
+        self._attempt_ms = attempt_timeout_ms
         self._queued: list[dict[str, Any]] = []
 
     def constructor_arguments(self) -> tuple[Dispatcher, RequestOptions, int, int]:
@@ -326,10 +330,12 @@ def _make_operation(
     options: RequestOptions,
     future: "asyncio.Future[Any]",
     deadline_ms: int,
-    attempt_ms: int,
+    attempt_timeout_ms: int,
 ) -> Operation:
     rest = dict(fields)
-    op = Operation(rest.pop("kind"), rest.pop("key"), options, future, deadline_ms, attempt_ms)
+    op = Operation(
+        rest.pop("kind"), rest.pop("key"), options, future, deadline_ms, attempt_timeout_ms
+    )
     for name, given in rest.items():
         setattr(op, name, given)
     return op

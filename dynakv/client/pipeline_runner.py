@@ -57,10 +57,12 @@ async def _attempt(dispatcher: Dispatcher, pending: list[Operation]) -> list[Ope
     first = pending[0]
     avoided = max((op.endpoints_to_avoid for op in pending), key=len)
     endpoint = cluster.router.choose(first.options.keyspace, first.key, avoided, now_ms)
-    attempt_ms = max(retry.next_timeout_ms(first.deadline_ms - now_ms, first.attempt_ms), 1)
+    attempt_timeout_ms = max(
+        retry.next_timeout_ms(first.deadline_ms - now_ms, first.attempt_timeout_ms), 1
+    )
     steps = codec.group_into_steps(pending)
     request = codec.encode_pipeline(steps, cluster.clock.writer)
-    response = await cluster.channels.pipeline(endpoint, request, attempt_ms)
+    response = await cluster.channels.pipeline(endpoint, request, attempt_timeout_ms)
     if isinstance(response, AttemptFailure):
         outcomes: list[object] = [response] * len(pending)
         cluster.record_failure(endpoint, response, mono_ms())

@@ -177,14 +177,14 @@ def backoff_ms(attempts: int, cause: FailureCause, *, has_untried: bool) -> tupl
     return step_ms // 2, step_ms
 
 
-def next_timeout_ms(remaining_ms: int, attempt_ms: int) -> int:
+def next_timeout_ms(remaining_ms: int, attempt_timeout_ms: int) -> int:
     """Return the timeout of the next attempt, or 0 if the deadline has passed.
 
     The remaining time is rounded down to a multiple of BUCKET_MS, because only operations with the
     same timeout can share a batch.
     """
-    if remaining_ms >= attempt_ms:
-        return attempt_ms
+    if remaining_ms >= attempt_timeout_ms:
+        return attempt_timeout_ms
     if remaining_ms > settings.BUCKET_MS:
         return remaining_ms - remaining_ms % settings.BUCKET_MS
     return max(remaining_ms, 0)

@@ -103,7 +103,7 @@ class ClientSettings(Struct, frozen=True):
     keyspace: str
     level: int  # Protobuf number of the consistency level. 0 means the keyspace's default.
     timeout_ms: int = DEADLINE_MS
-    attempt_ms: int = limits.defaults.REQUEST_TIMEOUT_MS
+    attempt_timeout_ms: int = limits.defaults.REQUEST_TIMEOUT_MS
     coalesce: bool = True
     refresh_ms: int = REFRESH_MS
     probe_ms: int = PROBE_MS

@@ -126,51 +126,53 @@ class Channels:
                 await node.channel.close()
 
     async def pipeline(
-        self, endpoint: str, request: pb.PipelineRequest, attempt_ms: int
+        self, endpoint: str, request: pb.PipelineRequest, attempt_timeout_ms: int
     ) -> pb.PipelineResponse | AttemptFailure:
         """Send a Pipeline request, the RPC that carries all reads and writes except listings."""
         response: pb.PipelineResponse | AttemptFailure = await self._invoke(
-            endpoint, "Pipeline", request, attempt_ms
+            endpoint, "Pipeline", request, attempt_timeout_ms
         )
         return response
 
     async def list(
-        self, endpoint: str, request: pb.ListRequest, attempt_ms: int
+        self, endpoint: str, request: pb.ListRequest, attempt_timeout_ms: int
     ) -> pb.ListResponse | AttemptFailure:
         """Fetch one page of a range listing of keys from the node at `endpoint`."""
         response: pb.ListResponse | AttemptFailure = await self._invoke(
-            endpoint, "List", request, attempt_ms
+            endpoint, "List", request, attempt_timeout_ms
         )
         return response
 
     async def handshake(
-        self, endpoint: str, attempt_ms: int
+        self, endpoint: str, attempt_timeout_ms: int
     ) -> pb.HandshakeResponse | AttemptFailure:
         """Fetch the node's ID, its cluster ID, its clock and the epoch of its cluster metadata."""
         response: pb.HandshakeResponse | AttemptFailure = await self._invoke(
-            endpoint, "Handshake", pb.HandshakeRequest(), attempt_ms
+            endpoint, "Handshake", pb.HandshakeRequest(), attempt_timeout_ms
         )
         return response
 
     async def ring(
-        self, endpoint: str, attempt_ms: int
+        self, endpoint: str, attempt_timeout_ms: int
     ) -> ring_pb2.GetRingStateResponse | AttemptFailure:
         """Fetch the cluster's members, keyspaces and replica placement, as one node sees them."""
         request = ring_pb2.GetRingStateRequest()
         response: ring_pb2.GetRingStateResponse | AttemptFailure = await self._invoke(
-            endpoint, "GetRingState", request, attempt_ms
+            endpoint, "GetRingState", request, attempt_timeout_ms
         )
         return response
 
-    async def call(self, endpoint: str, name: str, request: Message, attempt_ms: int) -> Any:
+    async def call(
+        self, endpoint: str, name: str, request: Message, attempt_timeout_ms: int
+    ) -> Any:
         """Call an administrative RPC by name, and return its response or an `AttemptFailure`."""
-        if attempt_ms == self._node_timeout_ms:
+        if attempt_timeout_ms == self._node_timeout_ms:
             # Force an explicit gRPC deadline, because the nodes' default timeout differs between
             # these methods.
-            attempt_ms -= 1
-        return await self._invoke(endpoint, name, request, attempt_ms)
+            attempt_timeout_ms -= 1
+        return await self._invoke(endpoint, name, request, attempt_timeout_ms)
 
-    async def _invoke(self, endpoint: str, name: str, request: Any, attempt_ms: int) -> Any:
+    async def _invoke(self, endpoint: str, name: str, request: Any, attempt_timeout_ms: int) -> Any:
         """Send a request and return its response or an `AttemptFailure`.
 
         Raises:
@@ -186,8 +188,10 @@ class Channels:
         # Send no gRPC deadline if the timeout equals the nodes' default. The node then responds at
         # its own timeout with a status for each key. A gRPC deadline would expire in the client
         # first, and that response would be discarded.
-        timeout_s = None if attempt_ms == self._node_timeout_ms else attempt_ms / 1000
-        wait_ms = attempt_ms + self._grace_ms
+        timeout_s = (
+            None if attempt_timeout_ms == self._node_timeout_ms else attempt_timeout_ms / 1000
+        )
+        wait_ms = attempt_timeout_ms + self._grace_ms
         is_sent = False
         try:
             async with asyncio.timeout(wait_ms / 1000):

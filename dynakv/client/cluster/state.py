@@ -325,7 +325,7 @@ class ClusterState:
 
     # --- reads without a routing key ----------------------------------------------------------
 
-    async def read_from_any_node(self, call: Any, deadline_ms: int, attempt_ms: int) -> Any:
+    async def read_from_any_node(self, call: Any, deadline_ms: int, attempt_timeout_ms: int) -> Any:
         """Run the read `call(endpoint, timeout_ms)` on any node, with retries.
 
         Raises:
@@ -337,7 +337,7 @@ class ClusterState:
         while True:
             now_ms = mono_ms()
             endpoint = self.router.choose_any(tried, now_ms)
-            remaining_ms = max(retry.next_timeout_ms(deadline_ms - now_ms, attempt_ms), 1)
+            remaining_ms = max(retry.next_timeout_ms(deadline_ms - now_ms, attempt_timeout_ms), 1)
             response = await call(endpoint, remaining_ms)
             now_ms = mono_ms()
             if not isinstance(response, AttemptFailure):
