@@ -12,8 +12,9 @@ together with the current time, and executes the effects that the node returns:
     node.take_effects()                           end the iteration and return its effects
     node.wake_at()                                return the time at which to call `tick` next
 
-Compatible client requests of one iteration are combined into one operation when the iteration ends.
-They then share one range of timestamps, one deadline and one request per replica.
+An iteration is one pass of the driver's event loop: some events, followed by `take_effects`. Puts
+or gets that arrive in one iteration with the same keyspace and options are combined into one
+operation. They then share one range of timestamps, one deadline and one request per replica.
 """
 
 from collections.abc import Callable
@@ -118,7 +119,7 @@ class Node:
     def __init__(
         self, persisted: PersistedState, config: NodeConfig, random: Random, now: Now
     ) -> None:
-        """Start a run of the node.
+        """Create the node's subsystems when its process starts.
 
         Args:
             persisted: The state that was read from the data directory.
@@ -199,13 +200,16 @@ class Node:
 
     @property
     def layout(self) -> Layout:
-        """The node's current layout."""
+        """The cluster layout (members, keyspaces and replica placement) that this node uses now."""
         return self._ctx.topology.layout
 
     # --- events ------------------------------------------------------------------------------
 
     def handle_header(self, header: Header, now: Now) -> bool:
-        """Process the header of a frame from a peer. Call this before passing in its messages.
+        """Process the header of a frame, which is one batch of messages from a peer.
+
+        The header updates this node's clock and its view of the peer. The driver must call this
+        method before it passes in the frame's messages.
 
         Returns:
             False if the sender is not a member of this cluster or uses another protocol version.
@@ -282,13 +286,17 @@ class Node:
         return self._ctx.runtime.wake_at()
 
     def take_effects(self) -> list[Effect]:
-        """End the iteration: start the batched operations and return the effects to execute."""
+        """Return the actions that the driver must now perform, such as sending messages.
+
+        The driver calls this at the end of each pass of its event loop. The call first starts the
+        client requests that were collected into batches, and flushes the Raft groups' pending work.
+        """
         self._batcher.start()
         self.raft.flush()
         return self._ctx.runtime.take_effects()
 
     def header(self) -> Header:
-        """Return the header for a frame that is sent now."""
+        """Return the header that describes this node in the next frame that it sends to a peer."""
         ctx = self._ctx
         return Header(
             PROTOCOL_VERSION,
@@ -304,7 +312,11 @@ class Node:
     # --- the state of the disk ---------------------------------------------------------------
 
     def set_commit_sequence(self, sequence: int) -> None:
-        """Record the sequence number of a committed transaction, before its responses arrive."""
+        """Record the commit sequence number of the transaction that the disk has just committed.
+
+        The driver calls this before it passes in the results of the transaction's writes, so that
+        no write is acknowledged to a peer under an older number.
+        """
         self._commit_sequence = sequence
 
     def set_disk_backlogged(self, *, backlogged: bool) -> None:
@@ -328,9 +340,10 @@ class Node:
         self.raft.host.leadership.resign()
 
     def drain(self, on_done: Callable[[], None], now: Now) -> None:
-        """Write the Merkle checkpoints, which make the next start fast, and then call `on_done`.
+        """Prepare a clean shutdown: save the Merkle trees to disk, and then call `on_done`.
 
-        The driver must not pass in further requests after this call.
+        The next start can then load the trees instead of rebuilding them. The driver must not pass
+        in further requests after this call.
         """
         self._set_time(now)
         self._merkle_checkpoints.checkpoint_all(on_done)
@@ -348,7 +361,7 @@ class Node:
         return build_raft_status(self._ctx.topology, self.raft.host)
 
     def member_views(self) -> dict[str, MemberView]:
-        """Return this node's view of every member, including itself, by node ID."""
+        """Return by node ID whether each cluster member is up, with its address and clock offset."""
         ctx = self._ctx
         return build_member_views(ctx.peers, ctx.clock, ctx.config, self.gossip_states())
 
@@ -357,9 +370,10 @@ class Node:
         return {} if self._gossip is None else self._gossip.states()
 
     def repair(self, keyspace_id: int | None, group: int | None, now: Now) -> list[int]:
-        """Start anti-entropy with every peer, and return the IDs of the new tasks.
+        """Start anti-entropy with each peer that shares data with this node. Return the task IDs.
 
-        The repair covers one keyspace or one of its groups if they are given, and otherwise all.
+        `keyspace_id` limits the repair to one keyspace, and `group` to one shard group. None means
+        all.
         """
         self._set_time(now)
         return self.repair_scheduler.repair(keyspace_id, group)
@@ -397,8 +411,9 @@ class Node:
     def _on_data_loss(self, reason: str) -> None:
         """Handle the discovery that this node has lost data that it had acknowledged.
 
-        All leaderless groups are marked as recovering, so that they serve no reads until they have
-        been repaired from other replicas. The Raft members rejoin their groups under new IDs.
+        Its shard groups in leaderless keyspaces are marked as recovering, so that they serve no
+        reads until they have been repaired from other replicas. Its Raft replicas rejoin their Raft
+        groups under new member IDs.
         """
         ctx = self._ctx
         ctx.runtime.log_event("data_loss_detected", reason=reason)
@@ -454,7 +469,7 @@ class Node:
                 assert_never(request)
 
     def _reject(self, call_id: int, request: ClientRequest, failure: Failure) -> None:
-        """Answer all entries of a client's request with the same failure."""
+        """Answer a client's request with one error that applies to all of its keys."""
         count = count_entries(request)
         self._ctx.metrics.failed_entries += count
         self._ctx.runtime.send_response(call_id, ErrorResponse(list(range(count)), failure))

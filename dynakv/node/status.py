@@ -38,9 +38,10 @@ class PeerStatus(Struct, frozen=True):
 
 
 class ExchangeStatus(Struct, frozen=True):
-    """The last complete anti-entropy exchange of one keyspace that this node ran with one peer.
+    """The last complete anti-entropy comparison of one keyspace between this node and a peer.
 
-    When the exchange ended, all groups that the two nodes share had been found equal or repaired.
+    When it ended, all shard groups (token ranges) of the keyspace that both nodes replicate had
+    been found equal or repaired.
     """
 
     keyspace: str
@@ -50,7 +51,12 @@ class ExchangeStatus(Struct, frozen=True):
 
 
 class NodeStatus(Struct, frozen=True):
-    """The status of one node. All counts are since the start of the process."""
+    """The status of one node, as `dynakv-admin status` and the maintenance API report it.
+
+    `counters`, `clock_jumps`, `cache_hits`, `cache_misses` and `tree_drifts` count events since the
+    process started. `starts` and `commit_sequence` count since the data directory was created. The
+    other fields describe the current state.
+    """
 
     starts: int  # The number of starts on this data directory, including this one.
     commit_sequence: int
@@ -82,7 +88,7 @@ class NodeStatus(Struct, frozen=True):
 
 
 class QueueStats(Struct, frozen=True):
-    """The load on the server's request queues, counted in keys."""
+    """The number of keys in the client and peer requests that the server has not answered yet."""
 
     client_keys: int  # The keys of client requests that have not been answered yet.
     peer_keys: int
@@ -139,13 +145,13 @@ def build_node_status(
     hints: Sequence[HintStats] = (),
     tombstone_gc: TombstoneGC | None = None,
 ) -> NodeStatus:
-    """Return the status of the node that has this context.
+    """Return a node's status report, built from its in-memory state.
 
     Args:
         ctx: The node's shared state.
-        commit_sequence: The sequence number of the last committed transaction.
-        hints: The statistics of the stored hints, one entry per peer.
-        tombstone_gc: The source of the GC statistics. If None, they are left empty.
+        commit_sequence: The sequence number of the last transaction that the disk has committed.
+        hints: The statistics of the stored hints, one item per peer.
+        tombstone_gc: The source of the tombstone GC statistics. If None, they are left empty.
     """
     cache, clock_monitor = ctx.store.cache, ctx.clock.monitor
     waiting = {} if tombstone_gc is None else tombstone_gc.pending_records()
@@ -193,7 +199,10 @@ def build_node_status(
 def build_member_views(
     peers: Peers, clock: Clock, config: NodeConfig, gossip: Mapping[str, Liveness]
 ) -> dict[str, MemberView]:
-    """Return this node's view of every member. `gossip` holds the gossip states of the peers."""
+    """Return by node ID whether each cluster member is up, with its address and clock offset.
+
+    The result includes this node. `gossip` holds the state that gossip reports for each peer.
+    """
     views = {str(config.node_id): MemberView(True, config.client_address, 0, Liveness.ALIVE)}
     for peer in peers.ids:
         views[peer] = MemberView(
@@ -227,9 +236,10 @@ class FollowerStatus(Struct, frozen=True):
 
 
 class RaftStatus(Struct, frozen=True):
-    """The status of one Raft group that has a member on this node.
+    """The status of this node's replica of one Raft group.
 
-    The indexes count log entries, each of which may contain several commands.
+    `commit`, `applied` and `last` are indexes in the Raft log. One log entry may contain several
+    commands.
     """
 
     keyspace: str

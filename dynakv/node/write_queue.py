@@ -95,6 +95,8 @@ class WriteQueue:
     ) -> list[tuple[int, WriteOperationResult | PeerFailure]]:
         """Finish the running transaction, and return the call ID and result of each of its writes.
 
+        A write that `take` skipped because of its deadline gets the result `DEADLINE_MISSED`.
+
         Args:
             results: The disk's results for the operations that `take` returned.
             duration_ms: The duration of the transaction. The next `take` skips writes that have

@@ -29,7 +29,7 @@ from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaR
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.response_router import expect_no_entries
 from dynakv.node.state.context import Context
-from dynakv.node.state.corrupt_rows import format_corruption_hint
+from dynakv.node.state.corrupt_rows import format_corruption_advice
 from dynakv.node.state.placement import Placement
 
 
@@ -444,7 +444,7 @@ class QuorumRead:
         reason = (
             f"{cause}: {self._needed} of {self._placement.quorums.n} are needed"
             f" (keyspace {self._placement.name})"
-            f"{format_corruption_hint(self._read_repair.corrupt_replicas(entries))}"
+            f"{format_corruption_advice(self._read_repair.corrupt_replicas(entries))}"
         )
         if self._recovering:
             names = ", ".join(sorted(self._recovering))

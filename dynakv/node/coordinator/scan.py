@@ -33,7 +33,7 @@ from dynakv.node.replica.replica import Replica
 from dynakv.node.replica.responses import make_page
 from dynakv.node.request.timestamps import describe_clock_problem
 from dynakv.node.state.context import Context
-from dynakv.node.state.corrupt_rows import format_corruption_hint
+from dynakv.node.state.corrupt_rows import format_corruption_advice
 
 
 class _KeyVersions:
@@ -264,7 +264,7 @@ class QuorumScan:
         reason = (
             f"{cause}: a list needs {self._placement.keyspace.read_quorum} of"
             f" {self._placement.keyspace.n} replicas of every shard group"
-            f" (keyspace {self._placement.name}){format_corruption_hint(self._corrupt_replicas)}"
+            f" (keyspace {self._placement.name}){format_corruption_advice(self._corrupt_replicas)}"
         )
         self._ctx.runtime.send_response(self._call_id, ErrorResponse([0], Failure(kind, reason)))
 

@@ -23,7 +23,7 @@ from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, Replica
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.response_router import expect_no_entries
 from dynakv.node.state.context import Context
-from dynakv.node.state.corrupt_rows import format_corruption_hint
+from dynakv.node.state.corrupt_rows import format_corruption_advice
 from dynakv.node.state.placement import Placement
 
 # Added to an entry's acknowledgement count when the entry is reported as failed, which makes the
@@ -282,7 +282,7 @@ class QuorumWrite:
                 self._describe_too_few("able to accept the write", 0, n)
                 + self._describe_full_disks()
             )
-            reason += format_corruption_hint(self._corrupt_replicas)
+            reason += format_corruption_advice(self._corrupt_replicas)
             self._fail(refused, ErrorKind.UNAVAILABLE, reason)
         if unknown:
             self._fail(unknown, ErrorKind.UNKNOWN, self._describe_unknown_outcome())
@@ -334,5 +334,5 @@ class QuorumWrite:
         return (
             f"the write may have happened: fewer than w={self._w} of {self._placement.quorums.n}"
             f" replicas confirmed it (keyspace {self._placement.name});"
-            f" retry with the same stamp{format_corruption_hint(self._corrupt_replicas)}"
+            f" retry with the same stamp{format_corruption_advice(self._corrupt_replicas)}"
         )

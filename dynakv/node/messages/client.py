@@ -62,7 +62,7 @@ class ResponseBudget(Struct, gc=False):
 class PutRequest(Struct, frozen=True, gc=False):
     """A request to write or delete keys. The lists are parallel, and a key may occur repeatedly.
 
-    The first of these rules that applies sets the expiry of entry i:
+    The first of these rules that applies sets the expiry of `keys[i]`:
 
     1. If `expiries_ms[i]` is positive, it is the expiry in Unix milliseconds.
     2. If `expiries_ms[i]` is `KEEP_EXPIRY`, the key keeps its current expiry.
@@ -103,8 +103,9 @@ class GetRequest(Struct, frozen=True, gc=False):
 class ExpireRequest(Struct, frozen=True, gc=False):
     """A request to change the expiry of existing keys.
 
-    If `expiries_ms[i]` is positive, it is the new expiry in Unix milliseconds. Otherwise, if
-    `ttls_ms[i]` is positive, the key expires after that time. Otherwise its expiry is removed.
+    If `expiries_ms[i]` is positive, it is the new expiry of `keys[i]` in Unix milliseconds.
+    Otherwise, if `ttls_ms[i]` is positive, the key expires after that time. Otherwise its expiry is
+    removed.
     """
 
     keyspace: str
@@ -117,7 +118,7 @@ class ExpireRequest(Struct, frozen=True, gc=False):
 
 
 class ListRequest(Struct, frozen=True, gc=False):
-    """A request for one page of live keys in key order. It has a single entry.
+    """A request for one page of live keys in key order.
 
     The page is not a snapshot. Each key is read at some time between the request and the response.
     """
@@ -133,9 +134,9 @@ class ListRequest(Struct, frozen=True, gc=False):
 
 
 class CountRequest(Struct, frozen=True, gc=False):
-    """A request to count the live keys of a keyspace, a few shard groups at a time.
+    """A request to count the live keys in the next few shard groups (token ranges) of a keyspace.
 
-    The request has a single entry.
+    The caller repeats the request until `CountResponse.next` is None, and adds up the counts.
     """
 
     keyspace: str
@@ -144,19 +145,19 @@ class CountRequest(Struct, frozen=True, gc=False):
 
 
 class ExecuteRequest(Struct, frozen=True, gc=False):
-    """A request to run atomic batches of operations in a Raft keyspace. Each batch is one entry.
+    """A request to run atomic batches of operations in a Raft keyspace.
 
     The other requests also work in Raft keyspaces. This one adds what only Raft keyspaces support:
     conditions, appends, increments, atomic batches and request IDs. The operations and their
     results are defined in `core/statemachine/commands.py`.
 
-    All keys of a batch must belong to one shard group, which a hash tag can ensure. A batch is
-    applied completely or not at all.
+    All keys of a batch must belong to one shard group (token range), which a hash tag can ensure. A
+    batch is applied completely or not at all. Responses refer to a batch by its index.
 
-    The lists are parallel. `clients[i]` and `sequences[i]` form the request ID of entry i. A retry
-    with the same ID, sent to any node, returns the result of the first attempt. If `clients` is
-    None or the client ID is 0, the node assigns an ID, so that its own retries are applied exactly
-    once.
+    The lists are parallel. `clients[i]` and `sequences[i]` form the request ID of `batches[i]`. A
+    retry with the same ID, sent to any node, returns the result of the first attempt. If `clients`
+    is None or the client ID is 0, the node assigns an ID, so that its own retries are applied
+    exactly once.
     """
 
     keyspace: str
@@ -178,7 +179,10 @@ ClientRequest = DataRequest | LayoutChange
 
 
 def count_entries(request: ClientRequest) -> int:
-    """Return the number of entries of a request. A request without keys counts as one entry."""
+    """Return the number of separately answered items in a request: its keys or atomic batches.
+
+    Any other request, and a request without keys, counts as one item.
+    """
     match request:
         case PutRequest() | GetRequest() | ExpireRequest():
             return max(len(request.keys), 1)
@@ -192,7 +196,11 @@ def count_entries(request: ClientRequest) -> int:
 
 
 class PutResponse(Struct, frozen=True, gc=False):
-    """The entries of a `PutRequest` that are durable on enough replicas, with their stamps."""
+    """The confirmation that some keys of a `PutRequest` are durable on enough replicas.
+
+    `entries` holds the indices of these keys in the request. `times` and `writers` give the version
+    of each write: its HLC timestamp and its writer ID.
+    """
 
     entries: list[int]
     times: list[int]
@@ -202,7 +210,7 @@ class PutResponse(Struct, frozen=True, gc=False):
 
 
 class GetResponse(Struct, frozen=True, gc=False):
-    """The records that were read for some entries of a `GetRequest`."""
+    """The records of some keys of a `GetRequest`. `entries` holds the indices of these keys."""
 
     entries: list[int]
     records: list[Record | None]  # None or a tombstone if the key has no value.
@@ -210,7 +218,7 @@ class GetResponse(Struct, frozen=True, gc=False):
 
 
 class ExpireResponse(Struct, frozen=True, gc=False):
-    """The result of some entries of an `ExpireRequest`."""
+    """The result for some keys of an `ExpireRequest`. `entries` holds the indices of these keys."""
 
     entries: list[int]
     applied: list[bool]  # True if the key had a live value and now has the requested expiry.
@@ -229,18 +237,20 @@ class ListResponse(Struct, frozen=True, gc=False):
 
 
 class CountResponse(Struct, frozen=True, gc=False):
-    """The number of live keys in some shard groups of a keyspace."""
+    """The number of live keys in the shard groups (token ranges) that a `CountRequest` covered."""
 
     entries: list[int]
     keys: int  # The total of the groups whose replicas agree.
-    diverged_groups: list[
-        int
-    ]  # The groups whose replicas disagree. They are not included in `keys`.
+    # The groups whose replicas disagree or did not respond. They are not included in `keys`.
+    diverged_groups: list[int]
     next: int | None  # The group to continue with, or None if these were the last groups.
 
 
 class ExecuteResponse(Struct, frozen=True, gc=False):
-    """The results of some entries of an `ExecuteRequest`, all of which have been committed."""
+    """The results of some committed batches of an `ExecuteRequest`.
+
+    `entries` holds the indices of these batches in the request.
+    """
 
     entries: list[int]
     results: list[tuple[OperationResult, ...]]  # For each entry, one result per operation.
@@ -249,7 +259,7 @@ class ExecuteResponse(Struct, frozen=True, gc=False):
 
 
 class ChangeResponse(Struct, frozen=True, gc=False):
-    """The confirmation that all reachable members have applied a `LayoutChange`."""
+    """The confirmation that all reachable nodes have applied a change of members or keyspaces."""
 
     entries: list[int]
     epoch: int  # The epoch of the layout that contains the change.
@@ -257,9 +267,10 @@ class ChangeResponse(Struct, frozen=True, gc=False):
 
 
 class ErrorResponse(Struct, frozen=True, gc=False):
-    """The entries of a request that failed for the same reason.
+    """The error for those keys or atomic batches of a client request that failed for one reason.
 
-    The kind of the failure says whether the entries were rejected or have an unknown outcome.
+    `entries` holds their indices in the request. The kind of the failure says whether they were
+    rejected without any effect or have an unknown outcome.
     """
 
     entries: list[int]

@@ -11,15 +11,16 @@ from dynakv.core.store.disk_space import DiskUsage
 
 
 class PeerHeartbeatRequest(Struct, frozen=True, gc=False):
-    """A heartbeat, which carries the sender's cluster ID, layout version and wall clock."""
+    """A heartbeat to a peer, with the sender's cluster ID, cluster layout version and wall clock."""
 
     cluster_id: int
     layout_digest: int
     wall_ms: int
     client_address: str = ""
     epoch: int = 1  # The epoch of the sender's layout.
-    # The receiver's last run that the sender knows of, and the highest commit sequence that it saw
-    # in that run. The receiver uses them to detect that it has lost data.
+    # The latest run (process lifetime) of the receiver that the sender knows of, and the highest
+    # commit sequence number that it saw from that run. The receiver uses them to detect that it has
+    # lost data.
     known_run_id: int = 0
     known_sequence: int = 0
     # The settings that must be equal on all nodes. They are sent until a heartbeat is answered.
@@ -27,7 +28,7 @@ class PeerHeartbeatRequest(Struct, frozen=True, gc=False):
 
 
 class PeerHeartbeatResponse(Struct, frozen=True, gc=False):
-    """The response to a heartbeat, which carries the same information about the responding node."""
+    """The response to a heartbeat, with the responder's cluster ID, layout version and wall clock."""
 
     cluster_id: int
     layout_digest: int

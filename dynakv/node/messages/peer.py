@@ -1,7 +1,8 @@
 """The definitions that all messages between nodes share: the frame header, failures and unions.
 
-Every request to a peer ends with exactly one response, which is either the matching response type
-or a `PeerFailure`.
+A frame is one transmission to a peer, which consists of a header and any number of messages. Every
+request to a peer ends with exactly one response, which is either the matching response type or a
+`PeerFailure`.
 """
 
 from collections.abc import Callable
@@ -38,7 +39,7 @@ PROTOCOL_VERSION: Final = 3  # Nodes with different versions reject each other's
 
 
 class Header(Struct, frozen=True, gc=False):
-    """The header of a frame between two nodes, which describes the sender's current state."""
+    """The sender's identity and current state, which precede each batch of messages to a peer."""
 
     version: int  # The sender's `PROTOCOL_VERSION`.
     node_id: str
@@ -73,7 +74,7 @@ NOT_EXECUTED_REASONS: Final = frozenset(set(FailureReason) - {FailureReason.CONN
 
 
 class PeerFailure(Struct, frozen=True, gc=False):
-    """The response to a request that failed as a whole."""
+    """The response to a request to a peer or to the local disk that failed as a whole."""
 
     reason: FailureReason
 

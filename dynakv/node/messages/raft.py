@@ -23,10 +23,10 @@ from dynakv.core.statemachine.schema import ReplacementMember
 
 
 class RaftBatchRequest(Struct, frozen=True, gc=False):
-    """The Raft messages that a node's groups produced for one peer during one iteration.
+    """The Raft messages that all Raft groups of a node have for one peer, sent as one request.
 
-    The first three lists are parallel. The receiver acknowledges the batch immediately. Raft's own
-    responses travel as messages in a later batch.
+    The first three lists are parallel. The receiver acknowledges the request immediately. Raft's
+    own responses travel as messages in a later `RaftBatchRequest`.
     """
 
     keyspaces: list[int]
@@ -48,10 +48,14 @@ class RaftBatchResponse(Struct, frozen=True, gc=False):
 
 
 class RaftJoinRequest(Struct, frozen=True, gc=False):
-    """A request to add the sender's members to their groups, replacing its earlier members, if any.
+    """A request to a Raft leader to add the sender's new replicas to their Raft groups.
 
-    The lists are parallel. If `applied` is given, the members are not new. They have applied the
-    log up to these indexes, and the sender is asking whether they have been removed since then.
+    The lists are parallel, and `members` holds the Raft member ID of each replica. A new replica
+    replaces any earlier member of that group on the same node.
+
+    If `applied` is given, the replicas are not new. They have applied the Raft log up to these
+    indexes, and the sender only wants to know whether they have been removed from their groups
+    since then.
     """
 
     keyspaces: list[int]
@@ -62,7 +66,7 @@ class RaftJoinRequest(Struct, frozen=True, gc=False):
 
 
 class RaftJoinResult(Struct, frozen=True, gc=False):
-    """The response for one group of a `RaftJoinRequest`."""
+    """The answer to a `RaftJoinRequest` for one Raft group: whether the replica was admitted."""
 
     admitted: bool  # The responding node leads the group, and the member is at least a learner.
     # The group's replacement members. The new member needs them to map member IDs to nodes.
@@ -71,13 +75,19 @@ class RaftJoinResult(Struct, frozen=True, gc=False):
 
 
 class RaftJoinResponse(Struct, frozen=True, gc=False):
-    """One result for each requested group. A new member becomes a voter once it has caught up."""
+    """The response to a `RaftJoinRequest`, with one result for each requested Raft group.
+
+    An admitted replica starts as a learner, and becomes a voter once it has caught up.
+    """
 
     results: list[RaftJoinResult]
 
 
 class RaftResult(IntEnum):
-    """The status of one forwarded command or read. The numbers are part of the wire format."""
+    """The status of a command or a read that was forwarded to a Raft leader.
+
+    The numbers are part of the wire format.
+    """
 
     OK = 0
     NOT_LEADER = 1  # Nothing was done. Retry at `leader`, or wait until there is a leader.
@@ -116,7 +126,10 @@ class ForwardProposeResponse(Struct, frozen=True, gc=False):
 
 
 class TermAck(Struct, frozen=True, gc=False):
-    """A follower's member ID and current term, which count like a response to a Raft heartbeat."""
+    """A follower's member ID and Raft term, attached to a read that it forwards to the leader.
+
+    The leader counts it like a response to a heartbeat when it confirms that it still leads.
+    """
 
     member: MemberId
     term: int

@@ -37,7 +37,11 @@ class TreeComparison(IntEnum):
 
 
 class MerkleCompareResponse(Struct, frozen=True, gc=False):
-    """The comparison result and the GC watermark of each group of a `MerkleCompareRequest`."""
+    """For each shard group of a `MerkleCompareRequest`, whether the Merkle trees differ.
+
+    It also has each group's GC watermark: the timestamp up to which the responder may have purged
+    tombstones.
+    """
 
     comparisons: list[TreeComparison]
     watermarks: list[int]
@@ -66,11 +70,12 @@ class KeyDigestsResponse(Struct, frozen=True, gc=False):
 
 
 class GCFenceRequest(Struct, frozen=True, gc=False):
-    """A request to durably raise the GC fence of some shard groups to `cutoff`.
+    """The first step of tombstone GC: a request that a replica stop accepting old writes.
 
-    From then on, the replica rejects a value or an expiry that it does not already have if its
-    timestamp is at or below the cutoff. The exception is a repair from a replica whose GC watermark
-    is at least as high (see `ReplicaWriteRequest.watermarks`).
+    The replica durably raises the GC fence of the given shard groups to `cutoff`. From then on, it
+    rejects a value or an expiry whose timestamp is at or below the cutoff, unless it already has
+    it. The exception is a repair from a replica whose GC watermark (the timestamp up to which
+    tombstones may be purged) is at least as high as its own. See `ReplicaWriteRequest.watermarks`.
     """
 
     keyspace: int
@@ -80,16 +85,17 @@ class GCFenceRequest(Struct, frozen=True, gc=False):
 
 
 class GCFenceResponse(Struct, frozen=True, gc=False):
-    """The result of a `GCFenceRequest`."""
+    """For each shard group of a `GCFenceRequest`, whether the replica now rejects old writes."""
 
     accepted: list[bool]  # For each group, True if its GC fence has durably reached the cutoff.
 
 
 class GCWatermarkRequest(Struct, frozen=True, gc=False):
-    """A request to durably raise the GC watermark of some shard groups.
+    """The last step of tombstone GC: a request that allows a replica to purge old tombstones.
 
-    The sender has verified that all replicas have every write at or below the watermark. The
-    receiver may therefore purge the tombstones and expired records up to it.
+    The sender has verified that all replicas of the given shard groups have every write at or below
+    the timestamp `watermark`. The receiver stores that timestamp durably as the groups' GC
+    watermark, and may then purge the tombstones and expired records up to it.
     """
 
     keyspace: int
@@ -99,13 +105,16 @@ class GCWatermarkRequest(Struct, frozen=True, gc=False):
 
 
 class GCWatermarkResponse(Struct, frozen=True, gc=False):
-    """The result of a `GCWatermarkRequest`."""
+    """For each shard group of a `GCWatermarkRequest`, whether the replica stored the watermark."""
 
     accepted: list[bool]  # For each group, True if its GC watermark has durably been raised.
 
 
 class ReplicaCountRequest(Struct, frozen=True, gc=False):
-    """A request to count the live records in some groups. The response is a `CountLiveResult`."""
+    """A request to a replica to count the live records in some shard groups (token ranges).
+
+    The response is a `CountLiveResult`.
+    """
 
     keyspace: int
     epoch: int

@@ -2,8 +2,10 @@
 
 Repair and hinted handoff also use them to transfer records. `node/replica/replica.py` serves them.
 
-In every request, `keyspace` is the keyspace ID and `epoch` is the epoch of the keyspace's placement
-that the sender used. `node/state/gc_watermarks.py` explains the GC fence and the GC watermark.
+In every request, `keyspace` is the keyspace ID and `epoch` is the version of the keyspace's replica
+placement that the sender used. Some fields concern tombstone GC. A replica rejects new writes at or
+below its *GC fence*, and may have purged tombstones at or below its *GC watermark*. Both are
+timestamps, which `node/state/gc_watermarks.py` explains.
 """
 
 from enum import IntEnum
@@ -66,10 +68,11 @@ class ReplicaReadRequest(Struct, frozen=True, gc=False):
 
 
 class ReplicaReadResponse(Struct, frozen=True, gc=False):
-    """The result of a `ReplicaReadRequest`. The lists are parallel to its keys.
+    """The records that a replica stores for the keys of a `ReplicaReadRequest`, in the same order.
 
-    A missing record is equivalent to any record that may be purged under the key's GC watermark,
-    because the replica may have had such a record and purged it.
+    A missing record does not prove that the key was never written. The replica may have had a
+    tombstone or an expired record, and purged it because it was at or below the timestamp in
+    `watermarks`.
     """
 
     statuses: list[KeyStatus] | None  # None if all are OK.
@@ -78,7 +81,11 @@ class ReplicaReadResponse(Struct, frozen=True, gc=False):
 
 
 class ReplicaScanRequest(Struct, frozen=True, gc=False):
-    """A request for one page of the records in some shard groups, in key order across them all."""
+    """A request to a replica for one page of the records in a key range.
+
+    `groups` selects the shard groups (token ranges) to read. The replica merges their records into
+    one list in key order.
+    """
 
     keyspace: int
     epoch: int

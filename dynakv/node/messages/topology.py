@@ -1,6 +1,7 @@
-"""The messages that propose layout changes, distribute layouts and report rebalancing progress.
+"""The messages that change and distribute the cluster layout, and report rebalancing progress.
 
-`node/topology/handler.py` serves these requests.
+The layout is the cluster's metadata: its members, its keyspaces and the placement of their
+replicas. Its version number is called the epoch. `node/topology/handler.py` serves these requests.
 """
 
 from msgspec import Struct
@@ -10,13 +11,16 @@ from dynakv.errors import Failure
 
 
 class ProposeLayoutRequest(Struct, frozen=True, gc=False):
-    """A client's layout change, forwarded to the meta leader (`node/topology/meta_group.py`)."""
+    """A client's change of members or keyspaces, forwarded to the node that can commit it.
+
+    That node leads the Raft group that stores the cluster layout (`node/topology/meta_group.py`).
+    """
 
     change: LayoutChange
 
 
 class ProposeLayoutResponse(Struct, frozen=True, gc=False):
-    """The result of a layout change: the new epoch and the keyspace's ID, or a failure."""
+    """The result of a `ProposeLayoutRequest`: the new layout version and keyspace ID, or a failure."""
 
     epoch: int
     keyspace_id: int
@@ -24,35 +28,40 @@ class ProposeLayoutResponse(Struct, frozen=True, gc=False):
 
 
 class PushLayoutRequest(Struct, frozen=True, gc=False):
-    """A request to store a layout durably and apply it, unless the receiver has a newer one."""
+    """A request to store and apply a cluster layout (members, keyspaces and replica placement).
+
+    The receiver ignores the layout if it already has a newer one.
+    """
 
     layout: bytes  # Encoded with `encode` from `core/topology/layout.py`.
 
 
 class PushLayoutResponse(Struct, frozen=True, gc=False):
-    """The epoch of the receiver's current layout, which is the pushed one or a newer one."""
+    """The version (epoch) of the cluster layout that a node has after a `PushLayoutRequest`."""
 
     epoch: int
 
 
 class FetchLayoutRequest(Struct, frozen=True, gc=False):
-    """A request for the receiver's current layout."""
+    """A request for the receiver's cluster layout: the members, keyspaces and replica placement."""
 
 
 class FetchLayoutResponse(Struct, frozen=True, gc=False):
-    """The encoded current layout of the responding node."""
+    """The responding node's cluster layout (members, keyspaces and replica placement), encoded."""
 
     layout: bytes
 
 
 class RebalanceStatusRequest(Struct, frozen=True, gc=False):
-    """A request for a node's progress with the shard groups that it is joining or has left."""
+    """A request for a node's progress in moving data after a change of the ring."""
 
 
 class RebalanceStatusResponse(Struct, frozen=True, gc=False):
-    """A node's rebalancing progress under the layout with the given epoch.
+    """A node's progress in receiving and handing off shard groups (token ranges) after a ring
+    change.
 
-    Each `*_keyspaces` list holds keyspace IDs and is parallel to the `*_groups` list after it.
+    `epoch` is the version of the cluster layout that the report refers to. Each `*_keyspaces` list
+    holds keyspace IDs and is parallel to the `*_groups` list after it.
     """
 
     # The epoch is 0 while the node's clock is out of sync or some of its groups are recovering. The

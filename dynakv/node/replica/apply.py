@@ -135,7 +135,11 @@ def _process_each_row(
     *,
     previous: bool,
 ) -> ReplicaWriteResponse:
-    """Handle the slow path of `_process_result`: corrupt rows, GC fences or previous records."""
+    """Update the cache and the Merkle trees row by row after a write, and return the statuses.
+
+    This is the slow path of `_process_result`. It is used if rows are corrupt, if records may have
+    been rejected as too old for tombstone GC, or if the previous records were requested.
+    """
     keyspace, fences = message.keyspace, message.fences
     statuses = [KeyStatus.OK] * len(result.after)
     for i, (group, record, old, new) in enumerate(

@@ -1,12 +1,14 @@
-"""Raises the GC fences and GC watermarks of this node's shard groups, and makes them durable.
+"""A replica's part in tombstone GC: it raises its GC fences and GC watermarks durably.
 
-This module serves `GCFenceRequest` and `GCWatermarkRequest`, which are steps 1 and 3 of tombstone
-GC (`node/repair/tombstone_gc.py`). It also adopts higher watermarks that peers report.
+Each shard group (token range) has both timestamps. The replica rejects new writes at or below the
+GC fence, and may purge tombstones at or below the GC watermark. This module serves `GCFenceRequest`
+and `GCWatermarkRequest`, which are steps 1 and 3 of `node/repair/tombstone_gc.py`. It also adopts
+higher watermarks that peers report.
 
-A GC fence is rejected if its cutoff is younger than half of this node's GC grace period. In that
-case the sender's clock or settings are wrong, and the fence would block recent writes. A GC
-watermark is rejected if this replica's fence is below it, because the replica then did not take
-part in the GC run that established the watermark.
+A new fence is rejected if it is more recent than half of this node's GC grace period. In that case
+the sender's clock or settings are wrong, and the fence would block recent writes. A new watermark
+is rejected if this replica's fence is below it, because the replica then did not take part in the
+GC attempt that established the watermark.
 """
 
 from collections.abc import Callable
@@ -33,16 +35,27 @@ from dynakv.node.state.runtime import Runtime
 
 
 class GCFenceService:
-    """Raises the GC fences and GC watermarks of this node's shard groups."""
+    """Durably raises the two tombstone GC timestamps of this node's shard groups.
+
+    The replica rejects new writes at or below a group's GC fence, and may purge tombstones at or
+    below its GC watermark.
+    """
 
     def __init__(self, ctx: Context, on_watermark_raised: Callable[[int, int], None]) -> None:
-        """Create the service. It calls `on_watermark_raised(keyspace_id, group)` after a raise."""
+        """Create the service. It reports each raised GC watermark to `on_watermark_raised`.
+
+        The callback receives the keyspace ID and the shard group, whose tombstones can then be
+        purged.
+        """
         self._ctx = ctx
         self._on_watermark_raised = on_watermark_raised
         ctx.store.gc_watermarks.subscribe(self._schedule_adoption)
 
     def raise_fences(self, message: GCFenceRequest, respond: Respond) -> None:
-        """Raise GC fences and respond once they are durable. They block old writes immediately."""
+        """Make shard groups reject new writes at or below the request's cutoff, for tombstone GC.
+
+        The writes are rejected immediately. The response is sent once the new GC fence is durable.
+        """
         ctx = self._ctx
         placement = placement_for(
             ctx.topology, message.keyspace, message.epoch, respond, exact=True
@@ -68,7 +81,10 @@ class GCFenceService:
         self._persist(changed, lambda: respond(GCFenceResponse(accepted)))
 
     def raise_watermarks(self, message: GCWatermarkRequest, respond: Respond) -> None:
-        """Raise GC watermarks and respond once they are durable."""
+        """Allow shard groups to purge tombstones up to the request's watermark timestamp.
+
+        The response is sent once the new GC watermark is durable.
+        """
         ctx = self._ctx
         placement = placement_for(
             ctx.topology, message.keyspace, message.epoch, respond, exact=True
@@ -117,11 +133,14 @@ class GCFenceService:
     def adopt_for_recovery(
         self, placement: Placement, group: int, watermark: int, callback: Callable[[], None]
     ) -> None:
-        """Raise a recovering group's GC fence and watermark to a peer's watermark, then call back.
+        """Copy a peer's tombstone GC timestamp to a shard group that is recovering from data loss.
 
-        This is safe although the group lacks data, because it serves no reads while it recovers. If
-        this node no longer replicates the group, nothing is raised, because that state would never
-        be cleaned up.
+        The group's GC fence and GC watermark are both raised to `watermark`, and then `callback` is
+        called. This is safe although the group lacks data, because it serves no reads while it
+        recovers.
+
+        Nothing is raised if the recovery has ended, or if this node no longer replicates the group.
+        In the second case, the state would never be cleaned up.
         """
         ctx, keyspace = self._ctx, placement.keyspace_id
         current = ctx.topology.by_id.get(keyspace)
@@ -143,7 +162,7 @@ class GCFenceService:
         )
 
     def _adopt_peer_watermarks(self) -> None:
-        """Adopt one batch of the higher GC watermarks that peers have reported."""
+        """Raise the GC watermarks of some shard groups to the higher ones that peers reported."""
         ctx = self._ctx
         watermarks = ctx.store.gc_watermarks
         for (keyspace, group), watermark in watermarks.take_peer_watermarks(
@@ -170,10 +189,11 @@ def push_watermark(
     group: int,
     peer: NodeId,
 ) -> None:
-    """Send this node's GC watermark for a group to a peer that has a lower one.
+    """Tell a peer up to which timestamp it may purge a shard group's tombstones.
 
-    The peer's unpurged tombstones make the Merkle trees differ, and repair does not transfer them.
-    Without this message, the peer would learn the watermark only from a request of its own.
+    This is called when the peer has a lower GC watermark than this node. The peer's unpurged
+    tombstones make the Merkle trees differ, and repair does not transfer them. Without this
+    message, the peer would learn the watermark only from a request of its own.
     """
     keyspace = placement.keyspace_id
     message = GCWatermarkRequest(

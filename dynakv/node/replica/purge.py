@@ -1,6 +1,7 @@
 """Purges tombstones and expired records. This is the last step of tombstone GC.
 
-Each replica purges on its own after a group's GC watermark has risen. It scans the group once in
+The GC watermark of a shard group (token range) is the timestamp up to which its tombstones may be
+purged. Each replica purges on its own after that watermark has risen. It scans the group once in
 key order, page by page and without values. Every row that is purgeable at the watermark
 (`core.record.is_purgeable`) is removed, unless it has changed since the page was read. The cache
 and the Merkle tree are updated when the disk reports the removal.
@@ -31,10 +32,13 @@ from dynakv.node.state.tasks import Task, TaskKind
 
 
 class Purger:
-    """Purges the shard groups whose GC watermark has risen, one group at a time."""
+    """Removes old tombstones and expired records from disk, one shard group at a time.
+
+    A group is purged whenever its GC watermark, the timestamp up to which that is safe, has risen.
+    """
 
     def __init__(self, ctx: Context) -> None:
-        """Create the purger, with the groups that the previous run left unfinished in its queue."""
+        """Create the purger, and resume the purges that were unfinished when the node last stopped."""
         self._ctx = ctx
         self._queue: dict[tuple[int, int], None] = dict.fromkeys(
             ctx.store.gc_watermarks.groups_to_purge()
@@ -45,7 +49,7 @@ class Purger:
             self._after_pause(self._next_group)
 
     def on_watermark_raised(self, keyspace: int, group: int) -> None:
-        """Queue a group for purging because its GC watermark may have risen."""
+        """Queue a shard group for purging, because more of its tombstones may now be removed."""
         self._queue[keyspace, group] = None
         if not self._busy:
             self._after_pause(self._next_group)
@@ -122,10 +126,11 @@ class Purger:
 def purge_and_filter(
     store: LocalStore, metrics: Metrics, keyspace: int, group: int, records: list[Record]
 ) -> list[Record]:
-    """Start purging the records that are purgeable at the group's watermark. Return the others.
+    """Start removing the records that tombstone GC should already have purged. Return the rest.
 
-    A corruption repair or a delayed write can store such a row after the group was purged. The
-    other replicas do not have it, so the Merkle trees would otherwise differ permanently.
+    These are tombstones and expired records at or below the shard group's GC watermark. A
+    corruption repair or a delayed write can store such a row after the group was purged. The other
+    replicas do not have it, so the Merkle trees would otherwise differ permanently.
     """
     watermark = store.gc_watermarks.watermark(keyspace, group)
     purgeable = (
@@ -180,10 +185,10 @@ def purge_rows(
 def purge_corrupt_rows(
     runtime: Runtime, system_keyspace: int, groups: list[int], keys: list[bytes]
 ) -> None:
-    """Remove rows of a system keyspace, such as hints, that fail their checksum.
+    """Remove rows of an internal keyspace, such as hints, that fail their checksum.
 
-    A corrupt row cannot be purged directly. It is first overwritten with an empty record with stamp
-    0, and that record is then purged. An intact row under the same key is not affected.
+    A corrupt row cannot be purged directly. It is first overwritten with an empty record with
+    timestamp 0, and that record is then purged. An intact row under the same key is not affected.
     """
     if keys:
         placeholders = [make_value_record(key, None, 0, 0) for key in keys]

@@ -128,7 +128,7 @@ class Replica:
     def _has_space_for(self, record: Record) -> bool:
         """Return True if the disk has space for the record.
 
-        A nearly full disk still accepts tombstones and expired records, because they lead to space
+        An almost full disk still accepts tombstones and expired records, because they lead to space
         being freed.
         """
         deletes = record.value is None or is_expired(record, self._ctx.clock.wall_now_ms())
@@ -142,7 +142,11 @@ class Replica:
         request: ReplicaWriteRequest,
         statuses: list[KeyStatus] | None,
     ) -> list[int] | None:
-        """Return the GC fence that applies to each record, or None if no record is affected."""
+        """Return for each record the timestamp at or below which it must not add new data.
+
+        This is the GC fence of the record's shard group, which keeps deleted keys from coming back.
+        The result is None if no record is that old.
+        """
         source_watermarks = request.watermarks
         if source_watermarks is not None and statuses is not None:
             pairs = zip(source_watermarks, statuses, strict=True)
@@ -258,7 +262,7 @@ class Replica:
             ctx.runtime.latency.start_request(ctx.node_id, call_id, ctx.runtime.now.mono_ms)
 
     def _readable_positions(self, placement: Placement, keys: list[bytes]) -> list[int]:
-        """Return the positions of the keys whose groups are not recovering."""
+        """Return the indices of the keys whose shard groups are not recovering from data loss."""
         recovering, keyspace = self._ctx.store.recovering, placement.keyspace_id
         groups = placement.groups_of(keys)
         return [i for i, group in enumerate(groups) if (keyspace, group) not in recovering]
@@ -410,14 +414,16 @@ class Replica:
 def placement_for(
     topology: Topology, keyspace: int, epoch: int, respond: Respond, *, exact: bool = False
 ) -> Placement | None:
-    """Return the placement of a request's keyspace, or send a `PeerFailure` and return None.
+    """Return the replica placement for a peer's request, or send a `PeerFailure` and return None.
 
-    A request may use the previous epoch (`core/topology/transition.py`) or one that this node has
-    not received yet. With `exact`, it must use the current epoch.
+    The request fails if its keyspace is unknown or its `epoch` is too old. The epoch is the version
+    of the placement that the sender used. It may be the previous one
+    (`core/topology/transition.py`), or one that this node has not received yet. With `exact`, it
+    must be the current one.
 
-    Epochs that a new layout rules out are rejected as soon as that layout is submitted to the disk.
-    By the time the layout is active, all writes that were accepted under those epochs are therefore
-    on disk and in the Merkle trees, where new replicas look for them.
+    Epochs that a new cluster layout rules out are rejected as soon as that layout is submitted to
+    the disk. By the time the layout is active, all writes that were accepted under those epochs are
+    therefore on disk and in the Merkle trees, where new replicas look for them.
     """
     placement = topology.by_id.get(keyspace)
     if placement is None:

@@ -88,7 +88,10 @@ def _sizes(response: ReplicaReadResponse) -> list[int]:
 
 
 def join_write_responses(parts: list[tuple[int, ReplicaWriteResponse]]) -> ReplicaWriteResponse:
-    """Concatenate the responses to the parts of one write, given as (record count, response)."""
+    """Combine the results of a write that took several disk transactions into one response.
+
+    `parts` holds the number of records and the response of each transaction, in order.
+    """
     (_, first), *others = parts
     if not others:
         return first

@@ -1,7 +1,8 @@
 """Computes the GC watermark that a replica reports with a read result.
 
-This is normally the watermark of the shard group; `core/gc_watermark.py` explains how readers use
-it. There are two exceptions for groups in transition:
+The watermark tells the reader up to which timestamp the replica may have purged tombstones
+(`core/gc_watermark.py`). A replica normally reports the watermark of the key's shard group. There
+are two exceptions while the group's replica set is changing:
 
 * A replica that is still joining the group reports 0, because it may have rows that were
   deleted long ago and may lack rows that have not been streamed yet.
@@ -20,7 +21,10 @@ from dynakv.node.state.placement import Placement
 def watermarks_for_keys(
     store: LocalStore, node_id: NodeId, placement: Placement, keys: list[bytes]
 ) -> list[int] | None:
-    """Return the GC watermark to report with each key's row, or None if all are 0."""
+    """Return for each key the timestamp up to which this replica may have purged tombstones.
+
+    A read response carries these GC watermarks. The result is None if all are 0.
+    """
     if not store.gc_watermarks.has_watermark(placement.keyspace_id):
         return None
     groups = placement.groups_of(keys)
@@ -36,10 +40,12 @@ def watermarks_for_keys(
 def adjust_for_absent_rows(
     placement: Placement, keys: list[bytes], rows: Sequence[object], watermarks: list[int] | None
 ) -> list[int] | None:
-    """Adjust the result of `watermarks_for_keys` for the keys that have no row.
+    """Report GC watermark 0 for keys that this replica may lack although they were not deleted.
 
-    An absent key is reported with watermark 0 if its group is being merged after an unsafe
-    recovery. The result is None if all watermarks are 0.
+    A reader takes an absent key with a watermark as proof that any version up to that timestamp was
+    deleted. That does not hold while the surviving replicas of a shard group pool their data after
+    an unsafe recovery. `watermarks` is the result of `watermarks_for_keys`. The result is None if
+    all watermarks are 0.
     """
     if watermarks is None or not placement.transitions:
         return watermarks
@@ -53,7 +59,12 @@ def adjust_for_absent_rows(
 def watermarks_for_groups(
     store: LocalStore, node_id: NodeId, placement: Placement, groups: list[int]
 ) -> list[int] | None:
-    """Return each group's GC watermark for both present and absent keys, or None if all are 0."""
+    """Return for each scanned shard group the timestamp up to which tombstones may be purged.
+
+    A scan response has one such GC watermark per group, which must hold for both present and absent
+    keys. It is therefore 0 if this replica may lack rows of the group. The result is None if all
+    are 0.
+    """
     watermarks = store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
     if watermarks is None or not placement.transitions:
         return watermarks

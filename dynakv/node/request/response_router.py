@@ -12,9 +12,11 @@ from dynakv.node.state.runtime import Runtime
 
 
 class ResponseRouter:
-    """Maps each entry of a batched operation to its client request and its index in that request.
+    """Sends the results of an operation that combines several client requests to each client.
 
-    The entries of the operation are the concatenated entries of its requests.
+    The operation's keys are the keys of its requests, concatenated. An *entry* is the index of one
+    key (or of one atomic batch) in that list. This class maps each entry back to its request and to
+    its index in that request.
     """
 
     __slots__ = ("_call_ids", "_first_entries", "_metrics", "_runtime", "count")
@@ -29,24 +31,26 @@ class ResponseRouter:
         self.count = 0
 
     def add(self, call_id: int, count: int) -> None:
-        """Append a request that has `count` entries."""
+        """Append a client request with `count` keys or atomic batches to the combined operation."""
         self._call_ids.append(call_id)
         self._first_entries.append(self.count)
         self.count += count
 
     def call_index(self, entry: int) -> int:
-        """Return the position, counted from 0, of the request that an entry belongs to."""
+        """Return which request, counted from 0, the combined operation's key number `entry` is
+        from.
+        """
         return bisect_right(self._first_entries, entry) - 1
 
     def respond(
         self, entries: list[int], make_response: Callable[[list[int], list[int]], Struct]
     ) -> None:
-        """Send one response to each request that has some of the given entries.
+        """Send one response to each client request that contributed some of the given keys.
 
         Args:
-            entries: Indices into the operation, in ascending order.
+            entries: The indices of the keys in the combined operation, in ascending order.
             make_response: Builds the response for one request. It receives the indices of the
-                entries in that request, and the indices of the same entries in the operation.
+                keys in that request, and the indices of the same keys in the combined operation.
         """
         send_response = self._runtime.send_response
         for call_id, first, operation_entries in self._split(entries):
@@ -56,18 +60,25 @@ class ResponseRouter:
             send_response(call_id, make_response(request_entries, operation_entries))
 
     def fail(self, entries: list[int], failure: Failure, leader: str = "") -> None:
-        """Send an `ErrorResponse` for some entries. `leader` names the Raft leader, if known."""
+        """Send an error to the clients whose keys have the indices `entries` in the operation.
+
+        `leader` names the Raft leader, if it is known.
+        """
         self._metrics.failed_entries += len(entries)
         self.respond(
             entries, lambda request_entries, _: ErrorResponse(request_entries, failure, leader)
         )
 
     def fail_all(self, kind: ErrorKind, reason: str) -> None:
-        """Send an `ErrorResponse` for all entries of all requests."""
+        """Send the same error for all keys of all client requests in the combined operation."""
         self.fail(list(range(self.count)), Failure(kind, reason))
 
     def _split(self, entries: list[int]) -> Iterator[tuple[int, int, list[int]]]:
-        """Yield the call ID, the first entry and the given entries of each affected request."""
+        """Divide key indices of the combined operation among the client requests they came from.
+
+        For each affected request, this yields its call ID, the index of its first key, and its
+        share of `entries`.
+        """
         firsts = self._first_entries
         if len(firsts) == 1:
             yield self._call_ids[0], 0, entries
@@ -82,5 +93,5 @@ class ResponseRouter:
 
 
 def expect_no_entries(entries: list[int], _: object) -> None:
-    """Assert that no entries are reported. A finished operation uses this as its callback."""
+    """Assert that no keys are reported. This replaces the callbacks of a finished read or write."""
     assert not entries

@@ -120,9 +120,10 @@ class TimestampAllocator:
             on_allocated(first)
 
     def keep_alive(self) -> None:
-        """Raise the persisted upper bound if no recent write has done so.
+        """Persist a new upper bound for the HLC if no recent write has done so.
 
-        After a restart, the bound shows when the node was last running.
+        After a restart, the bound shows when the node was last running, and so how long it was
+        down.
         """
         wall_ms = self._ctx.clock.wall_now_ms()
         if self._ctx.clock.monitor.in_sync and self._ctx.clock.hlc.upper_bound_ms < wall_ms:

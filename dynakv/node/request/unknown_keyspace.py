@@ -1,9 +1,10 @@
-"""Handles requests for a keyspace that is not in this node's layout.
+"""Handles requests for a keyspace that is not in this node's copy of the cluster layout.
 
 "The keyspace does not exist" is a permanent error, so the node returns it only when it is certain.
 The keyspace may have been created while this node was cut off. Its creation was acknowledged only
-after a majority of the members had the new layout. The node therefore polls the other members after
-the request has arrived. If a majority has no newer layout, the keyspace does not exist.
+after a majority of the cluster's members had the new layout. The node therefore polls the other
+members after the request has arrived. If a majority has no newer layout, the keyspace does not
+exist.
 
 Requests that arrive during a poll wait for the next poll.
 """
@@ -24,7 +25,11 @@ _Reject = Callable[[int, DataRequest, Failure], None]
 
 
 class UnknownKeyspaceResolver:
-    """Polls the peers for newer layouts. One poll runs at a time and serves many requests."""
+    """Checks with the peers whether a keyspace that this node does not know really is missing.
+
+    It polls them for the version of their cluster layout. One poll runs at a time, and answers all
+    client requests that were waiting when it started.
+    """
 
     def __init__(
         self, ctx: Context, serve: Callable[[int, DataRequest], None], reject: _Reject
@@ -40,9 +45,11 @@ class UnknownKeyspaceResolver:
         self._unconfirmed: dict[NodeId, None] = {}  # The peers that may have a newer layout.
 
     def resolve(self, call_id: int, request: DataRequest, failure: Failure) -> None:
-        """Reject a request with `failure` once it is certain that its keyspace does not exist.
+        """Hold a request for an unknown keyspace until the peers confirm that it does not exist.
 
-        A failure that is not permanent is returned to the client immediately.
+        The request is then rejected with `failure`. It is served if the keyspace appears in the
+        meantime, and rejected with a retryable error if too few peers confirm. A `failure` that is
+        already retryable is returned to the client immediately.
         """
         if failure.kind is not ErrorKind.INVALID:
             self._reject(call_id, request, failure)

@@ -36,7 +36,7 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
         return _unknown_keyspace_failure(ctx.topology, ctx.clock, ctx.node_id, request.keyspace)
     failure = _check_mode(request, placement)
     if ctx.topology.restored and isinstance(request, PutRequest | ExpireRequest):
-        failure = failure or check_restored_alone(ctx.topology, ctx.peers, ctx.node_id)
+        failure = failure or check_restored_without_peers(ctx.topology, ctx.peers, ctx.node_id)
     if failure is not None:
         return failure
     reason = check_timeout(request.timeout_ms)
@@ -66,10 +66,12 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
     return None if reason is None else _invalid(reason)
 
 
-def check_restored_alone(topology: Topology, peers: Peers, node_id: NodeId) -> Failure | None:
-    """Return a failure if this node was restored and is the only member of its layout.
+def check_restored_without_peers(
+    topology: Topology, peers: Peers, node_id: NodeId
+) -> Failure | None:
+    """Return a failure if this node was restored from a backup and knows of no other members.
 
-    Such a node may have been restored from a time before the other members joined. It must not
+    The backup may be from a time before the other members joined the cluster. The node must not
     change anything yet, because those members would not learn of the change.
     """
     if not topology.restored or peers.ids:

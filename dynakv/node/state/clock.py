@@ -1,4 +1,4 @@
-"""The node's hybrid logical clock, its clock monitor and its writer ID."""
+"""The node's hybrid logical clock, the monitor of its wall clock, and the ID in its writes."""
 
 from dynakv.core.clock_monitor import ClockMonitor
 from dynakv.core.hlc import HybridClock
@@ -7,19 +7,22 @@ from dynakv.node.state.runtime import Runtime
 
 
 class Clock:
-    """The state from which a node makes stamps: an HLC timestamp plus a writer ID.
+    """The state from which a node versions its writes, each with an HLC timestamp and a writer ID.
 
     Attributes:
         hlc: The hybrid logical clock.
         monitor: Detects jumps of the wall clock, and compares it with the clocks of the peers.
-        writer: The writer ID in the stamps of this node. It is normally the incarnation of the data
-            directory.
+        writer: The writer ID, which breaks ties between writes with equal timestamps. It is
+            normally the random ID of the data directory (its incarnation).
     """
 
     def __init__(
         self, persisted: PersistedState, runtime: Runtime, member_count: int, offset_ms_max: int
     ) -> None:
-        """Start above the persisted HLC upper bound. `offset_ms_max` is the tolerated offset."""
+        """Start the HLC above every timestamp that the node may have issued before it restarted.
+
+        `offset_ms_max` is the largest tolerated difference between the wall clocks of two nodes.
+        """
         now = runtime.now
         self._runtime = runtime
         self.hlc = HybridClock(persisted.hlc_upper_bound_ms, offset_ms_max)
@@ -31,9 +34,11 @@ class Clock:
         return self.monitor.wall_now_ms(self._runtime.now.mono_ms)
 
     def use_new_writer_id(self) -> None:
-        """Use the run ID as the writer ID, after the node has detected that it lost data.
+        """Switch to a new writer ID for this node's writes, because the node has lost data.
 
-        The lost data may include the HLC upper bound. With the old writer ID, the node could then
-        give a new write the same stamp as a lost one.
+        A write's version consists of an HLC timestamp and the writer ID. The lost data may include
+        the record of which timestamps were already issued. With the old writer ID, a new write
+        could then get the same version as a lost one. The new ID is the run ID, which is unique to
+        this process.
         """
         self.writer = self._runtime.run_id

@@ -38,7 +38,7 @@ class Context:
     def __init__(
         self, persisted: PersistedState, config: NodeConfig, random: Random, now: Now
     ) -> None:
-        """Start a run of the node at time `now`, with the state read from its data directory."""
+        """Create the shared state at startup, from what was read from the node's data directory."""
         layout = decode(persisted.layout)
         restored = metadata.RESTORED in persisted.metadata
         self.config = config
@@ -54,10 +54,12 @@ class Context:
         self.metrics = Metrics()
 
     def apply_layout(self, layout: Layout) -> None:
-        """Switch all shared state to a newer layout, which must already be durable.
+        """Switch all shared state to a newer cluster layout (members, keyspaces, replica
+        placement).
 
-        Operations in progress continue with the placement that they started with. The in-memory
-        state of dropped keyspaces is released. The topology's subscribers are called last.
+        The layout must already be durable. Operations in progress continue with the placement that
+        they started with. The in-memory state of dropped keyspaces is released. Finally, the
+        callbacks that were registered with `Topology.subscribe` are called.
         """
         old_placements = self.topology.by_id
         self.topology.set_layout(layout)

@@ -19,7 +19,7 @@ from dynakv.core.topology.layout import NodeId
 from dynakv.node.state.placement import Placement
 
 
-def format_corruption_hint(nodes: Iterable[str]) -> str:
+def format_corruption_advice(nodes: Iterable[str]) -> str:
     """Return a suffix for a client error that names the nodes with corrupt rows and the remedy.
 
     The result is empty if there are no such nodes.
@@ -53,7 +53,8 @@ class CorruptRows:
     def record(self, keyspace: int, key: bytes, now_ms: int) -> bool:
         """Record that a row is corrupt, and return whether it may be repaired now.
 
-        If too many rows are recorded, the oldest entry is discarded.
+        At most `CORRUPT_ROWS_MAX` rows are tracked. Beyond that, the row at the front of the queue
+        is no longer tracked until it is found again.
         """
         since_ms = self._found_at_ms.setdefault((keyspace, key), now_ms)
         if len(self._found_at_ms) > limits.storage.CORRUPT_ROWS_MAX:
@@ -116,11 +117,11 @@ class CorruptRows:
         return self._accepted_sources.get((keyspace, key))
 
     def remove_keyspace(self, keyspace: int) -> None:
-        """Remove the entries of a keyspace that was dropped."""
+        """Stop tracking the corrupt rows of a keyspace that was dropped."""
         for row_id in [row_id for row_id in self._found_at_ms if row_id[0] == keyspace]:
             self.remove(*row_id)
 
     def remove(self, keyspace: int, key: bytes) -> None:
-        """Remove the entry of a row that is intact again."""
+        """Stop tracking a row as corrupt, normally because it has been repaired."""
         self._found_at_ms.pop((keyspace, key), None)
         self._accepted_sources.pop((keyspace, key), None)

@@ -29,7 +29,11 @@ GroupId = tuple[int, int]  # A keyspace ID and a shard group.
 
 
 class GCState(Struct, frozen=True, array_like=True):
-    """The persisted GC state of one shard group. Invariant: purged <= watermark <= fence."""
+    """The persisted progress of tombstone GC in one shard group, as three HLC timestamps.
+
+    The replica rejects new writes at or below `fence`, may purge tombstones at or below
+    `watermark`, and has finished purging up to `purged`. Invariant: purged <= watermark <= fence.
+    """
 
     fence: int
     watermark: int
@@ -41,9 +45,11 @@ _decoder = msgpack.Decoder(GCState)
 
 
 class GCWatermarks:
-    """The GC fences and GC watermarks of all shard groups on this node.
+    """The two tombstone GC timestamps of each shard group on this node: fence and watermark.
 
-    Requests pay for no per-key lookups in a keyspace that has neither.
+    The replica rejects new writes at or below a group's GC fence, and may purge tombstones at or
+    below its GC watermark. In a keyspace where both are still 0 for all groups, requests skip the
+    lookups per key.
     """
 
     __slots__ = (
@@ -76,11 +82,14 @@ class GCWatermarks:
     # --- lookups -----------------------------------------------------------------------------
 
     def has_watermark(self, keyspace: int) -> bool:
-        """Return whether any group of a keyspace has a watermark."""
+        """Return whether tombstones may have been purged in any shard group of a keyspace."""
         return keyspace in self._watermark_lists
 
     def watermarks_of(self, keyspace: int, groups: list[int]) -> list[int] | None:
-        """Return a new list with the active watermarks of some groups, or None if all are 0."""
+        """Return for each shard group the timestamp up to which tombstones may be purged.
+
+        The result is a new list, or None if all of these GC watermarks are 0.
+        """
         watermarks = self._watermark_lists.get(keyspace)
         if watermarks is None:
             return None
@@ -89,11 +98,14 @@ class GCWatermarks:
         return result if any(result) else None
 
     def fence(self, keyspace: int, group: int) -> int:
-        """Return the GC fence of a group, which may not be durable yet."""
+        """Return the timestamp at or below which a shard group rejects new writes (its GC fence).
+
+        The value may not be durable yet.
+        """
         return self._states.get((keyspace, group), _INITIAL_STATE).fence
 
     def watermark(self, keyspace: int, group: int) -> int:
-        """Return the active watermark of a group, or 0 if it has none."""
+        """Return the timestamp up to which a shard group's tombstones may be purged, or 0 if none."""
         return self.watermarks.get((keyspace, group), 0)
 
     def fences_for(
@@ -105,10 +117,14 @@ class GCWatermarks:
         *,
         from_former_replica: bool = False,
     ) -> list[int] | None:
-        """Return the GC fence that applies to each record of a write.
+        """Return for each record of a write the GC fence that the disk must check it against.
 
-        A record that is being repaired from another replica is exempt from the fence if that
-        replica's watermark is at least as high as the local one, with two exceptions. A record that
+        The GC fence is the timestamp at or below which the replica rejects data that is new to it,
+        so that deleted keys cannot come back. The GC watermark is the timestamp up to which
+        tombstones may be purged.
+
+        A record that repair copies from another replica is exempt from the fence if that replica's
+        watermark is at least as high as the local one. There are two exceptions. A record that
         would be purged immediately is never exempt. A record from a former replica is not exempt
         while the fence is above the watermark, because a tombstone GC may then be running that
         relies on the contents of the current replicas.
@@ -149,11 +165,12 @@ class GCWatermarks:
         return result
 
     def observe_peer_watermark(self, keyspace: int, group: int, watermark: int) -> None:
-        """Record a watermark that a peer has reported, so that it is applied on this node too.
+        """Record that a peer may purge tombstones up to `watermark`, so that this node can too.
 
-        A watermark is established on all replicas, so it is also valid for this one. The exception
-        is a watermark above the local fence. That means that this replica has lost the state on
-        which the watermark was based, so the watermark is ignored.
+        Tombstone GC establishes a watermark only after all replicas were proven equal up to it, so
+        it is also valid for this replica. However, that proof includes raising this replica's GC
+        fence (below which it rejects new writes) to the watermark. A lower fence means that the
+        replica has lost that state, and the watermark is then ignored.
         """
         group_id = keyspace, group
         if watermark > self.watermarks.get(group_id, 0) and watermark <= self.fence(
@@ -164,7 +181,7 @@ class GCWatermarks:
             self.peer_watermarks[group_id] = max(watermark, self.peer_watermarks.get(group_id, 0))
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Set the function that is called when `peer_watermarks` stops being empty."""
+        """Set the function to call when a peer reports a higher GC watermark and none was waiting."""
         self._on_peer_watermark = listener
 
     def take_peer_watermarks(self, count_max: int) -> Iterator[tuple[GroupId, int]]:
@@ -181,10 +198,10 @@ class GCWatermarks:
     # --- changes -----------------------------------------------------------------------------
 
     def raise_fence(self, keyspace: int, group: int, fence: int) -> bytes | None:
-        """Raise the GC fence of a group with immediate effect.
+        """Make a shard group reject new writes at or below the timestamp `fence`, effective now.
 
-        Returns the metadata value that the caller must store, or None if the fence was already that
-        high.
+        Returns the encoded GC state that the caller must write to disk, or None if the group's GC
+        fence was already that high.
         """
         state = self._states.get((keyspace, group), _INITIAL_STATE)
         if fence <= state.fence:
@@ -193,10 +210,11 @@ class GCWatermarks:
         return self._set_state(keyspace, group, GCState(fence, state.watermark, state.purged))
 
     def request_watermark(self, keyspace: int, group: int, watermark: int) -> bytes | None:
-        """Start raising the watermark of a group, at most to the group's GC fence.
+        """Start raising the timestamp up to which a shard group's tombstones may be purged.
 
-        Returns the metadata value that the caller must store before it calls `activate_watermark`,
-        or None if such a watermark is already durable or being written.
+        `watermark` must not be above the group's GC fence. Returns the encoded GC state that the
+        caller must write to disk before it calls `activate_watermark`, or None if a watermark at
+        least as high is already durable or being written.
         """
         state = self._states.get((keyspace, group), _INITIAL_STATE)
         if watermark <= state.watermark:
@@ -205,20 +223,26 @@ class GCWatermarks:
         return self._set_state(keyspace, group, GCState(state.fence, watermark, state.purged))
 
     def activate_watermark(self, keyspace: int, group: int, watermark: int) -> None:
-        """Activate a watermark that is now durable, unless its group has been removed."""
+        """Allow a shard group's tombstones to be purged up to a watermark that is now durable.
+
+        This has no effect if the node has stopped replicating the group in the meantime.
+        """
         requested = self._states.get((keyspace, group), _INITIAL_STATE).watermark
         if self.watermark(keyspace, group) < watermark <= requested:
             self._set_watermark(keyspace, group, watermark)
 
     def record_purge(self, keyspace: int, group: int, watermark: int) -> bytes:
-        """Record that a group was purged up to `watermark`. Return the metadata value to store."""
+        """Record that a shard group's tombstones up to `watermark` have been purged.
+
+        Returns the encoded GC state that the caller must write to disk.
+        """
         state = self._states[keyspace, group]
         return self._set_state(
             keyspace, group, GCState(state.fence, state.watermark, max(state.purged, watermark))
         )
 
     def groups_to_purge(self) -> list[GroupId]:
-        """Return the groups that have not been purged up to their watermark yet, sorted."""
+        """Return the sorted shard groups that may still have tombstones below their GC watermark."""
         return [
             group_id
             for group_id, state in sorted(self._states.items())
@@ -226,7 +250,7 @@ class GCWatermarks:
         ]
 
     def remove_group(self, keyspace: int, group: int) -> None:
-        """Remove the fence and the watermark of a group that this node has left."""
+        """Discard the tombstone GC state of a shard group that this node no longer replicates."""
         group_id = keyspace, group
         self._states.pop(group_id, None)
         self.watermarks.pop(group_id, None)
@@ -236,7 +260,7 @@ class GCWatermarks:
                 lists[keyspace][group] = 0
 
     def remove_keyspace(self, keyspace: int) -> list[str]:
-        """Remove the state of a dropped keyspace, and return the keys of its metadata entries."""
+        """Discard a dropped keyspace's GC state, and return the metadata keys to delete on disk."""
         removed = [group_id for group_id in self._states if group_id[0] == keyspace]
         for group_id in removed:
             del self._states[group_id]

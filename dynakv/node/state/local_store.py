@@ -68,21 +68,25 @@ class LocalStore:
         self.disk_backlogged = backlogged
 
     def start_recovery(self, group_id: GroupId) -> None:
-        """Mark a group as recovering. Replicas that were merged before no longer count."""
+        """Stop serving reads of a shard group that may have lost data, until it is repaired.
+
+        If the group was already recovering, its repair starts again from the beginning.
+        """
         self.recovering[group_id] = {}
 
     def postpone_recovery(self, group_id: GroupId) -> None:
-        """Move a recovering group to the end of the queue."""
+        """Move a shard group that has lost data behind the other groups that wait for repair."""
         self.recovering[group_id] = self.recovering.pop(group_id)
 
     def finish_recovery(self, group_id: GroupId) -> None:
-        """Let a recovering group serve reads again."""
+        """Let a shard group serve reads again, because its recovery from data loss has ended."""
         del self.recovering[group_id]
 
     def update_keyspaces(self, old: Mapping[int, Placement], new: Mapping[int, Placement]) -> None:
-        """Adjust the state to a new layout, given the placements by keyspace ID before and after.
+        """Add and release the in-memory state of keyspaces after the cluster layout has changed.
 
-        If a keyspace was dropped, this takes time proportional to the size of the cache.
+        `old` and `new` map keyspace IDs to their replica placement before and after the change. If
+        a keyspace was dropped, this takes time proportional to the size of the row cache.
         """
         for keyspace, placement in new.items():
             if keyspace not in old:

@@ -62,7 +62,7 @@ class Metrics:
     hints_dropped_for_space: int
 
     # Anti-entropy.
-    repair_rounds: int  # Complete exchanges with a peer.
+    repair_rounds: int  # Exchanges with a peer that have ended, successfully or not.
     groups_compared: int
     groups_differing: int
     repairs_failed: int

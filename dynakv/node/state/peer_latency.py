@@ -7,8 +7,8 @@ needed because a slow node raises the percentile itself (compare Cassandra's spe
 Hedging every read would double the load on nodes that are slow because they are overloaded (Dean
 and Barroso, "The Tail at Scale", 2013). Hedges are therefore paid from a budget that allows one key
 in ten to be hedged, with a burst allowance for the moment at which a replica stops. When the budget
-is empty, a read waits for other reads to refill it, but not until its deadline: once it has waited
-too long, it may force a hedge, which at most ten reads per second can do.
+is empty, a read waits for other reads to refill it. A read that has waited too long may hedge
+without budget, but at most ten reads per second may do so.
 
 A peer that has left a request unanswered for `SLOW_PEER_MS` is tried after the other replicas,
 until it responds or the request is cancelled. The same applies to the local replica, whose requests
@@ -25,9 +25,10 @@ _SAMPLES_MIN: Final = 100  # With fewer samples than this, the 99th percentile i
 
 
 class PeerLatency:
-    """The outstanding requests and the recent read latencies of all members, and the hedge budget.
+    """Tracks how fast each node responds, to order replicas and to time and limit hedged reads.
 
-    All times are monotonic milliseconds.
+    A hedged read is one that is also sent to further replicas because the first ones are slow. All
+    times are monotonic milliseconds.
     """
 
     __slots__ = (
@@ -59,7 +60,7 @@ class PeerLatency:
         self._outstanding = {peer: self._outstanding.get(peer, {}) for peer in peers}
 
     def start_request(self, peer: str, call_id: int, now_ms: int) -> None:
-        """Record that a request was sent. Requests to `STORE` and to non-members are ignored."""
+        """Record when a request was sent to a cluster member. Other destinations are ignored."""
         outstanding = self._outstanding.get(peer)
         if outstanding is not None:
             outstanding[call_id] = now_ms
@@ -96,13 +97,16 @@ class PeerLatency:
         return self._delay_ms
 
     def earn_hedge_budget(self, keys: int) -> None:
-        """Add to the hedge budget a tenth of the number of keys that are being read."""
+        """Allow one more key to be hedged (read from extra replicas) for every ten keys read."""
         self._budget_tenths = min(
             self._budget_tenths + keys, 10 * limits.coordinator.HEDGE_BURST_KEYS
         )
 
     def try_hedge(self, keys: int) -> bool:
-        """Take `keys` from the hedge budget. Return False and take nothing if it is too small."""
+        """Return whether the budget allows reading `keys` keys from extra replicas, and spend it.
+
+        If the budget is too small, nothing is taken from it.
+        """
         if self._budget_tenths < 10 * keys:
             return False
         self._budget_tenths -= 10 * keys

@@ -18,7 +18,7 @@ from dynakv.node.state.runtime import Runtime
 
 
 class PeerState(Struct, gc=False):
-    """The information about one peer that this node has collected during its current run."""
+    """The information about one peer that this node has collected since its process started."""
 
     answered_heartbeat: bool = False
     client_address: str = ""  # The address at which clients reach the peer.
@@ -107,7 +107,7 @@ class Peers:
         self._states[peer].client_address = client_address
 
     def record_heartbeat(self, peer: str, client_address: str, disk_usage: DiskUsage) -> None:
-        """Record a peer's response to a heartbeat of this node."""
+        """Record that a peer has answered a heartbeat, with its client address and disk usage."""
         state = self._states[peer]
         self._full_disks += bool(disk_usage) - bool(state.disk_usage)
         state.answered_heartbeat = True
@@ -123,7 +123,11 @@ class Peers:
         return self._full_disks > 0
 
     def mark_incompatible(self, peer: str, reason: str) -> bool:
-        """Mark a peer as down and incompatible. Return True if the reason is a new one."""
+        """Mark a peer as down because this node cannot work with it, for the given reason.
+
+        Returns True if the reason differs from the recorded one, so that the caller logs it only
+        once.
+        """
         self.reachability.mark_down(peer)
         state = self._states[peer]
         is_new = state.incompatibility != reason
@@ -137,23 +141,28 @@ class Peers:
     # --- rollback detection ------------------------------------------------------------------
 
     def suspect_rollback(self, peer: str) -> bool:
-        """Stop counting a peer's data in quorums. Return True if it was not suspected before."""
+        """Stop counting a peer's reads in quorums, because it has restarted and may have lost data.
+
+        Returns True if the peer was not already suspected.
+        """
         state = self._states[peer]
         is_new = not state.suspected_rollback
         state.suspected_rollback = True
         return is_new
 
     def clear_rollback_suspicion(self, peer: str) -> None:
-        """Count a peer's data in quorums again."""
+        """Count a peer's reads in quorums again, as it is no longer suspected of having lost data."""
         self._states[peer].suspected_rollback = False
 
     # --- layout epochs -----------------------------------------------------------------------
 
     def record_epoch(self, peer: str, incarnation: int, epoch: int) -> bool:
-        """Record the epoch of a peer's layout. Return True if the peer's state changed.
+        """Record the version (epoch) of the cluster layout that a peer has. Return True if it is
+        new.
 
-        A lower epoch from the same incarnation is ignored, because it comes from a frame that was
-        overtaken by a newer one. A new incarnation may start again with a lower epoch.
+        `incarnation` is the ID of the peer's data directory. A lower epoch from the same directory
+        is ignored, because it comes from a message that a newer one has overtaken. A peer with a
+        new or restored directory may start again with a lower epoch.
         """
         state = self._states[peer]
         if state.epoch is not None and state.incarnation == incarnation and state.epoch >= epoch:
@@ -162,10 +171,10 @@ class Peers:
         return True
 
     def clear_epoch(self, peer: str) -> None:
-        """Discard the epoch and the incarnation of a peer whose layout was rejected."""
+        """Discard the recorded layout version of a peer whose cluster layout this node rejected."""
         state = self._states[peer]
         state.incarnation, state.epoch = 0, None
 
     def newest_epoch(self) -> int:
-        """Return the highest epoch that is recorded for any peer, or 0 if there is none."""
+        """Return the highest cluster layout version (epoch) that any peer has reported, or 0."""
         return max((state.epoch or 0 for state in self._states.values()), default=0)

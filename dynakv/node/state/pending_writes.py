@@ -1,14 +1,15 @@
-"""The single path by which the rows of leaderless shard groups are changed.
+"""The single path by which the rows of leaderless keyspaces are changed on the local disk.
 
-The durability of the Merkle trees depends on this path. A group whose tree has been written to disk
-has a Merkle checkpoint (`node/repair/merkle_checkpoint.py`). That checkpoint must be deleted
-durably before, or together with, the group's next write. The store applies operations in the order
-in which they are submitted, so this module submits the deletion directly before the write. That
-costs one small operation per checkpoint, in the same transaction as the write.
+The Merkle trees that are saved on disk depend on this path. The saved tree of a shard group (token
+range) is called its Merkle checkpoint (`node/repair/merkle_checkpoint.py`). The group's next write
+makes the checkpoint stale, so the checkpoint must be deleted durably before that write or together
+with it. The storage engine applies operations in the order in which they are submitted, so this
+module submits the deletion directly before the write. That costs one small operation per
+checkpoint, in the same transaction as the write.
 
-A change may need several transactions, and other changes may run between them. A change is complete
-when the result of its last part has been processed. Callers can wait until all changes submitted so
-far are complete (`after_pending`), or check that for one group (`is_idle`).
+A large change may need several transactions, and other changes may run between them. A change is
+complete when the result of its last transaction has been processed. Callers can wait until all
+changes submitted so far are complete (`after_pending`), or check that for one group (`is_idle`).
 """
 
 from collections import deque
@@ -24,9 +25,10 @@ ChangeCallback = Callable[[object], RowChange | None]
 
 
 class PendingWrites:
-    """Submits row changes to the store, and tracks their progress and the Merkle checkpoints.
+    """Submits row changes to the local disk, and tracks which of them are still in progress.
 
-    Changes are numbered from 1 in the order in which they are submitted.
+    Before it changes a shard group, it deletes the group's saved Merkle tree (its checkpoint),
+    which would become stale. Changes are numbered from 1 in the order in which they are submitted.
     """
 
     __slots__ = ("_checkpoints", "_incomplete", "_last_changes", "_send", "_waiters", "submitted")
@@ -88,15 +90,15 @@ class PendingWrites:
     # --- Merkle checkpoints ------------------------------------------------------------------
 
     def record_checkpoint(self, keyspace: int, group: int) -> None:
-        """Record that a group's Merkle checkpoint is durable or is being written."""
+        """Record that a shard group's Merkle tree is saved, so that the next write deletes it."""
         self._checkpoints.setdefault(keyspace, set()).add(group)
 
     def has_checkpoint(self, keyspace: int, group: int) -> bool:
-        """Return whether a group has a Merkle checkpoint."""
+        """Return whether a shard group's Merkle tree is saved on disk or is being saved."""
         return group in self._checkpoints.get(keyspace, ())
 
     def invalidate_checkpoints(self, keyspace: int, groups: list[int]) -> None:
-        """Delete the Merkle checkpoints of some groups, ahead of any operation submitted later."""
+        """Delete the saved Merkle trees of some shard groups, before any write submitted later."""
         checkpoints = self._checkpoints.get(keyspace)
         invalidated = [
             group for group in dict.fromkeys(groups) if checkpoints and group in checkpoints
@@ -124,7 +126,7 @@ class PendingWrites:
         return self._last_change_of(keyspace, group) > number
 
     def is_idle(self, keyspace: int, group: int) -> bool:
-        """Return whether all changes of a group are complete."""
+        """Return whether the disk has completed all row changes submitted for a shard group."""
         return self._last_change_of(keyspace, group) <= self._complete_up_to()
 
     def _last_change_of(self, keyspace: int, group: int) -> int:

@@ -1,9 +1,10 @@
-"""Lookup tables for the shard groups of a keyspace, and the groups that this node has left.
+"""Lookup tables for the replicas of a keyspace, and the shard groups that this node has left.
 
-`Placement` presents one keyspace of the current layout in the form that requests need. Normally all
-groups of a keyspace have the same number of replicas and the same quorums. During a ring change
-(`core/topology/transition.py`), the groups in transition have different ones. `split_by_quorums`
-then partitions the keys of a request by their quorums.
+A keyspace is divided into equal token ranges, called shard groups. `Placement` gives the replicas
+and quorums of each group in the form that requests need. Normally all groups of a keyspace have the
+same number of replicas and the same quorums. During a ring change (`core/topology/transition.py`),
+the groups whose replicas are changing have different ones. `split_by_quorums` then partitions the
+keys of a request by their quorums.
 
 `FormerGroups` tracks the groups that this node no longer replicates.
 """
@@ -23,9 +24,10 @@ from dynakv.core.topology.transition import Quorums, group_quorums
 
 
 class Placement:
-    """The replicas and quorums of every shard group of one keyspace, as seen by one node.
+    """The replicas and quorums of every shard group (token range) of one keyspace.
 
-    A placement never changes. A new layout gets a new placement for each keyspace that it changes.
+    A placement never changes. If a new cluster layout changes the keyspace, the node builds a new
+    placement for it.
 
     Attributes:
         replicas: The sorted replicas of each group.
@@ -101,7 +103,7 @@ class Placement:
 
     @property
     def uniform(self) -> bool:
-        """True if all groups have the same quorums."""
+        """True if all shard groups have the same N, R and W, as is usual outside ring changes."""
         return not self._unusual_quorums
 
     def quorums_of(self, group: int) -> Quorums:
@@ -109,9 +111,10 @@ class Placement:
         return self._unusual_quorums.get(group, self.quorums)
 
     def split_by_quorums(self, keys: list[bytes]) -> list[tuple["Placement", list[int]]]:
-        """Partition keys by the quorums of their groups.
+        """Partition keys by their N, R and W, which can differ between keys during a ring change.
 
-        Each part consists of a placement that has those quorums and the indices of the keys.
+        Each item of the result is a copy of this placement with one set of quorums, together with
+        the indices of the keys that need those quorums.
         """
         by_quorums: dict[Quorums, list[int]] = {}
         for i, group in enumerate(self.groups_of(keys)):
@@ -130,11 +133,11 @@ class Placement:
         return other
 
     def replicates(self, group: int) -> bool:
-        """Return whether `group` is an existing leaderless group that this node replicates."""
+        """Return whether this node replicates a shard group. It is always False in a Raft keyspace."""
         return 0 <= group < len(self.is_leaderless_replica) and self.is_leaderless_replica[group]
 
     def is_replicated_elsewhere(self, group: int) -> bool:
-        """Return whether `group` is a leaderless group that this node does not replicate."""
+        """Return whether only other nodes replicate a shard group. It is False in a Raft keyspace."""
         return not (self.raft or self.is_leaderless_replica[group])
 
     def is_joining(self, group: int, node: NodeId) -> bool:
@@ -147,12 +150,15 @@ class Placement:
         )
 
     def is_merging(self, group: int) -> bool:
-        """Return whether a group's remaining data is being merged, as no replica has all of it."""
+        """Return whether a shard group's replicas are pooling their data after a loss of quorum.
+
+        This happens after an unsafe recovery, when no surviving replica is known to have all data.
+        """
         transition = self.transitions.get(group)
         return transition is not None and not transition.previous_replicas
 
     def has_shrunk_to_two(self, group: int) -> bool:
-        """Return whether a group is in a transition and currently has exactly two replicas."""
+        """Return whether a shard group has exactly two replicas while its replica set is changing."""
         return group in self.transitions and len(self.replicas[group]) == 2
 
     def groups_of(self, keys: list[bytes]) -> list[int]:
@@ -184,16 +190,19 @@ _GroupId = tuple[int, int]  # A keyspace ID and a shard group.
 
 
 class FormerGroups:
-    """The shard groups that this node has left, and whether it can still serve reads for them.
+    """The shard groups (token ranges) that this node no longer replicates.
 
-    A group that has just shrunk to two replicas may need this node's data to repair a corrupt row
-    on one of them (`node/repair/corruption.py`). The node serves such reads as long as it has rows
-    of the group. After the handoff, "no row" is also a valid answer, because each row was removed
-    only after both replicas were seen to have it or a newer version (`node/topology/handoff.py`).
+    The node hands their rows off to the current replicas (`node/topology/handoff.py`). This class
+    tracks that work, and decides whether the node may still answer repair reads for such a group.
 
-    The node cannot answer if the group was recovering when the node left it, if the node had to
-    remove a row that it could not read, or if it has restarted since the group was emptied. An
-    operator may then have to accept the loss.
+    Those reads are needed if a group has just shrunk to two replicas and one of them has a corrupt
+    row (`node/repair/corruption.py`). The node answers them as long as it has rows of the group.
+    After the handoff, "no row" is also a valid answer, because each row was removed only after both
+    replicas were seen to have it or a newer version.
+
+    The node cannot answer if it was recovering from data loss when it left the group, if it had to
+    remove a row that it could not read, or if it has restarted since the handoff ended. An operator
+    may then have to accept the loss.
     """
 
     __slots__ = ("_emptied", "_recovering", "pending")
@@ -208,11 +217,18 @@ class FormerGroups:
         self._emptied: dict[_GroupId, None] = {}
 
     def initial_marker(self, group_id: _GroupId) -> bytes:
-        """Return the `FORMER_GROUP` metadata value for a group that the node is leaving now."""
+        """Return the value to persist for a shard group that this node is leaving now.
+
+        The value records whether the node may have lost data of the group. It is empty if not.
+        """
         return metadata.WAS_RECOVERING if group_id in self._recovering else b""
 
     def add(self, group_id: _GroupId, marker: bytes) -> None:
-        """Queue a group for handoff, or replace its marker if it is already queued."""
+        """Queue a shard group whose rows must be handed off to its current replicas.
+
+        `marker` is empty unless this node may have lost data of the group. It replaces any earlier
+        marker.
+        """
         self.pending[group_id] = marker
 
     def postpone(self, group_id: _GroupId) -> None:
@@ -229,9 +245,10 @@ class FormerGroups:
             self._emptied[group_id] = None
 
     def prune(self, placements: Mapping[int, Placement]) -> None:
-        """Remove the emptied groups that no longer have two replicas in transition.
+        """Stop tracking the handed-off shard groups for which no repair read can arrive any more.
 
-        No replica reads from a former replica of such a group.
+        A replica reads from a former replica only while the group has two replicas and its replica
+        set is still changing.
         """
         for group_id in list(self._emptied):
             placement = placements.get(group_id[0])

@@ -2,7 +2,7 @@
 
 The node performs no I/O. A subsystem that wants to send a message or log an event calls a method
 of `Runtime`, which queues an effect. The driver (`server/driver.py` or the simulator) collects the
-effects at the end of each iteration and executes them.
+effects at the end of each pass of its event loop and executes them.
 """
 
 from collections.abc import Callable, Iterable
@@ -41,7 +41,7 @@ class Runtime:
         random: Random,
         now: Now,
     ) -> None:
-        """Start a run at time `now`. `members` are the IDs of all nodes, including this one."""
+        """Start at time `now`. `members` are the IDs of all nodes, including this one."""
         self.now = now
         self.random = random
         self.run_id = run_id
@@ -177,10 +177,10 @@ class Runtime:
 
 
 def make_run_id(persisted: PersistedState, now: Now) -> int:
-    """Return a non-zero ID for a run of the node that starts at `now`.
+    """Return a non-zero ID that distinguishes this lifetime of the node's process from all others.
 
-    The ID depends on the start time, so it is also new when the node starts on an old copy of its
-    data directory, whose start counter repeats an earlier value.
+    The ID depends on the start time `now`. It is therefore also new when the node starts on an old
+    copy of its data directory, whose start counter repeats an earlier value.
     """
     start = (persisted.incarnation, persisted.starts, now.wall_ms, now.mono_ms)
     return xxh3_64_intdigest(b"run\0%016x\0%d\0%d\0%d" % start) or 1

@@ -15,17 +15,17 @@ from dynakv.core.topology.layout import NodeId
 
 
 class RepairQueue:
-    """The shard groups that anti-entropy should compare with a peer first, in order of arrival.
+    """The shard groups that need anti-entropy with a peer soon, in order of arrival.
 
-    A subsystem adds an entry when it knows that a peer lacks data of a group but cannot deliver
-    that data itself. Examples are a hint that expired or did not fit, a corrupt row, and a new
-    write that the GC fence rejected. The entry does not say which data is missing; the comparison
-    finds that out.
+    A subsystem queues a shard group (token range) when it knows that a peer lacks some of the
+    group's data but cannot deliver that data itself. Examples are a hint that expired or did not
+    fit, a corrupt row, and a write that the peer rejected as too old for tombstone GC. The queue
+    does not say which data is missing; the comparison of the Merkle trees finds that out.
 
     The queue is kept in memory only, because a node compares all its groups after a restart anyway.
-    A node coordinates writes for every group, so it may add a group that it does not replicate. It
-    cannot compare such a group itself, and leaves that to the next exchange of the group's
-    replicas.
+    A node coordinates writes for every group, so it may queue a group that it does not replicate.
+    It cannot compare such a group itself, and leaves that to the periodic anti-entropy of the
+    group's replicas.
 
     Each (keyspace ID, group, peer) occurs at most once, so the size is bounded by the number of
     groups times the number of replicas.
@@ -36,7 +36,7 @@ class RepairQueue:
         self._entries: dict[tuple[int, int, NodeId], None] = {}
 
     def __len__(self) -> int:
-        """Return the number of entries."""
+        """Return the number of queued comparisons of a shard group with a peer."""
         return len(self._entries)
 
     def __contains__(self, entry: tuple[int, int, NodeId]) -> bool:
@@ -44,13 +44,13 @@ class RepairQueue:
         return entry in self._entries
 
     def add(self, keyspace_id: int, group: int, peer: NodeId) -> None:
-        """Request that a group be compared with a peer. Adding an existing entry has no effect."""
+        """Queue a shard group for anti-entropy with a peer, unless it is already queued."""
         self._entries[keyspace_id, group, peer] = None
 
     def take(self) -> tuple[int, int, NodeId] | None:
-        """Remove and return the oldest entry, or return None if the queue is empty.
+        """Remove and return the oldest (keyspace ID, shard group, peer), or None if there is none.
 
-        A caller that cannot compare the group at the moment must add the entry again.
+        A caller that cannot compare the group at the moment must add it again.
         """
         for entry in self._entries:
             del self._entries[entry]
@@ -58,7 +58,7 @@ class RepairQueue:
         return None
 
     def remove_keyspace(self, keyspace_id: int) -> None:
-        """Remove all entries of a keyspace that was dropped."""
+        """Remove the queued comparisons of a keyspace that was dropped."""
         self._entries = {entry: None for entry in self._entries if entry[0] != keyspace_id}
 
 
@@ -132,7 +132,7 @@ class Task:
 
 
 class LastExchange(Struct, frozen=True):
-    """The most recent anti-entropy exchange that left a keyspace equal on this node and a peer."""
+    """The end time and duration of the last complete anti-entropy of a keyspace with one peer."""
 
     ended_ms: int  # A monotonic time.
     duration_ms: int
@@ -152,7 +152,11 @@ class Tasks:
         self.last_exchanges: dict[tuple[int, str], LastExchange] = {}  # By keyspace ID and peer.
 
     def begin(self, kind: TaskKind, subject: str, total: int, now_ms: int) -> Task:
-        """Start a task with `total` units of work. Its ID is unique within this run of the node."""
+        """Start reporting a background task that has `total` items to process, such as shard
+        groups.
+
+        The task's ID is unique until the node restarts.
+        """
         self._last_id += 1
         task = Task(self._last_id, kind, subject, total, now_ms)
         self._running[task.task_id] = task
@@ -173,11 +177,11 @@ class Tasks:
         self.repair_paused = paused
 
     def record_exchange(self, keyspace: int, peer: str, exchange: LastExchange) -> None:
-        """Record that a complete anti-entropy exchange of a keyspace with a peer has succeeded."""
+        """Record that anti-entropy has compared and repaired a whole keyspace with a peer."""
         self.last_exchanges[keyspace, peer] = exchange
 
     def remove_keyspace(self, keyspace: int) -> None:
-        """Remove the recorded exchanges of a keyspace that was dropped."""
+        """Remove the times of the last anti-entropy of a keyspace that was dropped."""
         self.last_exchanges = {
             key: last for key, last in self.last_exchanges.items() if key[0] != keyspace
         }

@@ -1,9 +1,10 @@
 """Limits on background work, so that it does not slow down client requests.
 
-Anti-entropy, streaming and handoff proceed in units of one page each. If client requests arrive
-during a unit, `BackgroundThrottle` follows it with a pause that is proportional to its duration.
-Background work therefore gets a fixed share of the time, however busy the machines are: whatever
-slows down the requests also slows down the background work. An idle node does not pause.
+Anti-entropy, streaming and handoff process one page of rows at a time. Such a page is a unit of
+work. If client requests arrive during a unit, `BackgroundThrottle` follows it with a pause that is
+proportional to its duration. Background work therefore gets a fixed share of the time, however busy
+the machines are: whatever slows down the requests also slows down the background work. An idle node
+does not pause.
 
 `SerialQueue` runs expensive jobs one at a time.
 """
@@ -38,11 +39,15 @@ class BackgroundThrottle:
         self.requests += 1
 
     def begin(self, now_ms: int) -> WorkUnit:
-        """Start a unit of work. Pass the result to `pause_ms` when the unit ends."""
+        """Start timing one page of background work. Pass the result to `pause_ms` when it is done."""
         return now_ms, self.requests
 
     def pause_ms(self, unit: WorkUnit, now_ms: int) -> int:
-        """Return the pause after a unit of work that ends now. It is 0 if the node is idle."""
+        """Return how long background work should pause after the page that it has just finished.
+
+        `unit` is the result of `begin` for that page. The pause is 0 if the node served almost no
+        client requests in the meantime.
+        """
         started_ms, requests = unit
         duration_ms = now_ms - started_ms
         if (

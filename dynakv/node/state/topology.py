@@ -1,6 +1,8 @@
 """The cluster layout that this node currently uses, with lookup tables for its keyspaces.
 
-`node/topology/sync.py` decides when the layout changes. All other subsystems only read it.
+The layout lists the cluster's members, its keyspaces and their replicas. Its version number is
+called the epoch. `node/topology/sync.py` decides when the layout changes. All other subsystems only
+read it.
 """
 
 from collections.abc import Callable
@@ -10,7 +12,9 @@ from dynakv.node.state.placement import Placement
 
 
 class Topology:
-    """The current layout of one node, and what the node knows about newer layouts.
+    """The cluster layout (members, keyspaces and replica placement) that one node uses.
+
+    It also records what the node knows about newer layouts. A layout's version is its epoch.
 
     Attributes:
         layout: The current layout. It is always durable on this node.
@@ -50,11 +54,11 @@ class Topology:
         ]
 
     def is_meta(self, keyspace_id: int) -> bool:
-        """Return whether a keyspace is the system keyspace of the meta group."""
+        """Return whether a keyspace is the internal Raft keyspace that stores the cluster layout."""
         return keyspace_id == self.layout.meta.keyspace_id
 
     def oldest_accepted_epoch(self, placement: Placement) -> int:
-        """Return the oldest epoch that a peer's request for this keyspace may carry.
+        """Return the oldest layout version (epoch) under which a peer may access this keyspace.
 
         A new layout raises this limit as soon as it is being written to disk, before it is applied.
         """
@@ -68,19 +72,26 @@ class Topology:
     # --- changes -----------------------------------------------------------------------------
 
     def observe_epoch(self, epoch: int) -> None:
-        """Record that another node of this cluster has a layout with this epoch."""
+        """Record that another node has this version of the cluster layout, which may be newer."""
         self.newest_epoch = max(self.newest_epoch, epoch)
 
     def reset_newest_epoch(self, newest_peer_epoch: int) -> None:
-        """Recompute `newest_epoch` after a peer's layout was rejected as conflicting."""
+        """Recompute the highest known layout version after a peer's conflicting layout was
+        rejected.
+
+        `newest_peer_epoch` is the highest version among the remaining peers.
+        """
         self.newest_epoch = max(self.layout.epoch, newest_peer_epoch)
 
     def set_restored(self, *, restored: bool) -> None:
-        """Record whether the node may have lost a layout that it once had."""
+        """Record whether a restore or rollback may have left this node with an outdated layout."""
         self.restored = restored
 
     def prepare_layout(self, layout: Layout) -> None:
-        """Stop accepting the epochs that a layout rejects, because it is about to be written."""
+        """Start rejecting the peer requests that will be outdated under a new cluster layout.
+
+        This is called when the layout is submitted to the disk, before it is applied.
+        """
         self._next_oldest_epochs = {
             int(keyspace.keyspace_id): keyspace.oldest_accepted_epoch
             for keyspace in layout.keyspaces

@@ -46,7 +46,7 @@ from dynakv.node.messages.topology import (
     PushLayoutRequest,
     PushLayoutResponse,
 )
-from dynakv.node.request.validation import check_restored_alone, check_timeout
+from dynakv.node.request.validation import check_restored_without_peers, check_timeout
 from dynakv.node.state.context import Context
 from dynakv.node.topology.meta_group import MetaGroup
 from dynakv.node.topology.sync import LayoutSync
@@ -151,7 +151,7 @@ class LayoutChanges:
         if reason is not None:
             respond(_failure_response(ErrorKind.INVALID, reason))
             return
-        failure = check_restored_alone(ctx.topology, ctx.peers, ctx.node_id)
+        failure = check_restored_without_peers(ctx.topology, ctx.peers, ctx.node_id)
         if failure is not None:
             respond(ProposeLayoutResponse(0, 0, failure))
             return
