@@ -1,8 +1,8 @@
 """Multi-Raft: runs all the Raft groups of one node (TiKV calls this layer raftstore).
 
-Each shard group of a Raft keyspace is one Raft group. `core/raft/` implements the protocol and
-`core/statemachine/` applies the commands. This package connects both to the disk, the peers and the
-clients. `docs/raft.md` describes the design.
+Each shard group (token range) of a Raft keyspace is one Raft group. `core/raft/` implements the
+protocol and `core/statemachine/` applies the commands. This package connects both to the disk, the
+peers and the clients. `docs/raft.md` describes the design.
 
 Read `service.py` first, then `host.py` and `group.py`.
 
@@ -24,9 +24,14 @@ Read `service.py` first, then `host.py` and `group.py`.
     leadership.py         balances and transfers leadership
     expiry.py             removes expired records and client sessions
 
-Three terms are used throughout. A *member* is one participant of one Raft group, and has an ID of
-its own. A *node* hosts members of many groups. *Group time* is the greatest command timestamp that
-a group has applied.
+These terms are used throughout:
+
+* A *member* is one replica of one Raft group, and has a Raft ID of its own. A *node* hosts members
+  of many groups.
+* *Group time* is the greatest command timestamp that a group has applied.
+* An *iteration* is one pass of the node's event loop. It handles the events that are ready, and
+  then calls `flush` to send the work that they queued.
+* A *generation* is one copy of a member's rows. Installing a Raft snapshot starts a new one.
 
 The package is pure. It may import `core`, and from `node` the packages `messages`, `state`,
 `replica` and `request`.

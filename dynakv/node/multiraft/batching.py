@@ -1,13 +1,14 @@
 """Batching of proposals and reads across all Raft groups that a node leads.
 
-The cost of a log entry or a ReadIndex round is mostly its messages and its disk transaction, and
-all groups in one iteration share those. If each group continued as soon as its own last entry was
-committed, the groups would drift apart, and each frame and fsync would serve only one or two of
-them. New commands therefore wait while any group has commands in flight, and then all groups
-propose together. Reads work the same way. `server/batching.py` does the same for client requests.
+The cost of a Raft log entry or a ReadIndex round is mostly its messages and its disk transaction.
+Groups that submit their work in the same iteration of the event loop share this cost. If each group
+continued as soon as its own last log entry was committed, the groups would drift apart, and each
+network write and fsync would serve only one or two of them. New commands therefore wait while any
+group has commands in flight, and then all groups propose together, as one batch. Reads work the
+same way. `server/batching.py` does the same for client requests.
 
-One slow group must not delay the others for long, so the wait ends after twice the duration of
-recent batches. A shorter wait would split the batches on a busy machine, which makes it even
+One slow group must not delay the other groups for long, so the wait ends after twice the duration
+of recent batches. A shorter wait would split the batches on a busy machine, which makes it even
 busier.
 """
 
@@ -20,7 +21,11 @@ from dynakv.node.state.runtime import Runtime
 
 
 class ProposalBatcher:
-    """Group commit across all Raft groups that this node leads, for either commands or reads."""
+    """Makes the Raft groups that this node leads submit their work at the same time.
+
+    The groups then share network writes and fsyncs. The node has one batcher for commands and one
+    for linearizable reads.
+    """
 
     __slots__ = (
         "_config",
@@ -42,7 +47,10 @@ class ProposalBatcher:
         groups: Mapping[GroupId, RaftGroup],
         has_work_in_flight: Callable[[RaftGroup], bool],
     ) -> None:
-        """Create an open batcher. `has_work_in_flight` tests one group for unfinished work."""
+        """Create a batcher that lets the first work start without waiting.
+
+        `has_work_in_flight` returns True for a Raft group whose submitted work has not finished.
+        """
         self._runtime = runtime
         self._config = config
         self._groups = groups
@@ -56,7 +64,12 @@ class ProposalBatcher:
         self.is_open = True  # True if groups may submit work in this iteration.
 
     def begin_iteration(self) -> dict[GroupId, None]:
-        """Decide if a batch may start in this iteration. If so, return the groups that waited."""
+        """Decide if Raft groups may submit new work in this event loop iteration, and set
+        `is_open`.
+
+        They may if the previous batch has finished or has taken too long. In that case, return the
+        groups that were waiting to submit.
+        """
         groups = self._groups
         if self._in_flight:
             self._in_flight = {
@@ -74,11 +87,11 @@ class ProposalBatcher:
         return {group_id: None for group_id in waiting if group_id in groups}
 
     def defer(self, group_id: GroupId) -> None:
-        """Make a group wait for the next batch."""
+        """Record that a Raft group has queued work, which must wait until the next batch starts."""
         self._waiting[group_id] = None
 
     def add_to_batch(self, group_id: GroupId) -> None:
-        """Record that a group has submitted work in this iteration's batch."""
+        """Record that a Raft group has just submitted work, for which the next batch will wait."""
         now_ms = self._runtime.now.mono_ms
         if not self._in_flight or now_ms >= self._wait_until_ms:
             self._in_flight = {}
@@ -92,4 +105,4 @@ class ProposalBatcher:
 
 
 def _do_nothing() -> None:
-    """Do nothing. The timer only triggers an iteration, whose flush starts the next batch."""
+    """Do nothing. The timer only wakes the event loop, which then starts the waiting batch."""

@@ -32,7 +32,7 @@ class LogCompaction:
     """Compacts the Raft logs of all groups on a node, to limit each log and their total size."""
 
     def __init__(self, ctx: Context, groups: Mapping[GroupId, RaftGroup]) -> None:
-        """Manage the logs of `groups`, a mapping that the host keeps up to date."""
+        """Manage the logs of `groups`, a mapping that `RaftHost` keeps up to date."""
         self._ctx = ctx
         self._groups = groups
         # Each log's share of the total budget: the normal share, and the larger one that applies
@@ -40,9 +40,10 @@ class LogCompaction:
         self._share_bytes = self._lagging_share_bytes = limits.raft.ALL_LOGS_BYTES_MAX
 
     def enforce_total_limit(self) -> list[GroupId]:
-        """Recompute each log's share, compact the logs that exceed it, and return their groups.
+        """Divide the node's memory budget among all Raft logs, and compact those over their share.
 
-        Quiesced groups are included.
+        The logs of quiesced (idle) groups are included. Return the IDs of the groups whose log was
+        over its share.
         """
         sizes = [group.raft.member.log.bytes for group in self._groups.values()]
         self._share_bytes = fair_share(sizes, limits.raft.ALL_LOGS_BYTES_MAX * 3 // 4)
@@ -55,7 +56,10 @@ class LogCompaction:
         return large
 
     def compact(self, group: RaftGroup) -> None:
-        """Discard some old log entries. A follower that still needs them gets a snapshot."""
+        """Discard old entries of a group's Raft log if it exceeds its size or length limit.
+
+        A follower that still needs a discarded entry will be sent a snapshot.
+        """
         log, config = group.raft.member.log, self._ctx.config
         bytes_max = config.raft_log_bytes_max
         end = log.compaction_index_for_size(min(bytes_max * 3 // 4, self._share_bytes))
@@ -73,7 +77,11 @@ class LogCompaction:
         group.raft.compact(min(end, group.state.offset + limits.raft.COMPACTED_ENTRIES_MAX))
 
     def _match_indexes(self, group: RaftGroup) -> list[int]:
-        """Return the match index of each member that is up and is not waiting for a snapshot."""
+        """Return how far the leader has replicated its log to each member of the Raft group.
+
+        Members that are down or are waiting for a snapshot are left out. On a follower, the list is
+        empty.
+        """
         member = group.raft.member
         if member.role is not Role.LEADER:
             return []

@@ -1,10 +1,11 @@
 """Background removal of expired records and expired client sessions from Raft groups.
 
-Only group time decides expiry, and it never decreases. A record that has expired by the locally
-applied group time therefore counts as absent for every later command, whether or not its row still
-exists. A session has expired when all of its request IDs are too old to be applied anyway. Each
-member can thus remove both kinds of row at any time, without a log entry. A row that was
-overwritten after the scan is not removed.
+Expiry is decided only by *group time*, the greatest command timestamp that the Raft group has
+applied. Group time never decreases. A record that has expired by the local replica's group time
+therefore counts as absent for every later command, whether or not its row still exists. A client
+session, which holds the results that deduplicate retries, has expired when all of its request IDs
+are too old to be applied anyway. Each replica can thus remove both kinds of row at any time,
+without a Raft log entry. A row that was overwritten after the scan is not removed.
 
 Group time stands still while there are no writes or all disks are full. A leader that finds records
 that have expired by its own clock therefore advances group time past their expiry.
@@ -28,7 +29,11 @@ from dynakv.node.state.context import Context
 
 
 class ExpiryWorker:
-    """Scans the groups in rotation, one page at a time, with pauses for client requests."""
+    """Scans this node's Raft groups in rotation, and deletes expired records and client sessions.
+
+    It reads one page of rows at a time, and pauses between pages to leave the disk to client
+    requests.
+    """
 
     def __init__(self, ctx: Context, host: RaftHost) -> None:
         """Create an idle worker. `schedule_scan` starts it."""
@@ -43,7 +48,10 @@ class ExpiryWorker:
         self._has_backlog = False  # More than a quarter of the last page had expired.
 
     def schedule_scan(self) -> None:
-        """Schedule the next page, unless one is already in progress or the node has no groups."""
+        """Schedule a scan of the next page of rows for expired ones.
+
+        Do nothing if a scan is already scheduled or running, or if the node has no Raft groups.
+        """
         if not self._running and self._host.groups:
             self._running = True
             pause_ms = self._ctx.config.raft_expiry_interval_ms // (10 if self._has_backlog else 1)
@@ -146,4 +154,4 @@ def _is_expired_session(row: Row, time: int) -> bool:
 
 
 def _ignore_result(_: object) -> None:
-    """Ignore the result. Rows that were not removed are found again in the next pass."""
+    """Ignore a result. If the operation failed, the next scan finds the expired rows again."""

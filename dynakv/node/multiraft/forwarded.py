@@ -33,10 +33,13 @@ CommandId = tuple[GroupId, int, int]  # (group, client ID, sequence number)
 
 
 class ForwardedRequests:
-    """Serves forwarded requests. If another node leads the group, the response names that node."""
+    """Serves the writes, reads and scans that other nodes forward to Raft leaders on this node.
+
+    If this node does not lead the group, the response names the node that does, if that is known.
+    """
 
     def __init__(self, ctx: Context, host: RaftHost, reads: RaftReads) -> None:
-        """Serve the groups of `host`."""
+        """Serve the Raft groups that `host` runs, and use `reads` to read their rows."""
         self._ctx = ctx
         self._host = host
         self._reads = reads
@@ -108,9 +111,10 @@ class ForwardedRequests:
         respond: Respond,
         outcomes: list[Results | RaftResult],
     ) -> None:
-        """Respond with as many results as fit, and keep the others for a retry.
+        """Respond to forwarded commands with as many of their results as fit in one message.
 
-        They have to be kept because they may contain values that the commands deleted or overwrote.
+        The remaining results are kept in memory until the sender's retry fetches them. They cannot
+        be recomputed, because they may contain values that the commands deleted or overwrote.
         """
         sizes = [
             0 if isinstance(o, RaftResult) else sum(map(returned_value_bytes, o)) for o in outcomes

@@ -1,12 +1,13 @@
-"""This node's member of one Raft group, and the conversion of its Readies into disk writes.
+"""This node's member (replica) of one Raft group, and the disk writes that it needs.
 
 `RaftGroup` wraps a `RawNode` from `core/raft/`. It passes commands and reads to the `RawNode`,
-turns each `Ready` into outgoing messages and one disk write, and reports the outcomes to the
-callers that wait for them. `node/multiraft/host.py` drives it.
+which returns its pending work as a `Ready`, as in etcd. `RaftGroup` turns each `Ready` into
+outgoing messages and one disk write, and reports the outcomes to the callers that wait for them.
+`node/multiraft/host.py` drives it.
 
-The commands of one iteration share a log entry, but each is applied separately. Callers wait by
-request ID and not by log index. A caller therefore gets exactly one response, regardless of which
-entry carries its command and which member leads when that entry is applied.
+Commands that are proposed together share a Raft log entry, but each is applied separately. Callers
+wait by request ID and not by log index. A caller therefore gets exactly one response, regardless of
+which log entry carries its command and which member leads when that entry is applied.
 
 The functions at the top of the module encode and decode log entries, and build the disk write.
 """
@@ -50,7 +51,11 @@ _decode_replacement: Final = msgpack.Decoder(ReplacementMember).decode
 
 
 def with_leader_stamp(command: RaftCommand, time: int, writer: int) -> RaftCommand:
-    """Return a copy of the command with the leader's writer ID and a time of at least `time`."""
+    """Return a copy of the command with the version that the leader assigns to its writes.
+
+    The version is an HLC timestamp of at least `time`, and the leader's writer ID, which breaks
+    ties between equal timestamps.
+    """
     return replace(command, time=max(command.time, time), writer=writer)
 
 
@@ -62,9 +67,9 @@ def commands_of(entry: Entry) -> tuple[RaftCommand, ...]:
 
 
 def is_decodable(entry: Entry) -> bool:
-    """Return True if the entry's payload can be decoded.
+    """Return True if the payload of a Raft log entry can be decoded.
 
-    A member that stored an entry that cannot be decoded could never apply its log past that entry.
+    A replica that stored an entry that cannot be decoded could never apply its log past that entry.
     """
     try:
         commands_of(entry)
@@ -100,9 +105,10 @@ def members_after(members: Members, committed: tuple[Entry, ...]) -> Members:
 
 
 def needs_log_trim(state: GroupState, log: RaftLog) -> bool:
-    """Return True if so many entries were compacted that deleting them needs its own write.
+    """Return True if so many compacted log entries are still on disk that they need a write.
 
-    Normally the rows of compacted entries are deleted as part of the group's next write.
+    Normally they are deleted as part of the Raft group's next write, and cause no write of their
+    own.
     """
     return log.offset - state.offset >= limits.raft.COMPACTED_ENTRIES_MAX
 
@@ -185,14 +191,18 @@ def map_members_to_nodes(
     initial_members: dict[MemberId, NodeId],
     replacements: Iterable[ReplacementMember],
 ) -> dict[MemberId, NodeId]:
-    """Map each member to its node. While the membership is empty, include all initial members."""
+    """Map each member ID in a Raft configuration to the node that hosts the member.
+
+    A member that is still joining has an empty configuration. In that case, the result includes all
+    members that the group was created with.
+    """
     present = members_of(membership) or tuple(initial_members)
     nodes = {member: node for member, node in initial_members.items() if member in present}
     return nodes | {replacement.member: NodeId(replacement.node) for replacement in replacements}
 
 
 def encode_replacement(replacement: ReplacementMember) -> bytes:
-    """Encode the context of the configuration change that adds this member."""
+    """Encode a joining member's ID and node, to attach to the configuration change that adds it."""
     return msgpack.encode(replacement)
 
 
@@ -266,7 +276,8 @@ class RaftGroup:
         self._snapshot_deferred = False
         # Callbacks that wait for the group to be paused between two writes.
         self._pause_callbacks: list[Callable[[], None]] = []
-        # The cache may still hold rows of an earlier generation, so it must not be used.
+        # The row cache may still hold rows from before a snapshot or a rejoin, so it must not be
+        # used.
         self.bypass_cache = False
         self.idle_ticks = 0
         self._was_leader = False
@@ -289,10 +300,11 @@ class RaftGroup:
         self._remaining_write: GroupWrite | None = None
 
     def update_members(self, replacements: Iterable[ReplacementMember]) -> None:
-        """Rebuild the maps from member IDs to nodes and incarnations.
+        """Rebuild the maps from Raft member IDs to their nodes and data directory IDs
+        (incarnations).
 
-        An uninitialized member has no membership of its own, and gets `replacements` from its
-        leader.
+        `replacements` are the members that joined after the group was created. A local member that
+        is still joining has no configuration of its own, and gets them from its leader.
         """
         self.incarnations = {
             replacement.member: replacement.incarnation for replacement in replacements
@@ -301,7 +313,7 @@ class RaftGroup:
 
     @property
     def is_leader(self) -> bool:
-        """True if this member is in the leader role, has not failed and is not transferring it."""
+        """True if this member leads the group, has not stopped and is not transferring leadership."""
         member = self.raft.member
         return member.role is Role.LEADER and not self.failed and member.transferee == NO_MEMBER
 
@@ -385,7 +397,13 @@ class RaftGroup:
             self._confirmed_reads.append((index, [callback]))
 
     def advance_time(self, time: int, callback: StatusCallback) -> None:
-        """Advance group time to at least `time` with a no-op command, then call `callback`."""
+        """Advance the Raft group's replicated clock to the HLC timestamp `time`, then call
+        `callback`.
+
+        That clock (group time) is the greatest command timestamp that the group has applied, and it
+        decides which records have expired. A no-op command advances it. `callback` gets OK, or the
+        status with which the command failed.
+        """
         if self.state.time >= time or self.failed:
             callback(RaftResult.UNKNOWN if self.failed else RaftResult.OK)
             return
@@ -394,10 +412,10 @@ class RaftGroup:
         self._time_waiters.append((time, callback))
 
     def propose_queued(self, time: int, writer: int) -> None:
-        """Propose the queued commands.
+        """Propose the queued commands to Raft, with the leader's timestamp and writer ID.
 
         `time` is an HLC timestamp from the leader's clock, or 0 if that clock has never been in
-        sync.
+        sync with the other nodes' clocks. `writer` breaks ties between equal timestamps.
         """
         self.idle_ticks = 0
         pending, self._queued_commands = self._queued_commands, []
@@ -444,10 +462,12 @@ class RaftGroup:
     def process_readies(
         self, send: Callable[["RaftGroup", tuple[Message, ...]], None]
     ) -> GroupWrite | None:
-        """Process Readies until one needs the disk, and return its write, or None if none does.
+        """Process Raft's pending work (each `Ready`) until it needs a disk write, and return the
+        write.
 
-        No Ready is taken while a write is in progress or a snapshot chunk is being read. The caller
-        passes the result of the write to `handle_write_result`.
+        Return None if no write is needed. No `Ready` is taken while a write is in progress or a
+        snapshot chunk is being read. The caller passes the result of the write to
+        `handle_write_result`.
         """
         # Check this first, because a hung disk blocks the loop below.
         self._check_leadership_lost()
@@ -557,7 +577,10 @@ class RaftGroup:
             )
 
     def _take_staged_snapshot(self, snapshot: Snapshot) -> GroupState:
-        """Return the state after installing a snapshot whose rows are in the next generation."""
+        """Return the member's state after it switches to a Raft snapshot that has been received.
+
+        The snapshot's rows are already on disk, in a separate keyspace beside the current rows.
+        """
         assert self.staged_snapshot is snapshot, (
             "cannot install a snapshot whose rows were not fetched"
         )
@@ -566,9 +589,10 @@ class RaftGroup:
         return state_after_snapshot(self.state, snapshot)
 
     def pause_between_writes(self, callback: Callable[[], None]) -> None:
-        """Pause the group as soon as no write is in progress, and then call `callback`.
+        """Stop processing Raft work as soon as no disk write is in progress, then call `callback`.
 
-        The caller must reset `paused` when it has finished.
+        This lets the caller read a snapshot chunk while the rows cannot change. The caller must
+        reset `paused` when it has finished.
         """
         self._pause_callbacks.append(callback)
 
@@ -578,7 +602,11 @@ class RaftGroup:
             self.raft.report_snapshot(member, failed=True)
 
     def _update_outgoing_snapshots(self, write: GroupWrite, outcome: GroupWriteResult) -> None:
-        """Pass the old versions of the rows that a write changed to the outgoing snapshots."""
+        """Give the snapshots that are being sent the old versions of the rows that a write changed.
+
+        A snapshot needs them to show the state at its own log index. If they are not available, the
+        snapshots are aborted.
+        """
         if outcome.rows_before is None:
             for member in list(self.outgoing_snapshots):
                 self.end_outgoing_snapshot(member, failed=True)
@@ -600,7 +628,8 @@ class RaftGroup:
         self._was_leader = is_leader
 
     def _fail_waiters(self, status: RaftResult) -> None:
-        # Earlier commands may be retried too, and these must not overtake them.
+        # Earlier commands will now be retried too, so the commands that were rejected as BUSY must
+        # lose their priority. Otherwise they could overtake the earlier ones.
         self._rejected_ids.clear()
         pending, self._queued_commands = self._queued_commands, []
         for command in pending:

@@ -1,16 +1,16 @@
 """The driver of all Raft groups on a node. They share ticks, peer messages and disk writes.
 
-Each iteration of the node ends with `RaftHost.flush`. Every group that has work proposes its queued
-commands, starts a ReadIndex round for its queued reads, and produces a `Ready`. The writes of all
-groups are combined into one `RaftWrite`, so one fsync serves them all. Messages that may be sent
-before that write are sent immediately. Votes and followers' responses wait until the store confirms
-it, because Raft requires state to be persisted before it is reported. The messages of all groups
-for one peer are sent as one batch per iteration.
+Each iteration of the node's event loop ends with `RaftHost.flush`. Every group that has work
+proposes its queued commands, starts a ReadIndex round for its queued reads, and produces a `Ready`
+(its pending work, as in etcd). The writes of all groups are combined into one `RaftWrite`, so one
+fsync serves them all. Messages that may be sent before that write are sent immediately. Votes and
+followers' responses wait until the write is durable, because Raft requires state to be persisted
+before it is reported. The messages of all groups for one peer are sent as one batch per iteration.
 
 Only active groups are ticked. A leader whose group has been idle for a while *quiesces* it, as in
-CockroachDB: the leader notifies its followers, and those that are up to date stop their timers too.
-A quiesced group becomes active again when it receives a message, or when its leader's node appears
-to be down.
+CockroachDB: the leader stops its timers and notifies its followers, and the followers that are up
+to date stop their timers too. A quiesced group becomes active again when it receives a message, or
+when its leader's node appears to be down.
 """
 
 from collections.abc import Callable
@@ -43,10 +43,10 @@ from dynakv.node.state.placement import Placement
 
 
 class RaftHost:
-    """Owns and drives this node's members of all Raft groups."""
+    """Runs this node's replica (member) of each Raft group: its ticks, messages and disk writes."""
 
     def __init__(self, ctx: Context, gossip_states: GossipStates) -> None:
-        """Create the host for the Raft groups that the layout assigns to this node."""
+        """Create the host, and start to load the Raft groups of which this node is a replica."""
         self._ctx = ctx
         self.groups: dict[GroupId, RaftGroup] = {}
         # The members that have stopped, each with the reason.
@@ -87,7 +87,11 @@ class RaftHost:
         self._apply_layout()
 
     def is_loaded(self) -> bool:
-        """Return True if every Raft group of the current layout has been loaded or has stopped."""
+        """Return True if no Raft group that is assigned to this node is still to be loaded from
+        disk.
+
+        A group that could not be started counts as loaded.
+        """
         return self._layout is self._ctx.topology.layout and not self.loader.in_progress
 
     def placement(self, keyspace: int) -> Placement | None:
@@ -96,13 +100,13 @@ class RaftHost:
         return placement if placement is not None and placement.raft else None
 
     def schedule(self, group_id: GroupId) -> None:
-        """Activate a group and schedule it for processing at the end of this iteration."""
+        """Mark a Raft group as having work for the next `flush`, and wake it if it is quiesced."""
         if group_id in self.groups:
             self._scheduled[group_id] = None
             self.activate(group_id)
 
     def activate(self, group_id: GroupId) -> None:
-        """Resume the ticks of a group if it is quiesced."""
+        """Resume the heartbeat and election timers of a Raft group that stopped them while idle."""
         if group_id in self._active:
             return
         group = self.groups[group_id]
@@ -113,7 +117,7 @@ class RaftHost:
             self._schedule_tick()
 
     def is_quiesced(self, group_id: GroupId) -> bool:
-        """Return True if the group is not being ticked."""
+        """Return True if a Raft group's timers are stopped, because it is idle or not running here."""
         return group_id not in self._active
 
     def _add_group(self, group: RaftGroup) -> None:
@@ -161,14 +165,16 @@ class RaftHost:
     def _classify_senders(
         self, sender: str, batch: RaftBatchRequest
     ) -> tuple[dict[int, list[int]], list[int]]:
-        """Sort a batch by kind of sender, and deliver the messages of replacement members.
+        """Sort a peer's Raft messages by the kind of member that sent them, and deliver one kind.
 
-        The incarnation of a replacement member is part of the group's state, so it can be checked
-        here. The incarnation of an initial member has to be checked with `PeerIncarnations`.
+        A message counts only if its sender still has the data directory (incarnation) in which it
+        stored its votes. For a member that joined after the group was created, the group's state
+        records that incarnation, so its messages are checked and delivered here. For an initial
+        member, the caller has to check it with `PeerIncarnations`.
 
         Returns:
-            The positions of the messages from initial members, by keyspace, and the positions of
-            the messages from initial members that have been removed.
+            The positions in `batch` of the messages from initial members, by keyspace, and the
+            positions of the messages from initial members that have been removed.
         """
         from_initial: dict[int, list[int]] = {}
         from_replacements: list[int] = []
@@ -189,7 +195,11 @@ class RaftHost:
         return from_initial, from_removed
 
     def term_ack(self, group_id: GroupId) -> TermAck | None:
-        """Return the local member's acknowledgement of its term, or None if there is no member."""
+        """Return the current Raft term and the ID of this node's member of a group, or None.
+
+        The node attaches this acknowledgement to a read that it forwards, and the leader counts it
+        like a heartbeat response. The result is None if no member of the group is running here.
+        """
         group = self.groups.get(group_id)
         if group is None or group.failed:
             return None
@@ -197,10 +207,11 @@ class RaftHost:
         return TermAck(member.id, member.term, self._ctx.store.persisted.incarnation)
 
     def is_valid_term_ack(self, sender: str, group: RaftGroup, term_ack: TermAck) -> bool:
-        """Return True if a term acknowledgement may count towards a quorum.
+        """Return True if the Raft term attached to a forwarded read may count towards a read
+        quorum.
 
-        The sender must host the acknowledging member, and must still have the data directory in
-        which that member stored its votes.
+        The sending node must host the member that acknowledged the term, and must still have the
+        data directory in which that member stored its votes.
         """
         if group.nodes.get(term_ack.member) != sender or self._ctx.peers[sender].suspected_rollback:
             return False
@@ -209,7 +220,7 @@ class RaftHost:
         return self._incarnations.is_bound(group.id[0], sender, term_ack.incarnation)
 
     def _deliver(self, sender: str, batch: RaftBatchRequest, positions: list[int]) -> None:
-        """Deliver the messages at the given positions of a batch to their groups."""
+        """Pass the Raft messages at the given positions of a peer's batch to their groups."""
         for position in positions:
             group = self.groups.get((batch.keyspaces[position], batch.groups[position]))
             message = batch.messages[position]
@@ -218,7 +229,9 @@ class RaftHost:
             if message.to == group.raft.member.id:
                 if has_lost_entries(group, message):
                     self._stop_member(
-                        group, "log entries that it had acknowledged are missing", lost_state=True
+                        group,
+                        "this replica is missing log entries that it had acknowledged",
+                        lost_state=True,
                     )
                     continue
                 message = strip_entries_if_disk_full(self._ctx, group, message)
@@ -229,7 +242,7 @@ class RaftHost:
                     self._incarnations.log_invalid_message(sender)
 
     def _quiesce_follower(self, group_id: GroupId, leader: str, term: int) -> None:
-        """Quiesce a follower at its current leader's request, if it is up to date."""
+        """Stop an idle follower's election timer at its leader's request, if its log is up to date."""
         group = self.groups.get(group_id)
         if group is None:
             return
@@ -239,7 +252,11 @@ class RaftHost:
     # --- the end of an iteration -------------------------------------------------------------
 
     def flush(self) -> None:
-        """Process the scheduled groups, write them in one transaction, and send messages."""
+        """Process all Raft groups that have work, combine their disk writes, and send their
+        messages.
+
+        The node calls this at the end of each iteration of its event loop.
+        """
         if self._ctx.topology.layout is not self._layout:
             self._apply_layout()
         self._scheduled |= (
@@ -272,7 +289,9 @@ class RaftHost:
             ctx.runtime.send_request(STORE, RaftWrite(list(writes.values())), 0, on_written)
 
     def _submit_queued(self, group: RaftGroup, time: int) -> None:
-        """Submit a group's queued commands and reads to Raft, or hold them for the next batch."""
+        """Submit a group's queued commands and reads to Raft, or delay them to batch with other
+        groups.
+        """
         if group.has_queued_commands:
             if self._command_batcher.is_open or not group.is_leader:
                 group.propose_queued(time, self._ctx.clock.writer)
@@ -295,9 +314,9 @@ class RaftHost:
             if group is None:
                 continue  # The keyspace was dropped during the write.
             if not group.bypass_cache:
-                position = data_keyspace(group_id[0], outcome.state.generation)
+                keyspace = data_keyspace(group_id[0], outcome.state.generation)
                 for key, row in outcome.rows.items():
-                    self._ctx.store.cache.apply_write(position, key, row)
+                    self._ctx.store.cache.apply_write(keyspace, key, row)
             generation = group.state.generation
             group.handle_write_result(outcome, self._transport.send)
             if group.state.generation != generation:
@@ -311,7 +330,7 @@ class RaftHost:
             self._scheduled[group_id] = None
 
     def _stop_member(self, group: RaftGroup, reason: str, *, lost_state: bool) -> None:
-        """Stop a member that no longer has all the state that it has acknowledged."""
+        """Stop a local Raft member that has lost state, has a corrupt row or has been removed."""
         self._unload(group.id)
         self._record_stopped(group.id, reason, group.state.generation, lost_state=lost_state)
 
@@ -324,7 +343,10 @@ class RaftHost:
         self.on_stopped(group_id, lost_state, generation)
 
     def handle_data_loss(self, reason: str) -> None:
-        """Stop all initialized members, because this node's disk has lost acknowledged writes."""
+        """Stop the local Raft members, because this node's disk has lost acknowledged writes.
+
+        Members that have not received any state yet keep running, because they had nothing to lose.
+        """
         for group_id in self.loader.cancel_all():
             self._record_stopped(group_id, reason)
         for group in list(self.groups.values()):
@@ -332,7 +354,10 @@ class RaftHost:
                 self._stop_member(group, reason, lost_state=True)
 
     def start_uninitialized(self, group_id: GroupId, member: MemberId) -> RaftGroup | None:
-        """Start an uninitialized member, and return it. Return None if the keyspace was dropped."""
+        """Start an empty Raft member that will get its state from the leader, and return it.
+
+        Return None if the keyspace was dropped.
+        """
         self.loader.start_uninitialized(group_id, member)
         return self.groups.get(group_id)
 
@@ -359,7 +384,9 @@ class RaftHost:
                 self.on_leader_change(group.id)
 
     def stop_stale_members(self, stale: StaleMembers, reason: str) -> None:
-        """Stop local members that a peer reports as replaced or as having lost their data."""
+        """Stop local Raft members that a peer reports as removed, replaced or having lost their
+        data.
+        """
         for keyspace, number, member in stale:
             group = self.groups.get((keyspace, number))
             if group is not None and group.raft.member.id == member:
@@ -414,7 +441,7 @@ class RaftHost:
             ctx.runtime.call_at(ctx.runtime.now.mono_ms + wait_ms, self._poll)
 
     def _poll(self) -> None:
-        """Activate the groups whose leader appears to be down, and periodically balance leaders."""
+        """Wake the idle groups whose leader appears to be down, and periodically balance leaders."""
         ctx = self._ctx
         self._poll_scheduled = False
         if any(placement.raft for placement in ctx.topology.by_id.values()):

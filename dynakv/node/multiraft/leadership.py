@@ -23,7 +23,7 @@ GossipStates = Callable[[], Mapping[str, Liveness]]  # Returns the gossip state 
 
 
 class LeaderBalancer:
-    """Decides which leaderships this node transfers to other nodes, and which it requests."""
+    """Spreads Raft leaders evenly over the nodes, and transfers leadership on request or shutdown."""
 
     def __init__(
         self,
@@ -32,7 +32,7 @@ class LeaderBalancer:
         groups: Mapping[GroupId, RaftGroup],
         schedule: Callable[[GroupId], None],
     ) -> None:
-        """Manage `groups`. `schedule` marks a group for processing at the end of the iteration."""
+        """Balance the leaders of `groups`. `schedule` tells `RaftHost` that a group has work to do."""
         self._ctx = ctx
         self._gossip_states = gossip_states
         self._groups = groups
@@ -42,20 +42,24 @@ class LeaderBalancer:
         self._resigned = False  # The node is shutting down and should lead no group.
 
     def balance(self) -> int:
-        """Start to transfer the groups that other nodes should lead, and return their number."""
+        """Start leadership transfers for the groups that another node should lead. Return how many."""
         led = [group for group in self._groups.values() if group.is_leader]
         return sum(map(self._balance_group, led))
 
     def rebalance(self, keyspace: int | None) -> int:
-        """Unpin the leaderships in a keyspace (None: in all keyspaces), and then call `balance`."""
+        """Drop the operator's manual choices of leader in a keyspace, and then call `balance`.
+
+        None means all keyspaces. Return the number of leadership transfers that started.
+        """
         for group_id in [pinned for pinned in self._pinned if keyspace in (None, pinned[0])]:
             del self._pinned[group_id]
         return self.balance()
 
     def request_leadership(self, group_id: GroupId) -> str:
-        """Ask a group's leader to transfer leadership to this node, and pin it here.
+        """Ask a Raft group's leader to transfer leadership to this node, and exempt it from
+        balancing.
 
-        The transfer succeeds only if the leader is up and this member is up to date. To see the
+        The transfer succeeds only if the leader is up and this node's log is up to date. To see the
         result, check the group's leader later.
 
         Returns:
@@ -72,10 +76,10 @@ class LeaderBalancer:
         return ""
 
     def should_campaign_early(self, group: RaftGroup) -> bool:
-        """Return True if this member should campaign before its election timeout expires.
+        """Return True if this node should start an election before its election timeout expires.
 
-        This shortens the time without a leader after a restart. Only one member does it: the most
-        preferred one whose node is up.
+        This shortens the time without a leader after a restart. To avoid split votes, only one node
+        does it: the first one in `preferred_leaders` that is up.
         """
         member, is_up = group.raft.member, self._ctx.peers.is_up
         if member.lead != NO_MEMBER or member.role is Role.CANDIDATE or self._resigned:
@@ -91,17 +95,20 @@ class LeaderBalancer:
         return next(candidates, NO_MEMBER) == member.id
 
     def resign(self) -> None:
-        """Transfer every group that this node leads to a member that is up and up to date."""
+        """Before shutdown, transfer each Raft leadership to a follower that is up and caught up."""
         self._resigned = True
         self.balance()
 
     def handle_leader_change(self, group: RaftGroup) -> None:
-        """Unpin a group if another node has become its leader."""
+        """Drop the operator's choice of this node as a group's leader if another node now leads it."""
         if group.leader not in (None, self._ctx.node_id) and group.id in self._pinned:
             del self._pinned[group.id]
 
     def transfer_to_any(self, group: RaftGroup, nodes: tuple[NodeId, ...]) -> bool:
-        """Transfer leadership to the best of `nodes`. Return True if a transfer started."""
+        """Transfer leadership to one of `nodes`, and return True if a transfer started.
+
+        Nodes that responded recently are tried first, in order of the length of their log.
+        """
         progress = group.raft.member.tracker.progress
         voters = group.state.membership.voters
         rank = {
@@ -117,11 +124,17 @@ class LeaderBalancer:
         )
 
     def remove_group(self, group_id: GroupId) -> None:
-        """Remove the pin of a group that has been unloaded."""
+        """Drop the operator's choice of this node as the leader of a group that no longer runs
+        here.
+        """
         self._pinned.pop(group_id, None)
 
     def _balance_group(self, group: RaftGroup) -> bool:
-        """Transfer a group to a replica with more disk space, or else to its preferred leader."""
+        """Move a group's leadership to a replica with more disk space, or else to its preferred
+        leader.
+
+        Return True if a transfer started.
+        """
         if self._resigned:
             return self.transfer_to_any(group, tuple(group.nodes.values()))
         ctx = self._ctx
@@ -141,9 +154,9 @@ class LeaderBalancer:
         return self._try_transfer(group, preferred, log.last - log.committed)
 
     def _try_transfer(self, group: RaftGroup, node: NodeId, lag_max: int) -> bool:
-        """Start a transfer to a node, and return True if it started.
+        """Start to transfer a Raft group's leadership to a node, and return True if that started.
 
-        The node must be a voter that is up, is not shutting down, and lags by at most `lag_max`
+        The node must be a voter that is up, is not shutting down, and lags by at most `lag_max` log
         entries.
         """
         member = group.raft.member
@@ -162,9 +175,10 @@ class LeaderBalancer:
 
 
 def preferred_leaders(group: RaftGroup) -> list[MemberId]:
-    """Return the group's voters, starting with the preferred leader.
+    """Return a Raft group's voters in order of preference for leadership.
 
-    Each node of a keyspace comes first in an equal share of the keyspace's groups.
+    The order rotates from group to group, so each node comes first in an equal share of a
+    keyspace's groups.
     """
     voters = group.state.membership.voters
     by_node = sorted(voters, key=lambda member: group.nodes.get(member, NodeId("")))

@@ -2,18 +2,20 @@
 
 A linearizable read first waits until the leader has confirmed its leadership and has applied
 everything that was committed before the read began (`core/raft/read_index.py`). After that, any row
-that the store returns is recent enough. The reads of one iteration share one round of heartbeats
-and one store request per keyspace.
+on the local disk is recent enough. The reads of one event loop iteration share one round of
+heartbeats and one disk request per keyspace.
 
-Only group time decides expiry. If there were no recent writes, a key may have expired by the
-leader's clock but not by group time. The leader cannot just report it as absent, because the next
-leader's clock may differ. It commits a no-op command that advances group time past the expiry, and
-then reads the row again. Rows are checked against the group time at which the read was requested,
-and not a later one, because a write in between may have extended the expiry.
+Expiry is decided only by *group time*, the greatest command timestamp that the group has applied.
+If there were no recent writes, a key may have expired by the leader's clock but not by group time.
+The leader cannot just report it as absent, because the next leader's clock may differ. It commits a
+no-op command that advances group time past the expiry, and then reads the row again. Rows are
+checked against the group time at which the read was requested, and not a later one, because a write
+in between may have extended the expiry.
 
 Any replica can serve a stale read if it can bound the age of its state. That state includes
-everything that was committed before the leader proposed the newest applied command. Group time is
-at most the maximum clock offset ahead of a clock that is in sync.
+everything that was committed before the leader proposed the newest applied command. The age is
+therefore at most the replica's clock minus group time, plus the difference that two clocks may
+have.
 """
 
 from collections.abc import Callable, Sequence
@@ -54,7 +56,7 @@ class ScanRange(Struct, frozen=True, gc=False):
 
 
 class _PendingRead(Struct, frozen=True, gc=False):
-    """A read that may be served and is waiting for its rows."""
+    """A read that needs no further confirmation from Raft, and is waiting for its rows."""
 
     group: RaftGroup
     keys: list[bytes]
@@ -71,10 +73,10 @@ class _PendingRead(Struct, frozen=True, gc=False):
 
 
 class RaftReads:
-    """Reads rows for this node's Raft groups, combining the reads of each iteration."""
+    """Reads rows of this node's Raft groups, combining concurrent reads into one disk request."""
 
     def __init__(self, ctx: Context, host: RaftHost) -> None:
-        """Serve reads for the groups of `host`."""
+        """Serve reads for the Raft groups that `host` runs."""
         self._ctx = ctx
         self._host = host
         self._queue: list[_PendingRead] = []
@@ -110,11 +112,15 @@ class RaftReads:
         self._host.schedule(group.id)
 
     def term_ack(self, group_id: GroupId) -> TermAck | None:
-        """Return the local member's term acknowledgement, to send with a forwarded read."""
+        """Return this node's current Raft term in a group, to attach to a read that it forwards.
+
+        The leader counts it like a heartbeat response, which can save a ReadIndex round. The result
+        is None if no member of the group is running here.
+        """
         return self._host.term_ack(group_id)
 
     def is_fresh_enough(self, group: RaftGroup, max_age_ms: int) -> bool:
-        """Return True if the local state is known to be at most `max_age_ms` old."""
+        """Return True if this replica is known to be at most `max_age_ms` behind its Raft group."""
         ctx = self._ctx
         if not ctx.clock.monitor.in_sync or group.failed:
             return False
@@ -143,7 +149,7 @@ class RaftReads:
         )
 
     def flush(self) -> None:
-        """Serve the reads that were queued in this iteration, from the cache or from the store."""
+        """Serve all queued reads from the row cache, or request their rows from the disk."""
         while self._queue:  # A read from the cache may find an expired row and queue another read.
             self._read_queued()
 
@@ -163,8 +169,8 @@ class RaftReads:
         for keyspace, reads in by_keyspace.items():
             keys = [key for pending in reads for key in pending.unread_keys]
             groups = [pending.group.id[1] for pending in reads for _ in pending.unread_keys]
-            ticket = self._ctx.store.cache.begin_read()
-            on_read = partial(self._on_rows_read, keyspace, reads, ticket)
+            cache_read_id = self._ctx.store.cache.begin_read()
+            on_read = partial(self._on_rows_read, keyspace, reads, cache_read_id)
             self._ctx.runtime.send_request(STORE, ReadRecords(keyspace, groups, keys), 0, on_read)
 
     def _read_from_cache(self, keyspace: int, keys: list[bytes]) -> list[Row] | None:
@@ -177,7 +183,7 @@ class RaftReads:
         return rows
 
     def _on_rows_read(
-        self, keyspace: int, reads: list[_PendingRead], ticket: int, response: object
+        self, keyspace: int, reads: list[_PendingRead], cache_read_id: int, response: object
     ) -> None:
         assert isinstance(response, ReadRecordsResult)
         cache = self._ctx.store.cache
@@ -192,20 +198,22 @@ class RaftReads:
                 continue
             if not pending.group.bypass_cache:
                 for key, row in zip(keys, rows, strict=False):
-                    cache.fill(ticket, keyspace, key, row)
+                    cache.fill(cache_read_id, keyspace, key, row)
             pending.rows.extend(rows)
             if not pending.unread_keys or (pending.allow_partial and pending.rows):
                 self._complete(pending, pending.rows)
             else:
                 # The store's response was full, so read the rest later.
                 self._queue.append(pending)
-        cache.end_read(ticket)
+        cache.end_read(cache_read_id)
 
     def _complete(self, pending: _PendingRead, rows: list[Row]) -> None:
-        """Complete a read with the records that are live at its group time.
+        """Pass a read's records to its callback, with None for each key that is absent or expired.
 
-        If some rows have expired by the clock only, first advance group time past their expiry.
-        Then read those rows again, because a write may have extended their expiry in the meantime.
+        Expiry is judged by group time, the greatest command timestamp that the Raft group had
+        applied when the read was queued. If some rows have expired by this node's clock only, a
+        linearizable read first advances group time past their expiry. It then reads those rows
+        again, because a write may have extended their expiry in the meantime.
         """
         if pending.group.failed:  # The group's rows may have been deleted during the read.
             pending.callback(RaftResult.UNKNOWN, [])
@@ -314,7 +322,10 @@ class RaftReads:
 
 
 def find_overdue_expiries(clock: Clock, rows: Sequence[Row], time: int) -> dict[int, int]:
-    """Find the rows that have expired by this node's clock but not by the group time `time`.
+    """Find the rows that have expired by this node's clock but not yet by the Raft group's time.
+
+    `time` is the greatest command timestamp that the group has applied. It lags behind the clock
+    when there are no writes.
 
     Returns:
         The expiry in milliseconds of each such row, keyed by its position in `rows`.

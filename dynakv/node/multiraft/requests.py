@@ -1,16 +1,20 @@
-"""Client requests to Raft keyspaces: batching them, splitting them by group, and responding.
+"""Client requests to Raft keyspaces: combining them, splitting them by group, and responding.
 
 `RaftRequests` translates each client request into state machine operations or reads. The cost of a
-request to a group is mostly its messages, however many commands or keys they carry. Requests of one
-iteration that have the same kind and deadline are therefore combined (`CommandBatch`, `ReadBatch`),
-as in leaderless keyspaces (`node/coordinator/put.py`, `node/coordinator/get.py`). The batch becomes
-one `LeaderRequest` per group, and each client gets its responses as its groups finish.
+request to a Raft group is mostly its messages, however many commands or keys they carry. Requests
+that arrive in one iteration of the event loop and have the same kind and deadline are therefore
+combined (`CommandBatch`, `ReadBatch`), as in leaderless keyspaces (`node/coordinator/put.py`,
+`node/coordinator/get.py`). The combined request becomes one `LeaderRequest` per group, and each
+client gets its responses as its groups finish.
+
+An *atomic batch* is a list of operations that are applied all or not at all. A plain put is an
+atomic batch of one operation.
 
 Consecutive small unconditional puts to one group that have no client request ID form a *bundle*,
 which is one command with one request ID. None of these puts can fail, so they cannot affect each
-other, and the cost per command (its ID, its session entry and its callback) is paid once.
+other, and the cost per command (its ID, its stored result and its callback) is paid once.
 
-In this module, an *entry* is the position of a key or an atomic batch in a request, not a log
+In this module, an *entry* is the index of a key or an atomic batch in a request, not a Raft log
 entry.
 """
 
@@ -73,7 +77,8 @@ from dynakv.node.state.runtime import Runtime
 # The client ID, the sequence number, the lowest sequence number that is still outstanding, the
 # issue time in milliseconds, and True if no earlier attempt can have been applied.
 RequestId = tuple[int, int, int, int, bool]
-# Builds a client response from entries, their results and the leader's node ID.
+# Builds a client response from the indexes of writes in the request, their results and the leader's
+# node ID.
 ResponseBuilder = Callable[
     [list[int], list[tuple[OperationResult, ...]], str],
     PutResponse | ExpireResponse | ExecuteResponse | ErrorResponse,
@@ -83,9 +88,10 @@ _NO_ID: Final = (0, 0, 0, 0, True)
 
 
 class CommandBatch:
-    """The writes that clients sent in one iteration, combined into one request per group.
+    """Client writes that arrived together, and are sent as one request per Raft group.
 
-    Each atomic batch of operations becomes a command of its own or a part of a bundle.
+    Each write is an atomic batch of one or more operations, and normally becomes one Raft command.
+    Consecutive small unconditional puts share a command.
     """
 
     __slots__ = (
@@ -114,7 +120,9 @@ class CommandBatch:
         *,
         previous: bool,
     ) -> None:
-        """Create an empty batch. With `previous`, results include the previous records."""
+        """Start with no writes. If `previous` is set, results include the records before each
+        write.
+        """
         self._ctx = ctx
         self._router = router
         self._ids = ids
@@ -125,13 +133,13 @@ class CommandBatch:
         self._callers = ResponseRouter(ctx.runtime, ctx.metrics)
         self._batches: list[tuple[Operation, ...]] = []
         self._request_ids: list[RequestId] = []  # One for each item of `_batches`.
-        # Each command and the entries that it carries, keyed by the first of them.
+        # Each command and the indexes of the writes that it carries, keyed by the first index.
         self._commands: dict[int, tuple[RaftCommand, list[int]]] = {}
         self.size_bytes = 0
 
     @property
     def size(self) -> int:
-        """The number of atomic batches that have been added."""
+        """The number of writes that have been added. An atomic batch of operations counts as one."""
         return len(self._batches)
 
     def add(
@@ -140,19 +148,23 @@ class CommandBatch:
         batches: list[tuple[Operation, ...]],
         request_ids: list[RequestId] | None,
     ) -> None:
-        """Add the atomic batches of one call. Those without a request ID get one from this node."""
+        """Add the writes of one client call, each of which is an atomic batch of operations.
+
+        A write without a request ID gets one from this node, so that it can be retried safely.
+        """
         self._callers.add(call_id, len(batches))
         self._batches += batches
         self._request_ids += request_ids or [_NO_ID] * len(batches)
 
     def start(self) -> None:
-        """Send each group's commands to its leader."""
+        """Turn the collected writes into Raft commands, and send them to their groups' leaders."""
         placement = self._placement
         for group, bundles in self._group_into_commands().items():
             group_id = (placement.keyspace_id, group)
-            ahead_ms = self._router.future_group_time_ms(group_id)
+            future_group_time_ms = self._router.future_group_time_ms(group_id)
             group_commands = {
-                entries[0]: self._build_command(entries, ahead_ms) for entries in bundles
+                entries[0]: self._build_command(entries, future_group_time_ms)
+                for entries in bundles
             }
             on_results = partial(self._on_results, group_id)
             deadline_ms, on_failure = self._deadline_ms, self._on_failure
@@ -163,7 +175,11 @@ class CommandBatch:
             )
 
     def _group_into_commands(self) -> dict[int, list[list[int]]]:
-        """Return, for each group, the list of entries of each of its commands, in request order."""
+        """Assign the collected writes to Raft groups and commands, keeping their order.
+
+        The result maps each group to its commands. A command is given as the indexes of the writes
+        that it carries, because consecutive small puts share one.
+        """
         by_group: dict[int, list[list[int]]] = {}
         # Each group's last command, if more puts can be added to it.
         open_bundles: dict[int, list[int]] = {}
@@ -181,15 +197,19 @@ class CommandBatch:
                 open_bundles[group] = entries
         return by_group
 
-    def _build_command(self, entries: list[int], ahead_ms: int) -> RaftCommand:
-        """Build the command for these entries. `ahead_ms` is `Router.future_group_time_ms`."""
+    def _build_command(self, entries: list[int], future_group_time_ms: int) -> RaftCommand:
+        """Build the Raft command that carries the writes at the indexes `entries`.
+
+        `future_group_time_ms` is the Raft group's time if that is far ahead of this node's clock,
+        and otherwise 0 (see `Router.future_group_time_ms`).
+        """
         now_ms = self._ctx.clock.wall_now_ms()
-        client, sequence, settled_below, issued_ms, first = self._request_ids[entries[0]]
+        client, sequence, settled_below, issued_ms, is_first_attempt = self._request_ids[entries[0]]
         if not client:
             client, sequence, settled_below = self._ids.allocate()
-            issued_ms, first = now_ms, True
-        if first and ahead_ms:
-            issued_ms = max(issued_ms, ahead_ms)
+            issued_ms, is_first_attempt = now_ms, True
+        if is_first_attempt and future_group_time_ms:
+            issued_ms = max(issued_ms, future_group_time_ms)
         operations = tuple([operation for entry in entries for operation in self._batches[entry]])
         time = make_timestamp(now_ms)  # This node's clock is in sync, but the leader's may not be.
         command = RaftCommand(
@@ -225,23 +245,27 @@ class CommandBatch:
         self._callers.fail(sorted(entries), failure, leader)
 
     def _finish_command(self, first: int) -> list[int]:
-        """Release the request ID of a finished command, and return the command's entries."""
+        """Release a finished command's request ID, and return the indexes of the writes it carried.
+
+        A command is identified by the index of its first write.
+        """
         command, entries = self._commands.pop(first)
         self._ids.release(command.client, command.sequence)
         return entries
 
 
 def _is_small_plain_put(batch: tuple[Operation, ...]) -> bool:
-    """Return True if the batch is a single unconditional put of a small value."""
+    """Return True if the operations are just one unconditional put of a small value."""
     if len(batch) > 1 or not is_blind_write(batch[0]):
         return False
     return len(cast(PutOperation, batch[0]).value) <= limits.raft.BUNDLE_VALUE_BYTES_MAX
 
 
 class ReadBatch:
-    """The gets that clients sent in one iteration, combined into one read per group.
+    """Client gets that arrived together, and are sent as one read per Raft group.
 
-    The reads are linearizable if `max_age_ms` is 0. Otherwise they may be up to that old.
+    The reads are linearizable if `max_age_ms` is 0. Otherwise their results may be up to
+    `max_age_ms` out of date.
     """
 
     __slots__ = (
@@ -263,7 +287,7 @@ class ReadBatch:
         deadline_ms: int,
         max_age_ms: int,
     ) -> None:
-        """Create an empty batch with a monotonic deadline."""
+        """Start with no keys. `deadline_ms` is a time on the monotonic clock."""
         self._router = router
         self._reads = reads
         self._placement = placement
@@ -278,7 +302,7 @@ class ReadBatch:
         return len(self._keys)
 
     def add(self, call_id: int, keys: list[bytes]) -> None:
-        """Add the keys of one call."""
+        """Add the keys that one client call wants to read."""
         self._callers.add(call_id, len(keys))
         self._keys += keys
 
@@ -428,7 +452,10 @@ BatchKey = tuple[Placement, int, type, bool]
 
 
 class RaftRequests:
-    """Serves client requests to Raft keyspaces. Each entry gets exactly one response."""
+    """Serves client requests to Raft keyspaces.
+
+    Each key or atomic batch in a request gets exactly one result or error.
+    """
 
     def __init__(self, ctx: Context, router: Router, reads: RaftReads) -> None:
         """Send commands and linearizable reads through `router`, and read locally with `reads`."""
@@ -443,7 +470,7 @@ class RaftRequests:
     def serve(
         self, call_id: int, message: DataRequest, placement: Placement, deadline_ms: int
     ) -> None:
-        """Start to serve a validated request. Gets and writes wait for `flush`."""
+        """Start to serve a validated client request. Gets and writes are queued until `flush`."""
         match message:
             case GetRequest():
                 self._add_get(call_id, message, placement, deadline_ms)
@@ -488,7 +515,7 @@ class RaftRequests:
                 )
 
     def flush(self) -> None:
-        """Start the batches that were collected in this iteration."""
+        """Send the gets and writes that were queued since the last call to their Raft groups."""
         commands, self._commands = self._commands, {}
         gets, self._gets = self._gets, {}
         for batch in commands.values():
@@ -508,11 +535,17 @@ class RaftRequests:
                 self._reject(call_id, len(message.batches), failure)
                 return
             count = len(message.clients)
-            settled_below, first = (
+            settled_below, first_attempts = (
                 message.settled_below or [0] * count,
                 message.first_attempt or [False] * count,
             )
-            columns = message.clients, message.sequences, settled_below, message.issued_ms, first
+            columns = (
+                message.clients,
+                message.sequences,
+                settled_below,
+                message.issued_ms,
+                first_attempts,
+            )
             ids = list(zip(*columns, strict=True))
         self._add_commands(call_id, batch_key, message.batches, ExecuteResponse, ids)
 
@@ -554,9 +587,11 @@ class RaftRequests:
     def _check_issue_times(
         self, batches: list[tuple[Operation, ...]], issued_ms: list[int], placement: Placement
     ) -> Failure | None:
-        """Return a failure if a request ID was issued too far in the future, and otherwise None.
+        """Return a failure if a client's request ID has an issue time too far in the future, else
+        None.
 
-        The group would have to keep the result of such a request until that time.
+        The Raft group stores each result to deduplicate retries, and would have to keep this one
+        until that time.
         """
         ctx, allowed_ms = self._ctx, limits.raft.REQUEST_WINDOW_MS
         now_ms = ctx.clock.wall_now_ms()

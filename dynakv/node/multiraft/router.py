@@ -93,16 +93,19 @@ class LeaderRequest:
         raise NotImplementedError
 
     def handle_response(self, response: object) -> tuple[RaftResult, str]:
-        """Process a peer's response. Return the status of the remaining work, and the leader."""
+        """Process the response to a forwarded attempt, and pass its results to the caller.
+
+        Return the attempt's status, and the ID of the node that the response names as the leader.
+        """
         raise NotImplementedError
 
     def fail(self, leader: str) -> None:
-        """Report to the caller that the deadline has passed. `leader` is empty if it is unknown."""
+        """Tell the caller that the deadline has passed. `leader` is a node ID, or empty if unknown."""
         raise NotImplementedError
 
 
 class Router:
-    """Tracks the leader of each group, sends requests to it, and retries them until they finish."""
+    """Finds each Raft group's leader, sends requests to it, and retries them until their deadline."""
 
     def __init__(self, ctx: Context, host: RaftHost) -> None:
         """Route requests for the node that runs `host`."""
@@ -127,7 +130,8 @@ class Router:
         return self._leader_hints.get(group_id, "")
 
     def _informed_member(self, group_id: GroupId) -> RaftGroup | None:
-        """Return the local member if it can be relied on to know the leader, and otherwise None.
+        """Return this node's member of a Raft group if it can be relied on to know the leader, or
+        None.
 
         A member that is joining or leaving the group may receive nothing from the leader.
         """
@@ -137,11 +141,13 @@ class Router:
         return group if group is not None and staying and not group.state.uninitialized else None
 
     def future_group_time_ms(self, group_id: GroupId) -> int:
-        """Return the group time in milliseconds if it is far ahead of this node's clock, else 0.
+        """Return a Raft group's time in milliseconds if it is far ahead of this node's clock, else
+        0.
 
-        This happens after all clocks were ahead and have been corrected, because group time never
-        decreases. A new request that used the clock's time would be rejected as too old, so it uses
-        this time as its issue time.
+        Group time is the greatest command timestamp that the group has applied, so it never
+        decreases. It is far ahead after all clocks ran ahead and were then corrected. The group
+        would reject a request ID with the clock's time as too old, so new request IDs use the
+        returned time instead.
         """
         group = self._host.groups.get(group_id)
         time = max(
@@ -153,11 +159,11 @@ class Router:
         return wall_ms_of(time) - self._ctx.clock.wall_now_ms() > limits.raft.REQUEST_WINDOW_MS // 2
 
     def local_member(self, group_id: GroupId) -> RaftGroup | None:
-        """Return this node's member of a group, or None if it has none."""
+        """Return this node's member (replica) of a Raft group, or None if it has none."""
         return self._host.groups.get(group_id)
 
     def submit(self, request: LeaderRequest) -> None:
-        """Start an unfinished request, and retry it until it succeeds or its deadline passes."""
+        """Send a request to its group's leader, and retry until it succeeds or its deadline passes."""
         if request.deadline_ms not in self._deadlines:
             self._deadlines[request.deadline_ms] = {}
             self._ctx.runtime.call_at(
@@ -180,15 +186,15 @@ class Router:
             return
         request.in_flight = True
         ctx = self._ctx
-        attempt_ms = ctx.config.raft_request_timeout_ms << request.unanswered_attempts
-        until_ms = min(request.deadline_ms, ctx.runtime.now.mono_ms + attempt_ms)
+        timeout_ms = ctx.config.raft_request_timeout_ms << request.unanswered_attempts
+        until_ms = min(request.deadline_ms, ctx.runtime.now.mono_ms + timeout_ms)
         callback = partial(self._on_response, request, leader)
         ctx.runtime.send_request(leader, request.build_message(), until_ms, callback)
 
     def _choose_target(self, request: LeaderRequest, group: RaftGroup | None) -> NodeId | None:
-        """Return the node to try next, or None to wait.
+        """Return the node to send a request to next, or None if the request should wait.
 
-        This is the leader if it is known. A node without a local member otherwise tries the
+        This is the Raft leader if it is known. Otherwise, a node that is not in the group tries the
         replicas in rotation, because they may know the leader.
         """
         if group is not None and group.leader is not None:
@@ -238,7 +244,11 @@ class Router:
         )
 
     def _on_attempt_done(self, request: LeaderRequest, leader: str, status: RaftResult) -> None:
-        """Finish the request or retry it. The retry is immediate if a leader was named."""
+        """Finish a request if its attempt succeeded, and otherwise retry it.
+
+        The retry is immediate if the response redirected to another leader, up to a few times in a
+        row.
+        """
         request.in_flight = False
         if leader and self._informed_member(request.group_id) is None:
             self._leader_hints[request.group_id] = NodeId(leader)
@@ -267,8 +277,8 @@ class Router:
 
     def _retry_waiting(self) -> None:
         self._retry_scheduled = False
-        parked, self._waiting = self._waiting, {}
-        for requests in parked.values():
+        waiting, self._waiting = self._waiting, {}
+        for requests in waiting.values():
             for request in requests:
                 if request.finished:
                     continue
@@ -291,9 +301,9 @@ class Router:
             request.fail(self.leader(request.group_id))
 
 
-# Called with entries and their results.
+# Called with the caller's numbers of the finished commands, and their results.
 OnResults = Callable[[list[int], list[tuple[OperationResult, ...]]], None]
-# Called with entries, the failure and the leader.
+# Called with the caller's numbers of the failed commands or keys, the failure and the leader.
 OnFailure = Callable[[list[int], Failure, str], None]
 
 
@@ -310,7 +320,10 @@ def _describe_no_leader(request: LeaderRequest, verb: str) -> str:
 
 
 class ProposeRequest(LeaderRequest):
-    """A request to propose commands in one group. The caller identifies each by an entry number."""
+    """A request to propose commands in one Raft group.
+
+    The caller gives each command a number, under which its result is reported.
+    """
 
     __slots__ = (
         "_completed",
@@ -335,7 +348,8 @@ class ProposeRequest(LeaderRequest):
     ) -> None:
         """Create the request. Each command must have a request ID.
 
-        Each entry is reported exactly once, to either `on_results` or `on_failure`.
+        Each command is reported exactly once, under its number in `commands`, to either
+        `on_results` or `on_failure`.
         """
         super().__init__(placement, group, deadline_ms)
         self._ctx = ctx
@@ -369,11 +383,13 @@ class ProposeRequest(LeaderRequest):
             on_done(self._worst_status)
 
     def _deliver_results(self) -> None:
-        done, self._completed = self._completed, []
-        if done and not self.finished:
-            for entry, _ in done:
+        completed, self._completed = self._completed, []
+        if completed and not self.finished:
+            for entry, _ in completed:
                 del self._pending[entry]
-            self._on_results([entry for entry, _ in done], [results for _, results in done])
+            self._on_results(
+                [entry for entry, _ in completed], [results for _, results in completed]
+            )
 
     def build_message(self) -> ForwardProposeRequest:
         """Return a message with the commands that have no result yet."""
@@ -384,7 +400,10 @@ class ProposeRequest(LeaderRequest):
         )
 
     def handle_response(self, response: object) -> tuple[RaftResult, str]:
-        """Process each command's status. Another attempt fetches results that did not fit."""
+        """Deliver the results that the leader returned, and return the worst status and the leader.
+
+        Results that did not fit in the response are fetched by another attempt.
+        """
         assert isinstance(response, ForwardProposeResponse)
         worst = RaftResult.OK
         self.has_more = False
@@ -435,7 +454,7 @@ class ReadRequest(LeaderRequest):
         on_records: Callable[[list[int], list[Record | None]], None],
         on_failure: OnFailure,
     ) -> None:
-        """Create the request. `keys` maps the caller's entry numbers to the keys."""
+        """Create the request. `keys` maps each key's index in the caller's request to the key."""
         super().__init__(placement, group, deadline_ms)
         self._reads = reads
         self._entries = list(keys)
@@ -455,7 +474,10 @@ class ReadRequest(LeaderRequest):
         on_done(status)
 
     def build_message(self) -> ForwardReadRequest:
-        """Return a message with the unread keys and the local member's term acknowledgement."""
+        """Return the message that forwards the keys that are still unread to the leader.
+
+        It includes this node's Raft term, which can save the leader a round of heartbeats.
+        """
         keyspace, group = self.group_id
         term_ack = self._reads.term_ack(self.group_id)
         return ForwardReadRequest(keyspace, self.placement.epoch, group, self._keys, term_ack)
@@ -530,7 +552,7 @@ class ScanRequest(LeaderRequest):
         )
 
     def handle_response(self, response: object) -> tuple[RaftResult, str]:
-        """Deliver the returned page."""
+        """Pass the page of records that the leader returned to the caller, if the scan succeeded."""
         assert isinstance(response, ForwardScanResponse)
         if response.status is RaftResult.OK and not self.finished:
             self._on_page(response.records, response.next)
@@ -557,22 +579,22 @@ class _Session:
 
 
 class RequestIds:
-    """Allocates request IDs that are unique across nodes and across the runs of this node.
+    """Allocates request IDs that are unique across nodes and across restarts of this node.
 
     The node gives these IDs to commands that have none, so that its retries are applied at most
-    once.
+    once. An ID is a client ID and a sequence number.
 
-    The state machine keeps a bounded number of results per client, starting at the client's lowest
-    outstanding sequence number, and does not apply a request that is older than those results
-    (`core/statemachine/apply.py`). The allocator therefore uses several client IDs. Under each, it
-    stays within half of that bound of the oldest outstanding sequence number. A slow command thus
-    blocks only its own client ID.
+    The state machine keeps a bounded number of results per client ID, and does not apply a request
+    that is older than those results (`core/statemachine/apply.py`). A slow command must not fall
+    out of that range while newer ones finish. The allocator therefore stays within half of the
+    bound of the oldest unfinished sequence number, and switches to another client ID when it gets
+    that far. A slow command thus blocks only its own client ID.
     """
 
     __slots__ = ("_available", "_exhausted", "_seed")
 
     def __init__(self, run_id: int) -> None:
-        """Derive the client IDs from `run_id`, which is different in each run of each node."""
+        """Derive the client IDs from `run_id`, which is different each time that any node starts."""
         self._seed = b"raft requests\0%016x\0" % run_id
         self._available: dict[int, _Session] = {}
         self._exhausted: dict[int, _Session] = {}

@@ -37,7 +37,7 @@ class MultiRaft:
     """Runs this node's Raft groups, and serves the client and peer requests for them."""
 
     def __init__(self, ctx: Context, gossip_states: GossipStates) -> None:
-        """Create and connect the components."""
+        """Create and connect the components that run Raft groups, and start to load the groups."""
         self._ctx = ctx
         self.host = RaftHost(ctx, gossip_states)
         self.reads = RaftReads(ctx, self.host)
@@ -60,13 +60,14 @@ class MultiRaft:
             listener(group_id)
 
     def reconciled_groups(self) -> list[GroupId]:
-        """Return the groups that this node leads and whose members match the layout's replicas."""
+        """Return the Raft groups that this node leads and whose voters are their assigned replicas."""
         return self._reconciler.reconciled_groups()
 
     def pending_meta_member_id(self) -> int:
-        """Return the member ID under which this node is waiting to rejoin the meta group.
+        """Return the Raft member ID under which this node is waiting to rejoin the meta group.
 
-        The result is 0 unless the node's previous member of the meta group lost its state.
+        The meta group is the Raft group that stores the cluster metadata. The result is 0 unless
+        the node's previous member of that group lost its state.
         """
         return self._rejoin.pending_member_id((int(self._ctx.topology.layout.meta.keyspace_id), 0))
 
@@ -101,7 +102,10 @@ class MultiRaft:
                 assert_never(message)
 
     def flush(self) -> None:
-        """End an iteration: submit the batched requests, process the groups and start the reads."""
+        """Submit the queued client requests, process the Raft groups and start the queued reads.
+
+        The node calls this at the end of each iteration of its event loop.
+        """
         self._requests.flush()
         self.host.flush()
         self.reads.flush()

@@ -1,7 +1,7 @@
 """Raft snapshots: their contents, and the leader's consistent view of a group at one index.
 
 A leader sends a snapshot to a follower that needs log entries that have been compacted. The Raft
-`Snapshot` message holds only metadata: the index, term, membership and group time
+`Snapshot` message holds only metadata: the index, term, membership and greatest applied timestamp
 (`create_snapshot`). The follower fetches the rows separately, in chunks
 (`node/multiraft/snapshot_transfer.py`).
 
@@ -36,7 +36,10 @@ _Follower = tuple[tuple[int, int], MemberId]  # ((keyspace ID, group), follower'
 
 
 class _SnapshotScan:
-    """The scan position and copy-on-write state of a snapshot's records, or of its sessions."""
+    """The progress of reading one table of a Raft snapshot: its records or its client sessions.
+
+    It also holds the old versions of rows that changed before they were read (copy-on-write).
+    """
 
     __slots__ = (
         "_key_bytes",
@@ -61,12 +64,12 @@ class _SnapshotScan:
 
     @property
     def memory_bytes(self) -> int:
-        """The memory that the copy-on-write state uses."""
+        """The memory used by the keys and old versions of rows that changed during the transfer."""
         return self._key_bytes + self._value_bytes
 
     @property
     def free_chunk_bytes(self) -> int:
-        """The space that remains in the next chunk after the saved old rows."""
+        """The space in the next snapshot chunk that is not taken by old versions of changed rows."""
         return max(limits.raft.SNAPSHOT_CHUNK_BYTES_MAX - self._value_bytes, 0)
 
     def save_old_rows(self, before: Mapping[bytes, Record | None]) -> None:
@@ -80,10 +83,11 @@ class _SnapshotScan:
                     self._value_bytes += len(row.value or b"")
 
     def next_rows(self, page: ScanRecordsResult) -> list[Record] | None:
-        """Return the next chunk's rows: the saved old rows, then the unchanged rows of `page`.
+        """Return the next snapshot chunk's rows, or None if one of them is corrupt.
 
-        If they do not all fit in a chunk, the end of the page is scanned again for the next one.
-        Return None if a row is corrupt.
+        The chunk holds the saved old versions of changed rows, and then the unchanged rows of the
+        scanned `page`. If they do not all fit, the end of the page is scanned again for the next
+        chunk.
         """
         read = zip(page.keys, page.rows, strict=True)
         rows: list[Row] = [
@@ -129,7 +133,11 @@ class OutgoingSnapshot:
     )
 
     def __init__(self, index: int, time: int, generation: int, now_ms: int) -> None:
-        """Start before the first chunk. `time` is the group time at `index`."""
+        """Start a snapshot at log index `index`, with no chunk sent yet.
+
+        `time` is the greatest command timestamp applied up to that index. `generation` identifies
+        the copy of the group's rows to read.
+        """
         self.index = index
         self.time = time
         self.generation = generation
@@ -157,7 +165,7 @@ class OutgoingSnapshot:
 
     @property
     def is_too_large(self) -> bool:
-        """True if the copy-on-write state exceeds the limit for one snapshot."""
+        """True if the old row versions that this snapshot keeps in memory exceed their limit."""
         return (
             self.data.memory_bytes + self.sessions.memory_bytes
             > limits.raft.SNAPSHOT_SHADOW_BYTES_MAX
@@ -194,10 +202,10 @@ class OutgoingSnapshot:
 def snapshots_to_abort(
     snapshots: Mapping[_Follower, OutgoingSnapshot], before_ms: int
 ) -> list[_Follower]:
-    """Return the snapshots that are too large, or have not been used since `before_ms`.
+    """Return the followers whose Raft snapshot is too large or has been idle since `before_ms`.
 
-    `snapshots` are all the outgoing snapshots of a node. If the others together retain too much
-    memory, the result also includes those that have made the least progress.
+    `snapshots` are all the outgoing snapshots of a node. If the remaining snapshots together still
+    retain too much memory, those that have sent the fewest chunks are aborted too.
     """
     aborted = [
         follower
@@ -226,14 +234,17 @@ _decode: Final = msgspec.msgpack.Decoder(_Payload).decode
 
 
 def create_snapshot(state: GroupState, term: int) -> Snapshot:
-    """Return the snapshot metadata for a durable state. `term` is its last applied entry's term."""
+    """Return the Raft snapshot message for a group's state on disk. It holds no rows.
+
+    `term` is the term of the last applied log entry.
+    """
     return Snapshot(
         state.applied, term, state.membership, _encode((state.time, state.replacements))
     )
 
 
 def snapshot_group_time(snapshot: Snapshot) -> int | None:
-    """Return the group time in a snapshot, or None if the snapshot's payload cannot be decoded."""
+    """Return the greatest command timestamp in a Raft snapshot, or None if it cannot be decoded."""
     data = _decode_payload(snapshot)
     return None if data is None else data[0]
 
@@ -247,7 +258,7 @@ def _decode_payload(snapshot: Snapshot) -> _Payload | None:
 
 
 def state_after_snapshot(state: GroupState, snapshot: Snapshot) -> GroupState:
-    """Return a member's state after it installs a snapshot as its next generation of rows."""
+    """Return a member's Raft state after it replaces its log and rows with a snapshot."""
     data = _decode_payload(snapshot)
     assert data is not None
     time, replacements = data

@@ -49,8 +49,9 @@ _Target = tuple[int, int]  # (system keyspace ID, group)
 
 
 class GenerationCleanup:
-    """Deletes a group's rows from system keyspaces page by page, such as an unused generation.
+    """Deletes a Raft group's rows from internal keyspaces, page by page.
 
+    For example, it deletes the old copy (generation) of the rows after a snapshot has replaced it.
     A request for rows that are already being deleted waits for the running deletion.
     """
 
@@ -127,7 +128,7 @@ class _IncomingSnapshot(Struct):
 
 
 class SnapshotReceiver:
-    """The follower's side: fetches and installs snapshots, at most one per group at a time."""
+    """Fetches Raft snapshots from leaders and installs them, at most one per group at a time."""
 
     def __init__(self, ctx: Context, host: RaftHost) -> None:
         """Create the receiver. It does nothing until `start` is called."""
@@ -165,10 +166,11 @@ class SnapshotReceiver:
         self._delete_chunks(incoming, partial(self._fetch_chunk, incoming))
 
     def _delete_chunks(self, incoming: _IncomingSnapshot, callback: Callable[[], None]) -> None:
-        """Delete all chunks that have been received, of this snapshot or of earlier ones.
+        """Delete all snapshot chunks that a group has received but not installed, then call
+        `callback`.
 
-        Some chunks may still be queued for the disk. The store executes operations in order, so an
-        empty removal serves as a barrier, and the scan that follows it sees all of them.
+        Some chunks may still be queued for the disk. The disk executes writes in order, so an empty
+        removal serves as a barrier, and the scan that follows it sees all chunks.
         """
 
         def on_barrier(_: object) -> None:
@@ -180,7 +182,11 @@ class SnapshotReceiver:
     def _delete_unused_generation(
         self, group: RaftGroup, callback: Callable[[], None] = _do_nothing
     ) -> None:
-        """Delete the rows of the generation that the group is not using."""
+        """Delete a Raft group's inactive copy of its rows.
+
+        That copy holds either a partly received snapshot, or the rows that the last snapshot
+        replaced.
+        """
         self._cleanup.clear(self._next_generation_keyspaces(group), group.id[1], callback)
 
     def _next_generation_keyspaces(self, group: RaftGroup) -> list[int]:
@@ -231,7 +237,9 @@ class SnapshotReceiver:
             self._fetch_or_install(incoming)
 
     def _write_chunk(self, incoming: _IncomingSnapshot, chunk: SnapshotChunkResponse) -> None:
-        """Write a chunk into the next generation, which has no other writer."""
+        """Write a snapshot chunk into the group's inactive copy of its rows, which nothing else
+        writes.
+        """
         group = incoming.group.id[1]
         data, sessions = self._next_generation_keyspaces(incoming.group)
         rows = [session_to_row(client, session) for client, session in chunk.sessions]
@@ -275,7 +283,7 @@ class SnapshotReceiver:
             self._abort(incoming)
 
     def _abort(self, incoming: _IncomingSnapshot) -> None:
-        """Abort a transfer and delete its chunks, which may be the reason why the disk is full."""
+        """Abort a snapshot transfer and delete its chunks, which may be what has filled the disk."""
         self._finish(incoming)
         self._delete_chunks(incoming, _do_nothing)
 
@@ -285,10 +293,11 @@ class SnapshotReceiver:
             del self._incoming[incoming.group.id]
 
     def _on_installed(self, group: RaftGroup) -> None:
-        """Clean up after a snapshot: delete the old generation, and end any other transfer.
+        """Clean up after installing a Raft snapshot: delete the replaced rows, and end other
+        transfers.
 
-        The generations alternate between two keyspaces, so cached rows of the new generation's
-        keyspace are two generations old. They are dropped.
+        A group's rows alternate between two keyspaces with each snapshot. Any cached rows of the
+        keyspace that is now in use date from two snapshots ago, so they are dropped.
         """
         self._ctx.store.cache.drop(data_keyspace(group.id[0], group.state.generation))
         group.bypass_cache = False
@@ -302,7 +311,7 @@ class SnapshotReceiver:
 
 
 def _ignore_result(_: object) -> None:
-    """Ignore the result. The store works in order, so waiting for the next write is enough."""
+    """Ignore a write's result. Disk writes finish in order, so the caller waits for a later one."""
 
 
 SNAPSHOT_GONE = SnapshotChunkResponse(True, [], [], last=False)
@@ -320,13 +329,17 @@ class SnapshotSender:
     """
 
     def __init__(self, runtime: Runtime, config: NodeConfig, host: RaftHost) -> None:
-        """Serve the snapshots of the groups of `host`."""
+        """Serve snapshots of the Raft groups that `host` runs."""
         self._runtime = runtime
         self._config = config
         self._host = host
 
     def serve_chunk(self, sender: str, message: SnapshotChunkRequest, respond: Respond) -> None:
-        """Respond with the requested chunk, which must be the next or the last one sent."""
+        """Send a follower the snapshot chunk that it requests, or tell it that the snapshot is
+        gone.
+
+        Only the next chunk and the most recently sent one are available.
+        """
         group = self._host.groups.get((message.keyspace, message.group))
         member = None if group is None else _find_recipient(group, sender, message.index)
         outgoing = None if group is None or member is None else group.outgoing_snapshots.get(member)

@@ -1,15 +1,16 @@
 """Loading of Raft groups from disk: first their state rows, then each log, page by page.
 
-A group does not participate until it is loaded, and messages for it are dropped until then.
+A state row holds a member's term, vote, indexes and Raft configuration. A group does not
+participate until it is loaded, and messages for it are dropped until then.
 
 A group without a state row is bootstrapped. It starts after an implicit first log entry that all
-members share, with the membership that the layout lists. This is allowed only while no group of the
-keyspace has ever moved (`core/topology/transition.py`). After that, a node without a state row must
-join the existing members (`node/multiraft/membership/rejoin.py`).
+members share, with the replicas that the cluster metadata lists. This is allowed only while no
+group of the keyspace has ever moved (`core/topology/transition.py`). After that, a node without a
+state row must join the existing members (`node/multiraft/membership/rejoin.py`).
 
-A member is not started if its state or log is corrupt, or belongs to another incarnation of the
-data directory, because it may have lost votes or entries that it acknowledged. For the same reason,
-a group is not bootstrapped on a restored directory that may be older than the group
+A member is not started if its state or log is corrupt, or if the data directory was restored from a
+backup, because it may have lost votes or log entries that it acknowledged. For the same reason, a
+group is not bootstrapped on a restored directory that may be older than the group
 (`Topology.restored`).
 """
 
@@ -50,7 +51,7 @@ JOINING_REASON = "it is joining the group and is not a voter yet"
 
 
 def member_id(keyspace: int, node_id: str) -> MemberId:
-    """Return the member ID that a node has in the groups of a keyspace that it bootstraps."""
+    """Return a node's Raft member ID in the groups of a keyspace in which it is an initial member."""
     digest = xxh3_64_intdigest(b"raft member\0%016x\0%b" % (keyspace, node_id.encode()))
     # Avoid 0, which means no member, and the two highest IDs, which address the local storage
     # threads.
@@ -107,7 +108,7 @@ class GroupLoader:
         self.in_progress: dict[GroupId, None] = {}
 
     def load(self, placement: Placement, groups: list[int]) -> None:
-        """Load groups of a keyspace, skipping those that have been requested before."""
+        """Start to load Raft groups of a keyspace from disk, skipping those requested before."""
         keyspace = placement.keyspace_id
         groups = [group for group in groups if (keyspace, group) not in self._requested]
         if not groups:
@@ -143,7 +144,9 @@ class GroupLoader:
                 self._handle_state_row(placement, group_id, row)
 
     def _handle_state_row(self, placement: Placement, group_id: GroupId, row: Row) -> None:
-        """Load, bootstrap or stop a group, depending on its state row (None if it has none)."""
+        """Load, bootstrap or stop a group, depending on its stored Raft state (`row`, None if
+        absent).
+        """
         if row is None and placement.keyspace.initial_members:
             self._report_stopped(group_id, JOINING_REASON)
         elif row is None and self._ctx.topology.restored:
@@ -179,7 +182,10 @@ class GroupLoader:
         )
 
     def start_uninitialized(self, group_id: GroupId, member: MemberId) -> None:
-        """Start an uninitialized member. The caller has already written its state row."""
+        """Start an empty Raft member that will get its log and rows from the leader.
+
+        The caller has already persisted the member's ID.
+        """
         placement = self._ctx.topology.by_id.get(group_id[0])
         if placement is not None:
             state = uninitialized_state(self._ctx.store.persisted.incarnation, member)

@@ -1,17 +1,17 @@
 """Delivery of Raft messages to peers, and protection against peers that lost their data.
 
-`RaftTransport` collects the outgoing messages of all groups and sends them in one batch per peer
-and iteration, or in a few batches if they are large.
+`RaftTransport` collects the outgoing messages of all groups during one iteration of the event loop.
+It sends them in one batch per peer, or in a few batches if they are large.
 
 `PeerIncarnations` decides whose votes count. A node that lost its data directory restarts empty,
-and its members would act as if they had never voted. Each node therefore *binds* each peer, per
-keyspace, to the first incarnation of the peer's data directory that it sees. It persists the
-binding before it processes any Raft message from that peer, and drops the messages of every other
-incarnation. A node that returns without its directory is thus excluded from its groups until its
-members are replaced (`node/multiraft/membership/rejoin.py`).
+and would act as if it had never voted. To detect this, each data directory has a random ID, its
+*incarnation*. Each node *binds* each peer, per keyspace, to the first incarnation that it sees. It
+persists the binding before it processes any Raft message from that peer, and drops the messages of
+every other incarnation. A node that returns without its directory is thus excluded from its Raft
+groups until it rejoins them under new member IDs (`node/multiraft/membership/rejoin.py`).
 
-This does not detect a directory that is lost before any peer has seen its incarnation. That window
-lasts only seconds, because peer heartbeats also create bindings.
+This does not detect a directory that is lost before any peer has seen its incarnation. That is
+possible only in the first seconds, because peer heartbeats also create bindings.
 """
 
 from collections.abc import Callable, Mapping
@@ -37,7 +37,7 @@ from dynakv.node.state.context import Context
 from dynakv.node.state.local_store import LocalStore
 from dynakv.node.state.runtime import Runtime
 
-StaleMembers = list[tuple[int, int, MemberId]]
+StaleMembers = list[tuple[int, int, MemberId]]  # (keyspace ID, group, member ID)
 
 
 class RaftTransport:
@@ -66,11 +66,14 @@ class RaftTransport:
         """Create the transport.
 
         Args:
-            ctx: The node's context.
-            groups: The node's groups. The host keeps this mapping up to date.
-            schedule: Schedules a group for processing at the end of the iteration.
-            on_stale_members: Called with the local members that a peer no longer accepts, and the
-                reason.
+            runtime: Sends the requests to peers.
+            store: Supplies the ID (incarnation) of this node's data directory, which each batch
+                carries.
+            config: The node's configuration.
+            groups: The node's Raft groups. `RaftHost` keeps this mapping up to date.
+            schedule: Tells `RaftHost` that a group has work to do.
+            on_stale_members: Called with the local Raft members that a peer no longer accepts, and
+                the reason.
         """
         self._runtime = runtime
         self._store = store
@@ -82,7 +85,7 @@ class RaftTransport:
         self._quiesce_outbox: dict[NodeId, list[tuple[int, int, int]]] = {}
 
     def send(self, group: RaftGroup, messages: tuple[Message, ...]) -> None:
-        """Queue a group's messages. They are sent at the end of the iteration."""
+        """Queue a Raft group's outgoing messages until the next `flush`."""
         for message in messages:
             peer = group.nodes.get(message.to)
             # An earlier member on this node no longer exists, so messages to it are dropped.
@@ -90,14 +93,14 @@ class RaftTransport:
                 self._outbox.setdefault(peer, []).append((group.id, message))
 
     def announce_quiesce(self, group: RaftGroup) -> None:
-        """Queue a notification to the other members that their leader has quiesced the group."""
+        """Queue a notice to the followers that the group is idle and its leader stops heartbeats."""
         for peer in group.nodes.values():
             if peer != self._config.node_id:
                 notification = (*group.id, group.raft.member.term)
                 self._quiesce_outbox.setdefault(peer, []).append(notification)
 
     def flush(self) -> None:
-        """Send all queued messages and quiesce notifications."""
+        """Send all queued Raft messages and notices of idle groups, batched by peer."""
         if not (self._outbox or self._quiesce_outbox):
             return
         outbox, self._outbox = self._outbox, {}
@@ -134,7 +137,8 @@ class RaftTransport:
         )
 
     def _report_unreachable(self, batch: OutgoingMessages) -> None:
-        """Report undelivered messages to their leaders, which then stop pipelining to that peer.
+        """Tell the local Raft leaders which messages were not delivered, so that they stop
+        pipelining.
 
         A snapshot that the follower has started to fetch is not failed, because in that case only
         the response was lost.
@@ -153,10 +157,14 @@ class RaftTransport:
 
 
 class PeerIncarnations:
-    """The data directory incarnation that each peer is bound to, per keyspace."""
+    """Detects Raft peers that lost their data directory, and with it their votes.
+
+    Each data directory has a random ID, its incarnation. This class persists, per keyspace, the
+    first incarnation that it sees from each peer. The peer is then *bound* to that incarnation.
+    """
 
     def __init__(self, ctx: Context) -> None:
-        """Load the bindings that are stored in the node's metadata."""
+        """Load the data directory ID that this node has recorded for each peer and keyspace."""
         self._ctx = ctx
         self._bound = _load_bindings(ctx.store.persisted.metadata)
         self._pending_bindings: dict[str, list[Callable[[], None]]] = {}
@@ -166,10 +174,10 @@ class PeerIncarnations:
     def run_if_bound(
         self, keyspace: int, node: str, incarnation: int, callback: Callable[[], None]
     ) -> None:
-        """Call `callback` if the peer is bound to this incarnation, and drop it otherwise.
+        """Call `callback` only if `incarnation` is the data directory ID recorded for the peer.
 
-        A peer without a binding is bound to this incarnation first. The callback then runs when the
-        binding is durable.
+        If no ID is recorded for the peer in this keyspace, this one is recorded first. The callback
+        then runs when that write is durable.
         """
         name = f"{RAFT_PEER}/{keyspace:016x}/{node}"
         bound = self._bound.get(name)
@@ -194,11 +202,13 @@ class PeerIncarnations:
             )
 
     def is_bound(self, keyspace: int, node: str, incarnation: int) -> bool:
-        """Return True if the peer is durably bound to this incarnation."""
+        """Return True if `incarnation` is the data directory ID that is recorded for the peer."""
         return self._bound.get(f"{RAFT_PEER}/{keyspace:016x}/{node}") == incarnation
 
     def bind_known_peers(self) -> None:
-        """Bind the peers whose incarnation is known, even if they have sent no Raft message yet."""
+        """Record the data directory IDs that peers have reported, even before their first Raft
+        message.
+        """
         ctx = self._ctx
         for keyspace, placement in ctx.topology.by_id.items():
             if not placement.raft:
@@ -209,7 +219,7 @@ class PeerIncarnations:
                     self.run_if_bound(keyspace, node, incarnation, _do_nothing)
 
     def is_stale(self, keyspace: int, node: str, incarnation: int) -> bool:
-        """Return True if the peer is bound to a different incarnation than this one."""
+        """Return True if the peer's data directory ID differs from the one recorded for it."""
         bound = self._bound.get(f"{RAFT_PEER}/{keyspace:016x}/{node}")
         return bound is not None and bound != incarnation
 
@@ -220,7 +230,9 @@ class PeerIncarnations:
             self._ctx.runtime.log_event("raft_invalid_message", peer=node)
 
     def remove_dropped_keyspaces(self) -> None:
-        """Delete the bindings of keyspaces that are no longer in the layout."""
+        """Delete the peers' data directory IDs that were recorded for keyspaces that no longer
+        exist.
+        """
         existing = {f"{keyspace:016x}" for keyspace in self._ctx.topology.by_id}
         dropped = [name for name in self._bound if name.split("/")[1] not in existing]
         for name in dropped:
@@ -256,7 +268,7 @@ def has_lost_entries(group: RaftGroup, message: Message) -> bool:
 
 
 def _do_nothing() -> None:
-    """Do nothing, because only the binding itself is needed."""
+    """Do nothing. This is the callback when a peer's directory ID only has to be recorded."""
 
 
 def _ignore_result(_: object) -> None:

@@ -1,7 +1,7 @@
 """Membership changes of Raft groups: adding, replacing and removing members.
 
-The layout says which nodes should be the replicas of a group. This package makes the group's Raft
-configuration match it. Read `rejoin.py` first.
+The layout (the cluster metadata) says which nodes should be the replicas of a group. This package
+makes the group's Raft configuration match it. Read `rejoin.py` first.
 
     rejoin.py      adds a new replica, or replaces a member that lost its state
     reconciler.py  runs on the leader, and removes members whose node is no longer a replica

@@ -1,14 +1,16 @@
-"""The leader's removal of members whose node is no longer a replica of the group.
+"""The Raft leader's removal of members whose node is no longer a replica of the group.
 
-A learner whose node is not a replica is removed immediately. A voter is removed only when every
-current replica is a voter, and a majority of the remaining voters have stored an empty entry that
-the leader proposed for this check. Without the check, the group could be left with members that are
-down or have lost their state, and could never commit again. A leader that has to be removed
-transfers leadership first, and its successor removes it.
+The layout (the cluster metadata) lists the replicas. A learner whose node is not a replica is
+removed immediately. A voter is removed only when every current replica is a voter, and a majority
+of the remaining voters have stored an empty *probe entry* that the leader appended to the log.
+Without the probe, the group could be left with members that are down or have lost their state, and
+could never commit again. A leader that has to be removed transfers leadership first, and its
+successor removes it.
 
 Keyspaces whose groups have never moved are skipped, with one exception. In every keyspace, the
-leader removes a learner that its node does not need. Another process may have requested that
-learner under the node's name, running on a copy of its directory, and exited since.
+leader removes an inactive learner whose node is also an active voter. Such a learner is left behind
+if a second process ran under the node's name on a copy of its data directory, asked to rejoin, and
+then exited.
 
 Safety does not depend on this module, only on the Raft configuration. Two successive leaders with
 different layouts can at worst undo each other's changes.
@@ -29,12 +31,12 @@ _Replicas = tuple[NodeId, ...]
 
 
 class MembershipReconciler:
-    """Removes members that the layout no longer lists from the groups that this node leads."""
+    """Removes Raft members whose node is no longer a replica, in the groups that this node leads."""
 
     def __init__(
         self, runtime: Runtime, topology: Topology, config: NodeConfig, host: RaftHost
     ) -> None:
-        """Start polling if there are Raft groups. Polls are more frequent in a ring change."""
+        """Start to check periodically for Raft members to remove, more often during a ring change."""
         self._runtime = runtime
         self._topology = topology
         self._config = config
@@ -47,7 +49,7 @@ class MembershipReconciler:
         self._on_layout_change()
 
     def reconciled_groups(self) -> list[GroupId]:
-        """Return the groups that this node leads and whose members match the layout's replicas."""
+        """Return the Raft groups that this node leads and whose voters are their assigned replicas."""
         return [
             group.id
             for group, placement in self._led_groups()
@@ -109,9 +111,10 @@ class MembershipReconciler:
             self._runtime.log_event("raft_member_removed", group=group.id[1], node=node)
 
     def _remaining_voters_have_quorum(self, group: RaftGroup, outgoing: MemberId) -> bool:
-        """Return True if a majority of the remaining voters have stored the probe entry.
+        """Return True if a majority of the voters other than `outgoing` are known to be working.
 
-        If there is no probe entry from the current term, propose one and return False.
+        The proof is that they have stored an empty probe entry, which the leader appended to the
+        Raft log. If there is no probe entry from the current term, propose one and return False.
         """
         member = group.raft.member
         term, index = self._probe_entries.get(group.id, (0, 0))
@@ -127,7 +130,7 @@ class MembershipReconciler:
 
 
 def has_raft_groups(topology: Topology) -> bool:
-    """Return True if the layout has at least one keyspace that uses Raft."""
+    """Return True if the cluster has at least one Raft keyspace."""
     return any(placement.raft for placement in topology.by_id.values())
 
 
@@ -144,11 +147,12 @@ def _members_match(group: RaftGroup, replicas: _Replicas) -> bool:
 
 
 def _abandoned_learner(group: RaftGroup) -> MemberId | None:
-    """Return an inactive learner whose node still responds as a voter, or None if there is none.
+    """Return an inactive learner whose node is also an active voter, or None if there is none.
 
-    This never matches a real rejoin. If a node really lost its state, its voter was already
-    inactive before the learner was added. A new learner counts as active until the next quorum
-    check, and that check also clears the voter's activity flag.
+    The node does not need such a learner. A node that really lost its state and is rejoining is
+    never matched, because its voter was already inactive before the learner was added. A new
+    learner counts as active until the leader's next check-quorum round, and that round also marks
+    the voter as inactive.
     """
     membership = group.state.membership
     if membership.joint or not membership.learners:
@@ -164,7 +168,10 @@ def _abandoned_learner(group: RaftGroup) -> MemberId | None:
 
 
 def _next_member_to_remove(group: RaftGroup, replicas: _Replicas) -> MemberId | None:
-    """Return the member to remove next, or None if no member can be removed at the moment."""
+    """Return a Raft member whose node is not in `replicas` and that can be removed now, or None.
+
+    Learners go first. A voter can be removed only when every node in `replicas` is a voter.
+    """
     membership = group.state.membership
     surplus = [m for m in members_of(membership) if group.nodes.get(m) not in replicas]
     if not surplus or membership.joint:

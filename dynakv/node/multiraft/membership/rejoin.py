@@ -43,18 +43,22 @@ from dynakv.node.state.context import Context
 
 
 class _JoinAttempt(Struct):
-    """The progress of this node's attempt to join or rejoin one group."""
+    """The progress of this node's attempt to join or rejoin one Raft group."""
 
     member: MemberId
     generation: int = 0  # The generation of the previous member's rows on disk.
     # The leader has added the new member. Until then, the old rows are kept.
     admitted: bool = False
-    # It is recorded on disk that the previous member will never vote again.
+    # The disk records that the previous member will never vote again.
     old_id_retired: bool = False
 
 
 class MemberRejoin:
-    """Joins groups under a new member ID, and admits such members to the groups that it leads."""
+    """Handles both sides of joining a Raft group under a new member ID.
+
+    It sends join requests for this node's new or damaged replicas, and admits other nodes to the
+    groups that this node leads.
+    """
 
     def __init__(self, ctx: Context, host: RaftHost) -> None:
         """Register with `host` to be notified of stopped members and of loaded learners."""
@@ -69,11 +73,15 @@ class MemberRejoin:
     # --- the joining node's side -------------------------------------------------------------
 
     def cancel(self, group_id: GroupId) -> None:
-        """Stop trying to join a group that the layout no longer assigns to this node."""
+        """Stop trying to join a Raft group of which this node is no longer a replica."""
         self._attempts.pop(group_id, None)
 
     def pending_member_id(self, group_id: GroupId) -> int:
-        """Return the new member ID that is waiting for admission after a loss of state, or 0."""
+        """Return the new Raft member ID under which this node is waiting to rejoin a group, or 0.
+
+        The result is 0 unless the previous member lost its state and the leader has not added the
+        new one yet.
+        """
         attempt = self._attempts.get(group_id)
         is_waiting = attempt is not None and attempt.old_id_retired and not attempt.admitted
         return attempt.member if attempt is not None and is_waiting else 0
@@ -100,7 +108,7 @@ class MemberRejoin:
         )
 
     def _resume_learner(self, group: RaftGroup) -> None:
-        """Resume the join of a member that became a learner in an earlier run of this node."""
+        """Continue to join a Raft group in which this node became a learner before it restarted."""
         self._attempts[group.id] = _JoinAttempt(group.raft.member.id, admitted=True)
         self._schedule_join_requests()
 
@@ -114,10 +122,11 @@ class MemberRejoin:
             )
 
     def _send_join_requests(self) -> None:
-        """Send join requests for a bounded number of groups, and drop the joins that are complete.
+        """Send join requests for a bounded number of Raft groups, and stop tracking completed
+        joins.
 
-        A group that the layout no longer assigns to this node is skipped until its rows are deleted
-        or it is assigned here again.
+        A group of which this node is no longer a replica is skipped until its rows are deleted or
+        it is assigned here again.
         """
         ctx, self._retry_scheduled = self._ctx, False
         pending: list[GroupId] = []
@@ -176,9 +185,10 @@ class MemberRejoin:
     def _reset_group(
         self, group_id: GroupId, attempt: _JoinAttempt, replacements: tuple[ReplacementMember, ...]
     ) -> None:
-        """Persist the new member ID, delete the group's old rows, and start the new member.
+        """Persist this node's new Raft member ID, delete the group's old rows, and start the
+        member.
 
-        Persisting the new ID retires the old one.
+        Once the new ID is on disk, the node can never vote under the old one again.
         """
         keyspace, group = group_id
 
@@ -186,7 +196,7 @@ class MemberRejoin:
             keyspaces = [
                 system_keyspace
                 for system_keyspace in system_keyspaces(keyspace)
-                if system_keyspace != states
+                if system_keyspace != state_keyspace_id
             ]
             self.cleanup.clear([keyspace, *keyspaces], group, start_member)
 
@@ -197,7 +207,7 @@ class MemberRejoin:
                     new_group.bypass_cache = True
                     new_group.update_members(replacements)
 
-        states = state_keyspace(keyspace)
+        state_keyspace_id = state_keyspace(keyspace)
         self._write_uninitialized_state(group_id, attempt, on_written)
 
     # --- the leader's side -------------------------------------------------------------------
@@ -205,10 +215,14 @@ class MemberRejoin:
     def handle_join_request(
         self, sender: str, message: RaftJoinRequest, respond: Callable[[PeerResponse], None]
     ) -> None:
-        """Serve a join request: advance each member's admission in the groups that this node leads.
+        """Serve a node's request to join Raft groups, or its query whether it was removed from
+        them.
 
-        If the request has applied indexes, it comes from `MemberRemoval`, and the response says
-        whether each member has been removed. Any member of the group can answer that.
+        For each group that this node leads, a join request causes the next configuration change:
+        adding the sender as a learner, or promoting it.
+
+        A request that includes applied indexes is a query from `MemberRemoval`. The response then
+        says whether each member has been removed. Any member of the group can answer that.
         """
         outcomes = []
         applied = message.applied or [0] * len(message.groups)
@@ -244,7 +258,11 @@ class MemberRejoin:
         respond(RaftJoinResponse(outcomes))
 
     def _reset_leader(self, group: RaftGroup) -> None:
-        """Activate a group that may be quiesced with the joining node recorded as its leader."""
+        """Wake an idle Raft group and clear its leader, so that it can elect a new one.
+
+        The group may still record the joining node as its leader, although that node has lost its
+        state.
+        """
         self._host.activate(group.id)
         group.raft.forget_leader()
 

@@ -1,23 +1,26 @@
-"""The removed node's side of a removal: confirming it, and deleting the group's rows.
+"""Leaving a Raft group: the node confirms its removal, and then deletes the group's rows.
 
-After the layout has moved a group away, the local member keeps participating, because the others
-may need its vote until they have durably applied its removal. For example, in a group of two, the
-remaining member can lose the commit index of the removal in a crash, and needs the other member to
-commit it again.
+After the layout (the cluster metadata) has moved a group away from this node, the local member
+keeps participating. The remaining members may need its vote until they have durably applied its
+removal. For example, in a group of two, the remaining member can lose the commit index of the
+removal in a crash, and needs the other member to commit it again.
 
-The member's own log is therefore no proof of its removal. The proof is another member that has
-durably applied at least as many entries and does not list this member. Member IDs are never reused,
-so a member that is missing at a later index was removed. One such response is enough, even from a
-node whose directory was rolled back: all members apply the same entries up to any given index, and
-a node that was rolled back to before this member joined has applied too few entries to qualify.
+The member's own log is therefore no proof of its removal. The node sends a *removal query* to the
+group's replicas instead. The proof is another member that has durably applied at least as many log
+entries and does not list this member. Member IDs are never reused, so a member that is missing at a
+later index was removed.
+
+One such response is enough, even from a node whose data directory was rolled back. All members
+apply the same entries up to any given index, and a node that was rolled back to before this member
+joined has applied too few entries to qualify.
 
 The node then deletes its rows of the group. Only after that may the group be placed on the node
 again, and `core/topology/transition.py` waits for it.
 
-The same query has two more uses. A member that was down while the others were replaced learns their
-new IDs from it. A member that was wrongly removed by a leader with an older layout learns of its
-removal, and rejoins under a new ID. That member may be quiesced and would notice nothing, so all
-groups send the query periodically, a few at a time.
+The removal query has two more uses. A member that was down while the other members were replaced
+learns their new IDs from it. A member that was wrongly removed by a leader with an older layout
+learns of its removal, and rejoins under a new ID. That member may be idle with its timers stopped,
+and would notice nothing, so all groups send the query periodically, a few at a time.
 """
 
 from functools import partial
@@ -49,10 +52,10 @@ _PLACEHOLDER_MEMBER = MemberId(1)
 
 
 class MemberRemoval:
-    """Detects that this node's members have been removed, and then deletes their groups' rows."""
+    """Detects that this node has been removed from Raft groups, and then deletes their rows."""
 
     def __init__(self, ctx: Context, host: RaftHost, rejoin: MemberRejoin) -> None:
-        """Load the list of former groups whose rows an earlier run had not deleted yet."""
+        """Load the list of Raft groups that moved away before a restart and still have rows here."""
         self._ctx = ctx
         self._host = host
         self._rejoin = rejoin
@@ -71,10 +74,10 @@ class MemberRemoval:
         self._on_layout_change()
 
     def _on_layout_change(self) -> None:
-        """Record the groups that the current layout has moved away from this node.
+        """Record the Raft groups that new cluster metadata has moved away from this node.
 
-        A directory that was rolled back may list a group as former although the node is a replica
-        again. The rows of such a group are kept until its leader has readmitted the node
+        A data directory that was rolled back may list a group as moved away although the node is a
+        replica again. The rows of such a group are kept until its leader has readmitted the node
         (`MemberRejoin`).
         """
         ctx = self._ctx
@@ -127,13 +130,13 @@ class MemberRemoval:
         self._send_removal_queries(self._next_in_rotation(possibly_removed or initialized))
 
     def _next_in_rotation(self, groups: list[RaftGroup]) -> list[RaftGroup]:
-        """Return the next few groups of the rotation."""
+        """Return the next few of `groups`, so that repeated calls cycle through all of them."""
         start = self._rotation if self._rotation < len(groups) else 0
         self._rotation = start + limits.raft.REJOINS_MAX
         return groups[start : self._rotation]
 
     def _send_removal_queries(self, groups: list[RaftGroup]) -> None:
-        """Ask the replicas of these groups whether the local members have been removed."""
+        """Ask the replicas of these Raft groups whether this node has been removed from them."""
         ctx = self._ctx
         by_peer: dict[NodeId, list[RaftGroup]] = {}
         for group in groups:
@@ -172,7 +175,11 @@ class MemberRemoval:
     def _learn_members(
         self, group_id: GroupId, member: MemberId, replacements: tuple[ReplacementMember, ...]
     ) -> None:
-        """Learn the current members' IDs, because messages from unknown IDs are dropped."""
+        """Record the Raft member IDs that a peer reported, if the group has no known leader.
+
+        Messages from unknown IDs are dropped, so this node could otherwise never hear from a leader
+        that joined while it was down.
+        """
         group = self._host.groups.get(group_id)
         if (
             replacements
@@ -183,7 +190,9 @@ class MemberRemoval:
             group.update_members((*group.state.replacements, *replacements))
 
     def _handle_removal(self, group_id: GroupId, member: MemberId) -> None:
-        """Delete a removed member's rows, or rejoin if this node is still a replica."""
+        """Handle a confirmed removal from a Raft group: delete its rows, or rejoin if still a
+        replica.
+        """
         group = self._host.groups.get(group_id)
         if group is None or group.raft.member.id != member or group_id in self._deleting:
             return
@@ -200,15 +209,15 @@ class MemberRemoval:
         self._deleting[group_id] = None
         self._rejoin.cancel(group_id)
         self._host.remove_group(group_id)
-        states = state_keyspace(keyspace)
-        others = [
+        state_keyspace_id = state_keyspace(keyspace)
+        other_keyspaces = [
             system_keyspace
             for system_keyspace in system_keyspaces(keyspace)
-            if system_keyspace != states
+            if system_keyspace != state_keyspace_id
         ]
 
         def on_written(_: object) -> None:
-            keyspaces = [keyspace, *others, states]
+            keyspaces = [keyspace, *other_keyspaces, state_keyspace_id]
             self._rejoin.cleanup.clear(keyspaces, group, partial(self._on_rows_deleted, group_id))
 
         state = uninitialized_state(self._ctx.store.persisted.incarnation, _PLACEHOLDER_MEMBER)
@@ -238,7 +247,7 @@ class MemberRemoval:
 
 
 def _has_applied_own_removal(group: RaftGroup) -> bool:
-    """Return True if the member has applied its own removal."""
+    """Return True if the local Raft member is missing from the configuration that it has applied."""
     return group.raft.member.id not in members_of(group.state.membership)
 
 
