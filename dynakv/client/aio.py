@@ -524,7 +524,10 @@ class AsyncClient:
 
     async def put_many(
         self,
-        items: Mapping[Key, bytes | str] | Iterable[tuple[Key, bytes | str]],
+        items: Mapping[str, bytes | str]
+        | Mapping[bytes, bytes | str]
+        | Mapping[Key, bytes | str]
+        | Iterable[tuple[Key, bytes | str]],
         *,
         ttl: timedelta | None = None,
         expires_at: datetime | None = None,

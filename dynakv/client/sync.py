@@ -508,7 +508,10 @@ class Client:
 
     def put_many(
         self,
-        items: Mapping[Key, bytes | str] | Iterable[tuple[Key, bytes | str]],
+        items: Mapping[str, bytes | str]
+        | Mapping[bytes, bytes | str]
+        | Mapping[Key, bytes | str]
+        | Iterable[tuple[Key, bytes | str]],
         *,
         ttl: timedelta | None = None,
         expires_at: datetime | None = None,

@@ -293,7 +293,7 @@ def test_an_expire_that_may_have_happened_is_not_repeated() -> None:
 def test_an_invalid_call_does_not_fail_the_others_in_its_batch() -> None:
     async def refuses_big(
         node: fake_servers.FakeNode, request: pb.PipelineRequest, _: object
-    ) -> object:
+    ) -> pb.PipelineResponse | None:
         if b"big" not in keys_of(request):
             return None
         fail = fails_entries(pb.RETRY_NEVER, CODES.INVALID_ARGUMENT, "value has 9 bytes")

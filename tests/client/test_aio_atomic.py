@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from datetime import timedelta
+from typing import Any
 
 import pytest
 
@@ -170,8 +171,8 @@ def test_a_transaction_is_atomic() -> None:
         with pytest.raises(UsageError, match="has been run"):
             change.get("k")
 
-    def change_stamp(deleted: object) -> object:
-        return deleted.result().previous.stamp  # type: ignore[attr-defined]
+    def change_stamp(deleted: Any) -> Any:
+        return deleted.result().previous.stamp
 
     run_raft(scenario)
 
@@ -604,11 +605,9 @@ def test_writes_adapt_to_a_keyspace_recreated_in_leaderless_mode() -> None:
                 return [ExpireResponse([0], [True])]
             case GetRequest():
                 return [GetResponse([0], [None])]
-        return [
-            ErrorResponse(
-                list(range(entry_count(message))), Failure(ErrorKind.PRECONDITION, NO_RAFT)
-            )
-        ]
+            case _:
+                entries = list(range(entry_count(message)))
+                return [ErrorResponse(entries, Failure(ErrorKind.PRECONDITION, NO_RAFT))]
 
     async def bounded() -> None:
         async with asyncio.timeout(10), raft_world() as world:

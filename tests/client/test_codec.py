@@ -13,7 +13,7 @@ from dynakv.errors import UnknownOutcomeError
 def details_from(domain: str) -> bytes:
     detail = AnyMessage()
     detail.Pack(error_details_pb2.ErrorInfo(domain=domain, metadata={"retry": "safe"}))
-    return status_pb2.Status(details=[detail]).SerializeToString()
+    return bytes(status_pb2.Status(details=[detail]).SerializeToString())
 
 
 def status(details: bytes) -> AioRpcError:

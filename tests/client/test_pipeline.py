@@ -40,7 +40,9 @@ def test_a_pipeline_keeps_its_order() -> None:
             assert one.result() == b"1"
             assert two.result().value == b"2"
             assert none.result() is None
-            assert first.result().stamp < two.result().stamp
+            later_stamp = two.result().stamp
+            assert later_stamp is not None
+            assert first.result().stamp < later_stamp
             assert (there.result(), gone.result()) == (True, False)
             assert len(world.requests) == 1
             assert await client.pipeline().execute() == []
@@ -52,8 +54,8 @@ def test_a_pipeline_retry_includes_the_later_operations_on_the_same_key() -> Non
     async def put_fails(node: FakeNode, request: pb.PipelineRequest, _: Any) -> Any:
         response = node.apply(request)
         del node.world.values[b"a"]
-        for column in (response.results[1].get.found, response.results[1].get.values):
-            column[0] = type(column[0])()
+        response.results[1].get.found[0] = False
+        response.results[1].get.values[0] = b""
         response.results[0].errors.add(entries=[0], code=14, retry=pb.RETRY_SAFE)
         return response
 

@@ -159,7 +159,7 @@ def test_requests_and_responses_round_trip(
     parts = [frame.encode_request(call_id, 5, message) for call_id, message in requests]
     parts += [frame.encode_response(call_id, reply) for call_id, reply in sent_responses]
     assert frame.decode_frame(frame.encode_frame(HEADER, parts)) == frame.Frame(
-        HEADER, requests, sent_responses, [5] * len(requests)
+        HEADER, [*requests], sent_responses, [5] * len(requests)
     )
 
 
@@ -226,7 +226,7 @@ COLUMNS = (
 @pytest.mark.parametrize("name", COLUMNS)
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_column_of_the_wrong_length_is_rejected(name: str, count: int) -> None:
-    entry = b"" if name == "values" else 1
+    entry: object = b"" if name == "values" else 1
     with pytest.raises(PeerError, match="record columns of the lengths"):
         frame.decode_frame(malformed_write_frame(**{name: [entry] * count}))
 
@@ -268,7 +268,7 @@ def test_an_unknown_key_status_is_rejected() -> None:
     wire = pb.Frame.FromString(
         frame.encode_frame(HEADER, [frame.encode_response(1, ReplicaWriteResponse(None, None))])
     )
-    wire.responses[0].replica_write.statuses.append(99)
+    wire.responses[0].replica_write.statuses.append(99)  # type: ignore[arg-type]
     with pytest.raises(PeerError, match="99"):
         frame.decode_frame(wire.SerializeToString())
 

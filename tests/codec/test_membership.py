@@ -106,7 +106,7 @@ def test_gossip_messages_round_trip(request: GossipRequest, reply: PeerResponse)
 
 
 def test_inconsistent_columns_and_unknown_states_are_rejected() -> None:
-    good = pb.GossipEntries(node_ids=["a"], states=[1], counters=[1], reporters=["b"])
+    good = pb.GossipEntries(node_ids=["a"], states=[1], counters=[1], reporters=["b"])  # type: ignore[list-item]
     short, shorter, newer = pb.GossipEntries(), pb.GossipEntries(), pb.GossipEntries()
     for wrong in (short, shorter, newer):
         wrong.CopyFrom(good)

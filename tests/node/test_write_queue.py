@@ -8,6 +8,8 @@ from dynakv.core.store.operations import (
     PutMetadataResult,
     RaiseClockBound,
     RaiseClockBoundResult,
+    WriteOperation,
+    WriteOperationResult,
 )
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.write_queue import WriteQueue
@@ -26,7 +28,8 @@ def test_a_new_clock_bound_overtakes_all_waiting_writes() -> None:
         RaiseClockBound(5),
         merge_of(limits.storage.TRANSACTION_ROWS_MAX - 1),
     )
-    for call_id, operation in enumerate([rows, rows, clock_bound]):
+    operations: list[WriteOperation] = [rows, rows, clock_bound]
+    for call_id, operation in enumerate(operations):
         queue.append(call_id, operation, 0)
     assert queue.take(0) == [clock_bound, rows]
     assert queue.complete([RaiseClockBoundResult(5), WRITTEN], 0) == [
@@ -41,7 +44,11 @@ def test_a_late_write_is_skipped_and_answered_in_order() -> None:
     for call_id, deadline_ms in enumerate([0, 99, 100, 99, 0]):
         queue.append(call_id, operations[call_id], deadline_ms)
     assert queue.take(100) == [operations[0], operations[2], operations[4]]
-    results = [PutMetadataResult(), RaiseClockBoundResult(1), RaiseClockBoundResult(2)]
+    results: list[WriteOperationResult] = [
+        PutMetadataResult(),
+        RaiseClockBoundResult(1),
+        RaiseClockBoundResult(2),
+    ]
     completed = queue.complete(results, 0)
     assert completed == [(0, results[0]), (1, LATE), (2, results[1]), (3, LATE), (4, results[2])]
     assert (queue.bytes, len(queue)) == (0, 0)

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from xxhash import xxh3_64_intdigest
 
 from dynakv.core.record import make_expiry_record, make_record
 from dynakv.errors import StorageError
@@ -190,7 +191,7 @@ def test_a_newer_format_is_rejected(tmp_path: Path) -> None:
     path = write_segment(tmp_path, BATCHES)
     content = bytearray(path.read_bytes())
     head = commit_log._SEGMENT_HEADER.pack(b"DYNKLOG\n", 2, INCARNATION, 0)
-    content[:36] = head + commit_log.xxh3_64_intdigest(head).to_bytes(8, "little")
+    content[:36] = head + xxh3_64_intdigest(head).to_bytes(8, "little")
     path.write_bytes(content)
     assert read_error(tmp_path) == (
         f"commit log {path} has format 2, and this version of DynaKV reads up to format 1"

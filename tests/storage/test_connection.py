@@ -61,7 +61,7 @@ def test_the_writer_syncs_commits_and_readers_cannot_write(tmp_path: Path) -> No
     async def scenario(store: Store) -> None:
         for pragma, value in (("synchronous", 2), ("journal_mode", "wal"), ("page_size", 4096)):
             query = f"PRAGMA {pragma}"
-            assert await store._writer.run(lambda c, q=query: c.execute(q).fetchone()) == (value,)
+            assert await store._writer.run(lambda c, q=query: c.execute(q).fetchone()) == (value,)  # type: ignore[misc]
         for reader in store._readers:
             with pytest.raises(sqlite3.OperationalError, match="readonly"):
                 await reader.run(lambda c: c.execute("DELETE FROM records"))
@@ -223,7 +223,7 @@ def test_an_internal_error_stops_the_store_and_fails_queued_commits(tmp_path: Pa
             store.commit([wrong]), store.commit([put(b"k", b"v")]), return_exceptions=True
         )
         assert store.failure is not None
-        assert outcomes == [store.failure, store.failure]
+        assert list(outcomes) == [store.failure, store.failure]
         assert isinstance(store.failure.__cause__, ValueError)
 
     async def after(store: Store) -> None:

@@ -6,7 +6,7 @@ import sqlite3
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import CORRUPT, make_record
+from dynakv.core.record import CORRUPT, Record, make_record
 from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
@@ -166,7 +166,8 @@ def test_unflushed_rows_take_precedence_over_the_database(
     }
     rows.store(connection, stored)
     bounds = rng.choice([1, 9, 40]), rng.choice([0, 50, 1 << 20])
-    found, after = [], b""
+    found: list[Record] = []
+    after: bytes | None = b""
     while after is not None:
         request = ScanRecords(KEYSPACE, list(range(9)), b"", after, None, *bounds)
         page = scan_page(connection, request, {w: r for w, r in unflushed.items() if w[2] > after})

@@ -201,7 +201,7 @@ def test_callbacks_run_in_order_and_never_before_the_call_returns(tmp_path: Path
         completed: list[int] = []
         end = asyncio.get_running_loop().create_future()
         for i in range(20):
-            store.commit_soon([put(b"k", b"%d" % i, TIME + i)], lambda _, n=i: completed.append(n))
+            store.commit_soon([put(b"k", b"%d" % i, TIME + i)], lambda _, n=i: completed.append(n))  # type: ignore[misc]
         assert completed == []
         store.commit_soon([], end.set_result)
         assert await end == []
@@ -311,7 +311,9 @@ def test_a_row_with_a_flipped_bit_is_corrupt_until_it_is_repaired(tmp_path: Path
         assert await store.commit([newer]) == [MergeRecordsResult([CORRUPT], [CORRUPT])]
         intact = put(b"k", b"precious content")
         repair_write = MergeRecords(1, [0], intact.records, overwrite_corrupt=True)
-        assert await store.commit([repair_write]) == [MergeRecordsResult([CORRUPT], intact.records)]
+        assert await store.commit([repair_write]) == [
+            MergeRecordsResult([CORRUPT], [*intact.records])
+        ]
         assert await read_row(store, b"k") == intact.records[0]
 
     with_store(tmp_path, write)

@@ -116,7 +116,7 @@ class FakeStore(ClientPortServicer):
             error = self.write_error(key, value)
             if error is not None:
                 retry, text = error
-                result.errors.add(entries=[i], message=text, retry=retry)  # type: ignore[arg-type]
+                result.errors.add(entries=[i], message=text, retry=retry)
             elif kind == "put":
                 self.values[key] = value
             elif kind == "delete":

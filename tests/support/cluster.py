@@ -8,7 +8,7 @@ advance time, and inspect every row.
 
 import gc
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from random import Random
 from types import FunctionType, ModuleType
 
@@ -78,9 +78,9 @@ class Disk:
             sizes = [len(r.key) + len(r.value or b"") for r in found if isinstance(r, Record)]
             return operations.CountRecordsResult(len(found), sum(sizes))
         if isinstance(message, CountLive):
-            keyspace, rows = message.keyspace, self.rows.items()
+            keyspace, items = message.keyspace, self.rows.items()
             return count_live(
-                [[r for w, r in rows if w[:2] == (keyspace, g)] for g in message.groups],  # type: ignore[misc]
+                [[r for w, r in items if w[:2] == (keyspace, g)] for g in message.groups],  # type: ignore[misc]
                 message.now_ms,
             )
         if isinstance(message, operations.FindOrphanedRows):
@@ -92,8 +92,8 @@ class Disk:
             )
         assert isinstance(message, operations.WriteOperation)
         self.commits += 1
-        rows = {row_key: self.row(row_key) for row_key in operations.read_set([message])}
-        writes, replies = operations.apply([message], rows)
+        current = {row_key: self.row(row_key) for row_key in operations.read_set([message])}
+        writes, replies = operations.apply([message], current)
         for row_key, row in writes.items():
             if row is None:
                 if self.rows.pop(row_key, None) is not None:
@@ -149,7 +149,7 @@ class Cluster:
         nodes: int = 3,
         *,
         settled: bool = True,
-        config: dict[str, object] | None = None,
+        config: Mapping[str, object] | None = None,
         start: Now = START,
         **settings: object,
     ) -> None:
@@ -302,7 +302,7 @@ class Cluster:
             if k == key and keyspace == self.keyspace_id
         }
 
-    def data_rows(self, node_id: str) -> dict[operations.RowKey, operations.Row]:
+    def data_rows(self, node_id: str) -> dict[RowKey, Row]:
         """Return all rows on a node's disk, except those of the meta group."""
         meta_id = int(self.layout.meta.keyspace_id)
         meta = (meta_id, *system_keyspaces(meta_id))
@@ -428,7 +428,7 @@ class Cluster:
 
 
 def warm_cluster(
-    nodes: int = 3, *, config: dict[str, object] | None = None, **settings: object
+    nodes: int = 3, *, config: Mapping[str, object] | None = None, **settings: object
 ) -> Cluster:
     """Return a cluster whose nodes have already persisted an upper bound for their clocks."""
     cluster = Cluster(nodes, config=config, **settings)  # type: ignore[arg-type]
@@ -439,7 +439,7 @@ def warm_cluster(
 
 
 def diverged_cluster(
-    newest_on: str, *, replicas: int = 3, config: dict[str, object] | None = None
+    newest_on: str, *, replicas: int = 3, config: Mapping[str, object] | None = None
 ) -> Cluster:
     """Return a cluster in which the key b"k" is b"new" on one node and b"old" on the others."""
     config = {"cache_bytes_max": 0, **(config or {})}

@@ -10,7 +10,7 @@ import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -101,11 +101,11 @@ def refuses_first(kind: ErrorKind) -> Script:
         assert isinstance(message, ExecuteRequest)
         first = ErrorResponse([0], Failure(kind, "injected failure"))
         rest = ExecuteRequest(message.keyspace, message.batches[1:])
-        parts = world.groups.answer(rest)
+        parts = cast(list[ExecuteResponse], world.groups.answer(rest))
         return [
             first,
             *(ExecuteResponse([i + 1], part.results, part.leader) for i, part in enumerate(parts)),
-        ]  # type: ignore[union-attr]
+        ]
 
     return script
 
@@ -129,7 +129,12 @@ def defers_response(answers: list[Callable[[], None]]) -> Script:
             for inbox in world.inboxes.values()
             if inbox.requests[-1:] == [message]
         )
-        answers.append(lambda: [take(part) for part in parts] and None)
+
+        def deliver() -> None:
+            for part in parts:
+                take(part)
+
+        answers.append(deliver)
 
     return script
 

@@ -294,7 +294,7 @@ def aborts(
     async def serve(node: FakeNode, request: pb.PipelineRequest, context: Any) -> None:
         if done:
             node.apply(request)
-        trailing = ()
+        trailing: tuple[tuple[str, bytes], ...] = ()
         if retry is not None:
             info = error_details_pb2.ErrorInfo(domain="dynakv", metadata={"retry": retry})
             detail = AnyMessage()

@@ -7,7 +7,7 @@ later.
 
 from collections.abc import Iterator
 from random import Random
-from typing import Any
+from typing import Any, cast
 
 from google.protobuf.descriptor import FieldDescriptor as Field
 from google.protobuf.message import Message as Wire
@@ -29,7 +29,13 @@ from dynakv.core.statemachine.commands import RaftCommand, encode_all
 from dynakv.errors import PeerError
 from dynakv.node.messages.client import GetRequest, ListRequest, PutRequest
 from dynakv.node.messages.effects import SendRequest
-from dynakv.node.messages.peer import PROTOCOL_VERSION, FailureReason, Header, PeerFailure
+from dynakv.node.messages.peer import (
+    PROTOCOL_VERSION,
+    FailureReason,
+    Header,
+    PeerFailure,
+    PeerResponse,
+)
 from dynakv.node.messages.raft import RaftBatchRequest
 from dynakv.node.multiraft.group import RaftGroup
 from dynakv.node.multiraft.snapshot import create_snapshot
@@ -81,8 +87,8 @@ class FuzzedCluster(Cluster):
         if rng is not None and rng.random() < self.mutation_rate:
             request = next((a.message for n, a in self.sent[::-1] if (n, a.call_id) == peer), None)
             combined = pb.Frame.FromString(
-                frame.encode_frame(HEAD, [frame.encode_response(1, reply)])
-            )  # type: ignore[arg-type]
+                frame.encode_frame(HEAD, [frame.encode_response(1, cast(PeerResponse, reply))])
+            )
             self._record_mutation(
                 f"{node_id} replies {type(reply).__name__}", mutate(rng, combined.responses[0])
             )

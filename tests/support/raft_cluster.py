@@ -1,7 +1,9 @@
 """An in-memory cluster of real nodes whose `default` keyspace uses Raft."""
 
+from collections.abc import Mapping
+
 from dynakv.core.topology.layout import Mode
-from dynakv.node.messages.client import GetRequest, PutRequest
+from dynakv.node.messages.client import GetRequest, GetResponse, PutRequest
 from dynakv.node.multiraft.group import RaftGroup
 from tests.support.cluster import Cluster, put_response_of
 
@@ -10,7 +12,7 @@ class RaftNodes(Cluster):
     """A cluster with three nodes by default, in which every group has elected a leader."""
 
     def __init__(
-        self, *, nodes: int = 3, config: dict[str, object] | None = None, **settings: object
+        self, *, nodes: int = 3, config: Mapping[str, object] | None = None, **settings: object
     ) -> None:
         super().__init__(nodes, mode=Mode.RAFT, config=config, **settings)  # type: ignore[arg-type]
 
@@ -49,8 +51,9 @@ class RaftNodes(Cluster):
             if not self.responses_to(call):
                 self.pass_ms(100)
         (found,) = self.responses_to(call)
-        record = found.records[0]  # type: ignore[attr-defined]
-        return None if record is None else record.value  # type: ignore[no-any-return]
+        assert isinstance(found, GetResponse), found
+        record = found.records[0]
+        return None if record is None else record.value
 
     def put_and_wait(self, key: bytes, value: bytes, at: str) -> None:
         """Put a value, and advance time until the put has succeeded."""

@@ -5,6 +5,7 @@ the real semantics of commands and request IDs.
 """
 
 from collections.abc import Sequence
+from typing import Any
 
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, is_live
@@ -35,6 +36,7 @@ from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ClientRequest,
     ClientResponse,
+    DataRequest,
     ErrorResponse,
     ExecuteRequest,
     ExecuteResponse,
@@ -99,6 +101,7 @@ class RaftGroups:
 
     def answer(self, message: ClientRequest) -> list[ClientResponse]:
         """Return the responses to a client request. A request for a leaderless keyspace fails."""
+        assert isinstance(message, DataRequest)
         entries = list(range(entry_count(message)))
         if not self.is_raft(message.keyspace):
             reason = f"keyspace {message.keyspace} is leaderless"
@@ -158,7 +161,7 @@ class RaftGroups:
         return ExecuteResponse([i], [results], self.leader)
 
     def _run(
-        self, keyspace: str, operations: tuple[Operation, ...], *ids: int
+        self, keyspace: str, operations: tuple[Operation, ...], *ids: Any
     ) -> tuple[OperationResult, ...]:
         group = self.group(keyspace, operations[0].key)
         command = RaftCommand(make_timestamp(self.now_ms), WRITER, operations, *ids)
@@ -186,6 +189,7 @@ def entry_count(message: ClientRequest) -> int:
         case ExecuteRequest():
             return len(message.batches)
         case _:
+            assert isinstance(message, PutRequest | GetRequest | ExpireRequest)
             return len(message.keys)
 
 

@@ -27,7 +27,9 @@ from dynakv.node.messages.client import (
     ClientResponse,
     CountRequest,
     CountResponse,
+    DataRequest,
     ErrorResponse,
+    ExecuteRequest,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -88,7 +90,7 @@ class FakeNode:
 
     # --- methods that tests call -------------------------------------------------------------
 
-    def alter_response(self, response: object) -> object:
+    def alter_response(self, response: ClientResponse) -> ClientResponse:
         """Return a response of a Raft keyspace unchanged. Subclasses override this to alter it."""
         return response
 
@@ -97,6 +99,7 @@ class FakeNode:
         self.waiting.rotate(-index)
         message, answer = self.waiting.popleft()
         self.waiting.rotate(index)
+        assert isinstance(message, DataRequest)
         if self.groups.is_raft(message.keyspace):
             for response in self.groups.answer(message):
                 answer(self.alter_response(response))
@@ -109,6 +112,7 @@ class FakeNode:
             failure = self.failing(message, 0)
             answer(self._count(message) if failure is None else ErrorResponse([0], failure))
             return
+        assert not isinstance(message, ExecuteRequest)
         good = []
         for entry in range(len(message.keys)):
             failure = self.failing(message, entry)

@@ -78,7 +78,7 @@ def test_a_connection_works_with_a_grpc_library_server(run: Run) -> None:
 
     async def scenario() -> None:
         server = grpc.aio.server(options=(("grpc.max_receive_message_length", -1),))
-        handler = grpc.stream_stream_rpc_method_handler(echo)
+        handler: grpc.RpcMethodHandler[bytes, bytes] = grpc.stream_stream_rpc_method_handler(echo)
         methods = {"Exchange": handler}
         generic = grpc.method_handlers_generic_handler("dynakv.v1.NodeInternal", methods)
         server.add_generic_rpc_handlers((generic,))

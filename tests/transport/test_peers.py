@@ -227,9 +227,12 @@ def test_a_request_larger_than_a_grpc_message_is_rejected(
 def test_requests_to_a_disconnected_peer_fail_immediately(node: Any, run: Run) -> None:
     async def scenario() -> None:
         peers = PeerTransport(node, {"n2": "127.0.0.1:1"}, mono_ms=Clock())
-        for call, message in enumerate(
-            (WRITE, HEARTBEAT, write_of_size(limits.transport.FRAME_BYTES_MAX))
-        ):
+        messages: list[PeerRequest] = [
+            WRITE,
+            HEARTBEAT,
+            write_of_size(limits.transport.FRAME_BYTES_MAX),
+        ]
+        for call, message in enumerate(messages):
             peers.send(request(call, message))
         await node.until(lambda: len(node.replies) == 3)
         await peers.close()

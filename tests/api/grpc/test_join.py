@@ -18,7 +18,7 @@ NEW = Member(NodeId("n9"), "10.0.0.9:1", "z9", weight=2)
 
 
 def add_node(join_requests: JoinRequests, **fields: Any) -> pb.AddNodeResponse | Failure:
-    request = {"node_id": "n9", "address": "10.0.0.9:1", "zone": "z9", "weight": 2}
+    request: dict[str, Any] = {"node_id": "n9", "address": "10.0.0.9:1", "zone": "z9", "weight": 2}
     request |= {"version": PROTOCOL_VERSION, **fields}
     context: Any = None
     return asyncio.run(join_requests.add_node(pb.AddNodeRequest(**request), context))

@@ -280,8 +280,9 @@ def test_invalid_fields_are_rejected_before_they_reach_the_node(
 def test_an_unparsable_request_is_an_invalid_argument(node: Any, run: Run) -> None:
     async def scenario() -> None:
         async with serving(node) as (_, channel):
+            put: Any = channel.unary_unary("/dynakv.v1.KVStore/Put")
             with pytest.raises(grpc.aio.AioRpcError) as caught:
-                await channel.unary_unary("/dynakv.v1.KVStore/Put")(b"\xff\xff")
+                await put(b"\xff\xff")
         assert caught.value.code() == grpc.StatusCode.INVALID_ARGUMENT
         assert "dynakv.v1.PutRequest" in (caught.value.details() or "")
 

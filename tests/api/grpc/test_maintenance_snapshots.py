@@ -1,7 +1,7 @@
 """The snapshot methods, tested over real gRPC with a fake node and a fake snapshot manager."""
 
 import asyncio
-from typing import Any
+from typing import Any, cast
 
 import grpc
 import pytest
@@ -44,7 +44,7 @@ def run_with_server(scenario: Any, snapshots: FakeSnapshots | None) -> None:
     async def run() -> None:
         server = await serve_clients(
             FakeNodeHandle(),
-            FakeNodeHandle(),
+            cast(Any, FakeNodeHandle()),
             "127.0.0.1:0",
             wall_ms=lambda: 7,
             snapshots=snapshots,

@@ -153,7 +153,7 @@ def test_a_hanging_disk_omits_only_the_store_status(run: Run) -> None:
         raise AssertionError
 
     async def scenario() -> None:
-        node = FakeAdmin()
+        node: Any = FakeAdmin()
         node.store = hanging
         status = StatusMethods(node, node, lambda: NOW_MS, disk_timeout_ms=1)
         reply = await status.get(pb.GetNodeStatusRequest(), None)

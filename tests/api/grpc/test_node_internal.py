@@ -31,7 +31,7 @@ from dynakv.node.messages.replica import (
 )
 from dynakv.node.messages.topology import FetchLayoutRequest, FetchLayoutResponse
 from dynakv.v1 import node_internal_pb2 as pb
-from dynakv.v1 import node_internal_pb2_grpc
+from dynakv.v1 import node_internal_pb2_grpc, ring_pb2
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 HEADER = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
@@ -46,7 +46,7 @@ async def serving(node: Any) -> AsyncIterator[tuple[Any, Any]]:
     """Start a peer server, and yield a stub and an open Exchange stream."""
     server = await serve_peers(node, "127.0.0.1:0")
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", UNBOUNDED) as channel:
-        exchange = channel.stream_stream(METHOD)()
+        exchange: Any = channel.stream_stream(METHOD)()
         hello = codec_frame.decode_frame(await exchange.read())
         assert hello == codec_frame.Frame(node.header(), [], [], [])
         yield node_internal_pb2_grpc.NodeInternalStub(channel), exchange
@@ -183,7 +183,7 @@ def test_a_malformed_frame_ends_its_stream_and_no_other(
                 await exchange.read()
             assert caught.value.code() == grpc.StatusCode.INVALID_ARGUMENT
             assert names in (caught.value.details() or "")
-            await stub.GetRingState(node_internal.ring_pb2.GetRingStateRequest())
+            await stub.GetRingState(ring_pb2.GetRingStateRequest())
 
     run(scenario())
 
@@ -196,7 +196,7 @@ def test_a_response_is_dropped_after_its_stream_has_ended(node: Any, run: Run) -
             await exchange.write(request_frame(WRITE))
             await node.until(lambda: node.peer_callbacks)
             exchange.cancel()
-            await stub.GetRingState(node_internal.ring_pb2.GetRingStateRequest())
+            await stub.GetRingState(ring_pb2.GetRingStateRequest())
             node.peer_callbacks[0](ReplicaWriteResponse(None, None))
         node.peer_callbacks[0](ReplicaWriteResponse(None, None))
         assert failures == []
@@ -215,7 +215,7 @@ def test_a_connection_lost_during_a_response_logs_no_error(node: Any, proxy: Any
             proxy.forward_to(server.port) as port,
             grpc.aio.insecure_channel(f"127.0.0.1:{port}", UNBOUNDED) as channel,
         ):
-            exchange = channel.stream_stream(METHOD)()
+            exchange: Any = channel.stream_stream(METHOD)()
             await exchange.write(request_frame(*[READ] * 5))
             await exchange.read()
             await exchange.read()

@@ -11,7 +11,7 @@ from dynakv import limits
 from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.overflow import RESULT_TOO_LARGE, OverflowCache
 from dynakv.core.record import make_value_record
-from dynakv.core.statemachine.commands import Applied, Delete
+from dynakv.core.statemachine.commands import Applied, Delete, Operation
 from dynakv.node.messages.client import (
     ClientRequest,
     ClientResponse,
@@ -34,7 +34,7 @@ KEYS = [b"a", b"b", b"c"]
 
 def delete_request(client: int = 7, keys: list[bytes] = KEYS) -> ExecuteRequest:
     sequences = [KEYS.index(key) + 1 for key in keys]
-    batches = [(Delete(key),) for key in keys]
+    batches: list[tuple[Operation, ...]] = [(Delete(key),) for key in keys]
     return ExecuteRequest("r", batches, [client] * len(keys), sequences, previous=True)
 
 

@@ -47,6 +47,7 @@ async def serving(node: Any, answer_bytes_max: int = 4 << 20) -> AsyncIterator[A
 
 def respond_per_entry(message: ClientRequest) -> list[ClientResponse]:
     """Return one response part per entry, in reverse order."""
+    assert isinstance(message, PutRequest | GetRequest | ExpireRequest)
     entries = reversed(range(len(message.keys)))
     match message:
         case PutRequest():
@@ -93,7 +94,7 @@ def test_a_single_value_applies_to_all_keys() -> None:
     keys, values = [b"a", b"b"], [b"1", b"2"]
     put = pb.PutStep(keys=keys, values=values, ttls_ms=[7], times=[1, 2], writers=[9])
     (message,) = decode_steps(FakeNodeHandle(), request(step(put=put)))
-    assert message == PutRequest("default", keys, values, [7, 7], None, [1, 2], [9, 9])
+    assert message == PutRequest("default", keys, [*values], [7, 7], None, [1, 2], [9, 9])
 
 
 def test_keep_ttl_applies_to_all_keys() -> None:
@@ -332,7 +333,7 @@ def test_a_batch_is_blocked_by_an_earlier_failure_on_its_key(
         failed = (
             [ErrorResponse([0], Failure(kind, "no leader"))] if message.sequences[0] == 1 else []
         )
-        return [*failed, ExecuteResponse(done, results)]
+        return [*failed, ExecuteResponse(done, [*results])]
 
     async def scenario() -> None:
         node.client_reply = answer
@@ -353,7 +354,7 @@ def test_a_batch_is_blocked_by_an_earlier_failure_on_its_key(
 def test_a_batch_rejected_by_a_full_queue_blocks_later_batches(
     node: Any, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    take = node.submit
+    take: Callable[..., bool] = node.submit
 
     def submit(message: Any, answer: Callable[[ClientResponse], None]) -> bool:
         return message.sequences != [2] and take(message, answer)
@@ -375,7 +376,7 @@ def test_a_batch_rejected_by_a_full_queue_blocks_later_batches(
 def execute(*batches: bytes) -> ExecuteRequest:
     """Return a request with one batch per argument. Each byte of an argument is a key to write."""
     operations = [tuple(PutOperation(b"%c" % key, b"") for key in batch) for batch in batches]
-    return ExecuteRequest("r", operations, sequences=[*range(len(batches))])
+    return ExecuteRequest("r", [*operations], sequences=[*range(len(batches))])
 
 
 def test_steps_on_the_same_key_run_concurrently_only_if_both_read() -> None:

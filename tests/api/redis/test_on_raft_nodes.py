@@ -41,7 +41,7 @@ class RoundRobinNode(FakeNode):
         call = self.cluster.submit(message, f"n{self._request_count % 3 + 1}")
         self.cluster.run()
         waited_ms = 0
-        while sum(len(p.entries) for p in self.cluster.responses_to(call)) < count_entries(message):  # type: ignore[attr-defined]
+        while sum(len(p.entries) for p in self.cluster.responses_to(call)) < count_entries(message):  # type: ignore[attr-defined, misc]
             assert waited_ms < TIMEOUT_MS, message
             self.cluster.pass_ms(50)
             waited_ms += 50

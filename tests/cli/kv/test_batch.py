@@ -72,7 +72,7 @@ def test_all_operations_are_sent_in_one_request(store: FakeStore) -> None:
 
 
 def test_invalid_lines_and_missing_keys_do_not_affect_other_lines(store: FakeStore) -> None:
-    lines = [
+    lines: list[BatchEntry | ParseError] = [
         put(1),
         ParseError(2, "no JSON"),
         BatchEntry(3, BatchOp.EXPIRE, b"x", ttl_ms=1),

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from dynakv.cli.common import terminal
+from dynakv.cli.common.terminal import EXIT_CODES
 from dynakv.cli.kv import batch
 from dynakv.cli.kv.batch import (
     PROGRESS_FILE_S,
@@ -19,7 +20,7 @@ from dynakv.cli.kv.batch import (
     Progress,
     Totals,
 )
-from dynakv.cli.kv.main import EXIT_CODES, app
+from dynakv.cli.kv.main import app
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.support.cli_store import FakeStore, serving
 

@@ -7,8 +7,9 @@ import grpc
 import pytest
 
 from dynakv.cli.common import terminal
+from dynakv.cli.common.terminal import EXIT_CODES
 from dynakv.cli.kv import listing
-from dynakv.cli.kv.main import EXIT_CODES, app
+from dynakv.cli.kv.main import app
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.support.cli_store import FakeStore, serving
 

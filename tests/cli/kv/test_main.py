@@ -8,7 +8,8 @@ import grpc
 import pytest
 
 from dynakv.cli.common import terminal
-from dynakv.cli.kv.main import EXIT_CODES, app
+from dynakv.cli.common.terminal import EXIT_CODES
+from dynakv.cli.kv.main import app
 from dynakv.v1 import ring_pb2
 from tests.support.cli_store import FakeStore, serving
 

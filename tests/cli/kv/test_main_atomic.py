@@ -7,8 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from dynakv.cli.common import terminal
+from dynakv.cli.common.terminal import EXIT_CODES
 from dynakv.cli.kv import repl
-from dynakv.cli.kv.main import EXIT_CODES, app
+from dynakv.cli.kv.main import app
 from dynakv.core.statemachine.commands import SessionExpired
 from dynakv.errors import UnknownOutcomeError
 from dynakv.node.messages.client import ExecuteResponse, GetRequest

@@ -5,7 +5,8 @@ import json
 import pytest
 
 from dynakv.cli.common import terminal
-from dynakv.cli.kv.main import EXIT_CODES, app
+from dynakv.cli.common.terminal import EXIT_CODES
+from dynakv.cli.kv.main import app
 from tests.support.cli_store import FakeStore
 
 STAMP = "2023-11-14T22:13:20.123Z+4@00000000000000ff"

@@ -7,15 +7,16 @@ import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import grpc
 import pytest
 
 from dynakv.cli.admin.commands.ring import ring_app
 from dynakv.cli.common import terminal
+from dynakv.cli.common.terminal import EXIT_CODES
 from dynakv.cli.kv import repl
-from dynakv.cli.kv.main import EXIT_CODES, app
+from dynakv.cli.kv.main import app
 from tests.support.cli_store import FakeStore, serving
 
 STAMP = "2023-11-14T22:13:20.123Z+4@00000000000000ff"
@@ -225,7 +226,10 @@ def test_ring_is_the_admin_command_at_the_same_endpoints(
 
 def test_ring_subcommands_are_passed_to_dynakv_admin(monkeypatch: pytest.MonkeyPatch) -> None:
     assert run(monkeypatch, "ring plan\n", "shell", "-e", "127.0.0.1:1") == 4  # No node responded.
-    names = {command.name or command.callback.__name__ for command in ring_app.registered_commands}
+    names = {
+        command.name or cast(Any, command.callback).__name__
+        for command in ring_app.registered_commands
+    }
     assert names == repl._CLUSTER_WIDE_RING_COMMANDS
 
 

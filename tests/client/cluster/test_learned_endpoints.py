@@ -225,7 +225,8 @@ def router() -> Router:
 
 def test_an_endpoint_is_dropped_when_the_layout_no_longer_names_it() -> None:
     routes = router()
-    assert routes.endpoints == (A, B)
+    before = routes.endpoints
+    assert before == (A, B)
     routes.update_layout(ring(2, na=A, nc=C))
     assert (routes.endpoints, routes.unconfirmed, routes.take_dropped()) == ((A,), (C,), [B])
     assert routes.take_dropped() == []

@@ -102,7 +102,7 @@ def ping_with(*rumors: Rumor) -> Ping:
 
 def test_every_member_is_probed_once_a_round() -> None:
     member = GossipNode("a", "b", "c")
-    probed = []
+    probed: list[str] = []
     while len(probed) < 12:
         member.gossip.tick(member.gossip.wake_at())
         probed += [s.to for s in member.take_sent() if isinstance(s.request, Ping)]

@@ -107,8 +107,8 @@ class InvariantChecker:
                 require(progress.match >= match, "monotonic match", m.id, peer, match)
             require(progress.match < progress.next, "match below next", m.id, peer)
             if progress.match > match and peer != m.id:
-                term = m.log.term(progress.match)
-                stored = term is None or holds(peer, progress.match, term)
+                match_term = m.log.term(progress.match)
+                stored = match_term is None or holds(peer, progress.match, match_term)
                 require(stored, "follower has stored its match index", m.id, peer, progress.match)
             previous.matches[peer] = (progress, progress.match)
 

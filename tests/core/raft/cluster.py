@@ -8,6 +8,7 @@ unsynced writes. Messages that may be sent before the sync are sent early half o
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from random import Random
+from typing import Any
 
 from dynakv.core.raft.confchange import (
     ConfChange,
@@ -91,6 +92,12 @@ class Process:
         self.ready: Ready | None = None
         self.early_sent = False
 
+    @property
+    def running_node(self) -> RawNode:
+        """The member's Raft state. The process must be running."""
+        assert self.node is not None
+        return self.node
+
 
 class Cluster:
     """One simulation run, which is fully determined by its seed."""
@@ -104,7 +111,7 @@ class Cluster:
         self.duplicates = random.choice([0.0, 0.05])
         self.crashes = random.choice([0.0, 0.02, 0.06])
         self.sync_failures = random.choice([0.0, 0.1])
-        self.settings = {
+        self.settings: dict[str, Any] = {
             "election_ticks": random.choice([3, 6]),
             "pre_vote": random.random() < 0.8,
             "check_quorum": random.random() < 0.8,
@@ -201,7 +208,7 @@ class Cluster:
                 entries=(),
             )
             self.checks.on_applied(
-                process.id, s.index, state, process.node.member.tracker.membership
+                process.id, s.index, state, process.running_node.member.tracker.membership
             )
         if ready.entries:
             keep = ready.entries[0].index - 1 - disk.offset
@@ -290,7 +297,7 @@ class Cluster:
         elif roll < 0.72:
             self.process_ready(process)
         elif roll < 0.79:
-            process.node.tick()
+            process.running_node.tick()
         elif roll < 0.95:
             self._random_request(process)
         elif roll < 0.95 + self.crashes / 2:
@@ -322,7 +329,7 @@ class Cluster:
                 node.transfer_leader(MemberId(random.randint(1, len(self.processes))))
             case 4:
                 self._compact(process)
-            case 5:
+            case _:
                 peer = MemberId(random.randint(1, len(self.processes)))
                 node.report_snapshot(peer, failed=random.random() < 0.5)
                 node.report_unreachable(peer)
@@ -331,7 +338,7 @@ class Cluster:
         random = self.random
         if node.member.tracker.membership.joint and random.random() < 0.8:
             return ConfChange()
-        changes = []
+        changes: list[ConfChangeSingle] = []
         for _ in range(random.choice([1, 1, 2, 3])):
             highest = min(len(self.processes) + len(changes) + 1, MEMBERS_MAX)
             member = MemberId(random.randint(1, highest))
@@ -406,12 +413,13 @@ class Cluster:
                 self._report_snapshots()
         leader = self._leader()
         require(leader is not None, "a leader after healing", self.states())
+        assert leader is not None
         goal = None
         for _ in range(60):
-            if goal is None and leader.node.propose([b"the last one"]) is None:
-                goal = leader.node.member.log.last
+            if goal is None and leader.running_node.propose([b"the last one"]) is None:
+                goal = leader.running_node.member.log.last
             self._fair_round()
-        members = members_of(leader.node.member.tracker.membership)
+        members = members_of(leader.running_node.member.tracker.membership)
         behind = [m for m in members if goal is None or self.processes[m].written.applied < goal]
         require(not behind, "all members catch up after healing", behind, goal, self.states())
 
@@ -419,21 +427,21 @@ class Cluster:
         """Report all snapshot transfers as failed, because only the host can detect a lost one."""
         for process in self.processes.values():
             for peer in self.processes:
-                process.node.report_snapshot(peer, failed=True)
+                process.running_node.report_snapshot(peer, failed=True)
 
     def _fair_round(self) -> None:
         """Tick every member once, and process all resulting messages and Readys."""
         for process in self.processes.values():
-            process.node.tick()
+            process.running_node.tick()
             self.check(process)
         for _ in range(200):
             busy = bool(self.network)
             while self.network:
-                process = self.deliver()
-                if process is not None:
-                    self.check(process)
+                receiver = self.deliver()
+                if receiver is not None:
+                    self.check(receiver)
             for process in list(self.processes.values()):
-                if process.ready is not None or process.node.has_ready():
+                if process.ready is not None or process.running_node.has_ready():
                     self.process_ready(process)
                     self.check(process)
                     busy = True
@@ -441,8 +449,8 @@ class Cluster:
                 return
 
     def _leader(self) -> Process | None:
-        leaders = [p for p in self.processes.values() if p.node.member.role is Role.LEADER]
-        return max(leaders, key=lambda p: p.node.member.term, default=None)
+        leaders = [p for p in self.processes.values() if p.running_node.member.role is Role.LEADER]
+        return max(leaders, key=lambda p: p.running_node.member.term, default=None)
 
     def states(self) -> list[str]:
         return [

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from random import Random
+from typing import Any
 
 from dynakv.core.raft.confchange import decode_change
 from dynakv.core.raft.config import RaftConfig
@@ -87,7 +88,7 @@ class Group:
         return [m.kind for m in sent]
 
 
-def make_group(*numbers: int, leader: int = 1, **settings: object) -> Group:
+def make_group(*numbers: int, leader: int = 1, **settings: Any) -> Group:
     """Create a stable group of voters with an elected leader."""
     created = Group({n: make_node(n, numbers, **settings) for n in numbers})
     created.nodes[leader].campaign()

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
 from msgspec import structs
@@ -52,7 +53,8 @@ class Host:
     def __init__(self, config: RaftConfig, bootstrap: Snapshot | None, random: Random) -> None:
         start = bootstrap or Snapshot(0, 0, ConfState())
         self.hard_state = HardState(commit=start.index) if bootstrap else HardState()
-        self.offset, self.entries = start.index, []
+        self.offset = start.index
+        self.entries: list[Entry] = []
         self.history = [start]
         self.append_work: list[Message] = []
         self.apply_work: list[Message] = []
@@ -147,7 +149,7 @@ class Interaction:
         for line in text.splitlines():
             self._out.append(f"{self._indent}{line}\n")
 
-    def _indented(self, action: Callable[[], None]) -> None:
+    def _indented(self, action: Callable[[], object]) -> None:
         self._indent += "  "
         action()
         self._indent = self._indent[2:]
@@ -170,7 +172,7 @@ class Interaction:
             for i in ids:
                 if len(ids) > 1:
                     self._write(f"> {i} {title}")
-                    self._indented(lambda i=i: action(i))
+                    self._indented(partial(action, i))
                 else:
                     action(i)
 
@@ -373,23 +375,23 @@ class Interaction:
         for i in ids:
             if self.hosts[i - 1].raft.has_ready():
                 self._write(f"> {i} handling Ready")
-                self._indented(lambda i=i: self._process_ready(i))
+                self._indented(partial(self._process_ready, i))
                 busy = True
         for i in ids:
             if any(m.to == i for m in self.messages):
                 self._write(f"> {i} receiving messages")
-                self._indented(lambda i=i: self._deliver(i, []))
+                self._indented(partial(self._deliver, i, []))
                 busy = True
         for i in ids:
             if self.hosts[i - 1].append_work:
                 self._write(f"> {i} processing append thread")
                 while self.hosts[i - 1].append_work:
-                    self._indented(lambda i=i: self._append_thread(i))
+                    self._indented(partial(self._append_thread, i))
                 busy = True
         for i in ids:
             if self.hosts[i - 1].apply_work:
                 self._write(f"> {i} processing apply thread")
                 while self.hosts[i - 1].apply_work:
-                    self._indented(lambda i=i: self._apply_thread(i))
+                    self._indented(partial(self._apply_thread, i))
                 busy = True
         return busy

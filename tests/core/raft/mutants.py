@@ -5,6 +5,7 @@ seed.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -15,7 +16,7 @@ from dynakv.core.raft.log import RaftLog
 from dynakv.core.raft.member import RaftState
 from dynakv.core.raft.messages import EMPTY_CONF_STATE, NO_MEMBER, Message, MessageType
 from dynakv.core.raft.tracker import Progress, ProgressState
-from tests.core.raft.cluster import Cluster, Disk, replace
+from tests.core.raft.cluster import Cluster, Disk
 
 Mutant = Callable[[pytest.MonkeyPatch], Callable[[int], Cluster]]
 

@@ -26,7 +26,9 @@ CHANGES = st.lists(
 
 
 @given(st.lists(st.tuples(CHANGES, st.sampled_from(ConfChangeTransition)), max_size=8))
-def test_every_change_produces_a_valid_configuration(conf_changes) -> None:
+def test_every_change_produces_a_valid_configuration(
+    conf_changes: list[tuple[tuple[ConfChangeSingle, ...], ConfChangeTransition]],
+) -> None:
     current = ConfState(ids(1))
     for changes, transition in conf_changes:
         outcome = confchange.apply_change(current, ConfChange(changes, transition))

@@ -1,19 +1,22 @@
 """Tests of leader election (dissertation, sections 3.4, 3.6.1, 4.2.3 and 9.6)."""
 
+from typing import Any
+
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import CAMPAIGN_TRANSFER, MemberId, Message, MessageType
+from dynakv.core.raft.raw_node import RawNode
 from tests.core.raft.group import Group, ids, make_group, make_node
 
 ONE, TWO, THREE = ids(1, 2, 3)
 
 
 def vote_request(
-    kind: MessageType, term: int, index: int = 1, log_term: int = 1, **more: object
+    kind: MessageType, term: int, index: int = 1, log_term: int = 1, **more: Any
 ) -> Message:
     return Message(kind, THREE, TWO, term=term, index=index, log_term=log_term, **more)
 
 
-def response_to(node, message: Message) -> Message:
+def response_to(node: RawNode, message: Message) -> Message:
     node.step(message)
     return node.ready().messages[-1]
 
@@ -81,7 +84,8 @@ def test_a_candidates_own_vote_counts_only_once_it_is_durable() -> None:
     assert node.member.role is Role.CANDIDATE
     ready = node.ready()
     assert ready.must_sync
-    assert node.member.role is Role.CANDIDATE
+    role_before_sync = node.member.role
+    assert role_before_sync is Role.CANDIDATE
     node.advance()
     assert node.member.role is Role.LEADER
 

@@ -32,8 +32,8 @@ def run_quorum(case: Case) -> str:
     if len(given) != len(all_voters):
         numbers = [0 if v == "_" else {"y": 2, "n": 1}.get(v) or int(v) for v in given]
         shown = "[" + " ".join("∞" if n == quorum.NO_LIMIT else str(n) for n in numbers) + "]"
-        ids = "(" + " ".join(map(str, sorted(all_voters))) + ")"
-        return f"error: mismatched input (explicit or _) for voters {ids}: {shown}"
+        voters = "(" + " ".join(map(str, sorted(all_voters))) + ")"
+        return f"error: mismatched input (explicit or _) for voters {voters}: {shown}"
     by_voter = {m: v for m, v in zip(all_voters, given, strict=True) if v != "_"}
     if case.command == "vote":
         votes = {m: v == "y" for m, v in by_voter.items()}

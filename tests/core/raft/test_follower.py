@@ -1,5 +1,7 @@
 """Tests of how a follower handles appends, heartbeats and snapshots."""
 
+from typing import Any
+
 from dynakv.core.raft.messages import ConfState, Entry, Message, MessageType, Refusal, Snapshot
 from dynakv.core.raft.raw_node import RawNode
 from tests.core.raft.group import ids, make_node
@@ -7,7 +9,7 @@ from tests.core.raft.group import ids, make_node
 ONE, TWO, THREE = ids(1, 2, 3)
 
 
-def response_to(node: RawNode, kind: MessageType, **fields: object) -> Message:
+def response_to(node: RawNode, kind: MessageType, **fields: Any) -> Message:
     node.step(Message(kind, TWO, ONE, term=2, **fields))
     response = node.ready().messages[-1]
     node.advance()

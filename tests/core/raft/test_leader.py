@@ -3,6 +3,8 @@
 See the dissertation, sections 3.5, 3.10, 4.1 and 6.4.
 """
 
+from collections.abc import Iterable
+
 from dynakv.core.raft.confchange import (
     ConfChange,
     ConfChangeSingle,
@@ -10,7 +12,15 @@ from dynakv.core.raft.confchange import (
     ConfChangeType,
 )
 from dynakv.core.raft.member import Role
-from dynakv.core.raft.messages import MemberId, Message, MessageType, ReadState, Refusal, Snapshot
+from dynakv.core.raft.messages import (
+    Entry,
+    MemberId,
+    Message,
+    MessageType,
+    ReadState,
+    Refusal,
+    Snapshot,
+)
 from dynakv.core.raft.tracker import ProgressState
 from tests.core.raft.describe import parse_changes
 from tests.core.raft.group import ids, make_group, make_node
@@ -74,7 +84,7 @@ def test_proposals_are_rejected_without_a_leader_or_forwarding_and_during_a_tran
 ONE, TWO, THREE = ids(1, 2, 3)
 
 
-def data_of(entries) -> list[bytes]:
+def data_of(entries: Iterable[Entry]) -> list[bytes]:
     return [e.data for e in entries if e.data]
 
 
@@ -161,7 +171,7 @@ def test_a_follower_that_needs_compacted_entries_gets_a_snapshot() -> None:
     last = leader.member.log.last
     leader.compact(last)
     term, voters = leader.member.term, leader.member.tracker.membership
-    leader.member.snapshot_source = lambda: _snapshot(last, term, voters)
+    leader.member.snapshot_source = lambda: Snapshot(last, term, voters)
     g.isolated = set()
     for _ in range(2):
         leader.tick()
@@ -169,10 +179,6 @@ def test_a_follower_that_needs_compacted_entries_gets_a_snapshot() -> None:
     assert MessageType.SNAPSHOT in g.take_sent_types()
     assert g.nodes[3].member.log.offset == last
     assert leader.member.tracker.progress[THREE].state is ProgressState.REPLICATE
-
-
-def _snapshot(index, term, membership):
-    return Snapshot(index, term, membership)
 
 
 def test_a_failed_snapshot_is_tried_again_after_a_heartbeat() -> None:

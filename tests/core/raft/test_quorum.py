@@ -3,6 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynakv.core.raft.messages import MemberId
 from dynakv.core.raft.quorum import (
     NO_LIMIT,
     VoteResult,
@@ -13,12 +14,16 @@ from dynakv.core.raft.quorum import (
 )
 from tests.core.raft.group import ids
 
+Voters = tuple[MemberId, ...]
+
 VOTERS = st.sets(st.integers(1, 7)).map(lambda numbers: ids(*sorted(numbers)))
 ACKED = st.dictionaries(st.integers(1, 7).map(lambda n: ids(n)[0]), st.integers(0, 5))
 
 
 @given(VOTERS, ACKED)
-def test_the_committed_index_is_the_largest_that_a_majority_has(voters, acked) -> None:
+def test_the_committed_index_is_the_largest_that_a_majority_has(
+    voters: Voters, acked: dict[MemberId, int]
+) -> None:
     index = majority_committed(voters, acked)
     if not voters:
         assert index == NO_LIMIT
@@ -29,13 +34,17 @@ def test_the_committed_index_is_the_largest_that_a_majority_has(voters, acked) -
 
 
 @given(VOTERS, VOTERS, ACKED)
-def test_a_joint_quorum_needs_both_halves(new, old, acked) -> None:
+def test_a_joint_quorum_needs_both_halves(
+    new: Voters, old: Voters, acked: dict[MemberId, int]
+) -> None:
     expected = min(majority_committed(new, acked), majority_committed(old, acked))
     assert joint_committed(new, old, acked) == joint_committed(old, new, acked) == expected
 
 
 @given(VOTERS, VOTERS, st.dictionaries(st.integers(1, 7).map(lambda n: ids(n)[0]), st.booleans()))
-def test_a_vote_is_decided_when_no_further_vote_can_change_it(new, old, votes) -> None:
+def test_a_vote_is_decided_when_no_further_vote_can_change_it(
+    new: Voters, old: Voters, votes: dict[MemberId, bool]
+) -> None:
     result = joint_vote(new, old, votes)
     all_voters = {*new, *old}
     final_results = {

@@ -2,6 +2,7 @@
 
 import tracemalloc
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -49,7 +50,7 @@ class Group:
         self.rows: dict[bytes, Record] = {}
         self.sessions: dict[int, ClientSession] = {}
 
-    def run(self, *operations: Operation, **request: int) -> tuple[OperationResult, ...]:
+    def run(self, *operations: Operation, **request: Any) -> tuple[OperationResult, ...]:
         command = RaftCommand(make_timestamp(self.now_ms), WRITER, operations, **request)
         applied = apply(command, self.time, self.rows, self.sessions.get(command.client))
         assert applied.time > self.time or not operations
@@ -64,7 +65,7 @@ class Group:
             self.sessions[command.client] = decode_session(encode_session(applied.session))
         return applied.results
 
-    def run_one(self, operation: Operation, **request: int) -> OperationResult:
+    def run_one(self, operation: Operation, **request: Any) -> OperationResult:
         (result,) = self.run(operation, **request)
         return result
 

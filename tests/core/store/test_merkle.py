@@ -1,6 +1,6 @@
 """Tests that Merkle trees match a scan of the rows, both after writes and after a rebuild."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 import pytest
 from hypothesis import given, settings
@@ -297,7 +297,7 @@ def test_a_rebuild_with_concurrent_writes_equals_a_scan(
 
     trees.begin_rebuild(KS, GROUP)
     through: bytes | None = None
-    pending_page: tuple[Mapping[bytes, Row], bytes | None, int] | None = None
+    pending_page: tuple[dict[bytes, Row], bytes | None, int] | None = None
     done = False
 
     def continue_scan() -> None:

@@ -110,7 +110,8 @@ def tables(draw: st.DrawFn) -> Rows:
     for place in draw(st.lists(row_key, unique=True, max_size=8)):
         row = draw(records.map(lambda r: record(b"", r.value, r.value_time, 0, r.expiry_time)))
         full = record(place[2], row.value, row.value_time, 0, row.expiry_time)
-        rows[place] = draw(st.sampled_from([full, full, CORRUPT]))
+        choices: list[Row] = [full, full, CORRUPT]
+        rows[place] = draw(st.sampled_from(choices))
     return rows
 
 
@@ -135,6 +136,7 @@ def model(batch: list[WriteOperation], table: Rows) -> tuple[Rows, list[WriteOpe
         if isinstance(operation, PurgeRecords):
             replies.append(model_purge(operation, table))
             continue
+        assert isinstance(operation, MergeRecords)
         reply = MergeRecordsResult([], [])
         fences = operation.fences or [-1] * len(operation.records)
         for group, full, fence in zip(operation.groups, operation.records, fences, strict=True):
@@ -269,7 +271,11 @@ def test_a_repair_does_not_replace_a_newer_intact_row() -> None:
 
 def test_the_read_set_names_each_row_once_in_first_use_order() -> None:
     a, b = make_record(b"a", b"", 0, 1, 1), make_record(b"b", b"", 0, 1, 1)
-    batch = [RaiseClockBound(5), MergeRecords(7, [1, 0], [b, a]), MergeRecords(7, [1], [b])]
+    batch: list[WriteOperation] = [
+        RaiseClockBound(5),
+        MergeRecords(7, [1, 0], [b, a]),
+        MergeRecords(7, [1], [b]),
+    ]
     assert list(read_set(batch)) == [(7, 1, b"b"), (7, 0, b"a")]
 
 
@@ -280,13 +286,16 @@ def test_a_row_that_changed_since_it_was_read_is_not_purged() -> None:
     assert apply([purge], {row_key: newer}) == ({}, [PurgeRecordsResult([None], [0])])
     assert apply([purge], {row_key: CORRUPT}) == ({}, [PurgeRecordsResult([None], [0])])
     assert apply([purge], {row_key: seen}) == ({row_key: None}, [PurgeRecordsResult([seen], [0])])
-    both = [MergeRecords(7, [3], [newer]), purge]
+    both: list[WriteOperation] = [MergeRecords(7, [3], [newer]), purge]
     assert apply(both, {row_key: seen})[0] == {row_key: newer}
 
 
 def test_a_key_written_after_a_purge_is_treated_as_absent() -> None:
     old, new = make_record(b"k", None, 0, 5, 1), make_record(b"k", b"older", 0, 2, 1)
-    batch = [PurgeRecords(7, [3], [b"k"], [old.checksum]), MergeRecords(7, [3], [new])]
+    batch: list[WriteOperation] = [
+        PurgeRecords(7, [3], [b"k"], [old.checksum]),
+        MergeRecords(7, [3], [new]),
+    ]
     writes, replies = apply(batch, {(7, 3, b"k"): old})
     assert writes == {(7, 3, b"k"): new}
     assert replies[1] == MergeRecordsResult([None], [new])
@@ -318,7 +327,7 @@ def test_a_gc_fence_rejects_old_registers_and_accepts_newer_ones() -> None:
 
 
 def test_the_last_write_of_a_metadata_entry_wins() -> None:
-    batch = [
+    batch: list[WriteOperation] = [
         PutMetadata({"a": b"1", "b": b"1"}),
         RaiseClockBound(5),
         PutMetadata({"a": None, "c": b"2"}),

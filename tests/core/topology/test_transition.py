@@ -393,7 +393,7 @@ class Cluster:
                 self.operations.pop(self.random.randrange(len(self.operations)))
 
 
-SCENARIOS = {
+SCENARIOS: dict[str, tuple[str, int, list[Join | Leave | Replace]]] = {
     "replace": ("abc", 3, [Replace(NodeId("c"), member("d"))]),
     "replace two": (
         "abc",

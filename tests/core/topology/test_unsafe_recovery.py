@@ -17,6 +17,7 @@ from dynakv.core.topology.layout import (
     Member,
     Mode,
     NodeId,
+    ReplicaTransition,
     first_layout,
     majority,
 )
@@ -169,7 +170,7 @@ def test_a_raft_group_in_transition_needs_a_majority_of_old_and_new_members() ->
     """The Raft membership may still include the previous replicas."""
     layout = layout_of("abcd")
     log = layout.keyspaces[LOG]
-    move = transition.ReplicaTransition(0, 1, tuple(nodes("bcd")), 2)
+    move = ReplicaTransition(0, 1, tuple(nodes("bcd")), 2)
     log = replace(log, placement=(tuple(nodes("abc")), *log.placement[1:]), transitions=(move,))
     result = recovered(replace(layout, keyspaces=(layout.keyspaces[DATA], log)), "cd")
     assert 0 in result.rebootstrapped[log.keyspace_id]

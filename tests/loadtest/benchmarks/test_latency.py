@@ -1,5 +1,7 @@
 """Tests of the single-request latency benchmark."""
 
+from collections.abc import Callable
+
 import pytest
 
 from loadtest.benchmarks.latency import SAMPLES_PER_ROUND, format_report, main, measure, summarize
@@ -22,7 +24,7 @@ class FakeClock:
 
 def test_operations_alternate_and_the_first_round_is_discarded() -> None:
     clock = FakeClock()
-    requests = {
+    requests: dict[str, Callable[[], object]] = {
         "get": lambda: clock.request("get", 9.0 if clock.now < 5 else 0.001),
         "put": lambda: clock.request("put", 0.002),
     }

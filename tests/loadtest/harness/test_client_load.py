@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
+from typing import Any, TypeVar
 
 import grpc
 import pytest
@@ -36,6 +36,8 @@ LOAD = LoadSpec(
 )
 OPEN = replace(LOAD, interval_s=0.01)  # 100 messages per second
 
+Reply = TypeVar("Reply")
+
 
 class VirtualTimeLoop(asyncio.SelectorEventLoop):
     """An event loop with virtual time, which jumps to the next timer when the loop is idle."""
@@ -59,7 +61,7 @@ class FakeStub:
         self._loop, self._delay = loop, delay
         self._began = loop.time()
 
-    async def _answer(self, request: Any, reply: Any) -> Any:
+    async def _answer(self, request: Any, reply: Reply) -> Reply:
         self.requests.append(request)
         await asyncio.sleep(self._delay(self._loop.time() - self._began))
         return reply

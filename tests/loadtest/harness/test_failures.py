@@ -1,5 +1,7 @@
 """Tests of how failed requests are classified."""
 
+from typing import Any
+
 import grpc
 import pytest
 from google.protobuf import any_pb2
@@ -24,7 +26,7 @@ class FakeError(grpc.RpcError):
     def code(self) -> Code:
         return self._code
 
-    def trailing_metadata(self) -> list[tuple[str, bytes | str]]:
+    def trailing_metadata(self) -> Any:
         return self._metadata
 
 

@@ -59,5 +59,5 @@ def test_an_explicit_w_is_not_lowered_for_a_group_that_lost_replicas() -> None:
         ErrorKind.UNAVAILABLE,
         "nothing was written: 1 of 1 replicas are up, w=3 is needed (keyspace default)",
     )
-    assert put_response_of(cluster.put(b"k", b"v", level=ConsistencyLevel.ALL))
+    put_response_of(cluster.put(b"k", b"v", level=ConsistencyLevel.ALL))
     assert value_of(cluster.request(GetRequest("default", [b"k"], r=3))) == b"v"

@@ -123,7 +123,7 @@ def test_all_groups_of_a_raft_keyspace_must_be_listed() -> None:
 
 def test_a_recovering_replica_is_replaced_by_another() -> None:
     cluster = cluster_with_keys()
-    cluster.nodes["n1"].context.store.recovering[cluster.keyspace_id, 5] = None
+    cluster.nodes["n1"].context.store.recovering[cluster.keyspace_id, 5] = {}
     assert total(cluster) == (101, [])
 
 

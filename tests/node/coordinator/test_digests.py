@@ -1,5 +1,7 @@
 """Tests for digest reads, which transfer only one copy of a large value."""
 
+from collections.abc import Mapping
+
 from msgspec.structs import replace
 
 from dynakv.core.record import (
@@ -194,7 +196,7 @@ def test_a_corrupt_digest_does_not_count_as_a_response() -> None:
         cluster = warm_cluster(config=ALWAYS_DIGEST)
         put_response_of(cluster.put(b"k", b"good", w=3))
 
-        def corrupt(node: str, response: object, change: dict[str, object] = change) -> object:
+        def corrupt(node: str, response: object, change: Mapping[str, object] = change) -> object:
             if (
                 node != "n2"
                 or not isinstance(response, ReplicaReadResponse)

@@ -89,7 +89,7 @@ def test_each_caller_has_its_own_response_budget() -> None:
     call_ids = [cluster.submit(PutRequest("default", [key], [None], previous=True)) for key in keys]
     cluster.run()
     for key, call_id in zip(keys, call_ids, strict=True):
-        (before,) = put_response_of(cluster.responses_to(call_id)).previous or ()
+        (before,) = put_response_of(cluster.responses_to(call_id)).previous or []
         assert before is not None
         assert (before.value or b"")[:2] == key
 

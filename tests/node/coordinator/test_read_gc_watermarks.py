@@ -1,5 +1,7 @@
 """Tests for reads, scans and expires of keys that some replicas have already purged."""
 
+from typing import Any
+
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, make_record
 from dynakv.core.topology.changes import ChangeRing
@@ -30,7 +32,7 @@ VALUE = make_record(b"k", b"v", 0, T_OLD - 5, 9)
 TOMBSTONE = make_record(b"k", None, 0, T_OLD, 9)
 
 
-def purged_on(*purged_nodes: str, **config: object) -> GCDriver:
+def purged_on(*purged_nodes: str, **config: Any) -> GCDriver:
     """Return a driver for a cluster in which the given replicas have purged a shared tombstone."""
     gc = GCDriver(gc_cluster(cache_bytes_max=0, **config))
     for node in gc.cluster.nodes:
@@ -117,7 +119,7 @@ def test_a_rejected_blocking_read_repair_fails_the_read_and_queues_anti_entropy(
     (part,) = cluster.responses_to(call_id)
     assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.UNAVAILABLE
-    assert (gc.keyspace, gc.group, "n2") in cluster.nodes["n1"].context.tasks.repair_queue
+    assert (gc.keyspace, gc.group, NodeId("n2")) in cluster.nodes["n1"].context.tasks.repair_queue
     assert list(cluster.rows(b"k")) == ["n1"]
 
 

@@ -1,5 +1,7 @@
 """Tests for storing hints: which writes become hints, for which targets, within which limits."""
 
+from typing import Any
+
 import pytest
 
 from dynakv import limits
@@ -24,7 +26,7 @@ def cluster_with_hinting(nodes: int = 3, **config: object) -> Cluster:
 
 
 def cluster_failing_writes_to(
-    peer: str, reason: FailureReason = FailureReason.CONNECTION_LOST, **config: object
+    peer: str, reason: FailureReason = FailureReason.CONNECTION_LOST, **config: Any
 ) -> Cluster:
     """Return a cluster in which all write requests to `peer` fail."""
     cluster = cluster_with_hinting(**config)

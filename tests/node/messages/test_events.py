@@ -28,6 +28,8 @@ def calls(folder: str, *methods: str) -> Iterator[tuple[str, str, ast.expr]]:
                 case ast.Call(func=ast.Attribute(attr=method), args=[name, *_]):
                     if method in methods:
                         yield path.stem, method, name
+                case _:
+                    pass
 
 
 def node_events() -> dict[str, str]:

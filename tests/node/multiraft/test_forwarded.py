@@ -23,7 +23,7 @@ from tests.support.raft_cluster import RaftNodes
 
 def serve(nodes: RaftNodes, at: str, message: object) -> object:
     replies: list[object] = []
-    nodes.nodes[at].raft.handle("n9", message, replies.append)  # type: ignore[arg-type]
+    nodes.nodes[at].raft.handle("n9", message, replies.append)
     nodes.run()
     (reply,) = replies
     return reply
@@ -97,7 +97,7 @@ def count_heartbeats(nodes: RaftNodes, term_ack: TermAck | None, sender: str) ->
     leader = nodes.leader(b"k")
     read = ForwardReadRequest(nodes.keyspace_id, 1, nodes.group_of(b"k"), [b"k"], term_ack)
     replies: list[object] = []
-    nodes.nodes[leader].raft.handle(sender, read, replies.append)  # type: ignore[arg-type]
+    nodes.nodes[leader].raft.handle(sender, read, replies.append)
     nodes.run()
     (found,) = replies
     assert isinstance(found, ForwardReadResponse)
@@ -138,7 +138,7 @@ def test_a_deposed_leader_serves_no_read_with_a_term_ack() -> None:
     term_ack = nodes.nodes[follower].raft.host.term_ack((nodes.keyspace_id, nodes.group_of(b"k")))
     read = ForwardReadRequest(nodes.keyspace_id, 1, nodes.group_of(b"k"), [b"k"], term_ack)
     replies: list[object] = []
-    nodes.nodes[old].raft.handle(follower, read, replies.append)  # type: ignore[arg-type]
+    nodes.nodes[old].raft.handle(follower, read, replies.append)
     assert not any(isinstance(r, ForwardReadResponse) and r.records for r in replies)
 
 

@@ -1,6 +1,6 @@
 """Tests that full disks stop a Raft group from growing, but not from working otherwise."""
 
-from dynakv.core.statemachine.commands import Delete, Put
+from dynakv.core.statemachine.commands import Delete, Operation, Put
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId
@@ -57,7 +57,7 @@ def test_a_delete_does_not_overtake_a_rejected_put_of_the_same_key() -> None:
         for name, node in nodes.nodes.items():
             node.set_disk_usage(DiskUsage.NORMAL if name == at else DiskUsage.ALMOST_FULL)
         nodes.pass_ms(3_000)
-        both = [(Put(b"k", b"more"),), (Delete(b"k"),)]
+        both: list[tuple[Operation, ...]] = [(Put(b"k", b"more"),), (Delete(b"k"),)]
         call = nodes.submit(ExecuteRequest("default", both, timeout_ms=5_000), at)
         nodes.pass_ms(500)
         for node in nodes.nodes.values():

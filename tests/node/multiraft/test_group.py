@@ -111,10 +111,12 @@ def test_waiting_callers_get_unknown_when_leadership_is_lost() -> None:
 def completion_order(harness: GroupHarness, *sequences: int) -> list[int]:
     """Propose commands in the given order, and return the order in which they complete."""
     order: list[int] = []
+
+    def propose(sequence: int) -> None:
+        harness.group.propose(command(sequence), lambda _: order.append(sequence))
+
     for sequence in sequences:
-        harness.group.propose(
-            command(sequence), lambda _, sequence=sequence: order.append(sequence)
-        )
+        propose(sequence)
     harness.drain()
     harness.acknowledge()
     return order

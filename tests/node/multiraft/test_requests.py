@@ -1,5 +1,7 @@
 """Tests for batching client requests, and for puts, gets and expiry in Raft keyspaces."""
 
+from typing import cast
+
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.statemachine import commands
@@ -209,7 +211,9 @@ def test_each_put_of_a_bundle_gets_its_own_stamp() -> None:
     get = nodes.submit(GetRequest("default", keys), "n1")
     nodes.run()
     (stored,), (found,) = nodes.responses_to(put), nodes.responses_to(get)
-    assert stored.times == [record.value_time for record in found.records]
+    assert isinstance(stored, PutResponse)
+    assert isinstance(found, GetResponse)
+    assert stored.times == [cast(Record, record).value_time for record in found.records]
     assert len(set(stored.times)) == 3
 
 

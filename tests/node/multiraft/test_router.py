@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynakv import limits
-from dynakv.core.statemachine.commands import Append, SessionExpired
+from dynakv.core.statemachine.commands import Append, Operation, SessionExpired
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import (
     ErrorResponse,
@@ -198,7 +198,7 @@ def correct_clocks(nodes: RaftNodes, *, restart: bool = False) -> None:
 
 
 def append(nodes: RaftNodes, sequence: int, issued_ms: int, *, first: bool) -> ExecuteRequest:
-    batches = [(Append(b"k", b"x"),)]
+    batches: list[tuple[Operation, ...]] = [(Append(b"k", b"x"),)]
     return ExecuteRequest(
         "default", batches, [7], [sequence], None, [issued_ms], first_attempt=[first]
     )

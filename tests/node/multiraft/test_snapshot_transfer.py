@@ -6,7 +6,6 @@ from dynakv import limits
 from dynakv.core.raft.messages import Message, MessageType, Snapshot
 from dynakv.core.record import Record, make_record
 from dynakv.core.statemachine.schema import data_keyspace, state_from_row, state_to_row
-from dynakv.core.store import operations
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import MergeRecords, ScanRecords
 from dynakv.node.messages.client import PutRequest
@@ -27,7 +26,7 @@ def test_cleanup_deletes_all_rows_of_the_group_including_corrupt_ones() -> None:
         for group in (0, 1):
             for i in range(300):
                 rows[place, group, b"%d" % i] = make_record(b"%d" % i, b"v", 0, 1, 1)
-    rows[KEYSPACE, 0, b"7"] = operations.Record(b"7", b"w", 1, 1, 0, 1, 1, 99)
+    rows[KEYSPACE, 0, b"7"] = Record(b"7", b"w", 1, 1, 0, 1, 1, 99)
     done: list[int] = []
     cleanup = GenerationCleanup(nodes.nodes["n1"].context)
     cleanup.clear([KEYSPACE, OTHER], 0, lambda: done.append(1))

@@ -1,6 +1,7 @@
 """Tests that a replica that lost data serves no reads until it has merged enough other replicas."""
 
 from copy import deepcopy
+from typing import Any
 
 from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
 from dynakv.core.store import metadata
@@ -56,7 +57,7 @@ def recovering(cluster: Cluster) -> int:
     return len(cluster.nodes[NODE].context.store.recovering)
 
 
-def cluster_after_rollback(*unreachable: str, **config: object) -> Cluster:
+def cluster_after_rollback(*unreachable: str, **config: Any) -> Cluster:
     """Return a cluster in which n2 has lost the second of two writes and has not recovered yet."""
     cluster = gc_cluster(**config)
     put_response_of(cluster.put(b"k", b"old", w=3))

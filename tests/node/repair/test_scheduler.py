@@ -1,6 +1,7 @@
 """Tests for the triggers of repair: the interval, a restart, a returning peer and the queue."""
 
 from dynakv import limits
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import MerkleCompareRequest
 from dynakv.node.messages.replica import ReplicaWriteRequest
@@ -101,8 +102,8 @@ def test_a_queued_group_waits_for_its_peer() -> None:
     write_to(cluster, "n1", record(keys_of(cluster, GROUP, 1)[0]))
     cluster.unreachable = {"n2"}
     cluster.pass_ms(2_000)
-    entry = (keyspace_of(cluster), GROUP, "n2")
-    cluster.nodes["n1"].context.tasks.repair_queue.add(*entry)  # type: ignore[arg-type]
+    entry = (keyspace_of(cluster), GROUP, NodeId("n2"))
+    cluster.nodes["n1"].context.tasks.repair_queue.add(*entry)
     cluster.pass_ms(2_000)
     assert entry in cluster.nodes["n1"].context.tasks.repair_queue
     cluster.unreachable = set()

@@ -6,7 +6,7 @@ from dynakv import limits
 from dynakv.core.record import CORRUPT, Record
 from dynakv.core.store.operations import ScanRecords
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
-from dynakv.core.topology.layout import KeyspaceSettings
+from dynakv.core.topology.layout import KeyspaceSettings, NodeId
 from dynakv.node.messages.client import GetRequest, PutRequest
 from dynakv.node.messages.effects import STORE
 from dynakv.node.state.tasks import TaskState
@@ -71,8 +71,8 @@ def test_a_rebuilt_group_is_queued_for_repair_with_every_peer() -> None:
     cluster.restart("n1")
     cluster.pass_ms(3_000)
     queue = cluster.nodes["n1"].context.tasks.repair_queue
-    assert (keyspace_of(cluster), GROUP, "n2") in queue
-    assert (keyspace_of(cluster), GROUP, "n3") in queue
+    assert (keyspace_of(cluster), GROUP, NodeId("n2")) in queue
+    assert (keyspace_of(cluster), GROUP, NodeId("n3")) in queue
 
 
 def test_a_group_is_rebuilt_without_its_corrupt_row() -> None:
@@ -157,7 +157,7 @@ def test_dropping_a_keyspace_during_a_scrub_is_not_counted_as_drift() -> None:
     cluster.request(CreateKeyspace(KeyspaceSettings("a", groups=16)))
     for start in (0, 1_000):  # More keys than one cleanup step removes.
         keys = [b"%d" % i for i in range(start, start + 1_000)]
-        cluster.request(PutRequest("a", keys, keys))
+        cluster.request(PutRequest("a", keys, [*keys]))
     scrubbers = [node._scrubber for node in cluster.nodes.values()]
     while not all(scrubber._to_scrub for scrubber in scrubbers):
         cluster.pass_ms(10)

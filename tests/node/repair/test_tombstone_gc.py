@@ -126,7 +126,7 @@ def test_a_replica_that_rejects_the_fence_ends_the_attempt() -> None:
     cluster = gc.cluster
     for node in cluster.nodes:
         gc.write(node, TOMBSTONE)
-    cluster.nodes["n2"].context.store.recovering[gc.keyspace, gc.group] = None
+    cluster.nodes["n2"].context.store.recovering[gc.keyspace, gc.group] = {}
     run_gc(gc)
     assert len(cluster.rows(b"k")) == 3
     assert cluster.requests_sent(GCWatermarkRequest) == []
@@ -210,9 +210,9 @@ def test_two_repair_passes_run_between_fence_and_watermark() -> None:
     callbacks: list[Callable[[RepairResult], None]] = []
 
     def sync(
-        keyspace: int, group: int, peer: str, callback: Callable[[RepairResult], None]
+        keyspace_id: int, group: int, peer: str, callback: Callable[[RepairResult], None]
     ) -> None:
-        assert (keyspace, group) == (gc.keyspace, gc.group)
+        assert (keyspace_id, group) == (gc.keyspace, gc.group)
         assert [to for _, to in cluster.requests_sent(GCFenceRequest)] == ["n2", "n3"]
         assert cluster.requests_sent(GCWatermarkRequest) == []
         steps.append(peer)

@@ -123,7 +123,7 @@ def test_a_cutoff_that_is_too_recent_is_rejected() -> None:
 
 def test_a_recovering_replica_rejects_fence_and_watermark_requests() -> None:
     gc = GCDriver(gc_cluster())
-    gc.cluster.nodes["n1"].context.store.recovering[gc.keyspace, gc.group] = None
+    gc.cluster.nodes["n1"].context.store.recovering[gc.keyspace, gc.group] = {}
     assert not gc.raise_fence("n1")
     assert not gc.raise_watermark("n1")
 

@@ -8,7 +8,12 @@ from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import KeyspaceId, Member, NodeId, Replace
 from dynakv.core.topology.unsafe_recovery import UnsafeRecovery, plan_unsafe_recovery
 from dynakv.node.messages.client import ErrorResponse, GetRequest
-from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest
+from dynakv.node.messages.repair import (
+    GCFenceRequest,
+    GCFenceResponse,
+    GCWatermarkRequest,
+    GCWatermarkResponse,
+)
 from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.state.placement import Placement
 from dynakv.storage.unsafe_recovery import DirectoryState, metadata_changes
@@ -37,6 +42,7 @@ def cluster_replacing_n3(**config: object) -> Cluster:
     for kind in (GCFenceRequest, GCWatermarkRequest):
         for node in cluster.nodes:
             (response,) = cluster.request(kind(keyspace, epoch, list(range(GROUPS)), cutoff), node)
+            assert isinstance(response, GCFenceResponse | GCWatermarkResponse)
             assert all(response.accepted)
     cluster.pass_ms(500)
     cluster.unreachable.add("n3")

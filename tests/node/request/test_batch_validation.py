@@ -15,7 +15,7 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages.client import ClientRequest, ExecuteRequest, GetRequest
+from dynakv.node.messages.client import DataRequest, ExecuteRequest, GetRequest
 from dynakv.node.messages.client import PutRequest as PutMessage
 from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.node.request.validation import validate_request
@@ -125,7 +125,7 @@ def test_the_total_size_of_batches_has_the_same_limit_as_a_put() -> None:
     ],
 )
 def test_a_leaderless_keyspace_rejects_raft_features_and_names_raft_mode(
-    message: ClientRequest, feature: str
+    message: DataRequest, feature: str
 ) -> None:
     reason = f"{feature} a keyspace in Raft mode, but default is leaderless"
     assert validate_request(LEADERLESS, message) == Failure(ErrorKind.PRECONDITION, reason)

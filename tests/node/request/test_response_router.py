@@ -1,5 +1,7 @@
 """Each request of a batched operation receives its own entries, each exactly once."""
 
+from typing import Any, cast
+
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -75,9 +77,9 @@ def test_every_entry_is_answered_once_to_its_request_for_any_partition(
         router.respond(
             entries,
             lambda request_entry, operation_entry: GetResponse(
-                request_entry, list(operation_entry)
+                request_entry, list(cast(Any, operation_entry))
             ),
-        )  # type: ignore[arg-type]
+        )
     answered = []
     for effect in effects:
         assert isinstance(effect.response, GetResponse)

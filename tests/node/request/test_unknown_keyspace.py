@@ -104,5 +104,5 @@ def test_a_recovering_peer_cannot_confirm_that_a_keyspace_does_not_exist() -> No
     cluster.unreachable.add("n1")
     for node in ("n2", "n3"):
         assert isinstance(failure_of(cluster.request(PUT, node)).kind, ErrorKind)
-    cluster.nodes["n2"].context.store.recovering[0, 0] = None  # type: ignore[index]
+    cluster.nodes["n2"].context.store.recovering[0, 0] = {}
     assert failure_of(cluster.request(PUT, "n3")).kind is not ErrorKind.INVALID

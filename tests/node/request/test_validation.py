@@ -6,6 +6,7 @@ from dynakv import limits
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import (
     ClientRequest,
+    DataRequest,
     ExpireRequest,
     GetRequest,
     GetResponse,
@@ -105,7 +106,7 @@ VALID: list[PutRequest | GetRequest] = [
 
 @pytest.mark.parametrize(("message", "reason"), INVALID, ids=[reason for _, reason in INVALID])
 def test_the_error_names_the_field_the_value_and_the_limit(
-    message: ClientRequest, reason: str
+    message: DataRequest, reason: str
 ) -> None:
     assert validate_request(CONTEXT, message) == Failure(ErrorKind.INVALID, reason)
 

@@ -1,5 +1,7 @@
 """A corrupt row is never served, and it is repaired only after the repair delay."""
 
+from typing import cast
+
 from dynakv import limits
 from dynakv.core.record import CORRUPT, Record
 from dynakv.core.topology.layout import ConsistencyLevel
@@ -149,8 +151,10 @@ def test_the_delay_restarts_when_a_repaired_row_becomes_corrupt_again() -> None:
     for at in ("n1", "n2"):
         cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ALL), at)
     repairs = [
-        request for _, request in cluster.held_requests["n3"] if request.message.repairs_corruption
-    ]  # type: ignore[attr-defined]
+        request
+        for _, request in cluster.held_requests["n3"]
+        if cast(ReplicaWriteRequest, request.message).repairs_corruption
+    ]
     assert len(repairs) >= 2
     for sender, request in cluster.held_requests.pop("n3"):
         cluster._deliver(sender, request)

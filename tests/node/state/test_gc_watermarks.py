@@ -110,10 +110,10 @@ def test_an_unfinished_purge_is_resumed_after_a_restart() -> None:
     assert (
         GCWatermarks({metadata.group_key(metadata.GC_STATE, KS, 3): stored}).groups_to_purge() == []
     )
-    stored = watermarks.request_watermark(KS, 3, FENCE)
-    assert stored is not None
+    requested = watermarks.request_watermark(KS, 3, FENCE)
+    assert requested is not None
     assert GCWatermarks(
-        {metadata.group_key(metadata.GC_STATE, KS, 3): stored}
+        {metadata.group_key(metadata.GC_STATE, KS, 3): requested}
     ).groups_to_purge() == [(KS, 3)]
 
 

@@ -86,7 +86,7 @@ def test_the_ring_can_change_while_any_one_node_is_down() -> None:
 def test_the_search_for_the_leader_is_retried_if_it_steps_down_during_the_read() -> None:
     cluster = cluster_of()
     follower = next(name for name in cluster.nodes if name != leader(cluster))
-    replies = []
+    replies: list[object] = []
 
     def drop_leader(node: str, reply: object) -> object:
         if not isinstance(reply, ForwardReadResponse) or replies:

@@ -158,7 +158,7 @@ def test_a_cluster_that_was_restored_while_its_meta_group_moved_commits_again(st
     )
     assert isinstance(changed, ChangeResponse)
     cluster.admit("n3")
-    seen = []
+    seen: list[object] = []
     while len(seen) < steps:
         cluster.pass_ms(10)
         meta = cluster.nodes["n1"].layout.meta

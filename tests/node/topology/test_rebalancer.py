@@ -275,7 +275,8 @@ def test_staged_changes_accumulate_and_can_be_discarded() -> None:
     assert isinstance(
         cluster.request(ChangeRing((Join(new_member("n5")),)), "n2")[0], ChangeResponse
     )
-    assert len(cluster.nodes["n3"].layout.staged) == 2
+    staged = cluster.nodes["n3"].layout.staged
+    assert len(staged) == 2
     assert cluster.nodes["n3"].layout.change is None
     assert isinstance(cluster.request(RevertRing())[0], ChangeResponse)
     assert cluster.nodes["n3"].layout.staged == ()

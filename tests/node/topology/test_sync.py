@@ -136,8 +136,8 @@ def test_a_restored_meta_leader_creates_no_layout_before_the_members_have_respon
 def test_the_merkle_trees_of_a_new_keyspace_are_valid_from_the_start() -> None:
     cluster = warm_cluster()
     cluster.put(b"k", b"v")
-    for node in cluster.nodes:
-        cluster.restart(node)
+    for node_id in cluster.nodes:
+        cluster.restart(node_id)
     cluster.move_meta_leader("n1")
     keyspace_id = changed_of(cluster.request(create(), "n1")).keyspace_id
     put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))

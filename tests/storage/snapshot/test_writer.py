@@ -74,7 +74,7 @@ def is_being_verified(path: Path) -> bool:
     try:
         connection = sqlite3.connect(f"{path.as_uri()}?mode=ro&immutable=1", uri=True)
         try:
-            return connection.execute("SELECT in_use FROM commit_log").fetchone() == (0,)
+            return bool(connection.execute("SELECT in_use FROM commit_log").fetchone() == (0,))
         finally:
             connection.close()
     except sqlite3.Error:

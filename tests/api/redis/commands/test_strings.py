@@ -273,5 +273,5 @@ def test_a_command_in_progress_retries_while_the_node_is_overloaded(
         assert reply in (b"OK", 2_500) or len(reply) == 2_500
     assert client.call("DBSIZE") == 0
     harness.node.full = True
-    for command in ("KEYS *", "SCAN 0", "DBSIZE", "FLUSHALL"):
-        assert client.error(command).endswith("nothing was done, try again later")
+    for line in ("KEYS *", "SCAN 0", "DBSIZE", "FLUSHALL"):
+        assert client.error(line).endswith("nothing was done, try again later")

@@ -1,5 +1,7 @@
 """Tests of WATCH, MULTI and EXEC in a Raft keyspace. See also `redis_replies.py`."""
 
+from functools import partial
+
 import pytest
 
 from dynakv.core.topology.layout import Mode
@@ -90,7 +92,7 @@ def test_watch_detects_a_write_by_another_client(
 def test_watch_detects_a_created_key_and_an_expired_key(raft: RaftHarness) -> None:
     client = raft.client()
     client.call("SET {t}a 1 PX 500")
-    for change in (lambda: write(raft, b"{t}none", b"1"), lambda: raft.sleep(600)):
+    for change in (partial(write, raft, b"{t}none", b"1"), partial(raft.sleep, 600)):
         client.call("WATCH {t}a {t}none")
         change()
         client.call("MULTI")

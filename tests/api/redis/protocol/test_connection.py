@@ -7,6 +7,7 @@ from dynakv import limits
 from dynakv.api.redis.protocol.connection import InflightLimit
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import CountRequest, ExpireRequest, GetRequest, PutRequest
+from tests.support.raft_groups import entry_count
 from tests.support.redis import Client, Harness, encoded
 
 
@@ -236,7 +237,7 @@ def test_large_replies_reduce_the_number_of_gets_in_flight(
     in_flight = []
     while found < 1_024:
         harness.run_callbacks()
-        in_flight.append(sum(len(message.keys) for message, _ in harness.node.waiting))
+        in_flight.append(sum(entry_count(message) for message, _ in harness.node.waiting))
         harness.node.respond()
         found += len(fresh.replies())
     first = limits.redis.PENDING_REPLY_BYTES_MAX // limits.redis.INITIAL_REPLY_BYTES_ESTIMATE

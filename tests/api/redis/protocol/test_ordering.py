@@ -191,7 +191,7 @@ def test_waiting_transactions_count_towards_the_memory_limit() -> None:
     harness = RaftHarness()
     client = harness.client()
     raise_inflight_limit(client)
-    transaction = ("MULTI", *[[b"SET", b"a", bytes(MIB)]] * 8, "EXEC")
+    transaction: list[str | list[bytes]] = ["MULTI", *[[b"SET", b"a", bytes(MIB)]] * 8, "EXEC"]
     sent = send_until_not_read(client, *transaction)
     assert sent <= 1 + limits.redis.WAITING_BYTES_MAX // (8 * MIB) + 1
     harness.run()

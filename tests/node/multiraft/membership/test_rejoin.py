@@ -224,7 +224,7 @@ def test_only_a_replica_of_the_group_is_admitted() -> None:
     leader = nodes.leader(KEY)
     join = RaftJoinRequest([nodes.keyspace_id], [nodes.group_of(KEY)], [99], 5)  # type: ignore[list-item]
     replies: list[object] = []
-    nodes.nodes[leader].raft.handle("n9", join, replies.append)  # type: ignore[arg-type]
+    nodes.nodes[leader].raft.handle("n9", join, replies.append)
     nodes.run()
     nodes.pass_ms(500)
     assert 99 not in nodes.member(leader, KEY).state.membership.learners

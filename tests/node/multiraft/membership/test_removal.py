@@ -44,7 +44,7 @@ def cluster_after_join() -> RaftNodes:
 
 def join_result_at(cluster: RaftNodes, node_id: str, request: RaftJoinRequest) -> RaftJoinResult:
     replies: list[object] = []
-    cluster.nodes[node_id].raft.handle("n9", request, replies.append)  # type: ignore[arg-type]
+    cluster.nodes[node_id].raft.handle("n9", request, replies.append)
     (reply,) = replies
     assert isinstance(reply, RaftJoinResponse)
     return reply.results[0]
