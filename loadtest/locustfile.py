@@ -109,7 +109,7 @@ class Target:
             raise ValueError(f"--read-share {options.read_share}: must be between 0 and 1")
         self.endpoints = endpoints_of(host or None)
         self.stubs = [
-            kvstore_pb2_grpc.KVStoreStub(grpc.insecure_channel(endpoint, options=CHANNEL_OPTIONS))  # type: ignore[no-untyped-call]
+            kvstore_pb2_grpc.KVStoreStub(grpc.insecure_channel(endpoint, options=CHANNEL_OPTIONS))
             for endpoint in self.endpoints
         ]
         self.read_share: float = options.read_share

@@ -64,7 +64,7 @@ async def request_join(
         version=PROTOCOL_VERSION,
     )
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
-        stub = node_internal_pb2_grpc.NodeInternalStub(channel)  # type: ignore[no-untyped-call]
+        stub = node_internal_pb2_grpc.NodeInternalStub(channel)
         try:
             response = await stub.AddNode(request, timeout=within_s)
         except grpc.aio.AioRpcError as error:
@@ -78,7 +78,7 @@ async def request_join(
 async def fetch_identity(address: str, within_s: float) -> tuple[str, int]:
     """Return the node ID and cluster ID of the node at a peer address, or ("", 0) on failure."""
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
-        stub = node_internal_pb2_grpc.NodeInternalStub(channel)  # type: ignore[no-untyped-call]
+        stub = node_internal_pb2_grpc.NodeInternalStub(channel)
         try:
             state = await stub.GetRingState(ring_pb2.GetRingStateRequest(), timeout=within_s)
         except grpc.aio.AioRpcError:
@@ -91,7 +91,7 @@ async def fetch_run_id(address: str, node_id: str, cluster_id: int, within_s: fl
     # The response has a header with the run ID even if the node rejects this heartbeat.
     request = pb.HeartbeatRequest(header=pb.Header(version=PROTOCOL_VERSION, node_id=node_id))
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
-        stub = node_internal_pb2_grpc.NodeInternalStub(channel)  # type: ignore[no-untyped-call]
+        stub = node_internal_pb2_grpc.NodeInternalStub(channel)
         try:
             header = (await stub.Heartbeat(request, timeout=within_s)).header
         except grpc.aio.AioRpcError:
@@ -126,7 +126,7 @@ async def request_ring_change(
     while loop.time() < deadline_s:
         for address in addresses:
             async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
-                stub = cluster_pb2_grpc.ClusterStub(channel)  # type: ignore[no-untyped-call]
+                stub = cluster_pb2_grpc.ClusterStub(channel)
                 try:
                     await stub.ChangeRing(request, timeout=within_s)
                 except grpc.aio.AioRpcError as error:

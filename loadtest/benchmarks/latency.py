@@ -113,7 +113,7 @@ def _prepare_operations(
     channel: grpc.Channel, fsync: Callable[[], None], options: argparse.Namespace
 ) -> dict[str, Callable[[], object]]:
     """Write the keys, and return one blocking function for each operation to be timed."""
-    stub = kvstore_pb2_grpc.KVStoreStub(channel)  # type: ignore[no-untyped-call]
+    stub = kvstore_pb2_grpc.KVStoreStub(channel)
     value = os.urandom(options.value_bytes)
     for i in range(options.keys):
         stub.Put(

@@ -250,7 +250,7 @@ async def connect(load: LoadSpec) -> tuple[list[grpc.aio.Channel], list[Any]]:
         grpc.aio.insecure_channel(load.endpoints[i % len(load.endpoints)], options=CHANNEL_OPTIONS)
         for i in range(load.connections)
     ]
-    stubs = [kvstore_pb2_grpc.KVStoreStub(c) for c in channels]  # type: ignore[no-untyped-call]
+    stubs = [kvstore_pb2_grpc.KVStoreStub(c) for c in channels]
     hello = pb.HandshakeRequest()
     for i, stub in enumerate(stubs):
         try:

@@ -6,7 +6,7 @@ import sqlite3
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import CORRUPT, Record, make_record
+from dynakv.core.record import CORRUPT, Row, make_record
 from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
@@ -166,7 +166,7 @@ def test_unflushed_rows_take_precedence_over_the_database(
     }
     rows.store(connection, stored)
     bounds = rng.choice([1, 9, 40]), rng.choice([0, 50, 1 << 20])
-    found: list[Record] = []
+    found: list[Row] = []
     after: bytes | None = b""
     while after is not None:
         request = ScanRecords(KEYSPACE, list(range(9)), b"", after, None, *bounds)

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from dynakv.core.statemachine.commands import SessionExpired
-from dynakv.node.messages.client import ExecuteResponse
+from dynakv.node.messages.client import ClientResponse, ExecuteResponse
 from tests.support.raft_groups import RaftGroups, raft_layout
 from tests.support.redis import FakeNode, Harness
 
@@ -21,7 +21,7 @@ class FakeRaftNode(FakeNode):
         # evicted.
         self.loses_results = False
 
-    def alter_response(self, response: object) -> object:
+    def alter_response(self, response: ClientResponse) -> ClientResponse:
         if not (self.loses_results and isinstance(response, ExecuteResponse)):
             return response
         return replace(

@@ -191,7 +191,7 @@ class _Target:
         self.node = node
         self.avoid_until = 0.0  # Monotonic time in seconds.
         self.channel = grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
-        self.stub: Any = kvstore_pb2_grpc.KVStoreStub(self.channel)  # type: ignore[no-untyped-call]
+        self.stub: Any = kvstore_pb2_grpc.KVStoreStub(self.channel)
 
 
 async def show_statistics(load: LoadGenerator, status_line: StatusLine) -> None:

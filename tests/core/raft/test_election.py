@@ -85,9 +85,8 @@ def test_a_candidates_own_vote_counts_only_once_it_is_durable() -> None:
     ready = node.ready()
     assert ready.must_sync
     role_before_sync = node.member.role
-    assert role_before_sync is Role.CANDIDATE
     node.advance()
-    assert node.member.role is Role.LEADER
+    assert (role_before_sync, node.member.role) == (Role.CANDIDATE, Role.LEADER)
 
 
 def test_a_candidate_that_loses_becomes_a_follower() -> None:

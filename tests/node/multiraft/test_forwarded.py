@@ -14,6 +14,7 @@ from dynakv.node.messages.raft import (
     ForwardScanRequest,
     ForwardScanResponse,
     RaftBatchRequest,
+    RaftRequest,
     RaftResult,
     TermAck,
 )
@@ -21,7 +22,7 @@ from tests.node.multiraft.test_requests import same_group
 from tests.support.raft_cluster import RaftNodes
 
 
-def serve(nodes: RaftNodes, at: str, message: object) -> object:
+def serve(nodes: RaftNodes, at: str, message: RaftRequest) -> object:
     replies: list[object] = []
     nodes.nodes[at].raft.handle("n9", message, replies.append)
     nodes.run()
