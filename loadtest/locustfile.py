@@ -101,7 +101,7 @@ class FailedError(Exception):
 
 
 class Target:
-    """The connections and the workload of a run, shared by all users in one process."""
+    """The connections and the workload of a load test, shared by all users in one process."""
 
     def __init__(self, options: Any, host: str | None) -> None:
         """Open one channel per endpoint. Raises ValueError or UsageError for invalid options."""
@@ -131,7 +131,7 @@ class Target:
             self._write_with_retries(pb.PipelineRequest(steps=[step]))
 
     def _write_with_retries(self, request: pb.PipelineRequest) -> None:
-        """Retry a pipeline until all entries succeed, since nodes reject writes just after startup.
+        """Retry a batch of puts until all succeed, since nodes reject writes just after startup.
 
         Raises:
             FailedError: The pipeline still failed after PRELOAD_TIMEOUT_S.
@@ -155,7 +155,7 @@ _targets: dict[int, Target] = {}  # by id() of the Locust environment; tests hav
 
 
 def target_of(environment: Environment) -> Target:
-    """Return the `Target` of this run, creating it on first use."""
+    """Return the connections and workload of this load test, creating them on first use."""
     key = id(environment)
     if key not in _targets:
         _targets[key] = Target(environment.parsed_options, environment.host)

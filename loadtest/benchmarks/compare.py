@@ -63,7 +63,7 @@ QUICK_SCENARIOS: Final = ("base", "zipfian", "64 KB", "200 conns", "200 x 16", "
 
 @dataclass(frozen=True, slots=True)
 class RunPlan:
-    """The durations of the measurements, and the sizes used in the scaling section."""
+    """The durations of the measurements, and the node, key and shard group counts to scale over."""
 
     rounds: int
     seconds: float
@@ -77,9 +77,27 @@ class RunPlan:
 
 
 STANDARD_PLAN: Final = RunPlan(
-    5, 1.0, 0.3, 5, 5, 4, (1, 3, 5), (10_000, 100_000, 1_000_000), (1, 16, 256)
+    rounds=5,
+    seconds=1.0,
+    warmup_s=0.3,
+    rate_seconds=5,
+    stop_seconds=5,
+    overload_seconds=4,
+    nodes=(1, 3, 5),
+    keys=(10_000, 100_000, 1_000_000),
+    groups=(1, 16, 256),
 )
-QUICK_PLAN: Final = RunPlan(1, 0.7, 0.2, 3, 3, 2, (1, 3), (10_000, 50_000), (1, 256))
+QUICK_PLAN: Final = RunPlan(
+    rounds=1,
+    seconds=0.7,
+    warmup_s=0.2,
+    rate_seconds=3,
+    stop_seconds=3,
+    overload_seconds=2,
+    nodes=(1, 3),
+    keys=(10_000, 50_000),
+    groups=(1, 256),
+)
 
 SCALING_WORKLOAD: Final = Workload(0.0, connections=200, pipeline=16)
 
@@ -137,10 +155,16 @@ def build_parser() -> argparse.ArgumentParser:
         type=_choice_list_parser(SCALING_DIMENSIONS),
         default=SCALING_DIMENSIONS,
         metavar="nodes|keys|groups,...",
-        help="dimensions to vary in the scaling section (default: all)",
+        help=(
+            "numbers to increase in the `grow` section: of nodes, keys or shard groups (default: "
+            "all)"
+        ),
     )
     add(
-        "--rate", type=float, default=5_000.0, help="rate of the open loops, in requests per second"
+        "--rate",
+        type=float,
+        default=5_000.0,
+        help="requests per second in the fixed-rate measurements of the `open` section",
     )
     add("--rounds", type=int, help="number of rounds of the comparison")
     add("--seconds", type=float, help="duration of each closed-loop measurement")
@@ -470,10 +494,12 @@ async def _run_open_loop(
 def measure_scaling(
     sizes: Mapping[str, Sequence[int]], seconds: float, report_progress: Callable[[str], None]
 ) -> Iterator[dict[str, Any]]:
-    """Measure puts and gets at each size of each dimension, and yield one row for each.
+    """Measure how puts and gets scale with the number of nodes, keys or shard groups.
 
-    Every number of nodes or shard groups gets a new cluster. For keys, one cluster is filled
-    further and further. The load is always SCALING_WORKLOAD.
+    `sizes` maps each of "nodes", "keys" and "groups" to the numbers to try. One result row is
+    yielded per number and operation. Every number of nodes or shard groups (token ranges) gets a
+    new cluster. For keys, one cluster is filled further and further. The load is always
+    SCALING_WORKLOAD.
 
     Raises:
         SystemUnavailableError: A cluster did not start.

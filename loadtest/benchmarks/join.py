@@ -4,8 +4,8 @@
 
 The benchmark starts three nodes and fills them. It then reads and writes continuously: before,
 while and after a fourth node joins and receives its data. For each phase it prints the mean
-throughput, the throughput of the worst window and the latencies. It also prints how long the
-rebalancing took.
+throughput, the throughput of the worst two-second window and the latencies. It also prints how long
+the rebalancing took.
 
 The speed of a shared machine changes over minutes. The client does the same work for every request,
 so its CPU time per request is a measure of that speed. The benchmark uses it to also report
@@ -35,7 +35,7 @@ JOIN_TIMEOUT_S: Final = 1_800.0
 
 @dataclass
 class Phase:
-    """The measurements of one phase, which consists of windows of WINDOW_S seconds."""
+    """The measurements before, during or after the join, taken in windows of WINDOW_S seconds."""
 
     name: str
     total: LoadResult = field(default_factory=LoadResult)
@@ -63,7 +63,10 @@ class Phase:
         return 1e6 * self.total.cpu_s / max(self.total.done, 1)
 
     def describe_slowdown(self, baseline: "Phase") -> str:
-        """Describe the loss of throughput relative to another phase, both raw and corrected."""
+        """Describe the loss of throughput relative to `baseline`.
+
+        The loss is given both as measured and corrected for changes in the machine's speed.
+        """
         slowdown = self.client_us / max(baseline.client_us, 1)
         losses = [1 - self.rate * speed / max(baseline.rate, 1) for speed in (1, slowdown)]
         raw, corrected = (f"{100 * loss:.0f} %" for loss in losses)
@@ -74,7 +77,7 @@ class Phase:
 
 
 async def measure(endpoints: list[str], load: LoadSpec, phase_s: float) -> list[str]:
-    """Run the three phases and return the lines of the report."""
+    """Measure the load before, during and after a node's join, and return the report's lines."""
     await preload_keys(load)
     channels, stubs = await connect(load)
     phases = [Phase("before"), Phase("during the join"), Phase("afterwards")]

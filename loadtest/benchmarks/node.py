@@ -47,7 +47,10 @@ PARTS = ("coordinator", "replica", "codec", "disk")
 
 
 class CpuMeter:
-    """Accumulates CPU seconds for each of PARTS. Measurements must not be nested."""
+    """Accumulates CPU seconds separately for the coordinator, replica, codec and disk.
+
+    Measurements must not be nested.
+    """
 
     def __init__(self) -> None:
         self.seconds = dict.fromkeys(PARTS, 0.0)
@@ -91,7 +94,7 @@ class InMemoryCluster:
         return Node(persisted, NodeConfig(NodeId(name)), Random(7), self.now)
 
     def serve(self, messages: list[PutRequest] | list[GetRequest]) -> None:
-        """Pass the requests to n1 in one iteration, and run until all have been answered."""
+        """Pass all requests to the coordinator n1 at once, and run until all have been answered."""
         self.now = Now(self.now.wall_ms + 1, self.now.mono_ms + 1)
         node, now = self.nodes["n1"], self.now
 
@@ -189,7 +192,10 @@ class InMemoryCluster:
 
 
 def _request_effect(effects: object) -> SendRequest | SendResponse:
-    """Return the one effect that belongs to the request, ignoring background work."""
+    """Return the replica's response to a request, or the storage operation that it needs first.
+
+    `effects` are the actions that the node returned. Those of background work are ignored.
+    """
     assert isinstance(effects, list)
     (effect,) = [
         effect
@@ -206,7 +212,10 @@ def _request_effect(effects: object) -> SendRequest | SendResponse:
 def build_requests(
     kind: str, callers: int, keys: int, iteration: int
 ) -> list[PutRequest] | list[GetRequest]:
-    """Return the requests of one iteration: one per caller, each with `keys` keys."""
+    """Return one put or get request per caller, each with `keys` keys.
+
+    `iteration` counts the calls of this function, so that each call continues with the next keys.
+    """
     first = iteration * callers * keys
     batches = [
         [b"key:%08d" % ((first + caller * keys + i) % KEYS) for i in range(keys)]
@@ -218,7 +227,7 @@ def build_requests(
 
 
 def measure(kind: str, callers: int, keys: int, keys_total: int) -> dict[str, float]:
-    """Return the CPU microseconds per key for each of PARTS."""
+    """Return the CPU microseconds per key of the coordinator, replica, codec and disk."""
     nodes = InMemoryCluster()
     for iteration in range(KEYS // 256):
         nodes.serve(build_requests("put", 1, 256, iteration))

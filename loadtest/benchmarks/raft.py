@@ -66,7 +66,7 @@ async def seconds_until(condition: Callable[[], Any]) -> float:
 
 
 async def all_groups_have_leader(addresses: Sequence[str], groups: int) -> bool:
-    """Return True if every group has its leader on one of these nodes."""
+    """Return True if each of the `groups` Raft groups has its leader on one of these nodes."""
     led: dict[int, None] = {}
     for address in addresses:
         for status in await list_groups(address):
@@ -161,7 +161,7 @@ async def _measure_failovers(
 
 
 async def _is_healthy(address: str, groups: int) -> bool:
-    """Return True if a node knows the leader of every group and reports no problem in any."""
+    """Return True if a node knows the leader of every Raft group and reports no problem in any."""
     statuses = await list_groups(address)
     return len(statuses) == groups and all(
         status.leader and not status.reason for status in statuses
@@ -185,7 +185,7 @@ def run_failover(options: argparse.Namespace) -> None:
 
 
 def run_idle(options: argparse.Namespace) -> None:
-    """Measure the CPU and memory use of idle nodes, with one group and with many."""
+    """Measure the CPU and memory use of idle nodes, with one Raft group and with many."""
     for groups in (1, options.groups or 1024):
         with systems.run_dynakv(3, groups, raft=True) as (system, _):
             have_leaders = functools.partial(all_groups_have_leader, system.grpc_addresses, groups)
@@ -279,7 +279,7 @@ async def _measure_log(system: System, processes: ProcessSet, options: argparse.
 
 
 async def _has_caught_up(system: System, address: str) -> bool:
-    """Return True if the node is a voter again and is at most 100 entries behind each leader."""
+    """Return True if the node is a voter again and at most 100 log entries behind each leader."""
     statuses = await list_groups(address)
     if not statuses or any(status.reason or not status.leader for status in statuses):
         return False
@@ -319,7 +319,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument(
         "--seconds", type=float, default=20.0, help="idle: duration of the measurement"
     )
-    parser.add_argument("--megabytes", type=int, default=1024, help="log: MiB to write at first")
+    parser.add_argument(
+        "--megabytes",
+        type=int,
+        default=1024,
+        help="log: MiB to write before one node's data is wiped",
+    )
     parser.add_argument(
         "--more-megabytes",
         type=int,

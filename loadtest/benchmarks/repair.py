@@ -146,7 +146,12 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys")
     parser.add_argument("--value-bytes", type=int, default=100, help="size of each value")
     parser.add_argument("--differing", type=int, default=1, help="keys missing on one node")
-    parser.add_argument("--pause-ms", type=int, default=10, help="pause between repair pages")
+    parser.add_argument(
+        "--pause-ms",
+        type=int,
+        default=10,
+        help="milliseconds that a repair pauses after each batch of keys",
+    )
     options = parser.parse_args()
     sys.setswitchinterval(0.0001)
     with tempfile.TemporaryDirectory() as directory:

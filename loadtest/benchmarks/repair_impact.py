@@ -57,7 +57,11 @@ async def repair_repeatedly(address: str, every_s: float, tasks: list[pb.Task]) 
 async def measure_window(
     system: System, workload: Workload, mode: str, seconds: float, every_s: float
 ) -> dict[str, Any]:
-    """Measure one window in the given mode and return its summary."""
+    """Measure client throughput for `seconds`, and return a summary.
+
+    In the mode "paused", repair is paused. In the mode "comparing", every node starts a repair
+    every `every_s` seconds.
+    """
     await set_repair_paused(system, paused=mode == "paused")
     tasks: list[pb.Task] = []
     repair_loops = []
@@ -89,7 +93,7 @@ async def measure_window(
 def measure(
     rounds: int, seconds: float, every_s: float, workload: Workload
 ) -> list[dict[str, Any]]:
-    """Run all rounds and return the summary of each window, in order."""
+    """Measure each round once with and once without repair, and return the summaries in order."""
     rows: list[dict[str, Any]] = []
     with systems.run_dynakv() as (system, _):
 
@@ -116,7 +120,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--rounds", type=int, default=7, help="number of rounds")
-    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each window")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each measurement")
     parser.add_argument(
         "--every", type=float, default=1.0, help="seconds between repairs; 0 repairs continuously"
     )

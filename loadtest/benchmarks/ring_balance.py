@@ -2,15 +2,15 @@
 
 This only runs the placement algorithm; no cluster is started. Each row is for one number of zones
 and nodes, and shows the worst result over several sets of node names. A balance is the range of
-replicas per node, relative to the node's ideal quota.
+replicas per node, relative to the node's fair share, so 1.00 to 1.00 is perfect.
 
-* first: the balance of the initial placement.
-* join moves: the replicas copied when one node joins, relative to the ideal minimum. The next
-  column is the balance after the join.
-* leave moves: the replicas copied when one node leaves, relative to the number that it held. The
-  next column is the balance after the leave.
-* grown: the balance of a cluster that started with three nodes and grew one node at a time. The
-  next column is "join moves" for the last of those joins.
+* initial balance: the balance of a cluster that was created with this number of nodes.
+* join copies: the replicas copied when one node joins, relative to the minimum that is
+  needed. The next column is the balance after the join.
+* leave copies: the replicas copied when one node then leaves, relative to the number that
+  it held. The next column is the balance after the leave.
+* balance after growing from 3 nodes: the balance of a cluster that reached this size one join at a
+  time. The next column is "join copies" for the last of those joins.
 """
 
 import argparse
@@ -40,7 +40,7 @@ INITIAL_NODES: Final = 3
 
 
 class Balance(Struct, frozen=True):
-    """The smallest and largest number of replicas on a node, relative to its ideal quota."""
+    """The smallest and largest number of replicas on a node, relative to its fair share."""
 
     lowest: float
     highest: float
@@ -55,67 +55,81 @@ class Row(Struct, frozen=True):
 
     zones: int
     nodes: int
-    first: Balance
-    join: float
-    joined: Balance
-    leave: float
-    left: Balance
-    grown: Balance
-    grown_join: float
+    initial_balance: Balance
+    join_movement: float
+    balance_after_join: Balance
+    leave_movement: float
+    balance_after_leave: Balance
+    balance_after_growth: Balance
+    last_join_movement: float
 
 
 def compute_rows(nodes: Sequence[int], zones: Sequence[int], groups: int) -> Iterator[Row]:
     """Yield one row per number of zones and nodes, grouped by zones."""
     for zone_count in zones:
-        grown = [_grow_cluster(name, zone_count, groups, max(nodes)) for name in NAME_PREFIXES]
+        grown_clusters = [
+            _grow_cluster(name, zone_count, groups, max(nodes)) for name in NAME_PREFIXES
+        ]
         for count in nodes:
             yield _compute_row(
-                count, zone_count, groups, [(g[count][0], g[count][1]) for g in grown]
+                count, zone_count, groups, [(g[count][0], g[count][1]) for g in grown_clusters]
             )
 
 
 def format_table(rows: Sequence[Row]) -> list[str]:
     """Format the rows as a Markdown table."""
     header = (
-        "zones | nodes | first | join moves | after join | leave moves | after leave | grown | "
-        "last join moved"
+        "zones | nodes | initial balance | join copies | balance after join | "
+        f"leave copies | balance after leave | balance after growing from {INITIAL_NODES} nodes | "
+        "last join copied"
     )
     cells = [
-        f"{r.zones} | {r.nodes} | {r.first} | {r.join:.2f} | {r.joined}"
-        f" | {r.leave:.2f} | {r.left} | {r.grown} | {r.grown_join:.2f}"
+        (
+            f"{r.zones} | {r.nodes} | {r.initial_balance} | {r.join_movement:.2f} | "
+            f"{r.balance_after_join} | {r.leave_movement:.2f} | {r.balance_after_leave} | "
+            f"{r.balance_after_growth} | {r.last_join_movement:.2f}"
+        )
         for r in rows
     ]
     return [f"| {line} |" for line in (header, " | ".join(["---"] * 9), *cells)]
 
 
-def _compute_row(count: int, zones: int, groups: int, grown: Sequence[tuple[Layout, float]]) -> Row:
-    firsts, joins, joined, leaves, left = [], [], [], [], []
+def _compute_row(
+    count: int, zones: int, groups: int, grown_clusters: Sequence[tuple[Layout, float]]
+) -> Row:
+    initial_balances, join_movements, join_balances, leave_movements, leave_balances = (
+        [],
+        [],
+        [],
+        [],
+        [],
+    )
     for name in NAME_PREFIXES:
         members = _members(name, zones, count + 1)
         settings = [KeyspaceSettings("default", groups=groups)]
-        first = first_layout(members[:-1], settings)
-        change = _plan_change(first, Join(members[-1]))
-        firsts.append(_balance(first))
-        joins.append(_relative_movement(change))
-        joined.append(_balance(change.after))
+        initial_layout = first_layout(members[:-1], settings)
+        change = _plan_change(initial_layout, Join(members[-1]))
+        initial_balances.append(_balance(initial_layout))
+        join_movements.append(_relative_movement(change))
+        join_balances.append(_balance(change.after))
         leaving_id = change.after.members[0].node_id
         leave_plan = _plan_change(change.after, Leave(leaving_id))
         replica_count = planner.groups_per_node(leave_plan.before.keyspaces[0])[leaving_id]
-        leaves.append(
+        leave_movements.append(
             planner.count_copies(leave_plan.before.keyspaces[0], leave_plan.after.keyspaces[0])
             / replica_count
         )
-        left.append(_balance(leave_plan.after))
+        leave_balances.append(_balance(leave_plan.after))
     return Row(
         zones,
         count,
-        _worst(firsts),
-        max(joins),
-        _worst(joined),
-        max(leaves),
-        _worst(left),
-        _worst([_balance(layout) for layout, _ in grown]),
-        max(moved for _, moved in grown),
+        _worst(initial_balances),
+        max(join_movements),
+        _worst(join_balances),
+        max(leave_movements),
+        _worst(leave_balances),
+        _worst([_balance(layout) for layout, _ in grown_clusters]),
+        max(moved for _, moved in grown_clusters),
     )
 
 
@@ -125,7 +139,8 @@ def _grow_cluster(
     """Grow a cluster to `count` nodes, one join at a time.
 
     Returns:
-        For each size, the layout and the relative movement of the last join (0 at the start).
+        For each cluster size, the replica placement, and the replicas that the last join copied
+        relative to the minimum (0 for the initial size).
     """
     members = _members(name, zones, count)
     layout = first_layout(members[:INITIAL_NODES], [KeyspaceSettings("default", groups=groups)])
@@ -149,7 +164,7 @@ def _plan_change(layout: Layout, change: MemberChange) -> planner.RingPlan:
 
 
 def _relative_movement(change: planner.RingPlan) -> float:
-    """Return the replicas that a plan copies, relative to the sum of all quota increases."""
+    """Return the number of replicas that a ring change copies, divided by the minimum needed."""
     copied = planner.count_copies(change.before.keyspaces[0], change.after.keyspaces[0])
     ideal = float(planner.ideal_copies(change, change.before.keyspaces[0].settings.name))
     return copied / ideal if ideal else 0.0

@@ -159,7 +159,7 @@ class MixedLoadResult:
 
 
 class QueuedStore:
-    """A store behind the `DiskQueue` that nodes use, with a future for each request."""
+    """A storage engine behind the `DiskQueue` that nodes use, with a future for each request."""
 
     def __init__(self, store: Store, cache: RecordCache) -> None:
         self.cache = cache
@@ -203,7 +203,7 @@ class QueuedStore:
 
 
 def split_batch(batch: int, random: Random) -> tuple[int, int]:
-    """Split a batch into (gets, puts) by READ_SHARE, rounding up or down at random."""
+    """Split `batch` operations into numbers of (gets, puts) by READ_SHARE, rounding at random."""
     gets, rest = divmod(batch * READ_SHARE, 1)
     count = int(gets) + (random.random() < rest)
     return count, batch - count
@@ -347,32 +347,43 @@ async def run_benchmark(
         await print_mixed_tables(store, keys, seconds)
         wal = (directory / "node" / "dynakv.db-wal").stat().st_size
         print(
-            f"{keys.count:,} rows; bare write + fdatasync: "
-            f"{measure_fsync_us(directory, seconds):.0f} us;"
+            f"rows stored at the end: {keys.count:,}; bare 4 KiB write + fdatasync, measured "
+            f"again: {measure_fsync_us(directory, seconds):.0f} us"
         )
-        print(f"the WAL ended at {wal >> 20} MiB")
+        print(f"size of SQLite's write-ahead log at the end: {wal >> 20} MiB")
     finally:
         await store.close()
 
 
 async def print_batch_table(store: Store, keys: RequestFactory, seconds: float) -> None:
+    """Print a table of inserts, overwrites and reads per second for several batch sizes."""
     busy = BusyLoop()
     print(f"{'rows':>5} {'loop':>5} {'new rows/s':>11} {'us/commit':>10}", end="")
     print(f" {'overwrites/s':>13} {'us/commit':>10} {'reads/s':>9}")
-    for rows in (1, 35, 256, 1024):
+    for rows_per_batch in (1, 35, 256, 1024):
         for on in (False, True):
             busy.switch(on=on)
-            new = await measure_commits(store, keys.inserts, rows, seconds)
-            overwrites = await measure_commits(store, keys.overwrites, rows, seconds)
-            read = await measure_reads(store, keys, min(rows, keys.count), seconds / 2)
+            inserts_per_s = await measure_commits(store, keys.inserts, rows_per_batch, seconds)
+            overwrites_per_s = await measure_commits(
+                store, keys.overwrites, rows_per_batch, seconds
+            )
+            reads_per_s = await measure_reads(
+                store, keys, min(rows_per_batch, keys.count), seconds / 2
+            )
             busy.switch(on=False)
             await asyncio.sleep(0)
-            print(f"{rows:5} {'busy' if on else 'idle':>5} {new:11,.0f}", end="")
-            print(f" {rows / new * 1e6:10,.0f} {overwrites:13,.0f}", end="")
-            print(f" {rows / overwrites * 1e6:10,.0f} {read:9,.0f}", flush=True)
+            us_per_insert_commit = rows_per_batch / inserts_per_s * 1e6
+            us_per_overwrite_commit = rows_per_batch / overwrites_per_s * 1e6
+            print(
+                f"{rows_per_batch:5} {'busy' if on else 'idle':>5} {inserts_per_s:11,.0f} "
+                f"{us_per_insert_commit:10,.0f} {overwrites_per_s:13,.0f} "
+                f"{us_per_overwrite_commit:10,.0f} {reads_per_s:9,.0f}",
+                flush=True,
+            )
 
 
 async def print_mixed_tables(store: Store, keys: RequestFactory, seconds: float) -> None:
+    """Print two tables: a mix of gets and puts, and commits while gets saturate the event loop."""
     while keys.count < MIX_KEYS:
         await store.commit([keys.inserts(1024)])
     keys.limit = MIX_KEYS
@@ -392,14 +403,16 @@ async def print_mixed_tables(store: Store, keys: RequestFactory, seconds: float)
             )
     print("sequential commits while cached gets saturate the event loop")
     print(f"{'rows':>5} {'rows/s':>9} {'p50 ms':>8} {'p99 ms':>8} {'gets/s':>11} gets/iteration")
-    for gets_per_iteration, rows in product((256, 2048), (1, 35, 256)):
-        result, gets = await measure_commits_under_gets(
-            store, keys.reads, keys.overwrites, rows, seconds, gets_per_iteration
+    for gets_per_iteration, rows_per_commit in product((256, 2048), (1, 35, 256)):
+        result, gets_per_s = await measure_commits_under_gets(
+            store, keys.reads, keys.overwrites, rows_per_commit, seconds, gets_per_iteration
         )
         print(
-            f"{rows:5} {result.per_second:9,.0f} {result.p50_ms:8.2f} {result.p99_ms:8.2f}", end=""
+            f"{rows_per_commit:5} {result.per_second:9,.0f} {result.p50_ms:8.2f} "
+            f"{result.p99_ms:8.2f}",
+            end="",
         )
-        print(f" {gets:11,.0f} {gets_per_iteration:9}", flush=True)
+        print(f" {gets_per_s:11,.0f} {gets_per_iteration:9}", flush=True)
 
 
 def main() -> None:

@@ -1,8 +1,8 @@
 """Measure the throughput and latency of a DynaKV cluster over gRPC.
 
 By default the benchmark starts a three-node demo cluster on free ports and writes 10,000 keys with
-100-byte values. Then 64 workers send 64 requests per message in a closed loop: 5 s of puts,
-followed by 5 s of gets.
+100-byte values. Then 64 workers send messages (gRPC calls) of 64 single-key requests each in a
+closed loop: 5 s of puts, followed by 5 s of gets.
 
 It prints a table, and writes the results as JSON and as a plot of latency by percentile. Throughput
 is counted in requests, and latency is measured per message. The generator shares the machine with
@@ -78,13 +78,14 @@ def build_parser() -> argparse.ArgumentParser:
         "--batch",
         type=_parse_positive,
         default=64,
-        help="requests per message, up to 1000; 1 uses Put and Get instead of Pipeline",
+        help="keys per gRPC call, up to 1000; 1 uses the Put and Get RPCs instead of Pipeline",
     )
     add(
         "--workers",
         type=_parse_positive,
         help=(
-            f"maximum messages in flight (default: {WORKERS_CLOSED}, or {WORKERS_OPEN} with --rate)"
+            f"maximum gRPC calls in flight (default: {WORKERS_CLOSED}, or {WORKERS_OPEN} with "
+            "--rate)"
         ),
     )
     add(

@@ -110,7 +110,7 @@ class LoadResult:
 
 
 class Schedule:
-    """The times at which messages are to be sent, in seconds of a monotonic clock."""
+    """The times at which a load generator sends its gRPC calls, in seconds of a monotonic clock."""
 
     def __init__(self, load: LoadSpec, started: float) -> None:
         """Start the schedule at `started`. The measurement window opens after the warm-up."""
@@ -157,7 +157,9 @@ class LoadGenerator:
         self._values = ValueGenerator(load.sizes, load.seed)
 
     async def run(self, stubs: list[Any]) -> LoadResult:
-        """Send messages until the window has ended and all of them have been answered."""
+        """Send requests until the measurement has ended, wait for responses, and return the
+        results.
+        """
         cpu_s = time.process_time()
         schedule = Schedule(self.load, self._clock())
         workers = [
@@ -219,7 +221,7 @@ class LoadGenerator:
         return stub.Pipeline, pb.PipelineRequest(level=level, steps=[step])  # type: ignore[arg-type]
 
     def _count_entries(self, kind: str, response: Any, *, in_window: bool) -> int:
-        """Count the failed and missing entries of a response, and return how many failed."""
+        """Record the failed and the missing keys of a response, and return how many keys failed."""
         if self.load.batch == 1:
             if in_window and kind == "get" and not response.found:
                 self.result.missing += 1
@@ -289,7 +291,7 @@ async def preload_keys(load: LoadSpec) -> None:
 
 
 async def _write_with_retries(stub: Any, request: pb.PipelineRequest) -> None:
-    """Retry a pipeline until all entries succeed. Raises RefusedError after PRELOAD_TIMEOUT_S."""
+    """Retry a batch of puts until all succeed. Raises RefusedError after PRELOAD_TIMEOUT_S."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + PRELOAD_TIMEOUT_S
     while True:

@@ -41,7 +41,7 @@ def classify_rpc_error(error: grpc.RpcError, *, is_write: bool) -> str:
 
 
 def classify_entry_errors(errors: pb.EntryErrors) -> str:
-    """Return the category and status code of failed entries in a pipeline response."""
+    """Return the category and status code of the keys that failed in a Pipeline response."""
     code = code_pb2.Code.Name(errors.code)
     return f"{_CATEGORY_BY_ENTRY_RETRY.get(errors.retry, 'unknown')} {code}"
 

@@ -63,7 +63,7 @@ class RawClient(asyncio.Protocol):
             self._transport.abort()
 
     def _take_pending_tags(self) -> list[Any]:
-        """Remove all pending requests and return their tags."""
+        """Remove all unanswered requests, and return the tags that the caller passed to `send`."""
         raise NotImplementedError
 
     def _write(self, data: bytes) -> None:
@@ -220,7 +220,7 @@ class EtcdClient(RawClient):
         self._write(b"".join(out))
 
     def data_received(self, data: bytes) -> None:
-        """Process every complete frame, and report the calls that have finished."""
+        """Process every complete HTTP/2 frame, and report the calls that have finished."""
         now, buffer = clock(), self._buffer
         buffer += data
         offset, end, out = 0, len(buffer), list[bytes]()

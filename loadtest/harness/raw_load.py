@@ -123,7 +123,7 @@ async def run_closed_loop(
     sample: Callable[[], Any] = lambda: None,
     drain_timeout_s: float = DRAIN_TIMEOUT_S,
 ) -> tuple[RawLoadResult, list[Any]]:
-    """Run a closed loop.
+    """Measure a closed loop, in which each connection waits for responses before it sends more.
 
     Args:
         clients: Open connections. Each keeps `workload.pipeline` requests in flight.
@@ -166,7 +166,11 @@ async def run_closed_loop(
 
 
 class _ClosedLoop:
-    """The state of a closed loop. A batch's tag is [send time, number of pending requests]."""
+    """A load in which each connection sends a new batch when its previous one is answered.
+
+    Each batch is tagged with [send time, number of unanswered requests], and the client passes that
+    tag back with every response.
+    """
 
     def __init__(
         self,
@@ -228,7 +232,7 @@ async def run_open_loop(
     on_second: Callable[[int], None] = ignore_second,
     drain_timeout_s: float = DRAIN_TIMEOUT_S,
 ) -> tuple[list[SecondResult], float]:
-    """Run an open loop.
+    """Measure an open loop, which sends requests on schedule without waiting for responses.
 
     Puts and gets are not recorded separately, so the workload should contain only one of them.
 
@@ -263,7 +267,10 @@ async def run_open_loop(
 
 
 class _OpenLoop:
-    """The state of an open loop. A request's tag is its scheduled time."""
+    """A load that sends requests at scheduled times, and records their latencies per second.
+
+    Each request is tagged with its scheduled time, which the client passes back with the response.
+    """
 
     def __init__(self, clients: Sequence[RawClient], source: RequestSource, seconds: int) -> None:
         self.seconds = [SecondResult() for _ in range(seconds)]

@@ -73,7 +73,7 @@ def medians(rows: Iterable[Row], by: Sequence[str]) -> list[Row]:
 
 
 def count_failures(row: Row) -> int:
-    """Count the requests of a row that failed, missed their key or got no response."""
+    """Count a measurement's requests that failed, did not find their key or got no response."""
     return int(sum(row["errors"].values()) + row["missing"] + row["unanswered"])
 
 
@@ -107,7 +107,7 @@ def throughput_ratios(rows: Sequence[Row], of: str, to: str) -> list[Row]:
 
 
 def done_per_second(seconds: Sequence[SecondResult]) -> float:
-    """Return the rate of successful responses in these seconds, whenever they were scheduled."""
+    """Return the mean number of successful responses that arrived in each of these seconds."""
     return sum(second.done for second in seconds) / len(seconds)
 
 

@@ -36,7 +36,10 @@ def configure_raft_keyspace(
         text = f"[[keyspaces]]\nname = '{KEYSPACE}'\nmode = 'raft'\n"
         text += f"groups = {groups}\nreplicas = {replicas}\n"
         if links is not None:
-            via = [f'{peer} = "{address}"' for peer, address in links.via(node.node_id).items()]
+            via = [
+                f'{peer} = "{address}"'
+                for peer, address in links.proxy_addresses(node.node_id).items()
+            ]
             text += f"[peers]\nvia = {{ {', '.join(via)} }}\n"
         file = directory / f"{node.node_id}.toml"
         file.write_text(text)

@@ -186,7 +186,10 @@ def unreachable_error(endpoints: Iterable[str]) -> UnreachableError:
 
 @contextlib.contextmanager
 def concise_errors(endpoints: Iterable[str]) -> Iterator[None]:
-    """Raise the client's errors from the block again, without the details of their attempts."""
+    """Shorten the messages of client errors that the block raises, for the command line.
+
+    The new message is the node's own, without the list of attempts.
+    """
     try:
         yield
     except UnreachableError:

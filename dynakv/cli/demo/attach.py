@@ -62,7 +62,7 @@ def socket_directory() -> Path:
 
 @asynccontextmanager
 async def listening(control: DemoController, plan: DemoPlan) -> AsyncIterator[None]:
-    """Accept attached prompts during the block. If listening fails, only warn."""
+    """Accept connections from `dynakv demo attach` during the block. If that fails, only warn."""
 
     prompts: set[asyncio.Task[None]] = set()
 
@@ -119,7 +119,9 @@ def _make_directory() -> None:
     parent.mkdir(mode=0o700, exist_ok=True)
     info = parent.lstat()
     if not stat.S_ISDIR(info.st_mode) or info.st_uid != os.getuid() or info.st_mode & 0o077:
-        raise RefusedError("other users can access its directory; remove it, or set TMPDIR")
+        raise RefusedError(
+            "other users can access the socket's directory; remove it, or set TMPDIR"
+        )
 
 
 # --- Client (an attached prompt) -------------------------------------------------------------

@@ -55,7 +55,10 @@ class DemoNode(Struct, frozen=True):
 
 
 class DemoPlan(Struct, frozen=True):
-    """The nodes of a demo. Entries move between the two lists as nodes join and leave."""
+    """The IDs and ports of a demo's nodes.
+
+    A node moves from `spares` to `nodes` when it joins the cluster, and back when it leaves.
+    """
 
     base_port: int  # As requested, so 0 if free ports were selected.
     nodes: list[DemoNode]
@@ -82,7 +85,7 @@ class DemoPlan(Struct, frozen=True):
 
 
 def make_plan(nodes: int | None, base_port: int | None, persist: Path | None) -> DemoPlan:
-    """Return the plan for the given flags, or the plan stored in `persist` if there is one.
+    """Assign the demo's node IDs and ports, or load them from `persist` if they are stored there.
 
     Args:
         nodes: Number of nodes, or None for the default.
@@ -119,7 +122,7 @@ def make_plan(nodes: int | None, base_port: int | None, persist: Path | None) ->
 
 
 def save_plan(plan: DemoPlan, persist: Path) -> None:
-    """Write the plan to the demo's directory. Raises RefusedError if that fails."""
+    """Write the demo's node IDs and ports to its directory. Raises RefusedError if that fails."""
     try:
         persist.mkdir(parents=True, exist_ok=True)
         text = json.dumps(msgspec.to_builtins(plan), indent=2)
@@ -150,7 +153,7 @@ def _port_error(node: DemoNode, port: int, purpose: str, error: OSError) -> str:
 
 
 def load_plan(persist: Path) -> DemoPlan | None:
-    """Return the plan stored in a directory, or None if the directory is missing or empty.
+    """Read a demo's node IDs and ports from a directory. Return None if it is missing or empty.
 
     Raises:
         UsageError: The directory is unreadable or does not belong to a demo.
@@ -172,10 +175,10 @@ def load_plan(persist: Path) -> DemoPlan | None:
 def _check_flags_match(
     stored: DemoPlan, nodes: int | None, base_port: int | None, persist: Path
 ) -> None:
-    """Raise UsageError if a flag contradicts the stored plan.
+    """Raise UsageError if `--nodes` or `--base-port` contradicts the demo stored in `persist`.
 
-    Nodes must be added and removed with commands. The ports cannot change, because nodes that all
-    moved at once would not find each other.
+    Nodes must be added and removed with commands at the prompt. The ports cannot change, because
+    nodes that all moved at once would not find each other.
     """
     if nodes not in (None, len(stored.nodes)):
         raise UsageError(

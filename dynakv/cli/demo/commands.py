@@ -74,7 +74,10 @@ class Remove(Struct, frozen=True):
 
 
 class Partition(Struct, frozen=True):
-    """Block traffic between all sides or, with `one_way`, from the first side to the second."""
+    """Block traffic between groups of nodes (`sides`).
+
+    With `one_way`, only the traffic from the first group to the second is blocked.
+    """
 
     sides: list[list[str]]
     one_way: bool = False

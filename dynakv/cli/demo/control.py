@@ -1,7 +1,7 @@
 """Execution of the demo prompt's commands.
 
-Commands that change processes or links run one at a time, even if they come from different prompts.
-Status commands, reads and writes do not wait for them.
+Commands that change the node processes or the network run one at a time, even if they come from
+different prompts. Status commands, reads and writes do not wait for them.
 """
 
 import asyncio
@@ -111,14 +111,15 @@ class DemoController:
             return Reply(f"internal error: {type(error).__name__}: {error}", ok=False)
 
     async def wait_for_convergence(self, within_ms: int = CONVERGE_TIMEOUT_MS) -> Views:
-        """Wait up to `within_ms` for the running nodes to see each other, and return their views.
+        """Wait up to `within_ms` until the running nodes see each other as up.
 
-        Pairs of nodes that are partitioned from each other are ignored.
+        Pairs of nodes that are partitioned from each other are ignored. Return each node's view of
+        the ring.
         """
         return await self._poll_views(self._see_each_other, within_ms)
 
     async def _poll_views(self, condition: Callable[[Views], bool], within_ms: int) -> Views:
-        """Poll the nodes' views until `condition` holds or time runs out, and return them."""
+        """Poll each node's view of the ring until `condition` holds or time runs out; return those."""
         end = time.monotonic() + within_ms / 1000
         while True:
             views = await fetch_views(self.children.values())
@@ -332,7 +333,7 @@ class DemoController:
     async def _put(self, command: Put) -> str:
         async with self._client(command.via) as client:
             written = await client.put(command.key, command.value)
-            coordinator = self._name_of(client)
+            coordinator = self._coordinator_id(client)
         view = await fetch_view(client.endpoints[0])
         replicas = (
             "" if view is None else f", replicas {_join_names(replicas_of(view, command.key))}"
@@ -343,7 +344,7 @@ class DemoController:
     async def _get(self, command: Get) -> str:
         async with self._client(command.via) as client:
             found = await client.get_entry(command.key)
-            coordinator = self._name_of(client)
+            coordinator = self._coordinator_id(client)
         shown = "(no value)"
         if found.value is not None:
             shown = found.value.decode(errors="backslashreplace")
@@ -370,8 +371,11 @@ class DemoController:
             with terminal.concise_errors(endpoints):
                 yield client
 
-    def _name_of(self, client: AsyncClient) -> str:
-        """Return the ID of the node that responded. Endpoints that failed were moved behind it."""
+    def _coordinator_id(self, client: AsyncClient) -> str:
+        """Return the ID of the node that answered the client's last request.
+
+        That is the client's first endpoint, because the client moves failed endpoints to the end.
+        """
         at = client.endpoints[0]
         return next(c.node.node_id for c in self.children.values() if c.node.client == at)
 

@@ -108,7 +108,7 @@ class _Demo:
         self._children: list[NodeProcess] = []
 
     async def run(self) -> int:
-        """Start all parts of the demo, wait for a stop request, and stop them again."""
+        """Start the nodes, proxies, load and prompt, wait for a stop request, and stop them again."""
         self._install_signal_handlers()
         async with AsyncExitStack() as cleanup:
             network = None
@@ -302,7 +302,7 @@ def _directory(plan: DemoPlan, persist: Path | None) -> Iterator[Path]:
 
 
 async def _write_sample(client: AsyncClient, started: float) -> Stamp:
-    """Write the sample key as soon as a quorum is available, and return its stamp.
+    """Write the sample key as soon as a quorum is available, and return the write's version.
 
     A retry is safe even after an unknown outcome, because every attempt writes the same value and
     no other client writes this key.

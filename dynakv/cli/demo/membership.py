@@ -1,12 +1,13 @@
 """Adding nodes to a running demo and removing them.
 
-A node that is added later has a spare entry in the plan from the start. The running nodes therefore
-already have proxies for it, and its links can be cut like all others. It joins in the normal way,
-with `dynakv start --join --auto`. When a node has left, its data is deleted and its entry becomes a
-spare again.
+The demo reserves IDs and ports for some spare nodes when it starts. The running nodes therefore
+already have network proxies for a node that is added later, and it can be partitioned like all
+others. It joins in the normal way, with `dynakv start --join --auto`. When a node has left, its
+data is deleted and it becomes a spare again.
 
 The demo is not notified when a node is removed with `dynakv-admin`. It therefore checks the member
-list when a node exits by itself, and checks the stored layouts when a persistent demo starts.
+list when a node exits by itself, and reads the member lists in the data directories when a
+persistent demo starts.
 """
 
 import asyncio
@@ -140,7 +141,7 @@ class DemoMembership:
 def discard_departed_nodes(plan: DemoPlan, directory: Path) -> None:
     """Remove the nodes that are no longer members from a persistent demo, and report each one.
 
-    The member list is taken from the newest layout in the demo's data directories.
+    The member list is taken from the newest cluster metadata in the demo's data directories.
     """
     # Imported here because it takes longer to import than the rest of the demo.
     from dynakv.storage.unsafe_recovery import read_state
@@ -167,7 +168,7 @@ def _left_message(node: DemoNode) -> str:
 
 
 def _discard_node(node: DemoNode, plan: DemoPlan, directory: Path) -> None:
-    """Delete the data of a node that has left, and make its entry a spare."""
+    """Delete the data of a node that has left, and free its ID and ports for a later `add`."""
     plan.nodes.remove(node)
     plan.spares.insert(0, node)
     _save_if_persistent(plan, directory)

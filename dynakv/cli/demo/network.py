@@ -2,8 +2,8 @@
 
 Each node dials each peer through a separate proxy (the `peers.via` setting), so all traffic between
 nodes passes through here. Two nodes have two connections, one dialed by each, and a response uses
-the same connection as its request. A cut from A to B therefore blocks one direction of both
-connections.
+the same connection as its request. Cutting (blocking) the traffic from A to B therefore blocks one
+direction of both connections.
 
 No data is lost, just as TCP would retransmit it: data that meets a cut is buffered, and delivered
 in order when the link is healed. As with an unplugged cable, there is no reset or refusal, and the
@@ -25,17 +25,17 @@ BUFFER_BYTES_MAX: Final = 4 << 20
 
 
 class ProxyLink:
-    """The traffic from one node to another, which can be cut or delayed."""
+    """The traffic from one demo node to another, which can be blocked (cut) or delayed."""
 
     def __init__(self) -> None:
-        """Start without a cut or a delay."""
+        """Start with traffic that is neither blocked nor delayed."""
         self.is_cut = False
         self.delay_ms = 0
         # Ordered set of the sockets whose incoming data uses this link.
         self.sockets: dict[_ProxySocket, None] = {}
 
     def pump(self) -> None:
-        """Forward all buffered data that is due."""
+        """Forward the buffered data whose delay has passed, unless the traffic is blocked."""
         for end in list(self.sockets):
             end.pump()
 
@@ -73,7 +73,7 @@ class ProxyNetwork:
                 end.abort()
                 end.other.abort()
 
-    def via(self, node: str) -> dict[str, str]:
+    def proxy_addresses(self, node: str) -> dict[str, str]:
         """Return the proxy addresses that `node` must dial, by node ID of the peer."""
         return {
             dialed: address.format_address(HOST, server.sockets[0].getsockname()[1])
@@ -112,7 +112,7 @@ class ProxyNetwork:
         return self._links[sender, receiver].is_cut
 
     def partitions(self) -> Iterator[str]:
-        """Yield `n1 | n2` for each two-way cut and `n1 > n2` for each one-way cut."""
+        """Yield `n1 | n2` for each two-way partition and `n1 > n2` for each one-way partition."""
         for (a, b), link in self._links.items():
             back = self._links[b, a]
             if link.is_cut and not back.is_cut:
@@ -138,7 +138,10 @@ class _Connection:
         return self._dialing is not None
 
     def dial(self) -> None:
-        """Connect to the target, at most once. A TCP handshake needs both directions to be open."""
+        """Connect to the target node, at most once.
+
+        Do nothing while either direction is partitioned, because a TCP handshake needs both.
+        """
         if self._dialing is None and not any(link.is_cut for link in self._links):
             self._dialing = asyncio.get_running_loop().create_task(self._dial())
 
@@ -200,7 +203,12 @@ class _ProxySocket(asyncio.Protocol):
             self.transport.abort()
 
     def pump(self) -> None:
-        """Forward the data that is due, if the link is open and the other socket accepts it."""
+        """Forward the data whose delay has passed, unless it is blocked or the other socket is
+        full.
+
+        If the target node has not been dialed yet, dial it. If the data can no longer be delivered,
+        discard it.
+        """
         if self.other.is_lost or (self.is_lost and not self._buffer):
             self.discard()
         elif self.other.transport is not None:

@@ -37,14 +37,14 @@ async def fetch_view(endpoint: str) -> RingReport | None:
 
 
 async def fetch_views(children: Iterable[NodeProcess]) -> dict[str, RingReport | None]:
-    """Return the view of every running node, by node ID."""
+    """Return every running node's view of the ring by node ID, or None if it does not respond."""
     running = [c.node for c in children if c.state is ProcessState.RUNNING]
     views = await asyncio.gather(*(fetch_view(node.client) for node in running))
     return {node.node_id: view for node, view in zip(running, views, strict=True)}
 
 
 def up_nodes(view: RingReport) -> list[str]:
-    """Return the nodes that are up according to a view."""
+    """Return the IDs of the nodes that are up according to one node's view of the ring."""
     return [n.node for n in view.nodes if n.state == "up"]
 
 
@@ -62,7 +62,7 @@ def reachable_nodes(
 
 
 def quorum_share(view: RingReport, up: frozenset[str]) -> float:
-    """Return the fraction (0 to 1) of shard groups that have a quorum among the nodes in `up`."""
+    """Return the fraction (0 to 1) of token ranges that have a quorum among the nodes in `up`."""
     assert view.groups is not None
     served = sum(
         len(up.intersection(group.replicas)) >= majority(len(group.replicas))
@@ -121,7 +121,7 @@ def summarize_health(
 
     Args:
         problems: The state of each node that is not serving, such as "killed".
-        shares: The result of `quorum_shares`.
+        shares: The fraction of keys that each responding node can serve at quorum.
         partitions: The partitions, in the form `n1 | n2` or `n1 > n2`.
     """
     parts = [f"{node} {state}" for node, state in problems.items()]

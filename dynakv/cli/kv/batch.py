@@ -5,9 +5,9 @@ after another and never contain a key twice, so lines take effect in file order 
 chunk is retried.
 
 Lines that the cluster refused are sent again a few times with increasing delays. Lines with an
-unknown outcome are not, because a new pipeline would be a second write. A node rejects a whole
-pipeline step if one of its entries is invalid, so rejected lines are bisected until the invalid
-ones are isolated.
+unknown outcome are not, because a new pipeline would be a second write. If one write is invalid, a
+node also rejects the writes of the same kind that were sent with it. Rejected lines are therefore
+bisected until the invalid ones are isolated.
 """
 
 import contextlib
@@ -48,7 +48,7 @@ _NO_VALUE: Final = "the key has no value"
 
 
 class LineStatus(IntEnum):
-    """The status of a line. A higher value is more serious, and the value is the exit code."""
+    """The outcome of one line of a batch file, as an exit code. A higher value is more serious."""
 
     DONE = 0
     INVALID = 1  # The line is invalid, or the key to expire or persist does not exist.
@@ -174,7 +174,7 @@ def split_into_chunks(
 def _write_with_retries(
     client: Client, entries: Sequence[BatchEntry], w: int | None
 ) -> list[LineFailure]:
-    """Write entries with distinct keys, resend those that are refused, and return the failures."""
+    """Apply batch file lines with distinct keys, resend refused ones, and return the failures."""
     final: list[LineFailure] = []
     for attempt in range(TRIES - 1):
         failures = _write_and_bisect(client, entries, w)
@@ -190,7 +190,7 @@ def _write_with_retries(
 def _write_and_bisect(
     client: Client, entries: Sequence[BatchEntry], w: int | None
 ) -> list[LineFailure]:
-    """Write entries, and resend those that were rejected as invalid in smaller groups."""
+    """Apply batch file lines, and resend rejected ones in halves to isolate the invalid lines."""
     failures = list(_write(client, entries, w))
     rejected = {f.line for f in failures if f.status is LineStatus.INVALID and f.text != _NO_VALUE}
     suspects = [entry for entry in entries if entry.line in rejected]
@@ -204,7 +204,7 @@ def _write_and_bisect(
 
 
 def _write(client: Client, entries: Sequence[BatchEntry], w: int | None) -> Iterator[LineFailure]:
-    """Execute entries as one pipeline and yield those that failed."""
+    """Apply batch file lines as one pipeline, and yield those that failed."""
     pipeline = client.pipeline(w=w)
     # The keys are distinct, so the order is free. Equal operations in a row share a pipeline step.
     ordered = sorted(entries, key=lambda entry: (entry.op.value, entry.keep_ttl))

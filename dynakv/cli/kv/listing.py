@@ -1,4 +1,4 @@
-"""Reading the entries of `dynakv-cli list` in chunks, with retries of pages that were refused."""
+"""Reading the results of `dynakv-cli list` in chunks, retrying pages that the cluster refused."""
 
 import time
 from collections.abc import Iterator
@@ -38,7 +38,7 @@ def read_in_chunks(entries: Iterator[Entry], limit: int | None) -> Iterator[list
 
 
 def _next_entry(entries: Iterator[Entry]) -> Entry | None:
-    """Return the next entry, or None at the end. The client's iterator retries a failed page."""
+    """Return the next listed key, or None at the end. Try a refused page up to TRIES times."""
     for _ in range(TRIES - 1):
         try:
             return next(entries, None)

@@ -69,7 +69,9 @@ def put(
     if_stamp: Annotated[
         str | None,
         typer.Option(
-            "--if-stamp", metavar="STAMP", help="Write only if the key has this stamp (Raft only)."
+            "--if-stamp",
+            metavar="STAMP",
+            help="Write only if the key has this version, as shown by get --stamp (Raft only).",
         ),
     ] = None,
     level: Level = None,
@@ -78,7 +80,7 @@ def put(
     timeout: Timeout = None,
     endpoints: Endpoints = None,
 ) -> None:
-    """Write a key and print OK with the stamp of the write.
+    """Write a key and print OK with the write's stamp (its version).
 
     Exits with 1 if an --if-* condition does not hold. Conditions need a Raft keyspace.
     """
@@ -115,7 +117,10 @@ def get(
         typer.Option("--output", "-o", help="Output format. [default: the value and a newline]"),
     ] = None,
     stamp: Annotated[
-        bool, typer.Option("--stamp", help="Also print the stamp and the expiry, to stderr.")
+        bool,
+        typer.Option(
+            "--stamp", help="Also print the value's stamp (version) and expiry, to stderr."
+        ),
     ] = False,
     max_age: Annotated[
         str | None,
@@ -163,7 +168,7 @@ def delete(
     timeout: Timeout = None,
     endpoints: Endpoints = None,
 ) -> None:
-    """Delete keys one by one, and print OK with a stamp for each.
+    """Delete keys one by one, and print OK with a stamp (version) for each.
 
     It is not an error if a key does not exist.
     """
@@ -315,7 +320,7 @@ def cas(
 ) -> None:
     """Write a key if it has the expected value (Raft only).
 
-    Prints OK with the stamp of the write, or exits with 1 if the value differs. For other
+    Prints OK with the write's stamp (its version), or exits with 1 if the value differs. For other
     conditions, see `put --if-stamp` and `put --if-absent`.
     """
     lifetime = parse_ttl(ttl, keep_ttl=keep_ttl)

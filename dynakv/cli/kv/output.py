@@ -47,7 +47,7 @@ def format_entry(entry: Entry, output_format: OutputFormat | None) -> bytes:
 
 
 def format_metadata(entry: Entry) -> str:
-    """Format the stamp and the expiry of an entry as two lines, for `get --stamp`."""
+    """Format a key's stamp (its version) and expiry as two lines, for `get --stamp`."""
     return f"stamp {_stamp_text(entry)}\nexpires {_expiry_text(entry)}"
 
 

@@ -255,7 +255,7 @@ def restore(
     """Replace a stopped node's database with a snapshot.
 
     The old database is kept in a separate directory. After the next start the node accepts writes,
-    but it serves reads for a shard group only once it has repaired that group from enough other
+    but it serves reads for a token range only once it has repaired that range from enough other
     replicas. Writes acknowledged after the snapshot are therefore not lost, and deleted keys do not
     reappear.
     """
@@ -289,7 +289,10 @@ def unsafe_recover(
         typer.Option(
             "--layout",
             metavar="FILE",
-            help="Layout file written by the first survivor. Use this on all other survivors.",
+            help=(
+                "The new cluster metadata, as written by the first survivor. Use this on all "
+                "other survivors."
+            ),
         ),
     ] = None,
     accept_loss: Annotated[
@@ -303,10 +306,10 @@ def unsafe_recover(
     """Recover a cluster that has permanently lost its quorum. This can lose data.
 
     Stop all surviving nodes first. With --lost, the command only reports which data may be lost.
-    Add --accept-loss to create a new layout that contains only the survivors, then apply that
-    layout on every other survivor with --layout. The survivors form a new cluster, which rejects a
-    lost node if it ever returns. If a majority is still available, use `dynakv-admin remove`
-    instead.
+    Add --accept-loss to create a new layout (the cluster's members and replica placement) that
+    contains only the survivors. Then apply that layout on every other survivor with --layout. The
+    survivors form a new cluster, which rejects a lost node if it ever returns. If a majority is
+    still available, use `dynakv-admin remove` instead.
     """
 
     from dynakv.cli.server.unsafe_recovery import run_unsafe_recovery

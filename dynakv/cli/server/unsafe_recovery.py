@@ -1,7 +1,8 @@
 """The `dynakv unsafe-recover` command, for a cluster that has permanently lost its quorum.
 
-On the first survivor, the command reports the possible data loss and creates a layout without the
-lost nodes. On the other survivors, it applies that layout from a file.
+On the first survivor, the command reports the possible data loss and creates a layout (the
+cluster's members, keyspaces and replica placement) without the lost nodes. On the other survivors,
+it applies that layout from a file.
 `core/topology/unsafe_recovery.py` computes the layout and `storage/unsafe_recovery.py` stores it.
 """
 
@@ -122,7 +123,7 @@ def _recover_first_survivor(data_dir: Path, lost: str, *, accept_loss: bool) -> 
 
 
 def _count_groups_given_up(stored: unsafe_recovery.DirectoryState, plan: UnsafeRecovery) -> int:
-    """Count the Raft groups that this node gives up because it has lost their state."""
+    """Count the Raft groups that this node stops replicating because it lost their Raft state."""
     placements = {
         int(keyspace.keyspace_id): keyspace.placement for keyspace in plan.layout.keyspaces
     }
@@ -151,7 +152,7 @@ def _check_no_member_running(layout: Layout) -> None:
 
 
 def _recover_other_survivor(data_dir: Path, layout: Path, *, accept_loss: bool) -> None:
-    """Apply the layout that the first survivor created."""
+    """Apply the new cluster metadata that the first surviving node wrote to the file `layout`."""
     plan = unsafe_recovery.read_plan(layout)
     if not accept_loss:
         raise UsageError(

@@ -59,7 +59,7 @@ async def linked() -> AsyncIterator[tuple[ProxyNetwork, Listener, "Dialer"]]:
     """Yield the network of nodes a and b, the listener for b, and a dialer from a to b."""
     listener = Listener()
     async with ProxyNetwork({"a": "127.0.0.1:1", "b": await listener.listen()}) as links:
-        host, _, port = links.via("a")["b"].rpartition(":")
+        host, _, port = links.proxy_addresses("a")["b"].rpartition(":")
         dialer = Dialer(host, int(port))
         try:
             yield links, listener, dialer
