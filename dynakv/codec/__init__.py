@@ -1,5 +1,6 @@
 """Conversion between the node's messages and the protobuf frames that nodes exchange.
 
+A frame is one network message between two nodes: a header and any number of requests or responses.
 Start with `frame.py`, which is the only module that the transport and the simulator call.
 
     frame.py          frames: the header, and the encoding of any request or response
@@ -24,7 +25,7 @@ To add a peer message whose Python types are already in `node/messages/`:
 2. In the subsystem's module of this package, write the fill and decode functions and add one
    `MessageCodec` to its `CODECS`. Frame encoding, decoding and response checks are derived from it.
 
-`tests/codec/test_frame.py` fails if a message type or a proto field has no row, and
+`tests/codec/test_frame.py` fails if a message type or a proto field has no `MessageCodec`, and
 `tests/test_versions.py` fails until `PROTOCOL_VERSION` has been raised.
 
 This package may import `dynakv.core`, `dynakv.node`, `dynakv.v1` and `dynakv.errors`. It does no

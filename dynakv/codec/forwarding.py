@@ -54,7 +54,10 @@ def _decode_propose_request(wire: pb.ForwardProposeRequest) -> ForwardProposeReq
 
 
 def _decode_command(raw: bytes) -> RaftCommand:
-    """Decode a command. It needs a client ID, which the leader uses to find its outcome."""
+    """Decode a forwarded Raft command, or raise `PeerError` if it is invalid.
+
+    The command must have a client ID, which the leader uses to find its outcome.
+    """
     command = _decode_msgpack(commands.decode, raw, "command")
     if not command.client:
         raise PeerError("a peer forwarded a command without a client ID")
@@ -127,7 +130,7 @@ def _decode_read_response(wire: pb.ForwardReadResponse) -> ForwardReadResponse:
 
 
 def _read_shape_matches(request: ForwardReadRequest, response: ForwardReadResponse) -> bool:
-    """Check that a successful read returns at least the first key, and no more than requested."""
+    """Return True unless a successful read returned no records or more than were requested."""
     if response.status is not RaftResult.OK:
         return True
     return min(len(request.keys), 1) <= len(response.records) <= len(request.keys)

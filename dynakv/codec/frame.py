@@ -1,10 +1,10 @@
 """Encoding and decoding of the frames that nodes exchange.
 
-A frame is a header followed by requests or responses. Each request or response is serialized on its
-own into a "part". The transport therefore knows its exact size before it chooses a lane and a frame
-for it, and nothing is copied twice. Parts can be concatenated because protobuf parses concatenated
-messages as their merge, in which repeated fields are appended (Protocol Buffers, "Encoding", "Last
-One Wins").
+A frame is one network message: a header followed by requests or responses. Each request or response
+is serialized on its own into a "part". The transport therefore knows its exact size before it
+chooses a connection and a frame for it, and nothing is copied twice. Parts can be concatenated
+because protobuf parses concatenated messages as their merge, in which repeated fields are appended
+(Protocol Buffers, "Encoding", "Last One Wins").
 
 Decoding assumes that peers may be faulty but are not malicious. Malformed input raises `PeerError`,
 which closes the stream. The checksums of records are verified by the node, not here.
@@ -60,7 +60,9 @@ _OUTCOME_UNKNOWN: Final = PeerFailure(FailureReason.CONNECTION_LOST)
 
 
 class Frame(Struct, frozen=True, gc=False):
-    """A decoded frame. Requests and responses are paired with their call IDs, in sending order.
+    """A decoded message from another node, which holds a header and many requests or responses.
+
+    Each request or response is paired with its call ID, and they are in sending order.
 
     A request is None if this node does not know its kind or uses another protocol version.
     """
@@ -75,13 +77,16 @@ class Frame(Struct, frozen=True, gc=False):
 
 
 def encode_frame(header: Header, parts: Iterable[bytes] = ()) -> bytes:
-    """Return a frame that consists of a header and already encoded requests or responses."""
+    """Join a header and already encoded requests or responses into one message for a peer."""
     head = pb.Frame(header=encode_header(header)).SerializeToString()
     return b"".join((head, *parts))
 
 
 def encode_request(call_id: int, timeout_ms: int, request: PeerRequest) -> bytes:
-    """Encode a request as a part of a frame. This takes about 0.2 us per record."""
+    """Encode a request into bytes that `encode_frame` can join with other requests.
+
+    This takes about 0.2 us per record.
+    """
     return wrap_request_body(call_id, timeout_ms, encode_request_body(request))
 
 
@@ -96,14 +101,20 @@ def encode_request_body(request: PeerRequest) -> bytes:
 
 
 def wrap_request_body(call_id: int, timeout_ms: int, body: bytes) -> bytes:
-    """Turn a body from `encode_request_body` into a part of a frame."""
+    """Add a call ID and a timeout to a request that `encode_request_body` has encoded.
+
+    The result can be passed to `encode_frame`.
+    """
     timeout_ms = min(timeout_ms, TIMEOUT_MS_MAX)
     head = pb.PeerRequest(call_id=call_id, timeout_ms=timeout_ms).SerializeToString()
     return b"".join((_REQUESTS_TAG, _varint(len(head) + len(body)), head, body))
 
 
 def encode_response(call_id: int, response: PeerResponse) -> bytes:
-    """Encode a response as a part of a frame. This takes about 0.2 us per record."""
+    """Encode a response into bytes that `encode_frame` can join with other responses.
+
+    This takes about 0.2 us per record.
+    """
     if (
         isinstance(response, ReplicaWriteResponse)
         and response.statuses is None
@@ -228,7 +239,9 @@ def _decode_response(envelope: pb.PeerResponse) -> PeerResponse:
 
 
 def response_matches(request: object, response: PeerResponse) -> bool:
-    """Return True if the response has the type and the number of entries that the request expects.
+    """Return True if a response has the right type for a request, and one result per item.
+
+    The items are, for example, the request's keys or shard groups.
 
     A `PeerFailure` matches every request. Any mismatch is a violation of the protocol.
     """

@@ -1,8 +1,9 @@
 """The protobuf form of keyspaces, members and the requests that change them.
 
 These messages belong to the public API (`ring.proto`, `ring_changes.proto` and `keyspaces.proto`).
-The gRPC services and the admin commands use them, and nodes forward a client's change to the meta
-leader in the same form (`codec/topology.py`). Invalid input therefore raises `UsageError`.
+The gRPC services and the admin commands use them, and nodes forward a client's change to the leader
+of the cluster's metadata Raft group in the same form (`codec/topology.py`). Invalid input therefore
+raises `UsageError`.
 """
 
 from collections.abc import Iterable
@@ -198,7 +199,7 @@ def encode_member(member: Member) -> ring_pb2.Member:
 
 
 def decode_member(wire: ring_pb2.Member) -> Member:
-    """Return the fields of a protobuf member that belong to the layout."""
+    """Decode a cluster member's ID, address, zone, region and weight."""
     return Member(NodeId(wire.node_id), wire.address, wire.zone, wire.region, wire.weight)
 
 
@@ -268,7 +269,7 @@ def encode_change_ring(change: ChangeRing) -> ring_changes_pb2.ChangeRingRequest
 
 
 def decode_change_ring(request: ring_changes_pb2.ChangeRingRequest, timeout_ms: int) -> ChangeRing:
-    """Decode a ring change, or raise `UsageError` if it has an unknown kind of member change."""
+    """Decode a request to change the members. An unknown kind of change raises `UsageError`."""
     return ChangeRing(
         decode_member_changes(request.changes),
         apply=request.apply,
@@ -293,7 +294,10 @@ def decode_revert_ring(request: ring_changes_pb2.RevertRingRequest, timeout_ms: 
 
 
 def encode_staged(staged: Staged | None) -> ring_changes_pb2.StagedChanges | None:
-    """Return the `if_staged` precondition of a request, or None if there is no precondition."""
+    """Encode the precondition that exactly these membership changes are staged.
+
+    Return None if `staged` is None, which means that the request has no such precondition.
+    """
     if staged is None:
         return None
     return ring_changes_pb2.StagedChanges(changes=encode_member_changes(staged))

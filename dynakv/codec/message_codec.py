@@ -1,7 +1,7 @@
-"""The table row that declares the wire format of one peer request and its response.
+"""`MessageCodec`, which declares the wire format of one peer request and its response.
 
-Each subsystem's module lists its rows in `CODECS`, and `codec/frame.py` builds its dispatch tables
-from them.
+Each subsystem's module lists its codecs in `CODECS`, and `codec/frame.py` builds its dispatch
+tables from them.
 """
 
 from collections.abc import Callable

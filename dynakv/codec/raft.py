@@ -1,8 +1,9 @@
 """The wire format of Raft message batches, group joins and snapshot chunks.
 
-The messages are defined in `node/messages/raft.py`. Decoding rejects more than inconsistent
-columns. It also rejects content that the receiver would store and then fail to process, such as an
-undecodable log entry, because that would stop the group permanently.
+The messages are defined in `node/messages/raft.py`. A batch travels as parallel lists ("columns"),
+one per field. Decoding rejects columns of unequal length. It also rejects content that the receiver
+would store and then fail to process, such as an undecodable log entry, because that would stop the
+group permanently.
 """
 
 from collections.abc import Sequence
@@ -52,7 +53,7 @@ def _check_length(name: str, length: int, expected: int) -> None:
 
 
 def _optional_column(name: str, column: Sequence[T], count: int, default: T) -> Sequence[T]:
-    """Return all `count` entries of a column that is omitted if every entry is `default`."""
+    """Return the `count` values of a repeated field that is omitted if all are `default`."""
     if not column:
         return [default] * count
     _check_length(name, len(column), count)

@@ -16,7 +16,9 @@ from dynakv.v1 import node_internal_pb2 as pb
 
 
 def fill_records(columns: pb.Records, records: Sequence[Record | None]) -> None:
-    """Write a list of records into columns. None stands for a key that has no record.
+    """Write records into a protobuf message with one list per field.
+
+    None stands for a key that has no record.
 
     This takes about 0.2 us per record.
     """
@@ -44,7 +46,7 @@ def fill_records(columns: pb.Records, records: Sequence[Record | None]) -> None:
 
 
 def decode_present_records(columns: pb.Records) -> list[Record]:
-    """Decode a list of records in which no entry may be absent, or raise `PeerError`."""
+    """Decode a list of records. Raise `PeerError` if it marks any key as having no record."""
     if columns.absent:
         raise PeerError(
             f"a peer sent {len(columns.absent)} absent records in a list that allows none"
@@ -53,7 +55,7 @@ def decode_present_records(columns: pb.Records) -> list[Record]:
 
 
 def decode_records(columns: pb.Records) -> list[Record | None]:
-    """Decode a list of records, with None for each absent entry.
+    """Decode a list of records, with None for each key that has no record.
 
     Raises:
         PeerError: The columns differ in length, or an index is out of range.
@@ -106,10 +108,12 @@ def _with_absent(records: list[Record | None], absent: Iterable[int]) -> list[Re
 
 
 def decode_watermarks(watermarks: Sequence[int], count: int) -> list[int] | None:
-    """Return one GC watermark for each of `count` records, or None if the column was omitted.
+    """Return one GC watermark for each of `count` records, or None if the peer sent none.
+
+    A GC watermark is the timestamp up to which a replica may have purged tombstones.
 
     Raises:
-        PeerError: The column has another length.
+        PeerError: The number of watermarks is neither 0 nor `count`.
     """
     if not watermarks:
         return None

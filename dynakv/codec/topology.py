@@ -1,7 +1,8 @@
 """The wire format of the peer messages about layouts and rebalancing.
 
-The messages are defined in `node/messages/topology.py`. A forwarded layout change has the same
-protobuf form as the client's request, which `codec/layout.py` converts.
+A layout is one version of the cluster's members, keyspaces and replica placement. The messages are
+defined in `node/messages/topology.py`. A forwarded layout change has the same protobuf form as the
+client's request, which `codec/layout.py` converts.
 """
 
 from typing import Final, assert_never
@@ -48,7 +49,10 @@ def _fill_propose_request(out: pb.ProposeLayoutRequest, request: ProposeLayoutRe
 
 
 def _decode_propose_request(wire: pb.ProposeLayoutRequest) -> ProposeLayoutRequest | None:
-    """Decode a layout change, or return None if only a newer version could understand it."""
+    """Decode a forwarded change of the cluster's keyspaces or members.
+
+    Return None if only a newer DynaKV version could understand it.
+    """
     change: LayoutChange
     try:
         match wire.WhichOneof("change"):

@@ -23,7 +23,7 @@ from dynakv import limits
 
 
 class ClockMonitor:
-    """Tracks the sync state of the wall clock from local checks and samples of peer clocks.
+    """Decides if this node's wall clock is in sync, by detecting jumps and comparing with peers.
 
     Attributes:
         in_sync: True while the wall clock can be used to assign timestamps.
@@ -73,7 +73,8 @@ class ClockMonitor:
     def set_peers(self, peers: Collection[str]) -> None:
         """Replace the set of peers that the clock is compared with.
 
-        The sync state is kept until a majority of the new members changes it.
+        `in_sync` keeps its value until samples from a majority of the new members change it. A node
+        without peers is in sync at once.
         """
         self._majority = (len(peers) + 1) // 2 + 1
         self._samples_ms = {p: s for p, s in self._samples_ms.items() if p in peers}
@@ -128,7 +129,11 @@ class ClockMonitor:
         return self.in_sync != was_in_sync
 
     def wall_now_ms(self, mono_ms: int) -> int:
-        """Return the Unix time at monotonic time `mono_ms`, ignoring unconfirmed clock jumps."""
+        """Return the Unix time at monotonic time `mono_ms`.
+
+        After a jump of the wall clock, this continues from the time before the jump, until a
+        majority of the cluster agrees with the new time.
+        """
         return mono_ms + self._offset_ms
 
     def peer_offset_ms(self, peer: str) -> int | None:

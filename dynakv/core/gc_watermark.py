@@ -1,13 +1,13 @@
 """Rules for interpreting read results from replicas that may have purged tombstones.
 
-Each replica has a *GC watermark* per shard group, which is an HLC timestamp. A watermark S
-guarantees that every register at or below S that any replica had was present on all replicas, or
-had been replaced there by a newer one. After reaching S, the replica may have purged the records
-for which `is_purgeable(record, S)` is true. `node/repair/tombstone_gc.py` raises the watermarks.
-Two rules for reads follow from this.
+Each replica has a *GC watermark* per shard group, which is an HLC timestamp. A record has two
+registers, its value and its expiry, each with its own timestamp. A watermark S guarantees that all
+replicas had received every register with a timestamp up to S, or a newer version of it. After
+reaching S, the replica may have purged the records for which `is_purgeable(record, S)` is true.
+`node/repair/tombstone_gc.py` raises the watermarks. Two rules for reads follow from this.
 
 1. An absent key counts as a purged tombstone. A replica that reports a key as absent with watermark
-   S already covers every record of that key that is purgeable at S.
+   S does not need any record of that key that is purgeable at S.
 
 2. Old data is obsolete if a replica with a higher watermark does not have it. Suppose one replica
    returns a register at or below S together with a lower watermark, and a replica with watermark S
@@ -25,10 +25,14 @@ from dynakv.core.record import Record, covers, is_purgeable, keep_above, merge
 def replica_covers(replica_record: Record | None, watermark: int, record: Record) -> bool:
     """Return True if a replica does not need to be sent `record`.
 
+    Either the replica has the same or a newer version, or `record` is a tombstone or expired record
+    that the replica may already have purged.
+
     Args:
         replica_record: The record that the replica returned for the key, or None if it has none.
-        watermark: The GC watermark that the replica reported. If it is 0, a replica without the key
-            needs every record, even the empty one with stamp 0 that replaces a corrupt row.
+        watermark: The timestamp up to which the replica may have purged tombstones. If it is 0, a
+            replica without the key needs every record, even the empty one with stamp 0 that
+            replaces a corrupt row.
         record: The record that the replica should have.
     """
     if replica_record is not None:
@@ -39,11 +43,14 @@ def replica_covers(replica_record: Record | None, watermark: int, record: Record
 def merge_with_watermarks(
     a: Record | None, a_watermark: int, b: Record | None, b_watermark: int
 ) -> tuple[Record | None, int]:
-    """Merge the read results of two replicas, dropping obsolete registers (rule 2 above).
+    """Merge the read results of two replicas without resurrecting deleted data.
+
+    Each replica reports its GC watermark, the timestamp up to which it may have purged tombstones.
+    The replica with the lower watermark may return a value or expiry that is at or below the higher
+    watermark. That value or expiry is ignored: if it were still current, the other replica would
+    have it too.
 
     Returns the merged record (None if the key is absent) and the higher of the two watermarks.
-    Every register of the result that is at or below this watermark came from a replica that
-    reported this watermark.
     """
     if a_watermark < b_watermark:
         a, a_watermark, b, b_watermark = b, b_watermark, a, a_watermark

@@ -87,7 +87,11 @@ class HybridClock:
         return self.last < self.latest_accepted(wall_ms)
 
     def next_upper_bound_ms(self, wall_ms: int) -> int:
-        """Return the upper bound that the caller should persist next, as Unix time."""
+        """Return the next Unix time to persist as the upper bound of all issued timestamps.
+
+        After a restart the clock resumes above the persisted bound, so no timestamp is issued
+        twice.
+        """
         return max(wall_ms, wall_ms_of(self.last) + 1) + limits.clock.UPPER_BOUND_LEAD_MS
 
     def raise_upper_bound(self, upper_bound_ms: int) -> None:

@@ -30,7 +30,11 @@ _pack_header = BinaryFormat("<QQQQQIB").pack
 
 
 class Record(Struct, frozen=True, gc=False):
-    """The state of one key on one replica. Records with equal stamps have equal content."""
+    """The state of one key on one replica: its value or tombstone, and its expiry.
+
+    The value and the expiry each have their own version, called a stamp: an HLC timestamp and a
+    writer ID. Records with equal stamps have equal content.
+    """
 
     key: bytes
     value: bytes | None  # None is a tombstone.
@@ -70,19 +74,19 @@ def compute_checksum(
 def make_record(
     key: bytes, value: bytes | None, expiry_ms: int, timestamp: int, writer: int
 ) -> Record:
-    """Return the record of a put or a delete, which sets both registers with the same stamp."""
+    """Return the record of a put or a delete, which sets value and expiry at one timestamp."""
     checksum = compute_checksum(key, value, timestamp, writer, expiry_ms, timestamp, writer)
     return Record(key, value, timestamp, writer, expiry_ms, timestamp, writer, checksum)
 
 
 def make_value_record(key: bytes, value: bytes | None, timestamp: int, writer: int) -> Record:
-    """Return the record of a put that keeps the TTL, which sets only the value register."""
+    """Return the record of a put that keeps the TTL. Merging it changes only the value."""
     checksum = compute_checksum(key, value, timestamp, writer, 0, 0, 0)
     return Record(key, value, timestamp, writer, 0, 0, 0, checksum)
 
 
 def make_expiry_record(key: bytes, expiry_ms: int, timestamp: int, writer: int) -> Record:
-    """Return the record of an expire or persist request, which sets only the expiry register."""
+    """Return the record of an expire or persist request. Merging it changes only the expiry."""
     checksum = compute_checksum(key, None, 0, 0, expiry_ms, timestamp, writer)
     return Record(key, None, 0, 0, expiry_ms, timestamp, writer, checksum)
 
@@ -106,8 +110,8 @@ def is_intact(record: Record) -> bool:
 def make_digest(record: Record) -> Record:
     """Return a small record that identifies `record`, for use in a digest read.
 
-    The digest has the same key, stamps and expiry, but its value is the checksum of the original.
-    It has a valid checksum of its own, so it can be verified like any other record.
+    The digest has the same key, timestamps, writer IDs and expiry, but its value is the checksum of
+    the original. It has a valid checksum of its own, so it can be verified like any other record.
     """
     value = record.checksum.to_bytes(8, "little")
     value_stamp = record.value_time, record.value_writer
@@ -117,7 +121,9 @@ def make_digest(record: Record) -> Record:
 
 
 def merge(a: Record, b: Record) -> Record:
-    """Merge two records of the same key by taking each register from the one with the newer stamp.
+    """Merge two records of the same key, taking the newer value and the newer expiry.
+
+    Value and expiry are compared separately, each by its stamp (HLC timestamp, then writer ID).
 
     The merge is commutative, associative and idempotent. If the result equals one of the arguments,
     that same object is returned.
@@ -160,7 +166,7 @@ def merge(a: Record, b: Record) -> Record:
 
 
 def covers(a: Record, b: Record) -> bool:
-    """Return True if both registers of `a` are at least as new as those of `b`."""
+    """Return True if both the value and the expiry of `a` are at least as new as those of `b`."""
     return (a.value_time, a.value_writer) >= (b.value_time, b.value_writer) and (
         a.expiry_time,
         a.expiry_writer,
@@ -168,14 +174,14 @@ def covers(a: Record, b: Record) -> bool:
 
 
 def keep_above(record: Record, fence: int) -> Record | None:
-    """Return the record with only those registers whose timestamp is above `fence`.
+    """Return the record without its value or expiry if that was written at or before `fence`.
 
     Args:
         record: The record to filter.
-        fence: An HLC timestamp, usually a GC fence or a GC watermark.
+        fence: An HLC timestamp, usually the one up to which tombstones may have been purged.
 
     Returns:
-        The same object if no register had to be removed, and None if no register is left.
+        The same object if nothing had to be removed, and None if nothing is left.
     """
     value_above, expiry_above = record.value_time > fence, record.expiry_time > fence
     if (value_above or not record.value_time) and (expiry_above or not record.expiry_time):
@@ -190,11 +196,12 @@ def keep_above(record: Record, fence: int) -> Record | None:
 
 
 def is_purgeable(record: Record, watermark: int) -> bool:
-    """Return True if tombstone GC may remove the record, given this GC watermark.
+    """Return True if tombstone GC may remove the record.
 
-    A record is purgeable if both registers are at or below `watermark` (an HLC timestamp), and it
-    is a tombstone or had expired by the wall-clock time of the watermark. The result does not
-    depend on the current time, so it is the same on all replicas.
+    `watermark` is the HLC timestamp up to which all replicas are known to be equal. The record's
+    value and expiry must both have been written at or before it. The record must also be a
+    tombstone, or have expired by the wall-clock time of the watermark. The result does not depend
+    on the current time, so it is the same on all replicas.
     """
     if not watermark or record.value_time > watermark or record.expiry_time > watermark:
         # Without a watermark, even a record with stamp 0 is kept, because replicas compare their

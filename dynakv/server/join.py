@@ -89,7 +89,7 @@ async def fetch_newer_layout(config: ServerConfig, known: Layout) -> Layout | No
     if member is None:
         return None
     requests = [
-        request_join(a, member, admit=False, within_s=PROBE_TIMEOUT_S) for a in config.cluster.join
+        request_join(a, member, admit=False, timeout_s=PROBE_TIMEOUT_S) for a in config.cluster.join
     ]
     answers = await asyncio.gather(*requests, return_exceptions=True)
     layouts = [answer.layout for answer in answers if isinstance(answer, JoinResponse)]
@@ -126,7 +126,7 @@ class _Joiner:
         answers = await asyncio.gather(
             *(
                 request_join(
-                    address, self._member, admit=auto and not index, within_s=JOIN_TIMEOUT_S
+                    address, self._member, admit=auto and not index, timeout_s=JOIN_TIMEOUT_S
                 )
                 for index, address in enumerate(addresses)
             )

@@ -3,7 +3,8 @@
 Start with `peers.py`, which sends the node's requests and delivers the responses. The receiving
 side is in `api/grpc/node_internal.py`.
 
-* `connection.py` runs one Exchange stream on a socket.
+* `connection.py` runs one Exchange stream (the gRPC stream that carries a node's requests) on a
+  socket.
 * `http2.py` implements the small part of HTTP/2 and gRPC that such a stream needs.
 * `listener.py` accepts connections on the peer port.
 * `resolver.py` resolves host names.

@@ -1,7 +1,9 @@
 """A TCP connection that carries one Exchange stream between two nodes.
 
-It runs an `Http2Stream` entirely in event loop callbacks, so there is no task, future or queue
-between a message and its socket. A connection that receives nothing for too long is closed.
+Exchange is the bidirectional gRPC method through which one node sends requests to another and
+receives the responses. The connection runs an `Http2Stream` entirely in event loop callbacks, so
+there is no task, future or queue between a message and its socket. A connection that receives
+nothing for too long is closed.
 """
 
 import asyncio
@@ -43,7 +45,7 @@ class ConnectionHandler(Protocol):
 
 
 class PeerConnection(asyncio.Protocol):
-    """One end of an Exchange stream, as an asyncio protocol.
+    """One end of the gRPC stream that carries requests between two nodes, as an asyncio protocol.
 
     The future `ended` completes when the connection closes. Its result is the peer's protocol
     violation, or None if there was none.

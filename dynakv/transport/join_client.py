@@ -29,14 +29,14 @@ _PERMANENT_ERRORS: Final = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.FA
 
 
 class JoinResponse(Struct, frozen=True):
-    """A member's response to a join request."""
+    """A member's response to a join request, with the cluster's current metadata (`layout`)."""
 
     layout: Layout
     waits_for: str  # The reason why the node is not a member yet. Empty if it is one.
 
 
 async def request_join(
-    address: str, member: Member, *, admit: bool, within_s: float
+    address: str, member: Member, *, admit: bool, timeout_s: float
 ) -> JoinResponse | str:
     """Send a join request to one member of a cluster.
 
@@ -66,7 +66,7 @@ async def request_join(
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)
         try:
-            response = await stub.AddNode(request, timeout=within_s)
+            response = await stub.AddNode(request, timeout=timeout_s)
         except grpc.aio.AioRpcError as error:
             return _describe_error(address, error)
     try:
@@ -75,25 +75,28 @@ async def request_join(
         raise PeerError(f"{address} returned a layout that cannot be decoded: {error}") from None
 
 
-async def fetch_identity(address: str, within_s: float) -> tuple[str, int]:
+async def fetch_identity(address: str, timeout_s: float) -> tuple[str, int]:
     """Return the node ID and cluster ID of the node at a peer address, or ("", 0) on failure."""
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)
         try:
-            state = await stub.GetRingState(ring_pb2.GetRingStateRequest(), timeout=within_s)
+            state = await stub.GetRingState(ring_pb2.GetRingStateRequest(), timeout=timeout_s)
         except grpc.aio.AioRpcError:
             return "", 0
     return state.answered_by, state.cluster_id
 
 
-async def fetch_run_id(address: str, node_id: str, cluster_id: int, within_s: float) -> int | None:
-    """Return the run ID of the given node, or None if it does not respond at that address."""
+async def fetch_run_id(address: str, node_id: str, cluster_id: int, timeout_s: float) -> int | None:
+    """Return the random ID of a node's current process, which changes at every restart.
+
+    Return None if the node with this node ID and cluster ID does not respond at `address`.
+    """
     # The response has a header with the run ID even if the node rejects this heartbeat.
     request = pb.HeartbeatRequest(header=pb.Header(version=PROTOCOL_VERSION, node_id=node_id))
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)
         try:
-            header = (await stub.Heartbeat(request, timeout=within_s)).header
+            header = (await stub.Heartbeat(request, timeout=timeout_s)).header
         except grpc.aio.AioRpcError:
             return None
     same = (header.node_id, header.cluster_id) == (node_id, cluster_id)
@@ -101,13 +104,13 @@ async def fetch_run_id(address: str, node_id: str, cluster_id: int, within_s: fl
 
 
 async def request_ring_change(
-    addresses: Sequence[str], change: MemberChange, within_s: float
+    addresses: Sequence[str], change: MemberChange, timeout_s: float
 ) -> str:
     """Ask the cluster to apply one membership change now, regardless of any staged changes.
 
     The addresses are tried in turn. Failures are retried, because during a rebalance a member
-    briefly rejects changes whenever it is about to receive the next layout. The change must
-    therefore be safe to send twice.
+    briefly rejects changes whenever it is about to receive the next version of the cluster
+    metadata. The change must therefore be safe to send twice.
 
     Args:
         addresses: Client addresses of members; at least one.
@@ -121,14 +124,14 @@ async def request_ring_change(
         changes=encode_member_changes([change]), apply=True, alone=True
     )
     loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + within_s
+    deadline_s = loop.time() + timeout_s
     reason = ""
     while loop.time() < deadline_s:
         for address in addresses:
             async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
                 stub = cluster_pb2_grpc.ClusterStub(channel)
                 try:
-                    await stub.ChangeRing(request, timeout=within_s)
+                    await stub.ChangeRing(request, timeout=timeout_s)
                 except grpc.aio.AioRpcError as error:
                     reason = f"{address}: {error.details()}"
                     if error.code() in _PERMANENT_ERRORS:

@@ -1,9 +1,9 @@
 """The sending side of the peer transport. Every request that it takes gets exactly one response.
 
-The link to a peer has three lanes, each an Exchange stream on its own TCP connection. The control
-lane carries heartbeats and votes, the data lane carries messages of up to `FRAME_BYTES_MAX`, and
-the bulk lane carries larger ones. On a shared connection, an 8 MiB value would delay the heartbeats
-behind it by more than 100 ms.
+The link to a peer has three lanes. A lane is a TCP connection that carries one gRPC stream (the
+Exchange method). The control lane carries heartbeats and votes, the data lane carries messages of
+up to `FRAME_BYTES_MAX`, and the bulk lane carries larger ones. On a shared connection, an 8 MiB
+value would delay the heartbeats behind it by more than 100 ms.
 
 Sending never blocks the node. A request is appended to its lane and is written together with the
 other requests of the same event loop iteration. A request that was never written to the socket
@@ -145,7 +145,7 @@ class PeerTransport:
 
 
 class _BodyCache:
-    """The encoding of the latest request, which a write sends unchanged to all its replicas."""
+    """Caches the latest request's encoding, because a write goes unchanged to several replicas."""
 
     __slots__ = ("_body", "_message")
 
@@ -160,7 +160,7 @@ class _BodyCache:
 
 
 class _Link:
-    """The three lanes to one peer, and their shared limit on outstanding requests.
+    """The three connections ("lanes") to one peer, with a shared limit on outstanding requests.
 
     Invariant: `_outstanding` and `_outstanding_bytes` are the number and the total size of the
     entries in the lanes' `outstanding`.
@@ -192,7 +192,10 @@ class _Link:
         self._bulk = _Lane(self)
 
     def send(self, request: SendRequest) -> "_Lane | FailureReason":
-        """Append a request to its lane and return the lane, or else the reason for rejection."""
+        """Queue a request on the connection (lane) that suits its kind and size.
+
+        Return that lane, which the caller must flush, or the reason why the request was rejected.
+        """
         timeout_ms = request.deadline_ms - self._mono_ms()
         message = request.message
         assert isinstance(message, PeerRequest)
@@ -228,7 +231,7 @@ class _Link:
         self._outstanding_bytes -= size
 
     async def close(self) -> None:
-        """Close all three lanes and fail their outstanding requests."""
+        """Close all three connections to the peer and fail their outstanding requests."""
         await asyncio.gather(*(lane.close() for lane in self._lanes()))
         if self._deadline_timer is not None:
             self._deadline_timer.cancel()
@@ -271,7 +274,7 @@ class _Link:
 
 
 class _Lane:
-    """One Exchange stream to a peer, which reconnects with backoff whenever it breaks."""
+    """One of the three connections to a peer. It reconnects with backoff whenever it breaks."""
 
     def __init__(self, link: _Link) -> None:
         self._link = link
@@ -287,7 +290,7 @@ class _Lane:
         self._task = start_task(self._run())
 
     def append(self, call_id: int, part: bytes, request: SendRequest, size: int) -> None:
-        """Queue an encoded request for the next frame. `size` counts towards the link's limit."""
+        """Queue an encoded request. `size` counts towards the peer's limit on outstanding bytes."""
         self.outstanding[call_id] = (request, size)
         self._unsent.append((call_id, part))
 
@@ -315,12 +318,12 @@ class _Lane:
     # --- ConnectionHandler -------------------------------------------------------------------
 
     def take(self, message: bytes) -> None:
-        """Handle a received frame. The first frame shows that the peer is serving."""
+        """Handle a message from the peer. The first one shows that the peer is serving."""
         self._handle_frame(frame.decode_frame(message))
         self.is_open = True
 
     def writable(self) -> None:
-        """Write the queued requests in as few frames as possible."""
+        """Write the queued requests, packed into as few network messages as possible."""
         while self._unsent and not self._connection.full and (parts := self._take_frame_parts()):
             self._link.metrics.frames_sent += 1
             self._connection.write(frame.encode_frame(self._link.node.header(), parts))
@@ -342,7 +345,7 @@ class _Lane:
             wait_ms = min(2 * wait_ms, limits.transport.RECONNECT_MS_MAX)
 
     async def _serve_stream(self) -> bool:
-        """Connect and wait until the stream ends. Return True if the peer had opened it.
+        """Connect and wait until the stream ends. Return True if the peer had started serving.
 
         Raises:
             PeerError: The peer violated the protocol, or another node is at its address.

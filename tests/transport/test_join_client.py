@@ -19,7 +19,7 @@ def test_a_member_returns_its_layout_identity_and_run_id(node: Any, run: Run) ->
     async def scenario() -> None:
         server = await serve_peers(node, "127.0.0.1:0")
         address = f"127.0.0.1:{server.port}"
-        response = await request_join(address, NEW, admit=False, within_s=5)
+        response = await request_join(address, NEW, admit=False, timeout_s=5)
         assert response == JoinResponse(node.the_layout, "an operator")
         cluster_id = node.the_layout.cluster_id
         assert await fetch_identity(address, 5) == ("n1", cluster_id)
@@ -35,7 +35,7 @@ def test_a_member_returns_its_layout_identity_and_run_id(node: Any, run: Run) ->
 
 def test_an_unreachable_address_is_a_temporary_failure(run: Run) -> None:
     async def scenario() -> None:
-        answer = await request_join("127.0.0.1:1", NEW, admit=False, within_s=5)
+        answer = await request_join("127.0.0.1:1", NEW, admit=False, timeout_s=5)
         assert isinstance(answer, str)
         assert answer.startswith("127.0.0.1:1: ")
         assert await fetch_identity("127.0.0.1:1", 5) == ("", 0)
@@ -49,10 +49,10 @@ def test_a_taken_id_and_a_client_port_are_permanent_failures(node: Any, run: Run
         peers = await serve_peers(node, "127.0.0.1:0")
         taken = Member(NodeId("n2"), "10.0.0.9:1")
         with pytest.raises(RefusedError, match="'n2' is already a member at"):
-            await request_join(f"127.0.0.1:{peers.port}", taken, admit=False, within_s=5)
+            await request_join(f"127.0.0.1:{peers.port}", taken, admit=False, timeout_s=5)
         clients = await serve_clients(node, node, "127.0.0.1:0")
         with pytest.raises(RefusedError, match="not its client address"):
-            await request_join(f"127.0.0.1:{clients.port}", NEW, admit=False, within_s=5)
+            await request_join(f"127.0.0.1:{clients.port}", NEW, admit=False, timeout_s=5)
         await peers.stop()
         await clients.stop()
 

@@ -1,7 +1,8 @@
 """The KVStore methods that need a Raft keyspace.
 
 These are Append, Increment and Execute, and any write with a condition or a request ID. Each call
-is submitted as one atomic batch, which has a single operation unless the method is Execute.
+is submitted to the node as one batch: a list of operations that a Raft group applies atomically.
+The batch has a single operation unless the method is Execute.
 """
 
 from collections.abc import Callable
@@ -53,7 +54,11 @@ class AtomicMethods:
         self._hlc = hlc
 
     def handlers(self) -> dict[str, Method]:
-        """Return the handlers of Append, Increment and Execute. `KVStore` routes the others."""
+        """Return the gRPC handlers of Append, Increment and Execute, by method name.
+
+        Put, Delete, Expire and Persist are registered by `KVStore`, which calls this class if a
+        request has a condition or a request ID.
+        """
         return {
             "Append": unary(self.append, pb.AppendRequest),
             "Increment": unary(self.increment, pb.IncrementRequest),
@@ -85,7 +90,7 @@ class AtomicMethods:
     async def expire(
         self, request: pb.ExpireRequest, context: Context
     ) -> pb.ExpireResponse | ErrorResult:
-        """Run an Expire that has a `when` condition or a request ID."""
+        """Run an Expire that has a request ID or a condition on the current expiry (`when`)."""
         _reject_leaderless_options("expire", request)
         times_ms = (request.ttl_ms, request.expires_at_ms)
         operation = convert.decode_expire("expire", request.key, times_ms, request.when)
@@ -204,7 +209,7 @@ class AtomicMethods:
         *,
         previous: bool = False,
     ) -> tuple[Applied | ConditionFailed, str] | ErrorResult:
-        """Run one operation. Return its result and the group's leader, or an error."""
+        """Run one operation. Return its result and the Raft leader's node ID, or an error."""
         request_id = request.request_id
         message = ExecuteRequest(
             request.keyspace or DEFAULT_KEYSPACE,
@@ -246,7 +251,11 @@ def _reject_leaderless_options(
     name: str,
     request: pb.PutRequest | pb.DeleteRequest | pb.ExpireRequest | pb.PersistRequest,
 ) -> None:
-    """Raise `UsageError` if the request has a level, w or stamp, which Raft keyspaces reject."""
+    """Raise `UsageError` if a request sets an option that only leaderless keyspaces accept.
+
+    These options are the consistency level, the write quorum `w` and a client-assigned write
+    timestamp (`stamp`).
+    """
     chosen = [field for field in ("level", "w") if getattr(request, field)]
     if isinstance(request, pb.PutRequest | pb.DeleteRequest) and request.HasField("stamp"):
         chosen.append("stamp")

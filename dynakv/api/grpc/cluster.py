@@ -1,6 +1,7 @@
 """The Cluster service, which changes the keyspaces and the members of the cluster.
 
-Each change is submitted to the local node, which forwards it to the leader of the meta group.
+Each change is submitted to the local node, which forwards it to the leader of the meta group. That
+is the Raft group that commits the layout: the cluster's members, keyspaces and replica placement.
 """
 
 from collections.abc import Callable
@@ -37,7 +38,7 @@ CHANGE_TIMEOUT_MS = 10_000
 
 
 async def change_layout(node: ClientHandler, change: LayoutChange) -> ChangeResponse | Failure:
-    """Submit a layout change to the node and wait for its result."""
+    """Submit a change of the cluster's keyspaces or members, and wait for its result."""
     collector = submit(node, change)
     if collector is None:
         return QUEUE_FULL
@@ -60,7 +61,7 @@ class Cluster:
     """The implementation of the Cluster gRPC service for one node."""
 
     def __init__(self, node: ClientHandler, admin: NodeAdmin) -> None:
-        """Create the service. `admin` provides the layout epochs of the node's peers."""
+        """Create the service. `admin` reports which layout version (epoch) each peer has."""
         self._node = node
         self._admin = admin
 
@@ -94,7 +95,7 @@ class Cluster:
     async def alter(
         self, request: keyspaces_pb2.AlterKeyspaceRequest, context: Context
     ) -> keyspaces_pb2.AlterKeyspaceResponse | Failure:
-        """Change the default level, the default TTL or the Redis database number of a keyspace."""
+        """Change a keyspace's default consistency level, default TTL or Redis database number."""
         change = decode_alter_keyspace(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
         return await self._change_keyspace(change, keyspaces_pb2.AlterKeyspaceResponse)
 
@@ -108,7 +109,7 @@ class Cluster:
     async def list(
         self, request: keyspaces_pb2.ListKeyspacesRequest, context: Context
     ) -> keyspaces_pb2.ListKeyspacesResponse:
-        """Return the current keyspaces, and the members that may not have this layout yet."""
+        """Return the keyspaces, and the peers that may still have older cluster metadata."""
         del request, context
         header, layout = self._node.header(), self._node.layout()
         status = self._admin.status().node
@@ -124,7 +125,7 @@ class Cluster:
     async def change_ring(
         self, request: ring_changes_pb2.ChangeRingRequest, context: Context
     ) -> ring_changes_pb2.ChangeRingResponse | Failure:
-        """Stage membership changes and, if requested, apply the staged changes."""
+        """Stage membership changes for later review and, if requested, start all staged ones."""
         change = decode_change_ring(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
         result = await change_layout(self._node, change)
         if isinstance(result, Failure):
@@ -134,7 +135,7 @@ class Cluster:
     async def revert_ring(
         self, request: ring_changes_pb2.RevertRingRequest, context: Context
     ) -> ring_changes_pb2.RevertRingResponse | Failure:
-        """Discard the staged changes or, if there are none, revert the ring change in progress."""
+        """Discard the staged membership changes. If there are none, revert the running change."""
         change = decode_revert_ring(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
         result = await change_layout(self._node, change)
         if isinstance(result, Failure):

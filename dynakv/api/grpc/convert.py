@@ -122,7 +122,11 @@ _OFFSET_MAX: Final = (1 << 62) - 1
 
 
 def default_ttl_ms(node: NodeView, keyspace: str) -> int:
-    """Return a keyspace's default TTL, or 0 for none. Raft commands must carry it explicitly."""
+    """Return a keyspace's default TTL, or 0 if it has none or does not exist.
+
+    A Raft group does not know the keyspace's settings, so the caller puts this TTL into each
+    command.
+    """
     entry = node.layout().keyspace(keyspace)
     return 0 if entry is None else entry.settings.default_ttl_ms
 
@@ -139,7 +143,10 @@ def decode_execute(
     previous: bool,
     timeout_ms: int = 0,
 ) -> ExecuteRequest:
-    """Return the node request that runs some batches. `name` is their field name in error messages.
+    """Return the node request that runs atomic batches of operations in a Raft keyspace.
+
+    `name` is the protobuf field of the batches, for error messages. With `previous`, the results
+    include each key's old value.
 
     Raises:
         UsageError: An operation is invalid.
@@ -295,7 +302,7 @@ def decode_condition(
 
 
 def encode_batch_result(results: Sequence[OperationResult], *, previous: bool) -> pb.BatchResult:
-    """Return the protobuf form of a batch's results. With `previous`, it includes old values."""
+    """Encode the results of an atomic batch. With `previous`, include the old values."""
     return pb.BatchResult(results=[_encode_result(result, previous=previous) for result in results])
 
 

@@ -31,7 +31,10 @@ QUEUE_FULL = Failure(
 
 
 class ResponseCollector:
-    """Collects the parts of the node's response until every entry of a request is covered.
+    """Collects the node's responses to one request, until every key has been answered.
+
+    The node may answer a request in several partial responses ("parts"). Each part covers some of
+    the request's entries, which are its keys or its atomic batches.
 
     It uses one future per request, not one per key. A cancelled call needs no cleanup, because the
     node drops its reference to the collector after the last part.
@@ -40,7 +43,7 @@ class ResponseCollector:
     __slots__ = ("_complete", "_missing", "_parts")
 
     def __init__(self, entries: int) -> None:
-        """Create a collector for a request with the given positive number of entries."""
+        """Create a collector that waits for `entries` keys or batches, at least one."""
         assert entries > 0
         self._missing = entries
         self._parts: list[ClientResponse] = []
@@ -49,7 +52,7 @@ class ResponseCollector:
         )
 
     def add(self, part: ClientResponse) -> None:
-        """Add one part of the response. This is the callback that the node calls."""
+        """Store a response that answers some of the request's keys. The node calls this."""
         self._parts.append(part)
         self._missing -= len(part.entries)
         # The future is done already if the call was cancelled.
@@ -57,14 +60,17 @@ class ResponseCollector:
             self._complete.set_result(self._parts)
 
     async def parts(self) -> list[ClientResponse]:
-        """Wait until the response is complete, and return all of its parts."""
+        """Wait until every key of the request is answered, and return the partial responses."""
         return await self._complete
 
 
 def submit(
     node: ClientHandler, message: ClientRequest, entries: int = 1
 ) -> ResponseCollector | None:
-    """Submit a request to the node. Return its collector, or None if the node's queue is full."""
+    """Submit a request with `entries` keys or batches to the node.
+
+    Return the object that collects the responses, or None if the node's queue is full.
+    """
     collector = ResponseCollector(entries)
     return collector if node.submit(message, collector.add) else None
 

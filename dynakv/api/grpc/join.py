@@ -1,8 +1,8 @@
 """The AddNode method, and the list of nodes that are waiting to join the cluster.
 
-A joining node repeats its request to every member until it appears in the layout
-(`transport/join_client.py`). The list is kept only in memory and only informs operators. An entry
-expires if the node stops repeating its request.
+A joining node repeats its request to every member until it appears in the layout, which is the
+cluster's agreed metadata (`transport/join_client.py`). The list is kept only in memory and only
+informs operators. A node is dropped from the list if it stops repeating its request.
 """
 
 import time
@@ -44,7 +44,10 @@ class JoinRequests:
     async def add_node(
         self, request: pb.AddNodeRequest, context: Context
     ) -> pb.AddNodeResponse | Failure:
-        """Record a join request and return the layout. With `admit`, also try to add the node."""
+        """Record a node's request to join, and return the cluster's current layout (metadata).
+
+        If the request sets `admit`, also try to add the node now, without an operator's approval.
+        """
         del context
         version = self._node.header().version
         if request.version != version:

@@ -2,7 +2,7 @@
 
 The node validates requests, so that the same rules apply to every API. This layer rejects only
 input that protobuf can express and the node's messages cannot: unknown enum values, negative times,
-conflicting expiry options and columns of unequal length.
+conflicting expiry options and parallel lists of unequal length.
 """
 
 import time
@@ -134,7 +134,7 @@ class KVStore:
         )
 
     async def get(self, request: pb.GetRequest, context: Context) -> pb.GetResponse | ErrorResult:
-        """Read one key and return its value, stamp and expiry."""
+        """Read one key and return its value, version (`stamp`) and expiry."""
         part = await self._submit(
             GetRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
@@ -263,7 +263,10 @@ class KVStore:
     async def pipeline(
         self, request: pb.PipelineRequest, context: Context
     ) -> pb.PipelineResponse | ErrorResult:
-        """Run the steps of a pipeline and return one result per step."""
+        """Run many operations in one call, and return one result per step.
+
+        A step applies one kind of operation, such as put or get, to a list of keys.
+        """
         results = await pipeline.run(
             self._node, request, lambda: timeout_ms(context), self._overflow
         )
@@ -274,7 +277,7 @@ class KVStore:
     async def handshake(
         self, request: pb.HandshakeRequest, context: Context
     ) -> pb.HandshakeResponse:
-        """Return this node's ID, cluster ID, layout epoch and clocks."""
+        """Return this node's ID, its cluster's ID and metadata version (epoch), and its clocks."""
         del request, context
         header = self._node.header()
         return pb.HandshakeResponse(

@@ -103,7 +103,10 @@ class TaskMethods:
     async def repair(
         self, request: tasks_pb2.StartRepairRequest, context: object
     ) -> tasks_pb2.StartRepairResponse:
-        """Start a repair with every peer. An unknown keyspace or group raises `UsageError`."""
+        """Start a repair with every peer, of one shard group, one keyspace or all keyspaces.
+
+        An unknown keyspace or shard group raises `UsageError`.
+        """
         del context
         group = request.group if request.HasField("group") else None
         keyspace_id = resolve_keyspace_id(self._node.layout(), request.keyspace, group)
@@ -113,7 +116,7 @@ class TaskMethods:
     async def pause(
         self, request: tasks_pb2.PauseRepairRequest, context: object
     ) -> tasks_pb2.PauseRepairResponse:
-        """Pause or resume background repair. Pausing also stops the sessions that are running."""
+        """Pause or resume background repair. Pausing also stops the running repair sessions."""
         del context
         self._admin.pause_repair(paused=request.paused)
         return tasks_pb2.PauseRepairResponse(node_id=self._node.header().node_id)
@@ -121,7 +124,10 @@ class TaskMethods:
     async def accept_data_loss(
         self, request: tasks_pb2.AcceptDataLossRequest, context: object
     ) -> tasks_pb2.AcceptDataLossResponse:
-        """End the recovery of shard groups and corrupt rows, using the data that is left."""
+        """Stop waiting for other replicas to restore this node's lost data or corrupt rows.
+
+        The affected shard groups (token ranges) then serve reads again from the data that is left.
+        """
         del context
         groups, rows = self._admin.accept_data_loss(
             resolve_keyspace_id(self._node.layout(), request.keyspace, None)

@@ -1,6 +1,7 @@
 """The NodeInternal service, which receives the requests of other nodes.
 
-An Exchange stream carries many requests per frame, and the node responds to them in any order. The
+Most requests arrive on Exchange, a long-lived bidirectional gRPC stream. Each message of that
+stream is a frame that holds many requests, and the node responds to them in any order. The
 responses of one event loop iteration are sent in one frame, because a gRPC write costs as much as
 processing a hundred keys. If a peer does not read its responses, the service stops reading its
 requests.
@@ -43,7 +44,11 @@ class NodeInternal:
     """The implementation of the NodeInternal gRPC service for one node."""
 
     def __init__(self, node: NodeHandle, join_requests: JoinRequests | None = None) -> None:
-        """Create the service. Pass `join_requests` to share them with the KVStore service."""
+        """Create the service.
+
+        `join_requests` is the list of nodes that wait to join. Pass the KVStore service's list, so
+        that both services report the same nodes.
+        """
         self._node = node
         self._join_requests = join_requests or JoinRequests(node)
         self._ring_state = RingState(node, self._join_requests)
@@ -96,15 +101,16 @@ class NodeInternal:
         return response
 
     async def exchange(self, frames: AsyncIterable[bytes], context: Context) -> None:
-        """Serve an Exchange stream through the gRPC library until the caller closes it.
+        """Serve a peer's stream of requests through the gRPC library until the peer closes it.
 
-        DynaKV nodes take the faster path through `accept` instead.
+        Only other gRPC clients reach this method. DynaKV nodes bypass the library (see `accept`),
+        which is faster.
         """
         filled, emptied = asyncio.Event(), asyncio.Event()
         responses = ResponseQueue(self, self._node, filled.set)
 
         async def write() -> None:
-            """Send a frame with only a header to open the stream, and then send all responses."""
+            """Tell the peer that this node is serving, then send responses as they arrive."""
             # A write fails once the stream has ended. gRPC then cancels the reader too.
             with contextlib.suppress(InternalError):
                 await context.write(codec_frame.encode_frame(self._node.header()))
@@ -132,7 +138,7 @@ class NodeInternal:
             writer.cancel()
 
     def accept(self) -> PeerConnection:
-        """Return the protocol object for an Exchange stream that bypasses the gRPC library."""
+        """Return the asyncio protocol that serves a peer's requests without the gRPC library."""
         return _DirectStream(self, self._node).connection
 
     async def _submit(self, header: Header, request: PeerRequest) -> PeerResponse:
@@ -150,7 +156,7 @@ class NodeInternal:
 
 
 class ResponseQueue:
-    """The serving side of one Exchange stream: it submits requests and queues their responses.
+    """Submits the requests of one peer's stream to the node, and queues the responses.
 
     `size` is the number of bytes that are queued and not yet sent.
     """
@@ -168,7 +174,7 @@ class ResponseQueue:
         self._closed = False
 
     def handle_frame(self, raw: bytes) -> None:
-        """Submit the requests of a frame to the node, or raise `PeerError` if it is malformed."""
+        """Submit all requests in a message from the peer. Raise `PeerError` if it is malformed."""
         frame = codec_frame.decode_frame(raw)
         header = frame.header
         if frame.responses:
@@ -190,7 +196,11 @@ class ResponseQueue:
                     respond(PeerFailure(FailureReason.OVERLOADED))
 
     def next_frame(self) -> bytes:
-        """Dequeue the next frame of responses, or return empty bytes if there is none."""
+        """Dequeue the responses that fit in one network message (frame), and return it encoded.
+
+        Responses that have waited too long are dropped. Return empty bytes if there is nothing to
+        send.
+        """
         if self._flush_timer is not None:
             self._flush_timer.cancel()
             self._flush_timer = None
@@ -209,7 +219,10 @@ class ResponseQueue:
         return codec_frame.encode_frame(self._node.header(), parts) if parts else b""
 
     def close(self) -> None:
-        """Discard all queued and future responses. The peer has already failed their requests."""
+        """Discard all queued and future responses, because the stream has ended.
+
+        The peer treats its unanswered requests as failed when it loses the stream.
+        """
         self._closed = True
         self._responses.clear()
 
@@ -233,7 +246,7 @@ class ResponseQueue:
             self._wake()
 
     def _schedule_delayed_flush(self) -> None:
-        """Delay a plain acknowledgement, so that it can share a frame with later responses."""
+        """Delay the acknowledgement of Raft messages, to send it along with later responses."""
         if self._flush_timer is None:
             self._flush_timer = self._loop.call_later(
                 limits.transport.ACK_DELAY_MS / 1000, self._wake
@@ -241,7 +254,10 @@ class ResponseQueue:
 
 
 class _DirectStream:
-    """The callback-based equivalent of `NodeInternal.exchange`, for a `PeerConnection`."""
+    """Serves one peer's stream of requests directly on its socket, without the gRPC library.
+
+    It does the same work as `NodeInternal.exchange`.
+    """
 
     def __init__(self, service: NodeInternal, node: NodeHandle) -> None:
         self._service = service
@@ -259,7 +275,11 @@ class _DirectStream:
         self._apply_backpressure()
 
     def writable(self) -> None:
-        """Send the queued responses. The first call also opens the stream with a header frame."""
+        """Send the queued responses.
+
+        The first call begins with a message that has only a header, which tells the peer that this
+        node is serving.
+        """
         self._flush_scheduled = False
         if not self._opened:
             self._opened = True

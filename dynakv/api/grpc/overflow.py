@@ -3,11 +3,11 @@
 gRPC discards a response that is too large, and a value that a write replaced or deleted cannot be
 read again. A response therefore includes as many of these values as fit:
 
-* In a Raft keyspace, the remaining batch results are cached on this node for a few seconds, keyed
-  by request ID, and the client fetches them by retrying here. The Raft group itself keeps only a
-  few large results for retries.
-* A leaderless keyspace has no request IDs. Its reads are failed to make space for the replaced
-  values, because a read can be repeated.
+* In a Raft keyspace, the results of the atomic batches that do not fit are cached on this node for
+  a few seconds, keyed by request ID, and the client fetches them by retrying here. The Raft group
+  itself keeps only a few large results for retries.
+* A leaderless keyspace has no request IDs. The pipeline's reads get an error to make space for the
+  replaced values, because a read can be repeated.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ _ResultKey = tuple[str, bytes, int, int]
 
 
 class OverflowCache:
-    """Batch results that did not fit in a pipeline's response, kept until the client retries."""
+    """Results of atomic batches that did not fit in a response, kept for the client's retry."""
 
     __slots__ = ("_results",)
 
@@ -56,7 +56,10 @@ class OverflowCache:
         self._results = OverflowResults[_ResultKey, ExecuteResponse]()
 
     def take(self, message: ExecuteRequest, skip: Sequence[int]) -> list[ClientResponse]:
-        """Remove and return the cached results of a request's entries, except those in `skip`."""
+        """Remove and return the results cached for an earlier attempt of a request's batches.
+
+        `skip` holds the indexes of the batches to leave out.
+        """
         if not self._results:
             return []
         keys = dict(enumerate(_result_keys(message)))
@@ -70,7 +73,11 @@ class OverflowCache:
         ]
 
     def fit(self, steps: Sequence[tuple[object, list[ClientResponse]]]) -> None:
-        """Shrink the responses of a pipeline's steps in place, to fit in one gRPC message."""
+        """Shrink the responses to a Pipeline call in place, so that they fit in one gRPC message.
+
+        `steps` pairs each request of the pipeline with the node's responses to it. A result that
+        does not fit is replaced by an error that tells the client to retry.
+        """
         _reject_excess_reads([parts for _, parts in steps])
         remaining = _RESULT_BYTES_MAX - sum(
             _value_bytes(part) for _, parts in steps for part in parts
@@ -80,7 +87,11 @@ class OverflowCache:
                 remaining = self._fit_step(_result_keys(message), parts, remaining)
 
     def _fit_step(self, keys: list[_ResultKey], parts: list[ClientResponse], remaining: int) -> int:
-        """Cache a step's results that exceed `remaining` bytes, and return the bytes left."""
+        """Keep one request's batch results in the response, up to `remaining` bytes.
+
+        The other results move to the cache and are replaced by an error. Return the number of bytes
+        that are still free.
+        """
         deferred: list[int] = []
         for position, part in enumerate(parts):
             if not isinstance(part, ExecuteResponse):
@@ -108,7 +119,11 @@ class OverflowCache:
 
 
 def _reject_excess_reads(responses: Sequence[list[ClientResponse]]) -> None:
-    """Fail the reads that do not fit next to the previous values that puts return, if any."""
+    """Replace read results by errors where a pipeline's response would be too large.
+
+    This makes space for the old values that puts return, which cannot be read again. It does
+    nothing if the puts return no values.
+    """
     previous_bytes = sum(
         _value_bytes(p) for parts in responses for p in parts if isinstance(p, PutResponse)
     )

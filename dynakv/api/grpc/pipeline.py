@@ -1,13 +1,15 @@
 """Execution of a pipeline: many requests of mixed kinds in one gRPC call.
 
-The whole pipeline is decoded before any step runs, and each step becomes one request to the node.
-Steps run concurrently unless one of them writes a key that another one uses. A step with such a
-conflict waits for all earlier steps. Most pipelines therefore need only one round trip.
+A pipeline is a list of steps, and a step applies one kind of operation, such as put or get, to many
+keys. The whole pipeline is decoded before any step runs, and each step becomes one request to the
+node. Steps run concurrently unless one of them writes a key that another one uses. A step with such
+a conflict waits for all earlier steps. Most pipelines therefore need only one round trip.
 
-A client may retry the entries that failed. In a leaderless keyspace, the stamp puts a retried write
-back in its original order. Raft keyspaces have no client stamps, and a command that succeeded is
-not run again, so a retried command would take effect after a later one. A batch is therefore not
-run if an earlier step failed on one of its keys, and the client retries both in order.
+A client may retry the keys that failed. In a leaderless keyspace, the client's timestamp puts a
+retried write back in its original order. Raft keyspaces have no client timestamps, and a command
+that succeeded is not run again, so a retried command would take effect after a later one. An atomic
+batch is therefore not run if an earlier step failed on one of its keys, and the client retries both
+in order.
 """
 
 from collections.abc import Callable, Iterable
@@ -38,7 +40,7 @@ from dynakv.v1 import kvstore_pb2 as pb
 
 
 class _ConcurrentKeys:
-    """The keys that the currently running steps of a pipeline read and write."""
+    """The keys that the running steps (sub-requests) of a Pipeline call read and write."""
 
     __slots__ = ("_read", "_written")
 
@@ -47,18 +49,24 @@ class _ConcurrentKeys:
         self._written: set[bytes] = set()
 
     def conflicts(self, message: StepMessage, keys: list[bytes]) -> bool:
-        """Return True if a step shares a key with a running step, and one of the two writes it."""
+        """Return True if a request must wait for the pipeline's running requests.
+
+        It must wait if it shares a key with one of them, and either of the two writes that key.
+        """
         if not self._written.isdisjoint(keys):
             return True
         return not isinstance(message, GetRequest) and not self._read.isdisjoint(keys)
 
     def add(self, message: StepMessage, keys: list[bytes]) -> None:
-        """Record the keys of a step that is about to run."""
+        """Record the keys of a request that is about to run, as read or as written."""
         (self._read if isinstance(message, GetRequest) else self._written).update(keys)
 
 
 class _FailedKeys:
-    """The keys of the pipeline entries that failed and that the client may retry."""
+    """The keys on which a Pipeline call has failed so far, and which the client may retry.
+
+    Later atomic batches on these keys are not run, so that the retry keeps the original order.
+    """
 
     __slots__ = ("_keys",)
 
@@ -66,7 +74,7 @@ class _FailedKeys:
         self._keys: set[bytes] = set()
 
     def record(self, message: StepMessage, parts: Iterable[ClientResponse]) -> None:
-        """Record the failed keys of a step, except for usage errors, which are never retried."""
+        """Record the keys for which a request failed. Skip usage errors, which are not retried."""
         for part in parts:
             if isinstance(part, ErrorResponse) and not isinstance(
                 part.failure.to_exception(), UsageError
@@ -74,7 +82,10 @@ class _FailedKeys:
                 self._keys.update(keys_of(_select_entries(message, part.entries)))
 
     def blocked_entries(self, message: StepMessage) -> list[int]:
-        """Return the batches that use a failed key. Their other keys then count as failed too."""
+        """Return the indexes of the atomic batches that must not run, as they use a failed key.
+
+        The other keys of those batches then count as failed too.
+        """
         blocked: list[int] = []
         if self._keys and isinstance(message, ExecuteRequest):
             for entry, batch in enumerate(message.batches):
@@ -86,7 +97,7 @@ class _FailedKeys:
 
 
 def _select_entries(message: StepMessage, entries: list[int]) -> StepMessage:
-    """Return a copy of a request that has only the given entries in each of its parallel lists."""
+    """Return a copy of a request with only the keys or batches at the indexes `entries`."""
     columns = {
         name: [column[entry] for entry in entries]
         for name, column in asdict(message).items()
@@ -107,7 +118,7 @@ async def run(
     timeout_ms: Callable[[], int],
     overflow: OverflowCache,
 ) -> list[pb.StepResult] | Failure:
-    """Run a pipeline.
+    """Run the steps of a Pipeline call. A step applies one kind of operation to many keys.
 
     Args:
         node: The node that executes the steps.
@@ -171,10 +182,11 @@ async def run(
 def _submit(
     node: ClientHandler, message: StepMessage, known: list[ClientResponse]
 ) -> ResponseCollector | None:
-    """Submit the entries of a step that have no response in `known` yet.
+    """Submit a request to the node, without the keys or batches that `known` already answers.
 
     Return None if the node's queue is full and `known` is empty. Otherwise a full queue fails only
-    the remaining entries, because the cached results in `known` cannot be fetched a second time.
+    the unanswered keys or batches, because the cached results in `known` cannot be fetched a second
+    time.
     """
     entries = count_entries(message)
     if not known:
@@ -191,7 +203,7 @@ def _submit(
 
 
 def _prefilled_collector(entries: int, known: list[ClientResponse]) -> ResponseCollector:
-    """Return a collector that already contains the given parts of a step's response."""
+    """Return a collector for `entries` keys or batches that already holds these responses."""
     collector = ResponseCollector(entries)
     for part in known:
         collector.add(part)

@@ -1,4 +1,7 @@
-"""The GetRingState method, which both KVStore and NodeInternal serve."""
+"""The GetRingState method, which reports the members, keyspaces and replica placement.
+
+Both the KVStore and the NodeInternal service offer it.
+"""
 
 import time
 from collections.abc import Callable
@@ -13,7 +16,10 @@ from dynakv.v1 import ring_pb2
 
 
 class RingState:
-    """Builds GetRingState responses. The part that depends only on the layout is cached."""
+    """Builds GetRingState responses: the cluster's members, keyspaces and replica placement.
+
+    The encoded cluster metadata (the layout) is cached until it changes.
+    """
 
     def __init__(
         self,
@@ -30,7 +36,10 @@ class RingState:
     async def get(
         self, request: ring_pb2.GetRingStateRequest, context: object
     ) -> ring_pb2.GetRingStateResponse:
-        """Return the current layout, this node's view of each member, and pending join requests."""
+        """Return the members, keyspaces and replica placement, and the nodes waiting to join.
+
+        Each member's up or down state is this node's own view.
+        """
         del request, context
         layout = self._node.layout()
         if layout is not self._layout:

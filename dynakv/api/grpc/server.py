@@ -1,8 +1,8 @@
 """Starting and stopping a node's two gRPC servers, one for clients and one for peers.
 
 Two servers are needed because a gRPC server offers all of its services on all of its ports. The
-peer server listens only on loopback, behind `transport/listener.py`. The Exchange streams of other
-nodes bypass it.
+peer server listens only on loopback, behind `transport/listener.py`. That listener serves the
+request streams of other nodes itself, and passes only the remaining gRPC calls to the peer server.
 """
 
 import time

@@ -45,7 +45,10 @@ _RETRY_TO_PROTO: Final = {
 
 
 def encode_status(failure: Failure, leader: str = "") -> bytes:
-    """Return a failure as a serialized google.rpc.Status. `leader` is a hint for the retry."""
+    """Return a failure as a serialized google.rpc.Status.
+
+    `leader`, if given, is the Raft leader to which the client should send its retry.
+    """
     info = AnyMessage()
     metadata = {"retry": _RETRIES[failure.kind]}
     if leader:
@@ -73,7 +76,10 @@ async def abort(
 
 
 def entry_errors(entries: Iterable[int], failure: Failure, leader: str = "") -> pb.EntryErrors:
-    """Return the protobuf form of a failure that affects some entries of a pipeline step."""
+    """Encode a failure that affects only some keys or batches of a Pipeline request's step.
+
+    `entries` holds their indexes in that step.
+    """
     return pb.EntryErrors(
         entries=entries,
         code=_number(CODES[failure.kind]),

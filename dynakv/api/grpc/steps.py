@@ -1,7 +1,8 @@
-"""Conversion of pipeline steps to node requests, and of the node's responses to step results.
+"""Conversion between the steps of a Pipeline request and the node's requests and responses.
 
-A step holds one kind of operation for many keys, in parallel columns. `api/grpc/pipeline.py` runs
-the steps.
+A Pipeline request is a list of steps. A step applies one kind of operation (put, get, delete,
+expire, persist or execute) to many keys, which it holds in parallel lists. The items of a step are
+called entries: its keys, or for execute its atomic batches. `api/grpc/pipeline.py` runs the steps.
 """
 
 from collections.abc import Iterable, Sequence
@@ -37,14 +38,17 @@ StepMessage = PutRequest | GetRequest | ExpireRequest | ExecuteRequest
 
 
 def keys_of(message: StepMessage) -> list[bytes]:
-    """Return all keys that a step reads or writes."""
+    """Return all keys that a put, get, expire or execute request reads or writes."""
     if isinstance(message, ExecuteRequest):
         return [operation.key for batch in message.batches for operation in batch]
     return message.keys
 
 
 def count_entries(message: StepMessage) -> int:
-    """Return the number of entries of a step: its batches for Execute, and otherwise its keys."""
+    """Return the number of results that the node will produce for a request.
+
+    An execute request gets one result per atomic batch, and any other request one per key.
+    """
     return len(message.batches) if isinstance(message, ExecuteRequest) else len(message.keys)
 
 
@@ -52,11 +56,13 @@ def count_entries(message: StepMessage) -> int:
 
 
 def decode_steps(node: ClientHandler, request: pb.PipelineRequest) -> list[StepMessage]:
-    """Return one node request per step of a pipeline. The requests have no timeout yet.
+    """Decode a Pipeline request into one node request per step (operation on many keys).
+
+    The requests have no timeout yet.
 
     Raises:
-        UsageError: A step kind or the level is unknown, columns differ in length, a time is out of
-            range, or the pipeline has too many keys or bytes.
+        UsageError: A step kind or the consistency level is unknown, lists differ in length, a time
+            is out of range, or the pipeline has too many keys or bytes.
     """
     level = decode_level(request.level)
     # The size of the message is cheap to get, and is an upper bound for the size of its values.
@@ -199,7 +205,11 @@ def _decode_stamps(
 
 
 def _expand_column(name: str, given: Sequence[int], count: int) -> list[int] | None:
-    """Return one value per key, repeating a single value. Return None for an empty column."""
+    """Expand a repeated protobuf field to one value for each of `count` keys.
+
+    A single value applies to all keys, and an empty field gives None. Any other length than `count`
+    raises `UsageError`.
+    """
     if not given:
         return None
     if len(given) == 1:
@@ -215,7 +225,10 @@ def _expand_column(name: str, given: Sequence[int], count: int) -> list[int] | N
 
 
 def encode_step_result(message: StepMessage, parts: Sequence[ClientResponse]) -> pb.StepResult:
-    """Merge the parts of the node's response to a step into one result, in entry order."""
+    """Merge the node's partial responses to one step of a Pipeline request into one result.
+
+    The result lists the step's keys or batches in the order in which the client sent them.
+    """
     result = pb.StepResult()
     count = count_entries(message)
     for part in parts:

@@ -115,7 +115,7 @@ class RedisServer:
     def batches_for(
         self, keyspace: str = DEFAULT_KEYSPACE, level: ConsistencyLevel | None = None
     ) -> KeyspaceBatches:
-        """Return the shared open batches for a keyspace and consistency level."""
+        """Return the shared batches of unsent commands for a keyspace and consistency level."""
         cache_key = (keyspace, level)
         batches = self._batches.get(cache_key)
         if batches is None:

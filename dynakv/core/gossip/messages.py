@@ -11,7 +11,11 @@ from dynakv.core.gossip.suspicion import MemberState
 
 
 class NodeMeta(Struct, frozen=True, array_like=True, gc=False):
-    """The metadata that a node publishes about itself. A higher `sequence` is newer."""
+    """Information that a node gossips about itself. A higher `sequence` is newer.
+
+    A node fills in only `version` and `clock_offset_ms`. Its peers store and forward the
+    information, but nothing uses it.
+    """
 
     sequence: int = 0
     version: str = ""
@@ -22,7 +26,7 @@ class NodeMeta(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Ping(Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """A direct probe, which checks that the receiver is alive and carries rumors to it."""
+    """A direct probe, which checks that the receiver is alive and carries member updates to it."""
 
     cluster_id: int
     meta: NodeMeta

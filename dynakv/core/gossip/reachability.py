@@ -37,7 +37,7 @@ class Reachability:
     __slots__ = ("_last_message_ms", "_last_tick_ms", "_suspect_timeout_ms", "_up", "_up_counts")
 
     def __init__(self, peers: Iterable[str], now_ms: int, suspect_timeout_ms: int) -> None:
-        """Start with every peer down until it responds."""
+        """Create the tracker. Every peer counts as down until it responds to a request."""
         self._last_message_ms = dict.fromkeys(peers, now_ms)
         self._up = dict.fromkeys(self._last_message_ms, False)
         self._up_counts = dict.fromkeys(self._last_message_ms, 0)

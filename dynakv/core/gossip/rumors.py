@@ -31,7 +31,7 @@ class Rumor(Struct, frozen=True, array_like=True):
 
 
 class RumorQueue:
-    """The rumors that this node still has to spread, at most one (the newest) per member."""
+    """The gossip updates ("rumors") that this node still has to spread, one per member at most."""
 
     __slots__ = ("_queue",)
 

@@ -30,7 +30,7 @@ class Liveness(Enum):
 
 
 class Precedence(Enum):
-    """The counter that a received state needs in order to override the current state."""
+    """The counter (SWIM incarnation) that a gossiped state needs to override the known one."""
 
     SAME_OR_HIGHER = "the same or a higher one"
     HIGHER = "a higher one"
@@ -61,7 +61,11 @@ TRANSITIONS: Final = {
 
 
 class MemberState(Struct, frozen=True, array_like=True):
-    """A member's liveness and refutation counter. Every member starts as ALIVE with counter 0."""
+    """A member's liveness according to gossip, with a counter that orders reports about it.
+
+    The counter is SWIM's incarnation number. The member increments it to refute a report that it
+    has failed. Every member starts as ALIVE with counter 0.
+    """
 
     liveness: Liveness
     counter: int  # the member's refutation counter
@@ -116,7 +120,10 @@ class Suspicion:
         return self.started_ms + self.longest_ms - reduction_ms
 
     def extend(self, gap_ms: int) -> None:
-        """Extend the timeout by a local pause, during which no refutation could be received."""
+        """Extend the timeout by the length of a pause of this process.
+
+        During the pause, this node could not have received the suspect's proof that it is alive.
+        """
         self.started_ms += gap_ms
 
 
@@ -133,13 +140,13 @@ class LocalHealth:
         self.score = 0
 
     def degrade(self, amount: int) -> None:
-        """Raise the score after signs that this node is slow or disconnected."""
+        """Raise the score, which lengthens timeouts, after signs that this node itself is slow."""
         self.score = min(limits.membership.LOCAL_HEALTH_MAX, self.score + amount)
 
     def improve(self) -> None:
-        """Lower the score by one after a successful probe."""
+        """Lower the score by one after a successful probe, which shortens timeouts again."""
         self.score = max(0, self.score - 1)
 
     def scale(self, ms: int) -> int:
-        """Multiply a timeout or interval by the score plus one."""
+        """Lengthen a timeout or interval by the factor `score + 1` (1 on a healthy node)."""
         return ms * (self.score + 1)

@@ -17,8 +17,8 @@ A node that detects a pause of its own process does not blame its peers for it. 
 failures of probes that were in flight, extends all suspicions by the length of the pause, and
 degrades its local health, which lengthens its timeouts.
 
-Pings, acks and push-pulls also carry `NodeMeta`. It is meant for operators and for choosing which
-replica to contact, and can be one round old. Gossip never decides data placement and never counts
+Pings, acks and push-pulls also carry `NodeMeta`. It holds a node's version and clock offset. Nodes
+store and forward it, but nothing uses it yet. Gossip never decides data placement and never counts
 towards a quorum. Only `add_member` and `remove_member` change the member list, so a removed node
 cannot rejoin through gossip.
 
@@ -236,7 +236,11 @@ class Swim:
                 self._merge(sender, request)
 
     def _advance_time(self, now_ms: int) -> None:
-        """Update the current time. Treat a long overdue call as a pause of this process."""
+        """Update the current time, and detect a pause of this process from a long overdue call.
+
+        After a pause, peers are not blamed for the silence: suspicions are extended, and probes
+        that were in flight no longer count as failures.
+        """
         gap_ms = now_ms - max(self._now_ms, min(self.wake_at(), now_ms))
         self._now_ms = now_ms
         if gap_ms <= self._intervals.pause_ms:
@@ -251,7 +255,7 @@ class Swim:
     # --- Probes ---------------------------------------------------------------------------------
 
     def _probe_next(self) -> None:
-        """Probe the next member of the round, skipping members that have left."""
+        """Ping the next member in the shuffled probe order, skipping members that have left."""
         for _ in range(len(self._round) + len(self._members)):
             if not self._round:
                 self._round = list(self._members)
@@ -406,17 +410,18 @@ class Swim:
             self._queue_rumor(rumor)
 
     def _new_suspicion(self, rumor: Rumor) -> Suspicion:
-        """Create a suspicion, which any other member that is not dead or gone can confirm."""
+        """Create the timer of a newly suspected member. Other members' reports can shorten it."""
         gone = (Liveness.DEAD, Liveness.LEFT)
         confirmers = sum(m.state.liveness not in gone for m in self._members.values()) - 1
         timeout_range_ms = (self._intervals.suspicion_min_ms, self._intervals.suspicion_max_ms)
         return Suspicion(rumor.reporter, confirmers, self._now_ms, timeout_range_ms)
 
     def _handle_rumor_about_self(self, state: MemberState) -> None:
-        """Handle a rumor about this node, and refute it with a higher counter unless it is ALIVE.
+        """Handle gossip about this node itself, and refute any claim that it is not alive.
 
-        An ALIVE rumor with a higher counter dates from before a restart, so this node adopts that
-        counter.
+        The node refutes the claim by announcing a higher counter (SWIM's incarnation number). An
+        ALIVE rumor with a higher counter dates from before a restart, so this node adopts that
+        counter. A node that is shutting down ignores all such gossip.
         """
         if self._local_state.liveness is Liveness.LEFT:
             return
@@ -432,7 +437,10 @@ class Swim:
         self._queue_rumor(Rumor(self.node_id, self._local_state, self.node_id))
 
     def _merge(self, sender: str, push_pull: PushPull) -> None:
-        """Merge a member's full state. It is second-hand, so it does not confirm any suspicion."""
+        """Merge the states of all members, as received from `sender` in a full state exchange.
+
+        The states are second-hand, so they do not count as confirmations of an existing suspicion.
+        """
         for node_id, state, meta in push_pull.members:
             if node_id == sender:
                 self._apply_updates(sender, meta, ())

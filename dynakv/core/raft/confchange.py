@@ -68,7 +68,7 @@ LEAVE_JOINT: Final = ConfChange()
 
 
 class ConfChangeResult(Struct, frozen=True, gc=False):
-    """The configuration after a change, and the members that need a new `Progress`."""
+    """The Raft configuration after a membership change, and the members that it added."""
 
     membership: ConfState
     # Members that were not in the previous configuration, or that the same change removed and added
@@ -145,7 +145,7 @@ def enter_joint(
 
 
 def leave_joint(current: ConfState) -> ConfChangeResult | InvalidConfChange:
-    """Leave a joint configuration: drop the outgoing voters and demote `learners_next`."""
+    """Leave a joint configuration: drop the old voters, or make them learners if so planned."""
     if not current.joint:
         return InvalidConfChange("can't leave a non-joint config")
     learners = tuple(sorted({*current.learners, *current.learners_next}))

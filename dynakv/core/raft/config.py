@@ -13,8 +13,8 @@ from dynakv.core.raft.messages import APPLY_THREAD, NO_MEMBER, MemberId
 class RaftConfig(Struct, frozen=True, gc=False):
     """The settings of one Raft member.
 
-    Times are in ticks, whose length the host chooses. Sizes are measured with `log.entry_bytes`,
-    unless a comment says that only payloads count.
+    Times are in ticks, whose length the calling code chooses. Sizes are measured with
+    `log.entry_bytes`, unless a comment says that only payloads count.
     """
 
     member_id: MemberId

@@ -31,8 +31,9 @@ VOTE_RESPONSE_TYPE = {
 def maybe_campaign(member: RaftState, campaign_type: CampaignType) -> None:
     """Start an election, unless this member is the leader or is not eligible.
 
-    A member is not eligible if it is not `promotable`, or if it has a committed membership change
-    that it has not applied yet, because its configuration is then out of date.
+    A member is not eligible if it is not a voter, if it is installing a snapshot, or if it has a
+    committed membership change that it has not applied yet, because its configuration is then out
+    of date.
     """
     if member.role is Role.LEADER or not member.promotable or member.log.has_unapplied_changes():
         return

@@ -38,7 +38,10 @@ def handle_append(member: RaftState, message: Message) -> None:
 
 
 def handle_heartbeat(member: RaftState, message: Message) -> None:
-    """Advance the commit index, and respond with the heartbeat's read round."""
+    """Advance the commit index and respond to the leader's heartbeat.
+
+    The response echoes `read_round`, with which the leader confirms its pending ReadIndex requests.
+    """
     member.log.commit_to(message.commit)
     member.send(MessageType.HEARTBEAT_RESPONSE, message.sender, read_round=message.read_round)
 

@@ -86,8 +86,8 @@ def _filter_conf_changes(
     """Replace each membership change that is not allowed now by a no-op entry.
 
     Returns:
-        The resulting entries, the index of the newest pending change, and True if any change was
-        replaced.
+        The resulting entries, the log index of the newest membership change, and True if any change
+        was replaced.
     """
     allowed = []
     pending = member.pending_conf_index
@@ -188,7 +188,11 @@ def send_periodic_heartbeats(member: RaftState) -> None:
 
 
 def broadcast_heartbeat(member: RaftState, skip: Sequence[MemberId] = ()) -> None:
-    """Send a heartbeat with the newest read round to all followers except those in `skip`."""
+    """Send a heartbeat to all followers except those in `skip`.
+
+    It carries the number of the newest round of waiting ReadIndex requests, which the responses
+    confirm.
+    """
     assert member.reads is not None
     read_round = member.reads.newest_waiting_round()
     for peer in member.tracker.peers(member.id):
@@ -223,7 +227,7 @@ def check_quorum(member: RaftState) -> bool:
 
 
 def is_invalid_response(member: RaftState, message: Message) -> bool:
-    """Return True if a response acknowledges entries or a read round that the leader never sent."""
+    """Return True if a follower acknowledges log entries or a heartbeat that were never sent."""
     if message.kind is MessageType.APPEND_RESPONSE:
         return not message.reject and message.index > member.log.last
     reads = member.reads
@@ -311,7 +315,7 @@ def handle_heartbeat_response(member: RaftState, message: Message, progress: Pro
 
 
 def handle_snapshot_status(progress: Progress, *, failed: bool) -> None:
-    """Handle the host's report that a snapshot transfer finished or failed.
+    """Handle the report that sending a snapshot to a follower has finished or failed.
 
     Appends stay paused until the follower's next response.
     """
@@ -324,7 +328,7 @@ def handle_snapshot_status(progress: Progress, *, failed: bool) -> None:
 
 
 def handle_unreachable(progress: Progress) -> None:
-    """Handle the host's report that a follower is unreachable: stop pipelining appends to it."""
+    """Stop pipelining appends to a follower that was reported as unreachable."""
     if progress.state is ProgressState.REPLICATE:
         progress.become_probe()
 
@@ -367,7 +371,11 @@ def read_index(member: RaftState, message: Message) -> Refusal | None:
 
 
 def confirm_reads(member: RaftState, sender: MemberId, read_round: int) -> None:
-    """Record that `sender` acknowledged `read_round`, and answer the reads that have a quorum."""
+    """Count a heartbeat response, and answer the ReadIndex requests that now have a quorum.
+
+    `read_round` is the number that the heartbeat carried. It covers all reads that arrived before
+    that heartbeat was sent.
+    """
     if not member.reads:
         return
     acked = member.reads.acknowledge(sender, read_round)
@@ -376,7 +384,10 @@ def confirm_reads(member: RaftState, sender: MemberId, read_round: int) -> None:
 
 
 def read_index_from_term_ack(member: RaftState, peer: MemberId) -> int | None:
-    """Return the read index if the leader and `peer` form a quorum, otherwise None.
+    """Return the commit index for a linearizable read, if no heartbeats are needed for it.
+
+    Return None unless this member is the leader, has committed an entry in its term, and forms a
+    quorum together with `peer`.
 
     The caller guarantees that `peer` was in this leader's term at some time after the client issued
     the read. A heartbeat response would prove no more than that (section 6.4). If the leader and

@@ -1,8 +1,8 @@
 """The in-memory Raft log of one member, and how much of it is durable, committed and applied.
 
 All entries after the last compaction are kept in a list. The library therefore never reads from
-disk, but the host must compact the log to limit memory as well as disk space. These indexes track
-the entries:
+disk, but the host (the code that uses this library and does the I/O) must compact the log to limit
+memory as well as disk space. These indexes track the entries:
 
     offset <= stable <= in_progress <= last
     applied <= applying <= committed <= last
@@ -49,7 +49,7 @@ def limit_size(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:
 
 
 class RaftLog:
-    """The log entries after `offset`, and how far they are durable, committed and applied."""
+    """A Raft member's uncompacted log, and how far it is durable, committed and applied."""
 
     __slots__ = (
         "_applying_bytes",
@@ -267,11 +267,11 @@ class RaftLog:
     # --- Persisting entries ------------------------------------------------------------------
 
     def next_unstable_entries(self) -> tuple[Entry, ...]:
-        """Return the entries that have not yet been given to the host to be written."""
+        """Return the log entries that have not yet been handed out to be written to disk."""
         return tuple(self._entries[self.in_progress - self.offset :])
 
     def next_unstable_snapshot(self) -> Snapshot | None:
-        """Return the received snapshot, unless it has already been given to the host to install."""
+        """Return the leader's snapshot, unless it has already been handed out to be installed."""
         return None if self._snapshot_in_progress else self.snapshot
 
     @property
@@ -280,7 +280,7 @@ class RaftLog:
         return self.stable < self.last
 
     def accept_unstable(self) -> None:
-        """Record that all entries and any pending snapshot were given to the host to be written."""
+        """Record that all entries and any pending snapshot were handed out to be persisted."""
         self.in_progress = self.last
         self._snapshot_in_progress = self.snapshot is not None
 
@@ -291,7 +291,7 @@ class RaftLog:
             self.in_progress = max(self.in_progress, index)
 
     def stable_snapshot_to(self, index: int) -> None:
-        """Record that the host has durably installed the received snapshot at `index`."""
+        """Record that the leader's snapshot at `index` is now installed and durable."""
         if self.snapshot is not None and self.snapshot.index == index:
             self.snapshot = None
             self._snapshot_in_progress = False
@@ -302,7 +302,7 @@ class RaftLog:
         return self.committed if allow_unstable else min(self.committed, self.stable)
 
     def has_next_committed(self, *, allow_unstable: bool) -> bool:
-        """Return True if there are committed entries that the host can apply now.
+        """Return True if there are committed entries that can be applied to the state machine now.
 
         With `allow_unstable`, this includes entries that are not yet durable on this member.
         """
@@ -318,7 +318,7 @@ class RaftLog:
         return self.slice(self.applying + 1, high, self._applying_bytes_max - self._applying_bytes)
 
     def accept_applying(self, entries: Sequence[Entry], *, allow_unstable: bool) -> None:
-        """Record that these entries were given to the host to be applied."""
+        """Record that these entries were handed out to be applied to the state machine."""
         index = entries[-1].index
         assert self.applying < index <= self.committed
         self.applying = index

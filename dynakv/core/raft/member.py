@@ -4,9 +4,10 @@ The protocol logic is in `election.py`, `follower.py`, `leader.py` and `reconfig
 functions that take a `RaftState`. `step.py` dispatches each message to one of them. This module
 contains the parts that they share.
 
-`RaftState.send` only queues a message until the host collects the next Ready. Messages in
-`messages_after_append` depend on state that is not durable yet (dissertation, section 3.8). They
-are sent, or delivered back to this member, only after that state has been persisted.
+`RaftState.send` only queues a message until the caller collects the next batch of work (`Ready` in
+`raw_node.py`). Messages in `messages_after_append` depend on state that is not durable yet
+(dissertation, section 3.8). They are sent, or delivered back to this member, only after that state
+has been persisted.
 """
 
 from collections.abc import Callable

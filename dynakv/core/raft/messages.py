@@ -24,7 +24,7 @@ APPLY_THREAD: Final = MemberId((1 << 64) - 2)
 class MessageType(IntEnum):
     """The type of a Raft message. The numbers are part of the wire format.
 
-    Types marked "local" come from the member's own host and never cross the network.
+    Types marked "local" come from the member's own node and never cross the network.
     """
 
     CAMPAIGN = 0  # local: the election timeout expired, or the host requested an election
@@ -146,7 +146,7 @@ EMPTY_CONF_STATE: Final = ConfState()
 class Snapshot(Struct, frozen=True, gc=False):
     """A snapshot of the state machine at `index`, with the configuration at that index.
 
-    The library does not interpret `data`. The host can put the state itself there, or a reference
+    The library does not interpret `data`. The caller can put the state itself there, or a reference
     with which to fetch it.
     """
 
@@ -168,7 +168,7 @@ class HardState(Struct, frozen=True, gc=False):
 
 
 class Message(Struct, frozen=True, gc=False):
-    """A message between two members, or a local message from the host to its member."""
+    """A message between two Raft members, or a local event such as a timeout."""
 
     kind: MessageType
     to: MemberId = NO_MEMBER
@@ -200,7 +200,7 @@ CAMPAIGN_TRANSFER: Final = b"transfer"
 class ReadState(Struct, frozen=True, gc=False):
     """The result of a ReadIndex request.
 
-    The host may serve the read identified by `context` once it has applied the log up to `index`.
+    The caller may serve the read identified by `context` once it has applied the log up to `index`.
     """
 
     index: int

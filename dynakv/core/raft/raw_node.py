@@ -1,7 +1,8 @@
-"""The interface through which the host drives one Raft member, like etcd's `RawNode`.
+"""The interface that drives one Raft member, like etcd's `RawNode`.
 
-The host calls `tick`, `step`, `propose` and the other input methods in any order. Whenever
-`has_ready()` is true, it calls `ready()` and then does the following:
+The "host" is the code that uses this library and does all I/O. It calls `tick`, `step`, `propose`
+and the other input methods in any order. Whenever `has_ready()` is true, it calls `ready()` and
+then does the following:
 
 1. Optionally send the messages whose type is in SEND_BEFORE_SYNC_TYPES, to reduce latency.
 2. In one transaction, write the hard state, the snapshot, the entries (which replace any stored
@@ -62,14 +63,14 @@ class InitialState(Struct, frozen=True):
 
 
 class SoftState(Struct, frozen=True, gc=False):
-    """The volatile state of a member, which is not persisted."""
+    """A Raft member's role and its known leader. Neither is persisted."""
 
     lead: MemberId
     role: Role
 
 
 class Ready(Struct, frozen=True):
-    """A batch of work for the host: state to persist, entries to apply and messages to send.
+    """A batch of work for the caller: state to persist, entries to apply and messages to send.
 
     Fields with nothing to report are None or empty. The module docstring gives the required order.
     """
@@ -88,7 +89,7 @@ class Ready(Struct, frozen=True):
 
 
 class RawNode:
-    """One Raft member as the host sees it. At most one Ready is in flight at a time."""
+    """The public interface of one Raft member. At most one `Ready` is being processed at a time."""
 
     __slots__ = ("_after_advance", "_hard_state", "_in_flight", "_soft_state", "member")
 
@@ -132,7 +133,8 @@ class RawNode:
     def step(self, message: Message) -> Refusal | None:
         """Process a message from a peer, or the response to a storage message.
 
-        Return None if the message was handled or correctly ignored, otherwise the refusal.
+        Return None if the message was handled or correctly ignored, otherwise the reason for
+        rejecting it.
         """
         local = message.sender in (APPEND_THREAD, APPLY_THREAD)
         if not local:
@@ -171,7 +173,7 @@ class RawNode:
     def apply_conf_change(self, change: ConfChange) -> ConfState:
         """Apply a committed membership change, and return the resulting configuration.
 
-        The host calls this while it applies the change's log entry. The call has no effect if a
+        Call this while applying the change's log entry. The call has no effect if a
         snapshot has arrived since that entry's Ready, because the snapshot includes the change.
         """
         if self.member.log.snapshot is not None:
@@ -206,7 +208,7 @@ class RawNode:
     def forget_leader(self) -> None:
         """Clear the known leader, so that this follower can grant votes immediately.
 
-        The host calls this when it knows that the leader is down.
+        Call this when the leader is known to be down.
         """
         step.step(self.member, Message(MessageType.FORGET_LEADER))
 
@@ -230,7 +232,7 @@ class RawNode:
     def compact(self, index: int) -> int:
         """Discard the applied log entries up to `index`, and return how many were discarded.
 
-        The host must be able to provide a snapshot at `index` or later, for followers that still
+        The caller must be able to provide a snapshot at `index` or later, for followers that still
         need the discarded entries.
         """
         return self.member.log.compact(index)
@@ -238,7 +240,7 @@ class RawNode:
     # --- Outputs -----------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Return True if `ready` has work for the host. This is O(1), so the host can poll it."""
+        """Return True if `ready` has work to hand out. This is O(1), so it can be polled."""
         member = self.member
         log = member.log
         return bool(
@@ -253,7 +255,10 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """Return the next batch of work. The host must call `advance` before the next call."""
+        """Return the next state to persist, entries to apply and messages to send.
+
+        The caller must do that work and call `advance` before it calls this method again.
+        """
         assert not self._in_flight, "ready() was called before the previous Ready was advanced"
         member = self.member
         log = member.log
@@ -284,7 +289,7 @@ class RawNode:
         return ready
 
     def advance(self) -> None:
-        """Report that the host has completed all work of the last Ready."""
+        """Report that the caller has completed all work of the last `Ready`."""
         assert self._in_flight, "advance() was called without a Ready in flight"
         self._in_flight = False
         local_messages, self._after_advance = self._after_advance, ()
@@ -294,7 +299,11 @@ class RawNode:
     def _collect_messages(
         self, snapshot: Snapshot | None, committed: tuple[Entry, ...]
     ) -> tuple[Message, ...]:
-        """Return the messages for other members, and save those for this member until `advance`."""
+        """Return the messages to send to other members.
+
+        Messages that this member addressed to itself, such as its own vote, are kept until
+        `advance` reports that the state is durable.
+        """
         member = self.member
         to_self = [m for m in member.messages_after_append if m.to == member.id]
         local_response = _storage_append_response(member, snapshot)
@@ -344,7 +353,7 @@ class RawNode:
     # --- Quiescence --------------------------------------------------------------------------
 
     def can_quiesce(self) -> bool:
-        """Return True if the host may stop ticking this member because it has no work left.
+        """Return True if this member is idle, so that its ticks and heartbeats may be suspended.
 
         All of its entries must be applied, and on the leader also replicated, with no reads
         pending. Only the leader knows that the followers have all entries, so it decides to quiesce
@@ -452,7 +461,7 @@ def _storage_append_response(member: RaftState, snapshot: Snapshot | None) -> Me
 
 
 def _storage_apply_message(member: RaftState, entries: tuple[Entry, ...]) -> Message:
-    """Build the STORAGE_APPLY message that asks the host to apply committed entries."""
+    """Build the STORAGE_APPLY message that asks the caller to apply committed entries."""
     return Message(
         kind=MessageType.STORAGE_APPLY,
         to=APPLY_THREAD,

@@ -19,7 +19,10 @@ from dynakv.core.raft.messages import MemberId, Message
 
 
 class PendingRead(Struct, frozen=True, gc=False):
-    """A read that waits for a quorum, with its round and the commit index at its arrival."""
+    """A linearizable read that waits until a quorum has confirmed the leader.
+
+    `round` numbers the heartbeats that confirm it, and `index` is the commit index at its arrival.
+    """
 
     round: int
     index: int
@@ -46,7 +49,7 @@ class ReadIndexQueue:
         return len(self.waiting) + len(self.deferred)
 
     def add(self, message: Message, committed: int, local_id: MemberId) -> bool:
-        """Queue a read. Return True if it starts a new round; the caller then sends heartbeats."""
+        """Queue a read. Return True if the caller must send a new round of heartbeats for it."""
         starts_round = not self._round_open
         if starts_round:
             self.round += 1
@@ -60,16 +63,16 @@ class ReadIndexQueue:
         self._round_open = False
 
     def newest_waiting_round(self) -> int:
-        """Return the round that the next heartbeat should confirm, or 0 if no read is waiting."""
+        """Return the number of the heartbeat round that the newest read waits for, or 0 if none."""
         return self.waiting[-1].round if self.waiting else 0
 
     def acknowledge(self, member: MemberId, read_round: int) -> dict[MemberId, int]:
-        """Record a heartbeat response. Return each member's newest acknowledged round."""
+        """Record a heartbeat response. Return the newest heartbeat round that each member acked."""
         self._acked[member] = max(self._acked.get(member, 0), read_round)
         return self._acked
 
     def confirm(self, read_round: int) -> list[PendingRead]:
-        """Remove and return the reads of all rounds up to `read_round`."""
+        """Remove and return the reads that the heartbeat rounds up to `read_round` confirm."""
         count = 0
         for read in self.waiting:
             if read.round > read_round:

@@ -65,7 +65,10 @@ def _on_config_change(member: RaftState) -> None:
 
 
 def applied_to(member: RaftState, index: int, size_bytes: int) -> None:
-    """Record that the log is applied up to `index`, and auto-leave a joint configuration if due."""
+    """Record that the log is applied up to `index`.
+
+    A leader then proposes to leave a joint configuration that is set to end automatically.
+    """
     member.log.applied_to(max(index, member.log.applied), size_bytes)
     maybe_auto_leave(member)
 
@@ -91,12 +94,12 @@ def leave_joint_proposal(member: RaftState) -> Message:
 
 
 def entries_applied(member: RaftState, entries: tuple[Entry, ...]) -> None:
-    """Record that the host has applied these committed entries."""
+    """Record that these committed entries have been applied to the state machine."""
     applied_to(member, entries[-1].index, entry_bytes(entries))
     leader.reduce_uncommitted_bytes(member, entries)
 
 
 def snapshot_applied(member: RaftState, index: int) -> None:
-    """Record that the host has installed the received snapshot at `index`."""
+    """Record that the leader's snapshot at `index` has been installed."""
     member.log.stable_snapshot_to(index)
     applied_to(member, index, 0)

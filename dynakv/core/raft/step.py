@@ -50,7 +50,10 @@ def _tick_leader(member: RaftState) -> None:
 
 
 def step(member: RaftState, message: Message) -> Refusal | None:
-    """Process one message. Return None if it was handled or correctly ignored, else the refusal."""
+    """Process one Raft message.
+
+    Return None if it was handled or correctly ignored, otherwise the reason for rejecting it.
+    """
     if message.term != member.term and message.term and not _handle_other_term(member, message):
         return None
     match message.kind:

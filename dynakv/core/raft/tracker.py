@@ -83,7 +83,7 @@ class Inflights:
         del self._sent[:freed]
 
     def reset(self) -> None:
-        """Remove all appends."""
+        """Stop tracking all unacknowledged appends."""
         self._sent = None
         self._bytes = 0
 
@@ -130,14 +130,17 @@ class Progress:
         self.inflights.reset()
 
     def become_probe(self) -> None:
-        """Switch to PROBE, starting after the pending snapshot or else after `match`."""
+        """Switch to PROBE, in which the leader sends one append at a time to find a match.
+
+        Probing starts after the pending snapshot, or else after the last index known to match.
+        """
         base_index = max(self.match, self.pending_snapshot)
         self._reset_state(ProgressState.PROBE)
         self.next = base_index + 1
         self.sent_commit = min(self.sent_commit, base_index)
 
     def become_replicate(self) -> None:
-        """Switch to REPLICATE, and send entries starting after `match`."""
+        """Switch to REPLICATE, in which the leader pipelines the entries after the match index."""
         self._reset_state(ProgressState.REPLICATE)
         self.next = self.match + 1
 
@@ -269,7 +272,7 @@ class ProgressTracker:
         return self.quorum_acked(acked)
 
     def quorum_acked(self, acked: dict[MemberId, int]) -> int:
-        """Return the highest value (a log index or a read round) that a quorum has acknowledged."""
+        """Return the highest log index or heartbeat round that a quorum has acknowledged."""
         m = self.membership
         return quorum.joint_committed(m.voters, m.voters_outgoing, acked)
 

@@ -3,7 +3,7 @@
 The outcome depends only on the stored state and the command, so it is the same on every replica. In
 particular, no local clock is used. The group's time is an HLC timestamp that advances to each
 command's timestamp, and by at least one per operation. It alone decides expiry and provides the
-stamps, so a follower with a wrong clock still computes the same result.
+timestamps of writes, so a follower with a wrong clock still computes the same result.
 
 Deleted and expired keys need no tombstones, because all replicas apply the same log. Their rows are
 simply removed.
@@ -65,9 +65,10 @@ _DIGITS_MAX: Final = 20  # length of the longest decimal int64, including its si
 
 
 class CommandOutcome(Struct, frozen=True):
-    """The effects and results of a command.
+    """The rows that a Raft command writes, and the results that it returns.
 
-    A row of None in `writes` deletes the key. A `session` of None leaves the session unchanged.
+    A row of None in `writes` deletes the key. `session` is the client's new record for detecting
+    retries, or None if that is unchanged.
     """
 
     time: int  # the group's time after the command
@@ -95,9 +96,9 @@ def apply(
 
     Args:
         command: The committed command.
-        time: The group's time before the command, as an HLC timestamp.
+        time: The HLC timestamp of the last operation that the Raft group applied.
         rows: The group's current rows.
-        session: The stored session of `command.client`, or None if there is none.
+        session: The stored results of this client's recent requests, which detect a retry, or None.
     """
     first_time = max(time + 1, command.time)
     last_time = first_time + len(command.operations) - 1
@@ -177,7 +178,7 @@ def _execute_blind_writes(
 
 
 class _BatchResults:
-    """Collects the results and writes of a batch, and stops storing them above the size limit."""
+    """Collects the results and writes of an atomic list of operations, up to a size limit."""
 
     __slots__ = ("_failed", "_results", "_return_previous", "_size_bytes", "_writes")
 
@@ -224,7 +225,7 @@ class _BatchResults:
 
 
 def _without_record(result: OperationResult) -> OperationResult:
-    """Return the result without its record."""
+    """Return an operation's result without the key's old record, if that was not requested."""
     if isinstance(result, Applied):
         return replace(result, previous=None)
     return ConditionFailed(None) if isinstance(result, ConditionFailed) else result

@@ -48,7 +48,7 @@ class IfStamp(Struct, frozen=True, tag=3, array_like=True):
 
 
 class IfUnchanged(Struct, frozen=True, tag=4, array_like=True):
-    """The condition that the key has a value, and that value and expiry still have these stamps."""
+    """The condition that the key exists, and its value and expiry still have these versions."""
 
     time: int
     writer: int
@@ -70,7 +70,7 @@ class Put(Struct, frozen=True, tag=0, array_like=True):
     """An operation that sets the value of a key, if `condition` holds.
 
     `expires_ms` is an absolute expiry in Unix milliseconds, or KEEP_EXPIRY to keep the current one.
-    If it is 0, the key expires `ttl_ms` after the group's current time, or never if that is 0 too.
+    If it is 0, the key expires `ttl_ms` after the command's timestamp, or never if that is 0 too.
     """
 
     key: bytes
@@ -166,7 +166,7 @@ def is_blind_write(operation: Operation) -> bool:
 
 
 class RaftCommand(Struct, frozen=True, array_like=True):
-    """An atomic batch of operations, with the time and the request ID under which it is applied.
+    """A list of operations that a Raft group applies atomically, with its time and request ID.
 
     The request ID is (`client`, `sequence`). If `client` is 0, the command has no request ID and is
     not deduplicated.
@@ -175,7 +175,7 @@ class RaftCommand(Struct, frozen=True, array_like=True):
     # HLC timestamp of the node that received the request, or of the leader when it proposed the
     # command if that is later.
     time: Time
-    writer: Uint64  # the leader's incarnation, used as the writer ID in the stamps
+    writer: Uint64  # the writer ID of the writes: the random ID of the leader's data directory
     operations: tuple[Operation, ...]
     client: Uint64 = 0
     sequence: int = 0  # increases with each request of this client to this group

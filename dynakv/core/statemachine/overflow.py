@@ -15,7 +15,7 @@ ResultsT = TypeVar("ResultsT")
 
 
 class OverflowResults(Generic[KeyT, ResultsT]):
-    """A buffer of results that did not fit in a response, keyed by the later request for them."""
+    """Holds results that did not fit in a response, until a later request fetches them."""
 
     __slots__ = ("_bytes", "_items", "last_serial")
 

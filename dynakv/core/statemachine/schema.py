@@ -9,10 +9,10 @@ therefore covers the log entries, votes and applied commands of all groups in a 
     sessions   one row per client, for deduplication (`sessions.ClientSession`)
     data       the user's records; even generations are in the user's keyspace, where tools look
 
-Data and sessions belong to a generation. A follower writes an incoming snapshot into the next
-generation, next to its current data, and then switches the state row to that generation. It thus
-keeps everything that it has acknowledged until the transaction that replaces it, and readers never
-see a partial snapshot.
+Data and sessions belong to a generation, a number that goes up with each installed Raft snapshot. A
+follower writes an incoming snapshot into the next generation, next to its current data, and then
+switches the state row to that generation. It thus keeps everything that it has acknowledged until
+the transaction that replaces it, and readers never see a partial snapshot.
 
 System keyspaces do not appear in the layout, so clients cannot access them and no Merkle tree
 covers them.
@@ -75,10 +75,11 @@ class GroupState(Struct, frozen=True, array_like=True):
 
 
 def uninitialized_state(incarnation: int, member: MemberId, generation: int = 0) -> GroupState:
-    """Return the state of a member that has nothing yet and waits for a snapshot.
+    """Return the state of a Raft member that has nothing yet and waits for a snapshot.
 
-    The node's old rows in `generation` are kept until the member has joined the group, because they
-    may be the last copy of the data.
+    `incarnation` is the random ID of the node's data directory, and `generation` selects the set of
+    data rows that the node has. These old rows are kept until the member has joined the group,
+    because they may be the last copy of the data.
     """
     no_vote = MemberId(0)
     return GroupState(
@@ -100,15 +101,21 @@ def state_keyspace(keyspace: int) -> int:
 
 @lru_cache(_ID_CACHE_SIZE)
 def session_keyspace(keyspace: int, generation: int) -> int:
-    """Return the ID of the system keyspace that stores the client sessions of this generation."""
+    """Return the ID of the internal keyspace with the client sessions that detect retries.
+
+    `generation` goes up with each installed Raft snapshot. Two keyspaces alternate, so that a
+    snapshot can be received while the old sessions are still in use.
+    """
     return xxh3_64_intdigest(b"raft sessions\0%016x\0%d" % (keyspace, generation % 2))
 
 
 @lru_cache(_ID_CACHE_SIZE)
 def data_keyspace(keyspace: int, generation: int) -> int:
-    """Return the ID of the keyspace that stores the records of this generation.
+    """Return the ID of the keyspace in which a Raft group currently stores the user's records.
 
-    Even generations use `keyspace` itself, and odd generations use a system keyspace.
+    `generation` goes up with each installed Raft snapshot. Even generations use `keyspace` itself,
+    and odd ones an internal keyspace, so that a snapshot can be received while the old records are
+    still in use.
     """
     return xxh3_64_intdigest(b"raft data\0%016x" % keyspace) if generation % 2 else keyspace
 
@@ -159,7 +166,7 @@ def state_from_row(row: Record) -> GroupState:
 
 
 def session_to_row(client: int, session: bytes) -> Record:
-    """Build the row for a client's session, which `sessions.encode_session` has encoded."""
+    """Build the row that stores a client's encoded session (the results kept for retries)."""
     return make_record(number_key(client), session, 0, 1, _WRITER)
 
 

@@ -5,11 +5,12 @@ They are kept until the client reports that it no longer waits for them, within 
 number, size and age. A request that is older than the stored results gets `SessionExpired` and is
 never applied (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.3).
 
-This guarantee does not depend on accurate clocks. A request is applied only if the group's time is
-at most one window (`limits.raft.REQUEST_WINDOW_MS`) past the request's issue time. A session is deleted
-only when the group's time is two windows past both its last command and that command's issue time.
-A retry that arrives after the deletion is therefore too old to be applied. The one requirement is
-that a retry never carries a later issue time than an attempt that may have been applied (see
+This guarantee does not depend on accurate clocks. The group's time is the timestamp of its last
+applied operation. A request is applied only if the group's time is at most one window
+(`limits.raft.REQUEST_WINDOW_MS`) past the request's issue time. A session is deleted only when the
+group's time is two windows past both its last command and that command's issue time. A retry that
+arrives after the deletion is therefore too old to be applied. The one requirement is that a retry
+never carries a later issue time than an attempt that may have been applied (see
 `node/multiraft/router.py`).
 """
 
@@ -56,14 +57,15 @@ def decode_session(raw: bytes) -> ClientSession:
 
 
 def encode_session(session: ClientSession) -> bytes:
-    """Encode a session for storage."""
+    """Encode the stored results of a client's requests as MessagePack."""
     return msgpack.encode(session)
 
 
 def is_session_expired(session: ClientSession, time: int) -> bool:
-    """Return True if a session may be deleted at the group time `time`, an HLC timestamp.
+    """Return True if a client's stored results are no longer needed to detect retries.
 
-    All requests of such a session are too old to be applied, so it is no longer needed.
+    `time` is the HLC timestamp of the Raft group's latest operation. By then, any retry of the
+    session's requests is rejected as too old, so the session may be deleted.
     """
     return wall_ms_of(time) - session.used_ms > 2 * limits.raft.REQUEST_WINDOW_MS
 

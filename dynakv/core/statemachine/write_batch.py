@@ -2,8 +2,8 @@
 
 `RaftWrite` is one of the operations of `core/store/operations.py`. It is pure, so it behaves the
 same on SQLite and on the simulated disk. It combines all groups that had work in one iteration of
-the driver loop. One transaction thus contains their votes, their log entries, the effects of their
-committed commands, and their applied indexes.
+the node's event loop. One transaction thus contains their votes, their log entries, the effects of
+their committed commands, and their applied indexes.
 
 A command of a few bytes can read or write megabytes, so each transaction has a byte budget and
 stops applying commands when that is used up. The caller must then submit the rest
@@ -44,8 +44,9 @@ _Rows = dict[bytes, Record | None]  # rows of one group by key; None means that 
 class GroupWrite(Struct, frozen=True, gc=False):
     """The state, log entries and committed commands that one Raft group writes.
 
-    `state` is the state after the write, except for `time`, which the commands advance. The log
-    rows in `removed`, which were compacted or truncated, are deleted before `entries` are written.
+    `state` is the group's state after the write, except that `state.time` does not yet include the
+    commands. The log rows in `removed`, which were compacted or truncated, are deleted before
+    `entries` are written.
     """
 
     keyspace: int
@@ -137,7 +138,9 @@ def raft_apply(
     writes: dict[RowKey, Record | None],
     budget_bytes: int,
 ) -> tuple[RaftWriteResult, int]:
-    """Apply the writes of all groups, until their commands have used up the byte budget.
+    """Compute the rows that several Raft groups write in one storage transaction.
+
+    Commands are applied only until the values that they read and write exceed `budget_bytes`.
 
     Groups with fewer commands go first, so that a large write does not delay them.
 
@@ -229,7 +232,11 @@ class _CommandRunner:
         writes: Mapping[RowKey, Record | None],
         budget_bytes: int,
     ) -> None:
-        """Read rows from `writes`, the changes of the current transaction, and then from `rows`."""
+        """Prepare to apply a Raft group's commands.
+
+        A row is looked up first in `writes`, the changes of the current transaction, and then in
+        the stored `rows`.
+        """
         self._data_keyspace = data_keyspace(write.keyspace, write.state.generation)
         self._session_keyspace = session_keyspace(write.keyspace, write.state.generation)
         self._group = write.group
@@ -245,7 +252,7 @@ class _CommandRunner:
         self.corrupt_key: bytes | None = None  # if set, the whole run is discarded
 
     def apply_commands(self, write: GroupWrite) -> None:
-        """Apply commands until the budget is used up or a corrupt row is found."""
+        """Apply commands until the transaction's byte limit is reached or a row is corrupt."""
         for command in write.commands:
             if self.budget_bytes <= 0:
                 return
@@ -269,7 +276,7 @@ class _CommandRunner:
                 self._session_cache[client] = self._changed_sessions[client] = outcome.session
 
     def get(self, key: bytes) -> Record | None:
-        """Return a key's current record and charge it to the budget (see `RowReader`)."""
+        """Return a key's current record, and count it towards the transaction's byte limit."""
         row = self.changed[key] if key in self.changed else self._read_row(self._data_keyspace, key)
         if row is not None and row.value is not None:
             self.budget_bytes -= len(row.value)
@@ -291,7 +298,11 @@ class _CommandRunner:
         return row
 
     def old_rows(self) -> tuple[_Rows | None, _Rows]:
-        """Return the old contents of the changed data rows (None if too large) and session rows."""
+        """Return the previous contents of the changed data rows and client session rows.
+
+        A Raft snapshot that is being sent needs them. The data rows are None if they are too large
+        to keep.
+        """
         if self.budget_bytes < -limits.raft.SNAPSHOT_SHADOW_BYTES_MAX:
             return None, {}
         clients = map(number_key, self._changed_sessions)

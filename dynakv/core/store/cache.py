@@ -11,21 +11,23 @@ Frequently used entries are marked early, so entries are evicted in reverse orde
 the keyspace that has the most unmarked entries.
 
 Storage reads and writes run concurrently. A read result may therefore be older than a write result
-that arrived before it, or newer than one that arrives after it. Four rules keep every entry at
-least as new as everything that storage has reported for its key:
+that arrived before it, or newer than one that arrives after it. Four rules keep every cache entry
+at least as new as everything that storage has reported for its key:
 
-* Rows only move forward (`record.merge`). Of two records of one key, the one that covers the other
-  is the newer, regardless of which was reported first. An entry is never replaced by an older
-  record.
+* A write only makes a stored row newer (`record.merge`). The timestamps of two records of one key
+  therefore show which is the newer, regardless of which was reported first. An entry is never
+  replaced by an older record.
 * If there is no entry to compare with, a read result is cached only if no write of its key has
   completed since the read started. To detect that, the cache numbers the writes while reads are in
   flight and stores the last number for each written key. A read's *ticket* is the write number at
   the time it started.
 * Purging a row breaks the first rule, so `invalidate` counts as a write. A read result that is
   newer than the entry, but may be older than a write, evicts the entry instead of replacing it.
-* A row that a read returned but that was not cached leaves no entry to compare with. The cache
-  keeps its stamps while reads are in flight, and does not cache an older read result. A write
-  result creates an entry only if it has a later timestamp than every such row.
+* A read result is sometimes not cached, for example because it is too large. An older version of
+  that row could then arrive late and find no entry to compare with. Two checks reject it. For late
+  reads, the cache keeps the timestamps of each uncached row while reads are in flight. For late
+  writes, it keeps the highest timestamp of any uncached row, and creates no entry for a write at or
+  below that timestamp.
 
 Two alternatives were rejected. A version per key costs memory for every key ever written.
 Discarding every read result that overlapped any write would cache nothing under a steady write
@@ -59,7 +61,9 @@ rest is slack for dicts that have just grown or shrunk. An entry for an absent k
 """
 
 # An entry larger than 1/8 of the cache is not stored, because it would evict thousands of others.
-ENTRY_SHARE: Final = 8
+ENTRY_SIZE_DIVISOR: Final = 8
+# When the marks are cleared, the newest 1/8 of a keyspace's entries keep theirs.
+_KEPT_MARKS_DIVISOR: Final = 8
 
 _Entries = defaultdict[int, dict[bytes, Record | None]]  # by keyspace, in order of marking
 
@@ -67,8 +71,8 @@ _Entries = defaultdict[int, dict[bytes, Record | None]]  # by keyspace, in order
 class RecordCache:
     """A cache of records by keyspace ID and key. `hits` and `misses` are cumulative counters.
 
-    Invariants: `bytes_used <= bytes_max`, where each entry also counts `ENTRY_OVERHEAD_BYTES`. No
-    key is both marked and unmarked.
+    Invariants: `bytes_used <= bytes_max`, where each entry also counts `ENTRY_OVERHEAD_BYTES`. A
+    key is either marked as recently used, or unmarked and thus evictable, but never both.
     """
 
     __slots__ = (
@@ -104,7 +108,7 @@ class RecordCache:
         self._uncached_time = -1
 
     def __len__(self) -> int:
-        """Return the number of entries."""
+        """Return the number of cached keys, including those cached as absent."""
         return sum(map(len, [*self._marked.values(), *self._unmarked.values()]))
 
     def get(self, keyspace: int, key: bytes) -> Record | Miss | None:
@@ -170,17 +174,18 @@ class RecordCache:
             self.bytes_used -= sum(starmap(_size, entries.pop(keyspace, {}).items()))
 
     def begin_read(self) -> int:
-        """Register the start of a storage read and return its ticket.
+        """Register the start of a storage read, and return a ticket for it.
 
-        The caller must pass each ticket to `end_read` exactly once.
+        The ticket is a counter value with which `fill` detects writes that overlapped the read. The
+        caller must pass each ticket to `end_read` exactly once.
         """
         self._reads += 1
         return self._writes
 
     def fill(self, ticket: int, keyspace: int, key: bytes, row: Row) -> None:
-        """Cache a row that the read with this ticket returned, unless it may be stale.
+        """Cache a row that a storage read returned, unless it may already be stale.
 
-        Call this before `end_read`.
+        `ticket` is the value that `begin_read` returned for that read. Call this before `end_read`.
         """
         if isinstance(row, Corrupt):
             self._evict(keyspace, key)
@@ -206,7 +211,7 @@ class RecordCache:
                 self._ticket_min = self._writes
 
     def end_read(self, ticket: int) -> None:
-        """Register that the read with this ticket has finished, successfully or not."""
+        """Register that a storage read has finished or failed. `ticket` is from `begin_read`."""
         assert self._reads > 0
         assert ticket <= self._writes
         self._reads -= 1
@@ -222,7 +227,7 @@ class RecordCache:
             self._ticket_min = self._writes
 
     def _touch(self, keyspace: int, key: bytes) -> Record | Miss | None:
-        """Mark the entry of a key as used and return it."""
+        """Return a key's cached record, or `MISS`, and mark it as recently used."""
         marked = self._marked[keyspace]
         row = marked.get(key, MISS)
         if row is MISS:
@@ -239,7 +244,7 @@ class RecordCache:
         `old` is the value that `_touch` has just returned for this key.
         """
         size = _size(key, row)
-        if size * ENTRY_SHARE > self.bytes_max:
+        if size * ENTRY_SIZE_DIVISOR > self.bytes_max:
             self._evict(keyspace, key)
             return
         self._marked[keyspace][key] = row
@@ -252,14 +257,14 @@ class RecordCache:
                 self.bytes_used -= _size(*entries.popitem())
 
     def _clear_marks(self) -> None:
-        """Unmark all entries except the newest ones.
+        """Make all cache entries evictable again, except the most recently marked ones.
 
-        A new entry may be ahead of a write whose result has not arrived yet. It must stay cached
-        until then, or the older row of that write would take its place.
+        A read may have cached a row that is newer than a write whose result has not arrived yet.
+        That row must stay cached until then, or the older row of the write would take its place.
         """
         self._unmarked, self._marked = self._marked, defaultdict(dict)
         for keyspace, entries in self._unmarked.items():
-            spared = min(len(entries) // ENTRY_SHARE, limits.storage.CACHE_WRITTEN_KEYS_MAX)
+            spared = min(len(entries) // _KEPT_MARKS_DIVISOR, limits.storage.CACHE_WRITTEN_KEYS_MAX)
             self._marked[keyspace] = dict(entries.popitem() for _ in range(spared))
 
     def _evict(self, keyspace: int, key: bytes) -> None:
@@ -268,10 +273,10 @@ class RecordCache:
 
 
 def _conflicts(old: Record, row: Record) -> bool:
-    """Return True if two records have equal stamps but different content.
+    """Return True if two records have the same timestamps and writer IDs but different content.
 
-    This happens when a client reuses a stamp, and only the disk can tell which of them won. The
-    caller has already checked that `old` covers `row`.
+    This happens when a client reuses a timestamp, and only the disk can tell which record won. The
+    caller has already checked that `old` is at least as new as `row`.
     """
     return old.checksum != row.checksum and covers(row, old)
 

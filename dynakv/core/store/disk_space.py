@@ -51,7 +51,7 @@ def classify_disk_usage(
     level's threshold. This keeps the level from flapping as log files are created and deleted.
     """
     reserve = reserve_bytes(total_bytes)
-    if free_bytes >= reserve + (reserve // 4 if previous else 0):
+    if free_bytes >= reserve + (0 if previous is DiskUsage.NORMAL else reserve // 4):
         return DiskUsage.NORMAL
     half = reserve // 2
     threshold = half + (half // 4 if previous is DiskUsage.FULL else 0)

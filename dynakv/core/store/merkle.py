@@ -9,8 +9,8 @@ and Micciancio (1997, section 5.1) at the leaves. XOR is sufficient because repl
 records.
 
 The checksum serves as the record's hash, because it already covers the key, the value, the expiry
-and both stamps, and was verified when the record was received or read. Hashing it again with the
-stamps distinguished no more records and cost 0.4 us per write.
+and their timestamps, and was verified when the record was received or read. Hashing it again with
+the timestamps distinguished no more records and cost 0.4 us per write.
 
 The low bits of the key's hash select the leaf. The token is not used for this, because all keys
 with the same hash tag share a token and would end up in one leaf. Without hash tags the hash equals
@@ -57,7 +57,7 @@ def leaf_of(key: bytes) -> int:
 class MerkleTrees:
     """The Merkle trees of all shard groups on a node, by keyspace ID and group.
 
-    `drifts` counts how often a rebuild found that a known tree did not match the rows.
+    `drifts` counts how often a rebuild found that a tree that was in use did not match the rows.
     """
 
     __slots__ = ("_empty", "_invalidated", "_leaves", "_new_keyspaces", "_rebuilds", "drifts")
@@ -109,18 +109,21 @@ class MerkleTrees:
                 leaves[xxh3_64_intdigest(new.key) & _LEAF_MASK] ^= old.checksum ^ new.checksum
 
     def invalidate(self, keyspace: int, group: int) -> None:
-        """Mark a tree as unknown, because its rows are corrupt or changed without `update`."""
+        """Stop using a shard group's tree until it has been rebuilt from a scan.
+
+        Call this if the group has corrupt rows, or if its rows changed without a call of `update`.
+        """
         self._leaves[keyspace, group] = None
         self._invalidated[keyspace, group] = None
         self._rebuilds.pop((keyspace, group), None)
 
     def load_checkpoint(self, keyspace: int, group: int, leaves: list[int]) -> None:
-        """Set a group's tree from checkpointed leaves. The rows must not have changed since."""
+        """Restore a shard group's tree from leaves saved on disk. Its rows must be unchanged."""
         assert len(leaves) == LEAVES
         self._leaves[keyspace, group] = array("Q", leaves)
 
     def take_invalidated(self) -> list[tuple[int, int]]:
-        """Return the groups whose trees have become unknown since the last call."""
+        """Return the shard groups whose trees were invalidated since the last call."""
         invalidated, self._invalidated = self._invalidated, {}
         return list(invalidated)
 
@@ -140,7 +143,7 @@ class MerkleTrees:
         return self._known_leaves(keyspace, group) is not None
 
     def root(self, keyspace: int, group: int) -> int | None:
-        """Return the group's root hash, or None if its tree is unknown.
+        """Return a shard group's root hash, or None if its tree must be rebuilt first.
 
         Replicas with the same rows have the same root.
         """
@@ -148,7 +151,7 @@ class MerkleTrees:
         return None if leaves is None else xxh3_64_intdigest(_PACK(*leaves))
 
     def leaves(self, keyspace: int, group: int) -> list[int] | None:
-        """Return a copy of the `LEAVES` leaves of a group, or None if its tree is unknown."""
+        """Return a copy of a shard group's leaf hashes, or None if its tree needs a rebuild."""
         leaves = self._known_leaves(keyspace, group)
         return None if leaves is None else leaves.tolist()
 
@@ -166,7 +169,7 @@ class MerkleTrees:
     # that `update` has not seen yet. Without the wait, that write would be counted twice.
 
     def begin_rebuild(self, keyspace: int, group: int) -> None:
-        """Start recomputing a group's tree from a scan. A known tree stays in use meanwhile."""
+        """Start recomputing a shard group's tree from a scan. A valid old tree stays in use."""
         self._rebuilds[keyspace, group] = _Rebuild()
 
     def is_rebuilding(self, keyspace: int, group: int) -> bool:

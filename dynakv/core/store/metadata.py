@@ -53,9 +53,11 @@ RESTORED: Final = "restored"
 
 
 def entries_for_restore(layout: Layout, node_id: str, reason: str) -> dict[str, bytes]:
-    """Return the entries that mark a restored directory and all its groups as recovering.
+    """Return the metadata entries to write into a data directory restored from a backup.
 
-    `reason` is stored as the value of each entry. Takes O(groups).
+    They mark the directory as restored, and each of the node's shard groups as recovering, so that
+    it serves no reads until it is repaired from other replicas. `reason` is stored as the value of
+    each entry. Takes O(groups).
     """
     groups = replicated_groups(layout.keyspaces, node_id)
     keys = [RESTORED, *(group_key(RECOVERING, *group_id) for group_id in groups)]
@@ -86,7 +88,10 @@ def peer_key(kind: str, node_id: str) -> str:
 
 
 def former_clusters(entries: Mapping[str, bytes]) -> dict[int, int]:
-    """Return the last epoch, by cluster ID, of each cluster that this one was recovered from."""
+    """Return the clusters from which an unsafe recovery (a forced new cluster) made this one.
+
+    The result maps each former cluster ID to the last version (epoch) of its metadata.
+    """
     value = entries.get(FORMER_CLUSTERS)
     return {} if value is None else msgpack.decode(value, type=dict[int, int])
 

@@ -46,8 +46,9 @@ class MergeRecords(Struct, frozen=True, gc=False):
     records: list[Record]
     # True if the records were merged from enough other replicas to replace a corrupt row.
     overwrite_corrupt: bool = False
-    # The GC fence for each record, or None for no fences. A register at or below its fence is not
-    # written (see `record.keep_above`), although the row may already hold it or a newer one.
+    # For each record, its shard group's GC fence: a value or expiry with a timestamp at or below it
+    # is not written (see `record.keep_above`), because newer tombstones may have been purged. None
+    # means no fences.
     fences: list[int] | None = None
 
 
@@ -57,8 +58,8 @@ class MergeRecordsResult(Struct, frozen=True, gc=False):
     The lists are shorter than the request if the existing values were too large to read in one
     transaction. The caller must then send the remaining records again.
 
-    `after[i] is before[i]` if the row already covered the record. A corrupt row that was not
-    overwritten is `CORRUPT` in both lists.
+    `after[i] is before[i]` if the row was already at least as new as the record. A corrupt row that
+    was not overwritten is `CORRUPT` in both lists.
     """
 
     before: list[Row]
@@ -84,8 +85,8 @@ class PurgeRecords(Struct, frozen=True, gc=False):
 class PurgeRecordsResult(Struct, frozen=True, gc=False):
     """The purged rows without their values, in the order of the request; None for a kept row.
 
-    The lists are shorter than the request if the values were larger in total than a page of
-    `scan_for_purge`. The caller must then send the remaining keys again.
+    The lists are shorter than the request if the values exceeded the byte limit of one transaction.
+    The caller must then send the remaining keys again.
     """
 
     rows: list[Record | None]

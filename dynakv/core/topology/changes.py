@@ -1,4 +1,7 @@
-"""Validate an operator's request to change the ring or a keyspace, and compute the next layout.
+"""Validate an operator's request to change the members or a keyspace, and compute the result.
+
+The result is the next layout: a new version of the cluster's members, keyspaces and replica
+placement.
 
 Member changes are staged first, so that the operator can combine and review them before any data
 moves. They are then applied together as one ring change. Applying further changes while a ring
@@ -35,7 +38,7 @@ Staged = tuple[MemberChange, ...]
 
 
 class ChangeRing(Struct, frozen=True, gc=False):
-    """A request to stage member changes and, with `apply`, to start all staged changes.
+    """A request to stage membership changes for review and, with `apply`, to start all staged ones.
 
     With `alone`, only the changes of this request are applied, and other staged changes stay
     staged.
@@ -51,7 +54,7 @@ class ChangeRing(Struct, frozen=True, gc=False):
 
 
 class RevertRing(Struct, frozen=True, gc=False):
-    """A request to discard the staged changes, or, if there are none, to revert the ring change."""
+    """A request to discard the staged membership changes, or else to revert the running change."""
 
     if_epoch: int = 0
     timeout_ms: int = 0
@@ -63,7 +66,7 @@ LayoutChange = KeyspaceChange | ChangeRing | RevertRing
 
 
 def validate_layout_change(layout: Layout, change: LayoutChange) -> Failure | None:
-    """Return a failure if the change cannot be applied to this layout, or None."""
+    """Return a failure if a keyspace or membership change is invalid for this cluster, or None."""
     if isinstance(change, RingRequest):
         result = _apply_ring_request(layout, change)
         return result if isinstance(result, Failure) else None
@@ -77,7 +80,7 @@ def validate_layout_change(layout: Layout, change: LayoutChange) -> Failure | No
 
 
 def apply_layout_change(layout: Layout, change: LayoutChange, keyspace_id: KeyspaceId) -> Layout:
-    """Return the next layout after a change that has passed `validate_layout_change`.
+    """Return the cluster metadata after a change that has passed `validate_layout_change`.
 
     `keyspace_id` is used only if the change creates a keyspace.
     """
@@ -122,7 +125,9 @@ def _stage_or_apply(layout: Layout, change: ChangeRing) -> Layout | Failure:
 def _remaining_staged(
     staged: tuple[MemberChange, ...], applied: tuple[MemberChange, ...]
 ) -> tuple[MemberChange, ...]:
-    """Return the staged changes that do not concern a member of the `applied` changes.
+    """Return the changes that stay staged after `applied` was started on its own.
+
+    A staged change is dropped if it concerns the same member as an applied one.
 
     An applied address change supersedes only a staged address change of the same member, and leaves
     that member's other staged changes in place.
@@ -189,7 +194,7 @@ def check_replicas_available(
 def may_still_be_served(
     layout: Layout, change: LayoutChange, unavailable: Collection[NodeId]
 ) -> bool:
-    """Return True if the unavailable members alone could keep serving a keyspace after its drop.
+    """Return True if unreachable members could keep serving a keyspace after it is dropped.
 
     They could be running on the other side of a network partition. By forcing the drop, the
     operator declares them permanently lost, so the result is then False. It is also False for other
@@ -208,8 +213,9 @@ def may_still_be_served(
 def _replicas_needed_to_serve(keyspace: Keyspace, size: int) -> int:
     """Return the smallest number of replicas that can serve a group of `size` replicas.
 
-    For a Raft group this is a majority, which may still be a majority of the members that the group
-    had before its transition.
+    For a leaderless keyspace this is the read quorum. For a Raft group it is a majority. While the
+    group's replicas are being changed, a majority of the previous replicas may still be enough, so
+    the smaller number is used.
     """
     raft = keyspace.settings.mode is Mode.RAFT
     return min(keyspace.write_quorum, majority(size)) if raft else keyspace.read_quorum

@@ -1,8 +1,8 @@
 """Validate and apply requests to create, alter or drop a keyspace.
 
-Each change produces the layout of the next epoch. The members and the placement of the other
-keyspaces are unchanged, so requests for those keyspaces work whichever of the two layouts a node
-has.
+Each change produces the next version (epoch) of the layout, which is the cluster's metadata. The
+members and the placement of the other keyspaces are unchanged, so requests for those keyspaces work
+whichever of the two layouts a node has.
 
 A keyspace's name can be reused after a drop, but its ID never is. The mode, replicas, groups and
 hash_tags settings cannot be changed after creation.
@@ -75,7 +75,7 @@ def name_of(change: KeyspaceChange) -> str:
 
 
 def validate_keyspace_change(layout: Layout, change: KeyspaceChange) -> Failure | None:
-    """Return a failure if the change cannot be applied to this layout, or None."""
+    """Return a failure if the keyspace cannot be created, altered or dropped now, or None."""
     failure = check_epoch(layout, change.if_epoch)
     if failure is not None:
         return failure
@@ -95,7 +95,10 @@ def validate_keyspace_change(layout: Layout, change: KeyspaceChange) -> Failure 
 
 
 def check_epoch(layout: Layout, if_epoch: int) -> Failure | None:
-    """Return a failure if `if_epoch` is set and differs from the layout's epoch, or None."""
+    """Return a failure if the cluster metadata is no longer at the version `if_epoch`.
+
+    Return None if the version matches, or if `if_epoch` is 0, which skips the check.
+    """
     if not if_epoch or if_epoch == layout.epoch:
         return None
     return _precondition(
@@ -107,7 +110,7 @@ def check_epoch(layout: Layout, if_epoch: int) -> Failure | None:
 def apply_keyspace_change(
     layout: Layout, change: KeyspaceChange, keyspace_id: KeyspaceId
 ) -> Layout:
-    """Return the next layout after a change that has passed `validate_keyspace_change`.
+    """Return the cluster metadata after a change that has passed `validate_keyspace_change`.
 
     `keyspace_id` is used only if the change creates a keyspace.
     """
@@ -128,7 +131,7 @@ def apply_keyspace_change(
 
 
 def check_layout_size(layout: Layout) -> Failure | None:
-    """Return a failure if the encoded layout exceeds the size limit, or None."""
+    """Return a failure if the encoded cluster metadata exceeds its size limit, or None."""
     size = len(topology_layout.encode(layout))
     if size <= limits.topology.LAYOUT_BYTES_MAX:
         return None

@@ -50,7 +50,7 @@ class ConsistencyLevel(Enum):
 
 
 class Member(Struct, frozen=True):
-    """A node's entry in the cluster layout."""
+    """A node of the cluster, with its address, zone and share of the data."""
 
     node_id: NodeId
     address: str  # host:port on which other nodes reach it
@@ -127,7 +127,9 @@ def default_groups(mode: Mode) -> int:
 
 
 class ReplicaTransition(Struct, frozen=True, array_like=True):
-    """The latest step of a shard group whose replicas are being changed.
+    """The latest change to the replicas of a shard group (token range) that is being moved.
+
+    A group moves in steps, each of which adds or removes at most one replica.
 
     The group's current replicas are in `Keyspace.placement`. While the group is in transition, both
     reads and writes need a majority of them. See `core/topology/transition.py`.
@@ -165,7 +167,7 @@ class Keyspace(Struct, frozen=True):
 
 
 class Destination(Struct, frozen=True, array_like=True):
-    """The target placement of one keyspace in a ring change.
+    """The replicas that a keyspace's shard groups will have when a membership change ends.
 
     `groups`, `replicas` and `original_replicas` are parallel.
     """
@@ -197,7 +199,10 @@ class RingChange(Struct, frozen=True):
 
 
 class Layout(Struct, frozen=True):
-    """The cluster configuration that all members agree on. `epoch` increases with every change."""
+    """The cluster metadata that all nodes agree on: members, keyspaces and replica placement.
+
+    `epoch` is its version number, which increases with every change.
+    """
 
     epoch: int
     cluster_id: int
@@ -223,11 +228,11 @@ class Layout(Struct, frozen=True):
 
     @property
     def all_keyspaces(self) -> tuple[Keyspace, ...]:
-        """The user keyspaces, followed by the meta group, which is placed like a keyspace."""
+        """The user keyspaces, followed by the Raft group that stores the cluster metadata."""
         return (*self.keyspaces, self.meta)
 
     def with_all_keyspaces(self, keyspaces: tuple[Keyspace, ...]) -> "Layout":
-        """Return a copy of the layout with `all_keyspaces` replaced."""
+        """Return a copy with these keyspaces. The last one is the metadata Raft group (`meta`)."""
         return replace(self, keyspaces=keyspaces[:-1], meta=keyspaces[-1])
 
     def keyspace(self, name: str) -> Keyspace | None:
@@ -251,7 +256,7 @@ class Layout(Struct, frozen=True):
 def first_layout(
     members: Sequence[Member], keyspaces: Sequence[KeyspaceSettings], name: str = ""
 ) -> Layout:
-    """Return the layout of epoch 1. All members compute the same one from the same arguments.
+    """Return a new cluster's initial metadata, which is the same on every node that computes it.
 
     The keyspace `default` is added if `keyspaces` does not include it. The arguments must already
     have been validated, which `server/config/load.py` does.
@@ -309,7 +314,7 @@ def place_keyspace(
 
 
 def new_meta_group(members: Sequence[Member], keyspace_id: KeyspaceId, epoch: int) -> Keyspace:
-    """Return a new meta group, placed on some of `members`, for the layout with this epoch."""
+    """Return a new Raft group for storing the cluster metadata, placed on some of `members`."""
     nodes = meta_replicas(members)
     settings = KeyspaceSettings(META_NAME, Mode.RAFT, limits.topology.META_REPLICAS_MAX, groups=1)
     read_quorum, write_quorum = quorums_of(len(nodes))
@@ -319,7 +324,7 @@ def new_meta_group(members: Sequence[Member], keyspace_id: KeyspaceId, epoch: in
 
 
 def meta_replicas(members: Sequence[Member], current: Sequence[NodeId] = ()) -> tuple[NodeId, ...]:
-    """Choose an odd number of members as the replicas of the meta group, sorted by node ID.
+    """Choose an odd number of members, sorted by ID, to replicate the cluster's metadata.
 
     The choice is spread over zones first, and then keeps as many `current` replicas as it can.
     """

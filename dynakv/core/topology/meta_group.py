@@ -1,8 +1,9 @@
 """The meta group, which is a small Raft group that stores the latest committed layout.
 
-Its replicas are up to five cluster members, spread over the zones. To commit the layout of epoch e
-+ 1, the leader runs one conditional batch that succeeds only if e is the last committed epoch. Two
-different layouts can therefore never have the same epoch, even if two nodes both act as the leader.
+The layout is the cluster's members, keyspaces and replica placement, and its epoch is its version
+number. The group's replicas are up to five cluster members, spread over the zones. To commit the
+next layout, the leader runs a compare-and-set on the last committed epoch. Two different layouts
+can therefore never have the same epoch, even if two nodes both act as the leader.
 
 The group is represented as a `Keyspace`, but clients cannot access it, because its name is not a
 valid keyspace name. `node/topology/meta_group.py` runs it.
@@ -31,11 +32,11 @@ EPOCH_KEY: Final = b"epoch"  # the epoch of the stored layout, which each commit
 
 
 def rebootstrap(layout: Layout, keyspace_id: KeyspaceId) -> Layout:
-    """Return a layout with a new meta group, to replace one that has permanently lost its quorum.
+    """Return a layout with a new metadata Raft group, after the old one lost its quorum.
 
-    The old group may have committed epochs that no surviving node knows, so the epoch jumps far
-    ahead. A ring change that is in progress continues. The new group is placed on members that
-    stay, so that change does not move it.
+    The old group may have committed layout versions (epochs) that no surviving node knows, so the
+    epoch jumps far ahead. A ring change that is in progress continues. The new group is placed on
+    members that stay in the cluster, so the ring change does not have to move it.
     """
     change, old = layout.change, layout.meta
     epoch = layout.epoch + _REBOOTSTRAP_EPOCH_GAP
@@ -56,11 +57,11 @@ def rebootstrap(layout: Layout, keyspace_id: KeyspaceId) -> Layout:
 
 
 def conflicts_with(layout: Layout, known: Layout) -> bool:
-    """Return True if the newer `layout` does not descend from the `known` one.
+    """Return True if the newer cluster metadata `layout` was not derived from `known`.
 
-    This happens when the meta group was re-bootstrapped by nodes that had lost `known` or had never
-    received it. `layout` then has a different meta group, and does not list the group of `known` as
-    having been replaced at that epoch or later.
+    This happens when nodes replaced the metadata Raft group (see `rebootstrap`) although they had
+    lost `known` or had never received it. `layout` then has a different metadata group, and does
+    not record that it replaced the group of `known` at that version or a later one.
     """
     group = known.meta.keyspace_id
     if layout.meta.keyspace_id == group:
@@ -71,7 +72,7 @@ def conflicts_with(layout: Layout, known: Layout) -> bool:
 
 
 def replan(meta: Keyspace, members: Sequence[Member], epoch: int) -> Keyspace:
-    """Return the meta group placed on these members, or the same object if nothing changes."""
+    """Return the metadata Raft group placed on these members, or `meta` if nothing changes."""
     nodes = meta_replicas(members, meta.placement[0])
     if nodes == meta.placement[0]:
         return meta
@@ -87,9 +88,9 @@ def replan(meta: Keyspace, members: Sequence[Member], epoch: int) -> Keyspace:
 
 
 def commit_operations(layout: Layout, last_epoch: int) -> tuple[Operation, ...]:
-    """Return the Raft batch that commits `layout` if the last committed epoch is `last_epoch`.
+    """Return the Raft operations that store new cluster metadata with a compare-and-set.
 
-    `last_epoch` is 0 if the meta group has not committed a layout yet.
+    They succeed only if the stored version is `last_epoch`, which is 0 if nothing is stored yet.
     """
     condition = IfValue(b"%d" % last_epoch) if last_epoch else IfAbsent()
     return (

@@ -1,9 +1,9 @@
 """Plan a ring change: compute the layout that results when members join, leave or change.
 
-A plan consists of two layouts, the current one and the final one. The groups that move, the amount
-of data to copy and the resulting balance are all derived from that pair. Carrying out the plan
-without breaking quorums takes several epochs per shard group, and is the job of
-`core/topology/transition.py`.
+A plan consists of two layouts (members, keyspaces and replica placement), the current one and the
+final one. The groups that move, the amount of data to copy and the resulting balance are all
+derived from that pair. Carrying out the plan without breaking quorums takes several intermediate
+layouts per shard group, and is the job of `core/topology/transition.py`.
 
 The effective replication factor N of a keyspace is the requested one, limited to the number of
 members that store data. The quorums R and W follow from N. All three are stored in the layout, so
@@ -43,7 +43,7 @@ class PlanRejected(Struct, frozen=True):
 
 
 class RingPlan(Struct, frozen=True):
-    """The layouts before and after a ring change.
+    """The cluster's members and replica placement before and after a membership change.
 
     Invariants: `after` is one epoch later, and both have the same keyspaces in the same order.
     """
@@ -61,7 +61,7 @@ class GroupMove(Struct, frozen=True):
 
 
 def plan_ring_change(layout: Layout, changes: Sequence[MemberChange]) -> RingPlan | PlanRejected:
-    """Apply member changes in order, and place the groups as close as possible to where they are.
+    """Plan the replica placement after these membership changes, moving little data.
 
     The placement is computed once for all changes, which moves less data than planning them one
     after another. Returns `PlanRejected` if a change is invalid.
@@ -86,8 +86,8 @@ def plan_ring_change(layout: Layout, changes: Sequence[MemberChange]) -> RingPla
     keyspaces = tuple(
         _replan_keyspace(layout, k, after, replacements, epoch) for k in layout.keyspaces
     )
-    deciding = meta_group.replan(layout.meta, after, epoch)
-    planned = replace(layout, epoch=epoch, members=after, keyspaces=keyspaces, meta=deciding)
+    meta = meta_group.replan(layout.meta, after, epoch)
+    planned = replace(layout, epoch=epoch, members=after, keyspaces=keyspaces, meta=meta)
     return RingPlan(layout, planned)
 
 
@@ -119,10 +119,10 @@ def ideal_loads(members: Sequence[Member], keyspace: Keyspace) -> dict[NodeId, F
 
 
 def ideal_copies(plan: RingPlan, name: str) -> Fraction:
-    """Return the ideal number of group copies for a keyspace: the total increase in shares.
+    """Return how many shard groups of keyspace `name` a perfectly balanced change would copy.
 
-    For a join, this is the share of the new node. The actual number can be lower if the gaining
-    nodes had more than their share before.
+    This is the sum of the increases in the nodes' fair shares. For a join, it is the share of the
+    new node. The actual number can be lower if the gaining nodes had more than their share before.
     """
     before, after = plan.before.keyspace(name), plan.after.keyspace(name)
     assert before is not None

@@ -80,7 +80,7 @@ def propose_placement(
 
 
 class _NoAugmentingPathError(Exception):
-    """No sequence of replica moves ends at a node with a free slot."""
+    """No chain of replica moves ends at a node that can take another shard group."""
 
 
 class _Placement:
@@ -149,11 +149,11 @@ class _Placement:
         self.chosen[group] = [r for r in replicas if r in kept]
 
     def _walk(self, group: int) -> None:
-        """Fill a group with the first nodes on the ring that have a free slot, if there are enough.
+        """Add replicas to a shard group, from the first nodes on the ring that have capacity left.
 
-        With an existing placement, the nodes with the most free slots are tried first. In ring
-        order, the remaining slots would often end up on nodes that already replicate the last
-        incomplete groups, and other replicas would have to move.
+        With an existing placement, the nodes that can take the most further groups are tried first.
+        In ring order, the remaining capacity would often end up on nodes that already replicate the
+        last incomplete groups, and other replicas would have to move.
         """
         chosen = self.chosen[group]
         if len(chosen) == self.n:
@@ -173,7 +173,7 @@ class _Placement:
                     return
 
     def _fits(self, chosen: Sequence[str], node_id: str) -> bool:
-        """Return True if the zone quotas allow adding this node to the `chosen` replicas."""
+        """Return True if adding this node keeps the `chosen` replicas spread evenly over zones."""
         zone_of, quotas = self.zone_of, self.quotas
         zone = zone_of[node_id]
         counts = {zone: 0}
@@ -186,10 +186,10 @@ class _Placement:
         return sum(count > quotas[z] for z, count in counts.items()) < self.extras
 
     def _complete(self, group: int) -> None:
-        """Add one replica to a group for which the walk found only full nodes.
+        """Add one replica to a shard group although every suitable node is at its load limit.
 
         The group takes a full node, which passes one of its other groups to another node, and so on
-        until a node with a free slot is reached. For a new keyspace such a path always exists,
+        until a node below its limit is reached. For a new keyspace such a path always exists,
         because the shares form a fractional placement within the caps.
         """
         chosen = self.chosen[group]
@@ -202,10 +202,14 @@ class _Placement:
             chosen.append(self._augment(parents, group))
 
     def _borrow_slot(self, chosen: list[str], fitting: Iterable[str]) -> bool:
-        """Try to add a node that is below its cap, using a free slot of another node in its zone.
+        """Try to complete a shard group by moving spare capacity between two nodes of one zone.
 
-        This moves less data than an augmenting path. New nodes never lend their slots, so they
-        still get their full share. Returns True if a node was added to `chosen`.
+        A replica in `chosen` that could take more groups gives up one of them. A node from
+        `fitting` then joins `chosen`, although it has reached its target load, provided that it
+        stays within its hard limit. This moves less data than shifting the replicas of other
+        groups. New nodes never give up capacity, so they still get their full share.
+
+        Returns True if a node was added to `chosen`.
         """
         for lender in sorted(chosen, key=lambda node_id: -self.free_slots[node_id]):
             if self.free_slots[lender] <= 0 or lender not in self.current_nodes:
@@ -220,7 +224,7 @@ class _Placement:
         return False
 
     def _rebalance(self) -> None:
-        """Move groups from nodes that are above their target to nodes that have free slots."""
+        """Move shard groups from nodes above their target load to nodes below it."""
         for taker in self.zone_of:
             if self.free_slots[taker] > 0 and min(self.free_slots.values()) < 0:
                 self._take_groups(taker)
@@ -256,10 +260,12 @@ class _Placement:
         return len(passed)
 
     def _augment(self, parents: dict[str, tuple[str, int] | None], fixed_group: int | None) -> str:
-        """Free a slot on one of the start nodes by shifting replicas, and return that node.
+        """Make room for one more shard group on a node in `parents`, and return that node.
+
+        The node passes one of its groups to another node, which may pass one on in turn.
 
         This is a breadth-first search for a shortest augmenting path, as in matroid intersection
-        (Edmonds 1970). The path ends at a node with a free slot.
+        (Edmonds 1970). The path ends at a node that can take another group.
 
         Args:
             parents: The start nodes, each mapped to None. The search adds every node that it

@@ -53,8 +53,9 @@ def caps_of(nodes: Sequence[NodeCapacity], groups: int, n: int) -> dict[str, int
 def shares_of(nodes: Sequence[NodeCapacity], n: int) -> dict[str, Fraction]:
     """Return the fraction of all shard groups that each node with a positive weight should have.
 
-    Shares are proportional to the weights, as far as the zone quotas allow and no node gets a group
-    twice. Each share is in the range (0, 1], and they add up to `n`.
+    Shares are proportional to the weights, except that each group's replicas must be spread evenly
+    over the zones, and no node gets a group twice. Each share is in the range (0, 1], and they add
+    up to `n`.
     """
     data_nodes = [node for node in nodes if node.weight > 0]
     zones = group_by_zone(data_nodes)
@@ -79,10 +80,10 @@ def targets_of(
 ) -> dict[str, int]:
     """Return how many groups each node should have after a change, staying close to `current`.
 
-    The targets add up to `groups * n` and respect the caps, and a placement exists that meets both
-    the targets and the zone quotas.
+    The targets add up to `groups * n` and respect each node's maximum (`caps_of`), and a placement
+    exists that meets both the targets and the even spread of replicas over zones.
 
-    Each node starts from the number of groups that it has. If its share rises, it gains the
+    Each node starts from the number of groups that it has. If its fair share rises, it gains the
     difference, but does not exceed its share; a new node therefore gets exactly its share. These
     groups come from the most loaded nodes, and groups that become free go to the least loaded ones,
     with load measured relative to the share. A node that was already below its share is not topped
@@ -124,7 +125,11 @@ def targets_of(
 
 
 def _grow_target(count: int, share: Fraction, rise: Fraction) -> int:
-    """Return a node's group count plus the rise of its share, rounded and limited to its share."""
+    """Return how many shard groups a node should have after its fair share rose by `rise`.
+
+    This is its current `count` plus the rise, rounded, but not more than its new `share` and never
+    less than `count`.
+    """
     if rise <= 0 or count >= share:
         return count
     return max(count, floor(min(share, count + rise) + Fraction(1, 2)))

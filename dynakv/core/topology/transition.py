@@ -10,8 +10,9 @@ number of replicas normally reads from less than a majority, so its first step o
 quorum.
 
 Coordinators that are two steps apart must never both succeed. A replica accepts requests only for
-its own epoch and the previous one (`Keyspace.oldest_accepted_epoch`), and a group takes its next
-step only when these conditions hold (`_next_step` and `_is_step_safe`):
+its own epoch (version of the replica placement) and the previous one
+(`Keyspace.oldest_accepted_epoch`), and a group takes its next step only when these conditions hold
+(`_next_step` and `_is_step_safe`):
 
 * The previous replica set is retired. Enough of its replicas reject the old epoch that no read or
   write can succeed with it.
@@ -32,8 +33,8 @@ After an unsafe recovery (`core/topology/unsafe_recovery.py`), a group starts wi
 no previous replicas. Any survivor may have data that the others lack, so quorum reads need all of
 them, and the group continues once each has merged the data of all the others.
 
-All state of a change is in the layout, so a new meta leader can continue where the last one
-stopped. Reverting a change just sets a new target.
+All state of a change is in the layout, so a new leader of the metadata Raft group can continue
+where the last one stopped. Reverting a change just sets a new target.
 """
 
 from collections.abc import Iterable, Mapping
@@ -70,15 +71,16 @@ class Quorums(Struct, frozen=True):
     def repair_sources(self) -> int:
         """The number of other replicas that a replica must merge to recover all its lost data.
 
-        At least w - 1 other replicas have each acknowledged write, so at most n - w others lack it.
-        At least n - r other replicas have each value that a quorum read has returned, so fewer than
-        r others lack it.
+        Every acknowledged write is on at least w - 1 of the other replicas, so any n - w + 1 of
+        them include a copy. Every value that a quorum read has returned is on at least n - r of the
+        other replicas, so any r of them include a copy. The result is the larger of these two
+        numbers.
         """
         return max(self.r, self.n - self.w + 1)
 
 
 class ClusterObservation(Struct, frozen=True):
-    """The progress that the members have reported, which determines the next safe steps.
+    """The members' reports on a rebalance, which show the replica changes that are now safe.
 
     The mappings are keyed by (keyspace ID, group).
     """
@@ -95,7 +97,11 @@ class ClusterObservation(Struct, frozen=True):
 
 
 def group_quorums(keyspace: Keyspace, group: int, transition: ReplicaTransition | None) -> Quorums:
-    """Return a group's current quorums. `transition` is None unless the group is in transition."""
+    """Return a shard group's current replica count and quorum sizes.
+
+    `transition` is None unless the group's replicas are being changed. During such a change, reads
+    need a majority, or all replicas after an unsafe recovery.
+    """
     n = len(keyspace.placement[group])
     if transition is not None:
         return Quorums(n, majority(n) if transition.previous_replicas else n, majority(n))
@@ -106,10 +112,10 @@ def group_quorums(keyspace: Keyspace, group: int, transition: ReplicaTransition 
 
 
 def replicas_to_catch_up(transition: ReplicaTransition, replicas: Replicas) -> Replicas:
-    """Return the replicas that must merge the data of the others before the group's next step.
+    """Return the replicas that must copy the others' data before a shard group changes again.
 
-    These are the newly added replicas. If the step removed a replica and left an even number, all
-    replicas must catch up.
+    These are the newly added replicas. If the last change removed a replica and left an even
+    number, they are all of the replicas.
     """
     new = tuple(node for node in replicas if node not in transition.previous_replicas)
     shrank_to_even = len(replicas) < len(transition.previous_replicas) and len(replicas) % 2 == 0
@@ -120,7 +126,7 @@ def replicas_to_catch_up(transition: ReplicaTransition, replicas: Replicas) -> R
 
 
 def final_layout(layout: Layout) -> Layout:
-    """Return the layout as it will be when the current ring change has finished."""
+    """Return the members and replica placement as they will be after the running ring change."""
     change = layout.change
     if change is None:
         return layout
@@ -149,7 +155,7 @@ def _final_keyspace(keyspace: Keyspace, destination: Destination | None) -> Keys
 
 
 def begin_change(layout: Layout, after: Layout, *, forced: bool = False) -> Layout:
-    """Return the next layout, which starts moving the groups to their placement in `after`.
+    """Return the next cluster metadata, which starts moving data to the placement in `after`.
 
     `after` must have the same keyspaces as `layout`. If a change is already in progress, it gets a
     new target. A member that was leaving and is part of the new target keeps its `joined_epoch`, so
@@ -176,7 +182,7 @@ def begin_change(layout: Layout, after: Layout, *, forced: bool = False) -> Layo
 
 
 def revert_change(layout: Layout) -> Layout:
-    """Return the next layout, which starts moving the groups back to their original replicas."""
+    """Return the next cluster metadata, which starts moving data back to its original replicas."""
     change = layout.change
     assert change is not None
     reverse = replace(
@@ -201,7 +207,11 @@ def _replica_count(placement: tuple[Replicas, ...], default: int) -> int:
 
 
 def _destination(old: Keyspace, new: Keyspace, ongoing: Destination | None) -> Destination:
-    """Return the target placement of a keyspace, keeping the original replicas of `ongoing`."""
+    """Return the shard groups of a keyspace that must move, with their old and new replicas.
+
+    If an earlier change (`ongoing`) is still running, the replicas from before that change stay
+    recorded as the original ones, so that a revert returns to them.
+    """
     original = (
         {} if ongoing is None else dict(zip(ongoing.groups, ongoing.original_replicas, strict=True))
     )
@@ -233,7 +243,10 @@ def _with_change(layout: Layout, change: RingChange) -> Layout:
 
 
 def advance_change(layout: Layout, observed: ClusterObservation) -> Layout | None:
-    """Return the next layout of the current ring change, or None if no step is possible yet.
+    """Return the next cluster metadata of a running ring change, or None if it must wait.
+
+    Each moving shard group gains or loses one replica, if the members' reports show that this is
+    safe.
 
     The change finishes when all groups have their target replicas, and the leaving members that are
     up have handed off their rows.
@@ -270,7 +283,7 @@ def _is_finished(keyspace: Keyspace, destination: Destination | None) -> bool:
 def _advance_keyspace(
     keyspace: Keyspace, destination: Destination | None, observed: ClusterObservation, epoch: int
 ) -> Keyspace:
-    """Return the keyspace after each of its groups has taken its next step, if that is safe."""
+    """Return the keyspace with each moving shard group one replica change further, where safe."""
     if (
         keyspace.settings.mode is Mode.RAFT
         and not keyspace.initial_members
@@ -293,12 +306,12 @@ def _advance_keyspace(
         if step is None:
             continue
         slots -= transition is None
-        after, moving = step
+        after, in_transition = step
         quorums = group_quorums(keyspace, group, transition)
         # If reads needed all replicas (after an unsafe recovery), they have all been merged by now,
         # so a majority is enough.
         read_quorum = min(quorums.r, quorums.w)
-        if moving:
+        if in_transition:
             transitions[group] = ReplicaTransition(group, epoch, current, read_quorum)
         else:
             del transitions[group]
@@ -327,7 +340,11 @@ def _all_groups_running(keyspace: Keyspace, observed: ClusterObservation) -> boo
 def _next_step(
     keyspace: Keyspace, group: int, target: Replicas, observed: ClusterObservation
 ) -> tuple[Replicas, bool] | None:
-    """Return (next replicas, still in transition) for a group, or None if it must wait."""
+    """Choose the next safe change that brings a shard group's replicas closer to `target`.
+
+    Return the new replicas and a flag that is False if this ends the group's move. Return None if
+    no change is safe yet.
+    """
     current, group_id = keyspace.placement[group], (int(keyspace.keyspace_id), group)
     transition = next((t for t in keyspace.transitions if t.group == group), None)
     raft = keyspace.settings.mode is Mode.RAFT
@@ -347,17 +364,17 @@ def _next_step(
         return (transition.previous_replicas, True) if undo else None
     options = _possible_steps(current, target, transition, raft=raft)
     # Prefer to remove a replica that is down.
-    for after, moving in sorted(
+    for after, in_transition in sorted(
         options, key=lambda option: len(observed.up.intersection(current) - set(option[0]))
     ):
         added = [node for node in after if node not in current]
         if any(not _can_join(node, group_id, observed) for node in added):
             continue
         healthy = observed.has_layout - observed.corrupt.get(group_id, frozenset())
-        if moving and not raft and len(after) == 2 and not healthy.issuperset(after):
+        if in_transition and not raft and len(after) == 2 and not healthy.issuperset(after):
             continue
         if transition is None:
-            return after, moving
+            return after, in_transition
         if keyspace.oldest_accepted_epoch < transition.since_epoch:
             return None
         if raft:
@@ -366,9 +383,11 @@ def _next_step(
                 not added and set(after) == set(transition.previous_replicas)
             )
         else:
-            safe = _is_step_safe(transition, current, after, moving, caught_up, observed.has_layout)
+            safe = _is_step_safe(
+                transition, current, after, in_transition, caught_up, observed.has_layout
+            )
         if safe:
-            return after, moving
+            return after, in_transition
     return None
 
 
@@ -381,10 +400,11 @@ def _can_join(node: NodeId, group_id: tuple[int, int], observed: ClusterObservat
 def _possible_steps(
     current: Replicas, target: Replicas, transition: ReplicaTransition | None, *, raft: bool
 ) -> Iterable[tuple[Replicas, bool]]:
-    """Return the steps that lead towards `target`, as (next replicas, still in transition).
+    """Return the single-replica changes that bring a shard group closer to `target`.
 
-    Any of them makes progress. The size of the group determines whether a replica is added or
-    removed.
+    Each is a pair of the new replicas and a flag that is False if this ends the group's move. The
+    size of the group determines whether a replica is added or removed. A leaderless group of even
+    size first keeps its replicas and only raises its read quorum.
     """
     if transition is None and not raft and len(current) % 2 == 0:
         return [(current, True)]
@@ -415,7 +435,7 @@ def _is_step_safe(
     transition: ReplicaTransition,
     current: Replicas,
     after: Replicas,
-    moving: bool,
+    in_transition: bool,
     caught_up: frozenset[NodeId],
     has_layout: frozenset[NodeId],
 ) -> bool:
@@ -431,7 +451,7 @@ def _is_step_safe(
     # of the current ones, to overlap each of their read quorums.
     previous_copies = len(previous) - transition.previous_read_quorum + 1
     current_copies = len(current) - majority(len(current)) + 1
-    read_quorum = majority(len(after)) if moving else quorums_of(len(after))[0]
+    read_quorum = majority(len(after)) if in_transition else quorums_of(len(after))[0]
     guaranteed = max(
         _guaranteed_holders(previous, previous_copies, after, caught_up),
         _guaranteed_holders(current, current_copies, after, caught_up),
@@ -442,10 +462,11 @@ def _is_step_safe(
 def _guaranteed_holders(
     holders: Replicas, count: int, after: Replicas, caught_up: frozenset[NodeId]
 ) -> int:
-    """Return how many of `after` are certain to have a value that `count` of `holders` have.
+    """Return how many of the replicas `after` are certain to have an acknowledged value.
 
-    Replicas that have caught up have it. In the worst case, the `count` copies are on those
-    replicas and on nodes outside `after`, and only the remainder adds to the result.
+    The value is known to be on `count` of the nodes `holders`. The replicas in `caught_up` have
+    copied all data, so they have it too. In the worst case, the `count` copies are on those same
+    replicas and on nodes outside `after`. Only the copies that remain add to the result.
     """
     synced = {node for node in after if node in caught_up}
     not_adding = sum(node in synced or node not in after for node in holders)
@@ -453,16 +474,16 @@ def _guaranteed_holders(
 
 
 def change_progress(layout: Layout) -> dict[KeyspaceId, tuple[int, int]]:
-    """Return (finished groups, moving groups in total) for each keyspace in the ring change."""
+    """Return, per keyspace, how many shard groups have finished moving and how many must move."""
     change = layout.change
     progress: dict[KeyspaceId, tuple[int, int]] = {}
     destinations = {} if change is None else {d.keyspace_id: d for d in change.destinations}
     for keyspace in layout.keyspaces:
         destination = destinations.get(keyspace.keyspace_id)
         if destination is not None and destination.groups:
-            moving = {transition.group for transition in keyspace.transitions}
+            in_transition = {transition.group for transition in keyspace.transitions}
             finished = sum(
-                group not in moving and set(keyspace.placement[group]) == set(replicas)
+                group not in in_transition and set(keyspace.placement[group]) == set(replicas)
                 for group, replicas in zip(destination.groups, destination.replicas, strict=True)
             )
             progress[keyspace.keyspace_id] = (finished, len(destination.groups))

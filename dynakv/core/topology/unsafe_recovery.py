@@ -1,9 +1,9 @@
-"""Plan an unsafe recovery: build a layout from the survivors after a quorum is permanently lost.
+"""Plan an unsafe recovery, which restarts the surviving nodes as a new cluster.
 
 If a majority of the replicas of a shard group or of the meta group is unreachable, the cluster
 cannot continue on its own, because those nodes could still be running behind a network partition.
-Only an operator can declare them lost. The survivors then get a layout with a new cluster ID, so
-they reject a lost node if it ever returns.
+Only an operator can declare them lost. The survivors then get a layout (cluster metadata) with a
+new cluster ID, so they reject a lost node if it ever returns.
 
 A leaderless group keeps its surviving replicas. Each of them may have data that the others lack, so
 quorum reads need all of them until they have merged each other's data (a transition without
@@ -63,7 +63,7 @@ class DataLossReport(Struct, frozen=True):
 
 
 class UnsafeRecovery(Struct, frozen=True):
-    """The recovery plan that every surviving node must apply.
+    """The plan for restarting the surviving nodes as a new cluster. Each of them must apply it.
 
     Invariant: `layout` contains none of the lost nodes.
     """
@@ -113,7 +113,7 @@ def plan_unsafe_recovery(
     meta_id: KeyspaceId,
     without_log: Mapping[tuple[int, int], NodeId] | None = None,
 ) -> UnsafeRecovery | PlanRejected:
-    """Return the plan with which the surviving members continue.
+    """Plan how the surviving members continue as a new cluster after a permanent quorum loss.
 
     A ring change that is in progress is abandoned.
 
@@ -121,7 +121,7 @@ def plan_unsafe_recovery(
         layout: The newest layout that any survivor has.
         lost: The members that the operator has declared permanently lost.
         cluster_id: A new random ID for the recovered cluster.
-        meta_id: A new random ID for its meta group.
+        meta_id: A new random ID for the Raft group that stores its metadata.
         without_log: For some Raft groups, keyed by (keyspace ID, group), a survivor that has lost
             its Raft log of that group.
 
@@ -178,7 +178,11 @@ def _survivors(replicas: _Replicas, lost: Collection[NodeId]) -> _Replicas:
 def _recover_leaderless(
     keyspace: Keyspace, planned_keyspace: Keyspace, lost: Collection[NodeId], epoch: int
 ) -> Keyspace:
-    """Return a leaderless keyspace whose groups keep their survivors and merge their data first."""
+    """Return a leaderless keyspace without the lost nodes.
+
+    A shard group keeps its surviving replicas, which must merge each other's data before the group
+    gains new ones. A group without survivors gets its planned replicas.
+    """
     in_transition = {transition.group for transition in keyspace.transitions}
     placement = [
         _survivors(replicas, lost) or new
@@ -198,7 +202,11 @@ def _recover_raft(
     lost: Collection[NodeId],
     without_log: Mapping[tuple[int, int], NodeId],
 ) -> tuple[Keyspace, tuple[int, ...]]:
-    """Return a Raft keyspace placed on its survivors, and the groups to re-bootstrap."""
+    """Return a Raft keyspace placed on the survivors, and the groups that must be re-created.
+
+    A re-created group gets a new Raft configuration of at most two survivors, or its planned
+    replicas if none survived.
+    """
     in_transition = {transition.group: transition for transition in keyspace.transitions}
     placement, initial_members = [], []
     rebootstrapped = []
@@ -238,8 +246,8 @@ def _can_elect(
 ) -> bool:
     """Return True if a Raft group can elect a leader without the lost nodes.
 
-    During a transition the Raft membership may still include previous replicas, so the survivors
-    must be a majority both with and without those.
+    While the group's replicas are being changed, the Raft membership may still include previous
+    replicas, so the survivors must be a majority both with and without those.
     """
     all_members = replicas if transition is None else _with_previous(replicas, transition)
     return all(
@@ -249,5 +257,5 @@ def _can_elect(
 
 
 def _with_previous(replicas: _Replicas, transition: ReplicaTransition) -> _Replicas:
-    """Return the current replicas of a group in transition, plus those before its last step."""
+    """Return a moving shard group's current replicas, plus those before its last change."""
     return tuple(dict.fromkeys((*replicas, *transition.previous_replicas)))

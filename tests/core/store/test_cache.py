@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from dynakv import limits
 from dynakv.core.record import CORRUPT, Record, Row, make_expiry_record, make_record, merge
 from dynakv.core.store import cache as store_cache
-from dynakv.core.store.cache import ENTRY_OVERHEAD_BYTES, ENTRY_SHARE, MISS, RecordCache
+from dynakv.core.store.cache import ENTRY_OVERHEAD_BYTES, ENTRY_SIZE_DIVISOR, MISS, RecordCache
 
 KS = 7
 LARGE = 1 << 20
@@ -156,7 +156,7 @@ def test_an_oversized_value_evicts_only_its_own_entry() -> None:
     cache = RecordCache(LARGE)
     cache.apply_write(KS, b"other", version(1))
     cache.apply_write(KS, b"k", version(1))
-    cache.apply_write(KS, b"k", version(2, size=LARGE // ENTRY_SHARE))
+    cache.apply_write(KS, b"k", version(2, size=LARGE // ENTRY_SIZE_DIVISOR))
     assert cache.get(KS, b"k") is MISS
     assert cache.get(KS, b"other") == version(1)
 
@@ -300,7 +300,7 @@ READ = [START_READ, ("reply", b"0", 0, 0)]
 def test_the_cache_never_serves_stale_rows_and_respects_its_size_limit(
     actions: list[tuple[str, bytes, int, int]],
 ) -> None:
-    cache = RecordCache(ENTRY_SHARE * (ENTRY_OVERHEAD_BYTES + 300))
+    cache = RecordCache(ENTRY_SIZE_DIVISOR * (ENTRY_OVERHEAD_BYTES + 300))
     disk = Disk(cache)
     # A purge breaks the timestamp order, so it runs only when no write result is pending.
     for action, key, size, pick in actions:
@@ -335,7 +335,7 @@ batches = st.lists(
 @given(
     batches,
     st.booleans(),
-    st.sampled_from([0, 2 * (ENTRY_OVERHEAD_BYTES + 9) * ENTRY_SHARE, LARGE]),
+    st.sampled_from([0, 2 * (ENTRY_OVERHEAD_BYTES + 9) * ENTRY_SIZE_DIVISOR, LARGE]),
 )
 def test_apply_writes_is_equivalent_to_apply_write_for_each_row(
     actions: list[list[Record]], reading: bool, bytes_max: int

@@ -1,4 +1,4 @@
-"""Translation of Redis commands into atomic operations of a Raft shard group.
+"""Translation of Redis commands into operations that a Raft group applies atomically.
 
 A `CommandPlan` holds the state machine operations of one command and a function that turns their
 results into the reply. The same plan serves a command that runs alone (`atomic_handler`) and a
@@ -56,7 +56,10 @@ PlanBuilder = Callable[[ClientState, KeyspaceBatches, Request], CommandPlan]
 
 
 def atomic_handler(build: PlanBuilder) -> AsyncHandler:
-    """Return a handler that runs a command's plan, and fails outside Raft keyspaces."""
+    """Return a command handler that runs the operations from `build` atomically.
+
+    The handler rejects the command unless the selected keyspace is a Raft keyspace.
+    """
 
     def start(
         conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot
@@ -84,7 +87,7 @@ def check_raft(conn: ClientState, batches: KeyspaceBatches, operation: str) -> N
 def run_plan(
     conn: ClientState, batches: KeyspaceBatches, plan: CommandPlan, slot: ReplySlot
 ) -> None:
-    """Execute a plan and store its reply in the slot.
+    """Run a command's operations atomically, and store its reply in `slot` when they finish.
 
     Raises:
         CommandError: The keys belong to more than one shard group.
@@ -104,7 +107,7 @@ def run_plan(
 
 
 def plan_reply(conn: ClientState, plan: CommandPlan, results: Sequence[OperationResult]) -> bytes:
-    """Return the reply for a plan's results, or an error if any operation was invalid."""
+    """Format a command's Redis reply from its results, or an error if one was invalid."""
     for result in results:
         if isinstance(result, InvalidOperation):
             return replies.error(f"ERR {result.reason}")
@@ -181,7 +184,7 @@ def _default_ttl_ms(conn: ClientState, batches: KeyspaceBatches) -> int:
 
 
 def set_(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
-    """Return the plan for SET with any of its options."""
+    """Translate SET and its options into Raft operations and a reply formatter."""
     options = arguments.set_options(request)
     conditions: dict[bytes, IfAbsent | IfPresent] = {b"NX": IfAbsent(), b"XX": IfPresent()}
     condition = conditions.get(options.condition)
@@ -234,7 +237,7 @@ def _getdel(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPla
 
 
 def getex(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
-    """Return the plan for GETEX with any of its options."""
+    """Translate GETEX and its options into Raft operations and a reply formatter."""
     key = check_key(request[1])
     times_ms = arguments.getex_options(request)
     operation = Read(key) if times_ms is None else Expire(key, *times_ms)
@@ -306,7 +309,7 @@ def _exists(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPla
 
 
 def expire(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
-    """Return the plan for EXPIRE, PEXPIRE, EXPIREAT or PEXPIREAT with any of their options."""
+    """Translate EXPIRE, PEXPIRE, EXPIREAT or PEXPIREAT into a Raft operation and its reply."""
     ttl_ms, expires_ms = arguments.expire_times(request)
     condition = _expire_condition(arguments.expire_options(request))
     return CommandPlan([Expire(check_key(request[1]), ttl_ms, expires_ms, condition)], _count_reply)
@@ -329,7 +332,7 @@ def _expire_condition(options: Sequence[bytes]) -> ExpireCondition:
 
 
 def persist(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
-    """Return the plan for PERSIST."""
+    """Translate PERSIST into a Raft operation and a reply formatter."""
     return CommandPlan([Expire(check_key(request[1]))], _count_reply)
 
 

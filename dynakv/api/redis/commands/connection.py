@@ -193,7 +193,8 @@ def exec_(conn: ClientState, request: Request) -> bytes:
     array header, and the replies of the commands follow as the elements of that array.
 
     In a Raft keyspace, they run as one atomic transaction. This function then returns an empty
-    reply, and the transaction delivers the complete array in a reply slot of its own.
+    reply, and the transaction delivers the complete array later, as if it were the reply to a
+    separate command.
     """
     del request
     queued, conn.queued = conn.queued, None

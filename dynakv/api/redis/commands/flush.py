@@ -39,7 +39,10 @@ def flush(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
 def _batches_at_level(
     conn: ClientState, keyspace: str, level: ConsistencyLevel | None
 ) -> KeyspaceBatches:
-    """Return the batches for a keyspace at `level`. The level is ignored for a Raft keyspace."""
+    """Return the shared command batches of a keyspace at the consistency level `level`.
+
+    The level is ignored for a Raft keyspace.
+    """
     return conn.server.batches_for(
         keyspace, None if conn.server.keyspaces.get(keyspace).raft else level
     )
@@ -66,7 +69,7 @@ class _Flush:
         self._cutoff = make_timestamp(conn.server.wall_ms() + self._clock_spread_ms)
 
     def flush_next_keyspace(self) -> None:
-        """Start on the next keyspace, or send the reply if none is left."""
+        """Start deleting the keys of the next keyspace, or send the reply if none is left."""
         if self._remaining:
             self._list_page(self._remaining.pop(0), None)
         elif self._future_keys:

@@ -48,7 +48,11 @@ _ROW_OVERHEAD_BYTES: Final = 72
 
 
 def delete(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `DEL key [key ...]`, which returns how many of the keys were seen to have a value."""
+    """Handle `DEL key [key ...]`, which returns how many of the keys had a value.
+
+    In a leaderless keyspace the count can be inexact, because it comes only from the replicas that
+    acknowledged the delete.
+    """
     if len(request) == 2:
         key = check_key(request[1])
         (batches.deletes or batches.open_deletes()).add(key, slot)
@@ -253,7 +257,7 @@ class _MoveBatch(ExecuteBatch):
     __slots__ = ()
 
     def build_request(self) -> ExecuteRequest:
-        """Build the request, marked as moving an existing value."""
+        """Build the node request, with the flag that exempts it from the value size limit."""
         return replace(super().build_request(), copies_values=True)
 
 
@@ -289,7 +293,7 @@ class _Move:
         self._attempts = 0
 
     def read(self) -> None:
-        """Start an attempt by reading the source key."""
+        """Read the source key, which starts one attempt of the rename or copy."""
         self._attempts += 1
         node_requests.read(self._conn.scheduler, self._batches, [self._source], self._handle_read)
 

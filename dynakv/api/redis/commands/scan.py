@@ -151,7 +151,11 @@ def keys(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: Re
 
 
 def dbsize(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `DBSIZE`, using the replicas' own counts, and listing the groups where they differ."""
+    """Handle `DBSIZE` by adding up the replicas' key counts.
+
+    Where the replicas of a shard group (token range) disagree, its keys are listed from a quorum
+    and counted instead.
+    """
     del request
     count = 0
     diverged_groups: list[int] = []
@@ -197,9 +201,10 @@ def dbsize(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
 def randomkey(
     conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot
 ) -> None:
-    """Handle `RANDOMKEY`, which picks uniformly among the keys of the first pages.
+    """Handle `RANDOMKEY`, which picks uniformly among the first keys in sort order.
 
-    It uses reservoir sampling with a reservoir of one key (Vitter, 1985).
+    It reads at most `RANDOMKEY_PAGES_MAX` pages of keys, and uses reservoir sampling with a
+    reservoir of one key (Vitter, 1985).
     """
     del request
     seen = pages = 0

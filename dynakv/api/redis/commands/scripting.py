@@ -2,8 +2,9 @@
 
 DynaKV does not run Lua. It recognises the release, extend and reacquire scripts of
 `redis.lock.Lock` and its asyncio version (redis-py 2.10 to 8) by their SHA-1, and implements each
-as an atomic step of a Raft shard group. If an extend or reacquire would leave no time to live, the
-scripts of redis-py 8.2 and later keep the lock unchanged, while the older scripts delete it.
+as operations that a Raft group applies atomically. If an extend or reacquire would leave no time to
+live, the scripts of redis-py 8.2 and later keep the lock unchanged, while the older scripts delete
+it.
 
 The keyspace is linearizable, so no other client can acquire a lock until it is released or has
 expired according to the clock of its shard group.

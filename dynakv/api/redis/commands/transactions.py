@@ -2,7 +2,8 @@
 
 The operations of all queued commands are joined into one list for one shard group. The list starts
 with a conditional read of each watched key, so the transaction is applied only if those keys are
-unchanged. EXPIRE and PERSIST do not change the stamp of a value, so WATCH does not detect them.
+unchanged. EXPIRE and PERSIST do not change the version (stamp) of a value, so WATCH does not detect
+them.
 
 In Redis, a command that fails inside a transaction (SET NX of an existing key, INCR of a
 non-number) does not stop the other commands. The shard group, however, applies either all
@@ -61,7 +62,7 @@ class Transaction(list[bytes]):
 
 
 def watch(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `WATCH key [key ...]`, which reads the keys and records their current stamps."""
+    """Handle `WATCH key [key ...]`, which reads the keys and records their current versions."""
     if conn.queued is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
     atomic.check_raft(conn, batches, "WATCH")
@@ -84,7 +85,9 @@ def watch(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
 
 
 def begin(conn: ClientState, queued: QueuedCommands) -> None:
-    """Start the transaction that EXEC has taken from the queue. Its reply gets a slot of its own.
+    """Start to run the commands queued since MULTI as one atomic Raft transaction.
+
+    The reply is delivered later, as if it were the reply to a separate command.
 
     Raises:
         CommandError: A command is not allowed in a transaction, keys of another keyspace are
@@ -117,9 +120,10 @@ def _run(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: Re
 
 
 def _plan_for(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
-    """Return the plan of a queued command.
+    """Translate a command that was queued in MULTI into Raft operations and a reply formatter.
 
-    A local or invalid command gets a plan with no operations and a fixed reply.
+    A command that needs no data, such as PING, is run at once. It gets no operations and a fixed
+    reply, and so does an invalid command.
     """
     command = conn.server.find_command(request[0])
     assert command is not None
@@ -150,7 +154,7 @@ class _RunningTransaction:
         watched: dict[bytes, Condition],
         command_plans: Sequence[CommandPlan],
     ) -> None:
-        """Prepare the transaction. Raise CommandError if it spans groups or is too large."""
+        """Prepare the transaction. Raise CommandError if it is too large or spans Raft groups."""
         self._conn = conn
         self._batches = batches
         self._slot = slot
@@ -233,7 +237,11 @@ class _RunningTransaction:
             self._finish(replies.error(replies.CHANGED_TOO_OFTEN))
 
     def _replacement(self, i: int, results: Sequence[OperationResult]) -> CommandPlan:
-        """Return the plan that replaces the failed command at index `i` in the next attempt."""
+        """Return the operations to send for the failed command `i` when retrying the transaction.
+
+        Normally these are reads, so that the other commands can succeed without it. If such reads
+        are what failed, the original command is tried again.
+        """
         original = self._original[i]
         if self._current[i] is not original:
             return original  # the reason for its failure is gone, so try the command again
@@ -255,10 +263,10 @@ def _has_condition(plan: CommandPlan) -> bool:
 def _failed_condition_plan(
     original: CommandPlan, results: Sequence[OperationResult]
 ) -> CommandPlan:
-    """Return the plan that replaces a command whose condition failed.
+    """Return reads that stand in for a command, such as SET NX, whose condition failed.
 
-    Its reads check that the condition would still fail, and its reply is that of the failed
-    command.
+    They let the rest of the transaction be retried without that command. The reads check that the
+    condition would still fail, and the client gets the reply of the failed command.
     """
     reads = [
         Read(operation.key, _failure_condition(result))

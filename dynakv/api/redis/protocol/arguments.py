@@ -33,7 +33,8 @@ PAST_EXPIRY_MS: Final = 1
 def check_key(key: bytes) -> bytes:
     """Return the key, or raise CommandError if it is empty or too long.
 
-    The key is checked here because the node would reject a whole batch for one invalid entry.
+    The key is checked here because the node would reject a whole batch of commands, possibly from
+    other clients, for one invalid key.
     """
     if not 0 < len(key) <= KEY_BYTES_MAX:
         problem = f"has {len(key)} bytes" if key else "is empty"
@@ -145,7 +146,7 @@ def expire_options(request: Request) -> Sequence[bytes]:
 
 
 def key_value_pairs(name: str, request: Request) -> list[tuple[bytes, bytes]]:
-    """Return the (key, value) pairs of MSET or MSETNX. Raise CommandError if one is partial."""
+    """Return the (key, value) pairs of MSET or MSETNX. Raise CommandError if a value is missing."""
     if len(request) % 2 == 0:
         raise CommandError(f"ERR wrong number of arguments for '{name}' command")
     return list(zip(request[1::2], request[2::2], strict=True))

@@ -1,10 +1,10 @@
 """Batching of the commands that all connections receive in one event loop iteration.
 
 GET, SET and single-key DEL determine the throughput of the store, so they allocate no message,
-future or callback of their own. Each of them appends its key and its reply slot to the open batch
-for its keyspace and consistency level. At the end of the iteration, `BatchScheduler` sends each
-batch to the node as one message. The response fills the reply slots, and each affected connection
-is flushed once.
+future or callback of their own. Each of them appends its key and its reply slot (the placeholder
+for its reply) to the open batch for its keyspace and consistency level. At the end of the
+iteration, `BatchScheduler` sends each batch to the node as one message. The response fills the
+reply slots, and each affected connection is flushed once.
 
 Atomic commands in Raft keyspaces are batched too (`ExecuteBatch`). All other commands send their
 own messages through `node_requests.py`.
@@ -89,7 +89,7 @@ class Batch:
         scheduler.add_batch(self)
 
     def close(self) -> None:
-        """Send the batch to the node. It accepts no more entries, and later calls do nothing."""
+        """Send the batch to the node. It accepts no more commands, and later calls do nothing."""
         if self.closed:
             return
         self.closed = True
@@ -100,15 +100,15 @@ class Batch:
             self.handle_response(ErrorResponse(list(range(len(self.keys))), OVERLOADED))
 
     def build_request(self) -> ClientRequest:
-        """Build the request to the node that contains all entries."""
+        """Build the one request to the node that contains all commands of this batch."""
         raise NotImplementedError
 
     def handle_response(self, response: ClientResponse) -> None:
-        """Answer the entries that a response covers, which may be only some of them."""
+        """Reply to the commands that a response covers, which may be only some of the batch."""
         raise NotImplementedError
 
     def handle_error(self, response: ClientResponse) -> None:
-        """Answer all entries of an error response with the same error."""
+        """Reply with the same error to every command that an error response covers."""
         assert isinstance(response, ErrorResponse)
         reply = replies.failure(response.failure)
         slots, schedule_flush = self.slots, self.scheduler.schedule_flush
@@ -197,7 +197,7 @@ class PutBatch(Batch):
 class ExpiringPutBatch(PutBatch):
     """A batch of SET commands with an expiry.
 
-    Each entry has a TTL and an absolute expiry, and one of the two is 0.
+    Each command has a TTL and an absolute expiry, and one of the two is 0.
     """
 
     __slots__ = ("_expiries_ms", "_ttls_ms")
@@ -209,7 +209,7 @@ class ExpiringPutBatch(PutBatch):
         self._expiries_ms: list[int] = []
 
     def add_expiry(self, ttl_ms: int, expiry_ms: int) -> None:
-        """Set the expiry of the next entry. Call this method exactly once before each `add`."""
+        """Set the expiry of the next SET. Call this method exactly once before each `add`."""
         self._ttls_ms.append(ttl_ms)
         self._expiries_ms.append(expiry_ms)
 
@@ -266,8 +266,8 @@ class DeleteBatch(Batch):
 class ExecuteBatch(Batch):
     """A batch of commands and transactions for a Raft keyspace.
 
-    Each entry is a list of operations that one shard group applies atomically. The entries are
-    independent of each other.
+    Each command or transaction is a list of operations that one Raft group applies atomically. The
+    lists are independent of each other.
     """
 
     __slots__ = ("_bytes", "_callbacks", "_operation_count", "_operation_lists", "_previous")
@@ -299,14 +299,14 @@ class ExecuteBatch(Batch):
         self._bytes += batches_bytes([tuple(operations)])
 
     def build_request(self) -> ExecuteRequest:
-        """Build the request that executes all entries."""
+        """Build the one request that executes all commands and transactions of this batch."""
         return ExecuteRequest(self.owner.keyspace, self._operation_lists, previous=self._previous)
 
     def handle_response(self, response: ClientResponse) -> None:
-        """Pass each entry's results to its callback.
+        """Pass the results of each command or transaction to its callback.
 
-        One invalid entry makes the node reject the whole request. In that case each entry is sent
-        again in a request of its own, so that only the invalid one fails.
+        One invalid command makes the node reject the whole request. In that case each command is
+        sent again in a request of its own, so that only the invalid one fails.
         """
         if isinstance(response, ErrorResponse):
             retry_separately = (
@@ -327,7 +327,9 @@ class ExecuteBatch(Batch):
 
 
 class KeyspaceBatches:
-    """The open batches for one keyspace and consistency level, shared by all connections.
+    """The unsent batches of commands for one keyspace and consistency level.
+
+    All connections add their commands to the same batches.
 
     A `level` of None means the keyspace's default. `gets`, `puts`, `expiring` and `deletes` are
     None while no batch of that kind is open. A handler opens a batch only after it has
@@ -348,7 +350,7 @@ class KeyspaceBatches:
     def __init__(
         self, keyspace: str, level: ConsistencyLevel | None, scheduler: "BatchScheduler"
     ) -> None:
-        """Start without open batches."""
+        """Create the holder for one keyspace and consistency level, with no batches yet."""
         self.keyspace = keyspace
         self.level = level
         self._scheduler = scheduler
@@ -388,7 +390,7 @@ class KeyspaceBatches:
         return batch
 
     def remove(self, batch: Batch) -> None:
-        """Remove a closed batch, so that the next command opens a new one."""
+        """Remove a batch that is being sent, so that the next command opens a new one."""
         if batch is self.gets:
             self.gets = None
         elif batch is self.puts:
@@ -404,7 +406,7 @@ class KeyspaceBatches:
 
 
 class BatchScheduler:
-    """Sends the open batches and flushes the connections, once per event loop iteration.
+    """Sends batched commands to the node and replies to clients, once per event loop iteration.
 
     It also counts the hits and misses of GET for INFO.
     """
@@ -434,7 +436,7 @@ class BatchScheduler:
         self.misses = 0  # keys read by GET that had no value
 
     def add_batch(self, batch: Batch) -> None:
-        """Register a new batch, to be sent at the end of this iteration."""
+        """Register a new batch of commands, to be sent at the end of this event loop iteration."""
         self._open.append(batch)
         if not self._submit_scheduled:
             self._submit_scheduled = True
@@ -445,7 +447,7 @@ class BatchScheduler:
         return self._node.submit(message, on_response)
 
     def schedule_flush(self, connection: ReplyReceiver) -> None:
-        """Schedule a flush of the connection for the end of this iteration."""
+        """Arrange for a connection's ready replies to be sent after this event loop iteration."""
         if not connection.dirty:
             connection.dirty = True
             self._dirty.append(connection)

@@ -242,13 +242,13 @@ class ClientState(Protocol):
         """Store the encoded reply to a command, to be sent after all earlier replies."""
 
     def set_protocol(self, protocol: int) -> None:
-        """Switch to RESP version 2 or 3. Only a barrier command may call this method."""
+        """Switch to RESP version 2 or 3. All earlier replies must already have been sent."""
 
     def select(self, batches: KeyspaceBatches, database: int) -> None:
         """Use another keyspace or consistency level for later commands."""
 
     def run_keyed(self, command: Command, request: Request, queued_bytes: int = 0) -> None:
-        """Run a command in a new reply slot, after earlier commands that conflict with it."""
+        """Run a command once the earlier commands that conflict with it on a key are answered."""
 
     def run_next(self, requests: list[Request]) -> None:
         """Run these requests before any others that have not been started yet."""
@@ -309,7 +309,7 @@ class ServerState(Protocol):
     def batches_for(
         self, keyspace: str = DEFAULT_KEYSPACE, level: ConsistencyLevel | None = None
     ) -> KeyspaceBatches:
-        """Return the shared open batches for a keyspace and consistency level."""
+        """Return the shared batches of unsent commands for a keyspace and consistency level."""
 
     def register(self, connection: ClientState) -> bool:
         """Register a new connection. Return False if the connection limit has been reached."""

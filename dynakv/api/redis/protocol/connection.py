@@ -1,13 +1,14 @@
 """One client connection, which runs pipelined commands concurrently and replies in order.
 
-Each accepted command gets a reply slot, and the replies are sent in the order of the slots.
-Commands run concurrently unless the client could observe that they were reordered. A command waits
-in these cases:
+Each accepted command gets a reply slot, which is a placeholder for its reply, and the replies are
+sent in the order of the slots. Commands run concurrently unless the client could observe that they
+were reordered. A command waits in these cases:
 
 * One of its keys has an earlier unanswered write. A plain SET that joins the same batch as the
-  earlier write does not wait, because the node applies the entries of one message in order.
+  earlier write does not wait, because the node applies the writes of one message in order.
 * It is a write, and one of its keys has earlier unanswered reads.
-* It is a barrier (`CommandKind.BARRIER`), or it follows an unanswered barrier.
+* It is a barrier, such as KEYS or FLUSHDB, which must run alone (`CommandKind.BARRIER`), or it
+  follows an unanswered barrier.
 
 Equal keys in different keyspaces do not conflict.
 
@@ -225,7 +226,12 @@ class Connection(asyncio.Protocol):
             transport.close()
 
     def _resume(self) -> None:
-        """Start a waiting barrier if all earlier replies are sent, then run the backlog."""
+        """Continue with the commands that had to wait, after some replies were sent.
+
+        A command that must run alone (a barrier) starts if all earlier replies are sent. Requests
+        that were parsed but not yet accepted follow, as far as the limit on unanswered commands
+        allows.
+        """
         waiting = self._barrier_command
         if waiting is not None and self._slots and self._slots[0] is waiting.slot:
             self._barrier_command = None
@@ -240,7 +246,11 @@ class Connection(asyncio.Protocol):
             self._accept(backlog.popleft())
 
     def _is_blocked(self) -> bool:
-        """Return True if the next command must stay in the backlog."""
+        """Return True if no further command may start now.
+
+        Either a command that holds up all later ones is unanswered, or too many commands are
+        unanswered.
+        """
         if self._barrier is not None:
             if self._barrier.reply is None:
                 return True
@@ -327,7 +337,10 @@ class Connection(asyncio.Protocol):
         self.set_reply(slot, reply)
 
     def _run_barrier(self, command: Command, request: Request) -> None:
-        """Run a barrier after all earlier replies are sent. Later commands wait in the backlog."""
+        """Run a command that must run alone, such as KEYS, once all earlier replies are sent.
+
+        Later commands wait until it has been answered.
+        """
         slot = ReplySlot(None, self)
         self._slots.append(slot)
         self._barrier = slot
@@ -363,7 +376,10 @@ class Connection(asyncio.Protocol):
             self._start(command, self.batches, request, slot)
 
     def _start_unblocked(self) -> None:
-        """Prune the key orders, and start the commands that are no longer blocked."""
+        """Start the commands that waited for earlier commands on the same keys, if now answered.
+
+        This also removes answered commands from the record of which keys are in use.
+        """
         for order in self._orders.values():
             if self._slots:
                 order.prune()
@@ -388,7 +404,8 @@ class Connection(asyncio.Protocol):
     def set_protocol(self, protocol: int) -> None:
         """Switch to RESP version 2 or 3.
 
-        Only a barrier may call this method, because all earlier replies must already be sent.
+        All earlier replies must already be sent, so only a command that runs alone (a barrier) may
+        call this method.
         """
         self.protocol = protocol
         self.null = replies.NULLS[protocol]
@@ -400,13 +417,13 @@ class Connection(asyncio.Protocol):
         self._order = self._orders.setdefault(batches.keyspace, KeyOrder())
 
     def quit(self) -> None:
-        """Discard the backlog and further input, and close the socket after the last reply."""
+        """Discard the commands that have not started, and close the socket after the last reply."""
         self._backlog.clear()
         self._final_error = b""  # ignore a protocol error in the input after QUIT
         self.close_after_replies()
 
     def run_next(self, requests: list[Request]) -> None:
-        """Put requests at the front of the backlog, so that they run next."""
+        """Run these requests before any others that have not been started yet."""
         self._backlog.extendleft(reversed(requests))
 
     def reset(self) -> None:
@@ -435,16 +452,15 @@ def _configure_transport(transport: asyncio.Transport) -> None:
 
 
 def _start_fast_path(conn: Connection, requests: list[Request], slots: deque[ReplySlot]) -> None:
-    """Start a leading run of plain GETs, or of plain SETs, without tracking their keys.
+    """Start the leading plain GETs, or plain SETs, of `requests` without checking for conflicts.
 
-    Most clients send such runs most of the time. If the connection has no unanswered commands, no
-    command of the run has to wait: reads do not conflict with each other, and the entries of one
-    batch are applied in order. The commands therefore go directly into their batch.
-    `_track_fast_path` records their keys only if another command arrives before the run has been
-    answered.
+    Most clients send such sequences most of the time. If the connection has no unanswered commands,
+    none of them has to wait: reads do not conflict with each other, and the writes of one batch are
+    applied in order. The commands therefore go directly into their batch. `_track_fast_path`
+    records their keys only if another command arrives before they have been answered.
 
-    `slots` must be empty, and receives one slot for each request that was started. An invalid
-    request ends the run, so that its regular handler reports the error.
+    `slots` must be empty, and receives one reply placeholder for each request that was started. The
+    function stops at an invalid request, so that its regular handler reports the error.
     """
     batches, argument_count = conn.batches, len(requests[0])
     if not 2 <= argument_count <= 3:
@@ -472,9 +488,11 @@ def _start_fast_path(conn: Connection, requests: list[Request], slots: deque[Rep
 
 
 def _track_fast_path(run: list[Request], slots: deque[ReplySlot], order: KeyOrder) -> None:
-    """Record the keys of the fast-path requests whose replies have not been sent yet.
+    """Record the keys of GETs or SETs that were started without a check for conflicts.
 
-    These are the last `len(slots)` requests of the run.
+    Later commands on the same keys can then wait for them. `run` holds the requests that
+    `_start_fast_path` started. Only the last `len(slots)` of them are recorded, because the replies
+    to the others have been sent.
     """
     for request, slot in zip(run[len(run) - len(slots) :], slots, strict=True):
         if len(request) == 2:

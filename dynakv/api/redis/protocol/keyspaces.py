@@ -52,7 +52,7 @@ _UNKNOWN_KEYSPACE: Final = KeyspaceInfo("", raft=False, hash_tags=False, shift=6
 
 
 class KeyspaceCache:
-    """A cache of the settings of all keyspaces, which is rebuilt when the layout changes."""
+    """A cache of the settings of all keyspaces, rebuilt when the cluster metadata changes."""
 
     __slots__ = ("_keyspaces", "_layout", "_node")
 

@@ -128,8 +128,9 @@ def send_write(
 ) -> None:
     """Send one write request and pass its results to `callback`.
 
-    `defaults` has one element for each entry of the request, and provides the result where the
-    response has none. If the node is overloaded, the request is submitted up to `tries` times.
+    `defaults` has one element for each key or atomic batch of the request, and provides the result
+    where the response has none. If the node is overloaded, the request is submitted up to `tries`
+    times.
     """
     _ChunkedRequest(
         scheduler, [(0, len(defaults))], lambda _, __: message, defaults, callback
@@ -214,7 +215,7 @@ def _submit(
 
 
 class _ChunkedRequest(Generic[T]):
-    """Sends the entries of one command in chunks, one message at a time, and collects the results.
+    """Sends the keys of one command in chunks, one message at a time, and collects the results.
 
     A message is sent only after the previous one has been answered. Sending them all at once could
     overload a node that is able to handle them one by one. It could also reorder the writes of a
@@ -245,10 +246,10 @@ class _ChunkedRequest(Generic[T]):
         defaults: list[T],
         callback: Callable[[list[T] | Failure], None],
     ) -> None:
-        """Prepare the command, which must have at least one entry.
+        """Prepare the command, which must have at least one key.
 
-        Each of `chunks` is a (start, end) range of entries, and `build_request` turns such a range
-        into a message. `defaults` has the initial result for each entry.
+        Each of `chunks` is a (start, end) range of indexes into the keys, and `build_request` turns
+        such a range into a message. `defaults` has the initial result for each key.
         """
         assert defaults
         self._scheduler = scheduler
@@ -264,7 +265,7 @@ class _ChunkedRequest(Generic[T]):
         self._is_write = False
 
     def send_next(self, tries: int = 1) -> None:
-        """Submit the next chunk."""
+        """Submit the next chunk of keys, trying up to `tries` times if the node is overloaded."""
         start, end = self._chunks[self._next]
         self._next += 1
         self._start = start
@@ -335,7 +336,10 @@ def as_partial_write(failure: Failure) -> Failure:
 
 
 def _split_into_chunks(sizes: Sequence[int]) -> list[tuple[int, int]]:
-    """Split entries of these byte sizes into (start, end) ranges that each fit one message."""
+    """Split keys into (start, end) index ranges that each fit in one message to the node.
+
+    `sizes` holds the number of bytes that each key, with its value, adds to a message.
+    """
     chunks: list[tuple[int, int]] = []
     start = chunk_bytes = 0
     for i, size in enumerate(sizes):

@@ -26,7 +26,7 @@ class KeyOrder:
     Commands before the latest write of a key need not be tracked, because a command that waits for
     that write also waits for them indirectly.
 
-    Nothing is removed when a reply arrives. Instead, a slot that has a reply is ignored, and
+    Nothing is removed when a reply arrives. Instead, a command that has a reply is ignored, and
     everything is cleared whenever the connection has no unanswered commands. This is ten times
     cheaper than updating the maps after each reply.
     """
@@ -46,7 +46,7 @@ class KeyOrder:
     def add_write(
         self, slot: ReplySlot, keys: Sequence[bytes], joined_batch: Batch | None
     ) -> list[ReplySlot]:
-        """Record a write, and return the slots of the commands that it must wait for.
+        """Record a write, and return the reply slots of the commands that it must wait for.
 
         `joined_batch` is the batch that the write would be appended to, if it is a plain SET. The
         write does not have to wait for earlier writes in that same batch.
@@ -70,7 +70,7 @@ class KeyOrder:
         return blockers
 
     def add_read(self, slot: ReplySlot, keys: Sequence[bytes]) -> list[ReplySlot]:
-        """Record a read, and return the slots of the writes that it must wait for."""
+        """Record a read, and return the reply slots of the earlier writes that it must wait for."""
         blockers: list[ReplySlot] = []
         for key in keys:
             write = self._writes.get(key)
@@ -84,7 +84,7 @@ class KeyOrder:
         return blockers
 
     def clear(self) -> None:
-        """Discard all entries. Call this method when the connection has no unanswered commands."""
+        """Stop tracking all commands. Call this when the connection has no unanswered ones."""
         self._writes.clear()
         self._reads.clear()
         self._earlier.clear()
@@ -116,7 +116,7 @@ class KeyOrder:
 
 
 class WaitingCommand(Struct):
-    """A command that must not run until all its blockers have been answered."""
+    """A command that waits until the earlier commands on its keys (`blockers`) are answered."""
 
     command: Command
     batches: KeyspaceBatches
@@ -127,7 +127,7 @@ class WaitingCommand(Struct):
 
 
 class WaitingCommands:
-    """The blocked commands of one connection, in the order of their arrival.
+    """The commands of one connection that wait for earlier ones on the same keys, in order.
 
     A blocked command keeps its request in memory. If a client writes large values to one key
     repeatedly, a thousand such commands could occupy gigabytes, so their total size is tracked.
@@ -154,7 +154,7 @@ class WaitingCommands:
         return self._bytes < limits.redis.WAITING_BYTES_MAX
 
     def take_ready(self) -> list[WaitingCommand]:
-        """Remove and return the commands whose blockers have all been answered."""
+        """Remove and return the commands that no longer wait for any earlier command."""
         ready: list[WaitingCommand] = []
         waiting: list[WaitingCommand] = []
         for command in self._commands:
