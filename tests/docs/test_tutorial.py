@@ -51,9 +51,9 @@ class Reader:
         assert (bin_directory / "dynakv").exists(), f"dynakv is not installed in {sys.prefix}"
         (directory / ".venv").symlink_to(sys.prefix)
         names = ("LANG", "HOME", "PYTHONPATH")
-        kept = {name: os.environ[name] for name in names if name in os.environ}
+        inherited = {name: os.environ[name] for name in names if name in os.environ}
         self._env = {
-            **kept,
+            **inherited,
             "PATH": f"{bin_directory}{os.pathsep}{os.environ['PATH']}",
             "TMPDIR": str(directory),  # `dynakv demo attach` then finds only this test's demo.
             "DYNAKV_ENDPOINTS": ",".join(f"127.0.0.1:{base + i}" for i in (1, 2, 3)),

@@ -40,7 +40,7 @@ from tests.support.processes import (
     wait_until,
 )
 
-Stamp = tuple[int, int]  # time, writer
+Stamp = tuple[int, int]  # The HLC timestamp and the writer ID.
 
 WORKERS_PER_NODE: Final = 6
 KEYS: Final = 60

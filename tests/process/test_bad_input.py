@@ -295,9 +295,9 @@ def test_zero_means_unset_and_an_expiry_in_the_past_deletes_the_key(cluster: Clu
                 assert found.expires_at_ms >= now_ms() + CENTURY_MS - 60_000
             for past in (1, now_ms() - 1):
                 await clients[0].Put(pb.PutRequest(key=key, value=V))
-                gone = await clients[2].Put(pb.PutRequest(key=key, value=V, expires_at_ms=past))
+                deleted = await clients[2].Put(pb.PutRequest(key=key, value=V, expires_at_ms=past))
                 found = await clients[1].Get(pb.GetRequest(key=key))
-                assert (found.found, found.value, found.stamp) == (False, b"", gone.stamp)
+                assert (found.found, found.value, found.stamp) == (False, b"", deleted.stamp)
             await clients[0].Put(pb.PutRequest(key=key, value=V))
             applied = await clients[1].Expire(pb.ExpireRequest(key=key, expires_at_ms=1))
             assert applied.applied

@@ -104,7 +104,9 @@ def assert_stamps_have_the_real_time(history: Iterable[Operation], started_ms: i
             assert started_ms <= operation.stamp[0] >> 16 <= latest_ms, operation
 
 
-@pytest.mark.parametrize("offset_s", [3600, -3600], ids=["ahead", "behind"])
+@pytest.mark.parametrize(
+    "offset_s", [3600, pytest.param(-3600, marks=pytest.mark.nightly)], ids=["ahead", "behind"]
+)
 @async_test
 async def test_a_node_stops_coordinating_after_a_clock_jump_and_writes_no_wrong_stamps(
     tmp_path: Path, offset_s: int
@@ -151,7 +153,9 @@ async def test_a_node_stops_coordinating_after_a_clock_jump_and_writes_no_wrong_
             assert not (await clients[0].Get(pb.GetRequest(key=b"wrong hour", level=ALL))).found
 
 
-@pytest.mark.parametrize("offset_s", [3600, -3600], ids=["ahead", "behind"])
+@pytest.mark.parametrize(
+    "offset_s", [pytest.param(3600, marks=pytest.mark.nightly), -3600], ids=["ahead", "behind"]
+)
 @async_test
 async def test_a_node_started_with_a_wrong_clock_coordinates_only_after_it_is_corrected(
     tmp_path: Path, offset_s: int

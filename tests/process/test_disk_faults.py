@@ -62,7 +62,11 @@ def assert_halted(node: NodeProcess, strace_log: Path) -> None:
 
 @pytest.mark.parametrize(
     "fault",
-    ["fsync,fdatasync:error=EIO", "pwrite64:error=EIO", "pwrite64:error=ENOSPC"],
+    [
+        "fsync,fdatasync:error=EIO",
+        pytest.param("pwrite64:error=EIO", marks=pytest.mark.nightly),
+        pytest.param("pwrite64:error=ENOSPC", marks=pytest.mark.nightly),
+    ],
     ids=["failed-sync", "failed-write", "full-disk"],
 )
 @async_test

@@ -81,6 +81,7 @@ async def test_a_restarted_node_receives_the_writes_that_it_missed(tmp_path: Pat
         assert_equal_rows(cluster, tmp_path / "copies")
 
 
+@pytest.mark.nightly
 @async_test
 async def test_hints_survive_a_kill_of_the_nodes_that_store_them(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as (cluster, clients):

@@ -100,6 +100,7 @@ async def test_a_node_joins_after_approval_and_another_node_leaves(tmp_path: Pat
             await assert_all_keys_readable(again, 3)
 
 
+@pytest.mark.nightly
 @async_test
 async def test_a_node_that_lost_its_directory_rejoins_and_recovers_its_data(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as (cluster, clients):
@@ -119,19 +120,20 @@ async def test_a_node_that_lost_its_directory_rejoins_and_recovers_its_data(tmp_
         await assert_all_keys_readable(clients, 2)
 
 
+@pytest.mark.nightly
 @async_test
 async def test_a_node_finds_the_new_members_if_all_its_peers_were_replaced_while_it_was_down(
     tmp_path: Path,
 ) -> None:
     async with running_cluster(tmp_path) as (cluster, clients):
         await fill(clients)
-        away = cluster[2]
-        away.kill()
+        returning = cluster[2]
+        returning.kill()
         await replace(clients[1], "n1", cluster.add_joining_node("n4", via=1))
         async with Clients(cluster) as others:
             await replace(others[3], "n2", cluster.add_joining_node("n5", via=3))
-            arguments = away.arguments[: list(away.arguments).index("--cluster")]
-            await away.start(arguments=[*arguments, "--join", cluster[3].peer]).wait_ready()
+            arguments = returning.arguments[: list(returning.arguments).index("--cluster")]
+            await returning.start(arguments=[*arguments, "--join", cluster[3].peer]).wait_ready()
             await others.wait_readable([2])
             await assert_all_keys_readable(others, 2)
 

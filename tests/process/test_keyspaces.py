@@ -162,22 +162,24 @@ async def test_keyspaces_survive_restarts_and_dropped_keyspaces_leave_no_rows(
         cluster[2].start()
         await cluster[2].wait_ready()
         await wait_for_epoch(clients, 6, 2)
-        gone = await expect_error(clients[0].Get(pb.GetRequest(keyspace="k", key=b"k0"), timeout=5))
-        assert "keyspace 'k' does not exist; there are: default, stays" in format_error(gone)
+        error = await expect_error(
+            clients[0].Get(pb.GetRequest(keyspace="k", key=b"k0"), timeout=5)
+        )
+        assert "keyspace 'k' does not exist; there are: default, stays" in format_error(error)
         again = await clients[0].CreateKeyspace(create, timeout=CALL_TIMEOUT_S)
         assert again.keyspace_id != dropped.keyspace_id
         assert not (await clients[1].Get(pb.GetRequest(keyspace="k", key=b"k0"), timeout=5)).found
         await assert_keyspace_works(clients, "k")
         await clients[2].DropKeyspace(drop, timeout=CALL_TIMEOUT_S)
-        kept = {k.keyspace_id for k in (await keyspaces(clients, 0)).keyspaces}
-        assert len(kept) == 2
-        kept |= meta_keyspace_ids(cluster)
+        expected_ids = {k.keyspace_id for k in (await keyspaces(clients, 0)).keyspaces}
+        assert len(expected_ids) == 2
+        expected_ids |= meta_keyspace_ids(cluster)
         for index in range(3):
 
             async def cleared(index: int = index) -> bool:
-                return await keyspaces_on_disk(cluster, clients, index) <= kept
+                return await keyspaces_on_disk(cluster, clients, index) <= expected_ids
 
-            await wait_until_async(cleared, f"{index} has rows of {kept} only")
+            await wait_until_async(cleared, f"{index} has rows of {expected_ids} only")
         await assert_keyspace_works(clients, "stays")
 
 

@@ -28,7 +28,7 @@ from tests.support.processes import (
 
 pytestmark = pytest.mark.slow
 
-AWAY = 2
+RETURNING = 2
 DOWNTIME_MS_MAX = 2_000
 GROUPS = 8
 # Hints and scheduled anti-entropy are off, so only recovery can make the replicas equal.
@@ -51,13 +51,13 @@ FAST_RECOVERY = {**SETTINGS, "DYNAKV__TIMING__RECOVER_AFTER_MS": "3000"}
 async def count_recovering_groups(clients: Clients) -> int:
     """Return the number of shard groups that the returning node is recovering."""
     request = node_status_pb2.GetNodeStatusRequest()
-    status = await eventually(lambda: clients[AWAY].GetNodeStatus(request, timeout=2))
+    status = await eventually(lambda: clients[RETURNING].GetNodeStatus(request, timeout=2))
     return int(status.recovering_groups)
 
 
 def find_events(cluster: Cluster, event: str) -> list[dict[str, Any]]:
     """Return the log entries of the returning node's latest run that have this event name."""
-    return [entry for entry in cluster[AWAY].log_entries() if entry["event"] == event]
+    return [entry for entry in cluster[RETURNING].log_entries() if entry["event"] == event]
 
 
 @async_test
@@ -71,8 +71,8 @@ async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after
             keys = [b"key-%d" % i for i in range(40)]
             for key in keys:
                 await clients[0].Put(pb.PutRequest(key=key, value=b"old", level=ALL))
-            cluster[AWAY].send(signal.SIGTERM)
-            await cluster[AWAY].wait_for_exit()
+            cluster[RETURNING].send(signal.SIGTERM)
+            await cluster[RETURNING].wait_for_exit()
             stopped_at = time.monotonic()
             for key in keys[:20]:
                 put = pb.PutRequest(key=key, value=b"new", level=QUORUM)
@@ -89,7 +89,7 @@ async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after
                 "the maximum downtime has passed",
             )
 
-            cluster[AWAY].start(env=SHORT_DOWNTIME)
+            cluster[RETURNING].start(env=SHORT_DOWNTIME)
             await wait_until(
                 lambda: bool(find_events(cluster, "recovering")), "n3 starts to recover"
             )
@@ -101,7 +101,7 @@ async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after
             code, output = await run_admin("status", cluster=cluster)
             assert f"n3 is recovering {GROUPS} shard groups and serves no reads" in output
             assert code != 0
-            await clients.wait_readable([AWAY], QUORUM)
+            await clients.wait_readable([RETURNING], QUORUM)
             for index in range(3):
                 await assert_latest_values(clients, index, keys)
             cluster[0].kill()
@@ -111,8 +111,8 @@ async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after
 
             # The recovering state survives a kill. The next run recovers, because both peers are
             # up.
-            cluster[AWAY].kill()
-            cluster[AWAY].start(env=FAST_RECOVERY)
+            cluster[RETURNING].kill()
+            cluster[RETURNING].start(env=FAST_RECOVERY)
             await cluster.start(SETTINGS)
             assert find_events(cluster, "recovering")[0]["groups"] == GROUPS
             await wait_until(lambda: bool(find_events(cluster, "recovered")), "n3 has recovered")
@@ -123,7 +123,7 @@ async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after
                 await assert_latest_values(clients, index, keys)
             cluster[0].kill()
             await asyncio.gather(
-                *(assert_latest_values(clients, index, keys) for index in (1, AWAY))
+                *(assert_latest_values(clients, index, keys) for index in (1, RETURNING))
             )
 
 

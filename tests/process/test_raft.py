@@ -100,6 +100,7 @@ async def wait_until_voter(clients: Clients, index: int) -> None:
         await asyncio.sleep(0.1)
 
 
+@pytest.mark.nightly
 @async_test
 async def test_a_node_that_lost_its_directory_becomes_a_voter_again_without_data_loss(
     tmp_path: Path,

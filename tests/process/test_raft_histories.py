@@ -22,6 +22,7 @@ async def test_client_histories_are_linearizable() -> None:
     assert all(one.responses > 50 for one in checked)
 
 
+@pytest.mark.nightly
 @async_test
 async def test_a_leader_that_serves_reads_without_a_quorum_is_detected() -> None:
     plan = RecordingPlan(

@@ -39,6 +39,7 @@ async def leader_of(clients: Clients, key_group: int, indexes: list[int]) -> int
             continue
 
 
+@pytest.mark.nightly
 @async_test
 async def test_five_nodes_tolerate_two_failures_and_refuse_requests_after_three(
     tmp_path: Path,

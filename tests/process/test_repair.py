@@ -25,7 +25,7 @@ from tests.support.processes import (
 
 pytestmark = pytest.mark.slow
 
-AWAY = 2  # The index of the node that is stopped.
+RETURNING = 2  # The index of the node that is stopped.
 # Hints are off, and anti-entropy runs only at startup or on request, so nothing else repairs rows.
 SETTINGS = {
     "DYNAKV__HINTS__BYTES_MAX": "0",
@@ -69,12 +69,14 @@ async def counters(clients: Clients, index: int) -> dict[str, int]:
 
 async def count_repaired_records(clients: Clients) -> int:
     """Return how many records repair has copied to the returning node, in either direction."""
-    fetched = (await counters(clients, AWAY))["repair_records_in"]
+    fetched = (await counters(clients, RETURNING))["repair_records_in"]
     pushed = [(await counters(clients, index))["repair_records_out"] for index in (0, 1)]
     return fetched + sum(pushed)
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize(
+    "number", [pytest.param(signal.SIGTERM, marks=pytest.mark.nightly), signal.SIGKILL]
+)
 @async_test
 async def test_manual_repair_makes_a_node_that_missed_writes_equal_to_its_peers(
     tmp_path: Path, number: signal.Signals
@@ -88,14 +90,14 @@ async def test_manual_repair_makes_a_node_that_missed_writes_equal_to_its_peers(
             await clients.wait_writable()
             async with Load(clients, seed=1, nodes=[0, 1]) as load:
                 await load.wait_for_writes(300)
-                cluster[AWAY].send(number)
-                await cluster[AWAY].wait_for_exit()
+                cluster[RETURNING].send(number)
+                await cluster[RETURNING].wait_for_exit()
                 await load.wait_for_writes(600)
-            await start(cluster, AWAY)
-            await clients.wait_readable([AWAY], QUORUM)
+            await start(cluster, RETURNING)
+            await clients.wait_readable([RETURNING], QUORUM)
             code, output = await run_admin("repair", "--wait", "--timeout", "60s", cluster=cluster)
             assert code == 0, output
-            seen = await counters(clients, AWAY)
+            seen = await counters(clients, RETURNING)
             if number is signal.SIGTERM:
                 assert (seen["rebuilds"], seen["rebuilt_rows"]) == (0, 0)
             else:
@@ -124,12 +126,12 @@ async def test_anti_entropy_at_startup_makes_a_node_that_missed_writes_equal_to_
             await node.wait_ready()
         async with Clients(cluster) as clients:
             await clients.wait_writable()
-            cluster[AWAY].send(signal.SIGTERM)
-            await cluster[AWAY].wait_for_exit()
+            cluster[RETURNING].send(signal.SIGTERM)
+            await cluster[RETURNING].wait_for_exit()
             for i in range(200):
                 put = pb.PutRequest(key=b"k%d" % i, value=b"v", level=QUORUM)
                 await eventually(lambda put=put: clients[0].Put(put, timeout=2))  # type: ignore[misc]
-            await start(cluster, AWAY)
+            await start(cluster, RETURNING)
 
             end = time.monotonic() + 60
             while await count_repaired_records(clients) < 200:

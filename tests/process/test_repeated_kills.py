@@ -27,7 +27,7 @@ from tests.support.processes import (
     running_cluster,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 WRITE_QUORUM = 2  # With N=3.
 CONVERGED_S = 30

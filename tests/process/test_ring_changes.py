@@ -93,6 +93,7 @@ async def kill_one(cluster: Cluster, clients: Clients, random: Random) -> None:
     await clients.wait_writable()
 
 
+@pytest.mark.nightly
 @async_test_with_timeout(1800)
 async def test_twenty_joins_and_leaves_under_load_and_kills_lose_nothing(tmp_path: Path) -> None:
     random = Random(7)
@@ -120,6 +121,7 @@ async def test_twenty_joins_and_leaves_under_load_and_kills_lose_nothing(tmp_pat
         assert_no_failures(load)
 
 
+@pytest.mark.nightly
 @async_test
 async def test_a_killed_node_is_replaced_under_load(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, env=SETTINGS) as (cluster, clients):

@@ -34,7 +34,7 @@ from tests.support.processes import (
 
 pytestmark = pytest.mark.slow
 
-KEY, VALUE = b"under way", b"held up"
+KEY, VALUE = b"in flight", b"value"
 
 
 async def start_blocked_put(cluster: Cluster, clients: Clients) -> "asyncio.Task[Any]":

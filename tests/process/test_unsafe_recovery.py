@@ -143,6 +143,7 @@ async def test_a_running_client_reconnects_to_the_survivor(tmp_path: Path) -> No
             await running.put("k", "w", timeout=20)
 
 
+@pytest.mark.nightly
 @async_test
 async def test_two_of_five_nodes_continue_with_their_data_and_reject_a_lost_node_that_returns(
     tmp_path: Path,
