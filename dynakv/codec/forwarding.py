@@ -77,7 +77,10 @@ def _decode_propose_response(wire: pb.ForwardProposeResponse) -> ForwardProposeR
     results = [_decode_msgpack(commands.decode_results, raw, "result") for raw in wire.results]
     statuses = [_decode_status(status) for status in wire.statuses]
     if len(results) != len(statuses):
-        raise PeerError(f"a peer sent {len(results)} results for {len(statuses)} commands")
+        raise PeerError(
+            f"a peer sent {len(results)} results for {len(statuses)} commands, but must send one "
+            "per command"
+        )
     return ForwardProposeResponse(statuses, results, wire.leader, wire.time)
 
 

@@ -141,7 +141,8 @@ def _decode_push_pull(wire: pb.PushPull) -> PushPull:
     states = _decode_states(wire.members)
     if len(wire.metas) != len(states):
         raise PeerError(
-            f"a peer sent {len(states)} member states with {len(wire.metas)} metadata entries"
+            f"a peer sent {len(states)} member states with {len(wire.metas)} metadata entries, "
+            "but the two numbers must be equal"
         )
     pairs = zip(states, wire.metas, strict=True)
     return PushPull(
@@ -179,7 +180,10 @@ def _fill_rumors(out: pb.GossipEntries, rumors: Iterable[Rumor]) -> None:
 def _decode_rumors(wire: pb.GossipEntries) -> tuple[Rumor, ...]:
     states = _decode_states(wire)
     if len(wire.reporters) != len(states):
-        raise PeerError(f"a peer sent {len(states)} rumors with {len(wire.reporters)} reporters")
+        raise PeerError(
+            f"a peer sent {len(states)} rumors with {len(wire.reporters)} reporters, but each "
+            "gossip rumor must name exactly one reporting node"
+        )
     pairs = zip(states, wire.reporters, strict=True)
     return tuple(Rumor(node_id, state, reporter) for (node_id, state), reporter in pairs)
 

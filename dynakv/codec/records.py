@@ -49,7 +49,8 @@ def decode_present_records(columns: pb.Records) -> list[Record]:
     """Decode a list of records. Raise `PeerError` if it marks any key as having no record."""
     if columns.absent:
         raise PeerError(
-            f"a peer sent {len(columns.absent)} absent records in a list that allows none"
+            f"a peer sent {len(columns.absent)} absent records (placeholders for keys without a "
+            "record) in a message that must have a record for every key"
         )
     return cast("list[Record]", decode_records(columns))
 
@@ -76,10 +77,16 @@ def decode_records(columns: pb.Records) -> list[Record | None]:
         *(len(expiries) or count, len(expiry_times), len(expiry_writers)),
     )
     if lengths.count(count) != len(lengths):
-        raise PeerError(f"a peer sent record columns of the lengths {lengths} for {count} keys")
+        raise PeerError(
+            f"a peer sent record columns of the lengths {lengths}, but each must have one item "
+            f"for each of the {count} keys"
+        )
     for position in columns.tombstones:
         if position >= count:
-            raise PeerError(f"a peer sent the tombstone index {position} for {count} records")
+            raise PeerError(
+                f"a peer sent the tombstone index {position} for {count} records, which is out of "
+                "range"
+            )
         values[position] = None
     records: list[Record | None] = list(
         map(
@@ -99,7 +106,8 @@ def _with_absent(records: list[Record | None], absent: Iterable[int]) -> list[Re
         end = start + position - len(merged)
         if not start <= end <= len(records):
             raise PeerError(
-                f"a peer sent the invalid absent index {position} for {len(records)} records"
+                f"a peer sent the invalid absent index {position} for {len(records)} records: the "
+                "positions of keys without a record must be ascending and in range"
             )
         merged += records[start:end]
         merged.append(None)
@@ -118,5 +126,8 @@ def decode_watermarks(watermarks: Sequence[int], count: int) -> list[int] | None
     if not watermarks:
         return None
     if len(watermarks) != count:
-        raise PeerError(f"a peer sent {len(watermarks)} GC watermarks for {count} records")
+        raise PeerError(
+            f"a peer sent {len(watermarks)} GC watermarks for {count} records, but must send one "
+            "per record"
+        )
     return list(watermarks)

@@ -41,7 +41,10 @@ def _fill_compare_request(out: pb.MerkleCompareRequest, request: MerkleCompareRe
 
 def _decode_compare_request(wire: pb.MerkleCompareRequest) -> MerkleCompareRequest:
     if len(wire.roots) != len(wire.groups):
-        raise PeerError(f"a peer sent {len(wire.roots)} Merkle roots for {len(wire.groups)} groups")
+        raise PeerError(
+            f"a peer sent {len(wire.roots)} Merkle roots for {len(wire.groups)} groups, but must "
+            "send one per shard group"
+        )
     return MerkleCompareRequest(wire.keyspace, wire.epoch, wire.groups[:], wire.roots[:])
 
 

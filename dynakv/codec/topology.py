@@ -143,8 +143,8 @@ def _decode_status_response(wire: pb.RebalanceStatusResponse) -> RebalanceStatus
     ):
         if len(keyspaces) != len(groups):
             raise PeerError(
-                f"a peer sent a rebalance status with {len(keyspaces)} keyspace IDs for"
-                f" {len(groups)} shard groups"
+                f"a peer sent a rebalance status with {len(keyspaces)} keyspace IDs for "
+                f"{len(groups)} shard groups, but must send one per group"
             )
     return RebalanceStatusResponse(
         wire.epoch,

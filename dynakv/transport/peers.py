@@ -418,8 +418,8 @@ class _Lane:
         request, size = self.outstanding[call_id]
         if not response_matches(request.message, response):
             raise PeerError(
-                f"{self._link.node_id} sent the mismatched response {response!r:.40} to "
-                f"{request.message!r:.40}"
+                f"{self._link.node_id} sent the response {response!r:.40}, which has the wrong "
+                f"type or size for the request {request.message!r:.40}"
             )
         del self.outstanding[call_id]
         self._link.release(size)

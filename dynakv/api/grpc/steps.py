@@ -135,7 +135,10 @@ def _decode_put_step(
     keys: list[bytes] = put.keys[:]
     values: list[bytes | None] = list(put.values)
     if len(values) != len(keys):
-        raise UsageError(f"{name}.values has {len(values)} entries for {len(keys)} keys")
+        raise UsageError(
+            f"{name}.values has {len(values)} entries for {len(keys)} keys. It must have one per "
+            "key."
+        )
     ttls_ms, expiries_ms = _decode_expiries(name, put, len(keys))
     if put.keep_ttl:
         if ttls_ms or expiries_ms:
@@ -197,7 +200,10 @@ def _decode_stamps(
     if not step.times and not step.writers:
         return None, None
     if len(step.times) != count:
-        raise UsageError(f"{name}.times has {len(step.times)} entries for {count} keys")
+        raise UsageError(
+            f"{name}.times has {len(step.times)} entries for {count} keys. It must have one per "
+            "key."
+        )
     writers = _expand_column(f"{name}.writers", step.writers, count)
     if writers is None and count:
         raise UsageError(f"{name}.times are given without {name}.writers")

@@ -76,7 +76,10 @@ def _validate_entries(message: Message) -> str | None:
 
 def _validate_snapshot(snapshot: Snapshot, term: int) -> str | None:
     if not (0 < snapshot.index <= NUMBER_MAX and 0 < snapshot.term <= term):
-        return f"with a snapshot at index {snapshot.index} of term {snapshot.term} in term {term}"
+        return (
+            f"with a snapshot at index {snapshot.index} of term {snapshot.term}: the index must "
+            f"be 1 to {NUMBER_MAX}, and the term 1 to {term}"
+        )
     if not is_valid_conf_state(snapshot.membership):
         return f"with a snapshot that has an invalid configuration: {snapshot.membership}"
     return None

@@ -25,8 +25,12 @@ class DiskUsage(IntEnum):
     @property
     def description(self) -> str:
         """The text that follows "the disk of node X" in the error for a rejected write."""
-        accepted = "no writes, not even deletes" if self is DiskUsage.FULL else "only deletes"
-        return f"is nearly full and accepts {accepted}. Free some disk space on that node."
+        state = (
+            "full and accepts no writes, not even deletes"
+            if self is DiskUsage.FULL
+            else "almost full and accepts only deletes"
+        )
+        return f"is {state}. Free some disk space on that node."
 
     def accepts_write(self, *, deletes_only: bool) -> bool:
         """Return True if a write is accepted. `deletes_only` is True if the write only deletes."""

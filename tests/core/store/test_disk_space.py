@@ -1,4 +1,4 @@
-"""Tests of the disk space reserve, and of the writes that a nearly full disk accepts."""
+"""Tests of the disk space reserve, and of the writes that an almost full disk accepts."""
 
 from dynakv.core.store.disk_space import DiskUsage, classify_disk_usage, reserve_bytes
 
@@ -32,7 +32,7 @@ def test_only_deletes_are_accepted_below_the_reserve_and_nothing_below_half_of_i
 def test_the_description_says_which_writes_are_accepted() -> None:
     assert (
         DiskUsage.ALMOST_FULL.description
-        == "is nearly full and accepts only deletes. Free some disk space on that node."
+        == "is almost full and accepts only deletes. Free some disk space on that node."
     )
     assert "not even deletes" in DiskUsage.FULL.description
 

@@ -231,7 +231,7 @@ class RequestReader:
             self.error = "unbalanced quotes in request"
             return position
         if arguments and arguments[0].upper() in _HTTP:
-            self.error = "this is HTTP"
+            self.error = "got an HTTP request on the Redis port"
             return position
         if arguments:
             requests.append(arguments)

@@ -331,7 +331,7 @@ def test_a_web_page_cannot_send_commands_in_the_body_of_a_request(
     page.send(method + b" / HTTP/1.1\r\nHost: localhost:6401\r\n\r\nFLUSHALL\r\n")
     page.send(b"FLUSHALL\r\n" + encoded("FLUSHALL"))
     harness.run()
-    assert str(page.replies()[-1]) == "ERR Protocol error: this is HTTP"
+    assert str(page.replies()[-1]) == "ERR Protocol error: got an HTTP request on the Redis port"
     assert page.transport.ended
     assert client.call("GET a") == b"1"
 

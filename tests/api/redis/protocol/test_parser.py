@@ -125,8 +125,8 @@ def test_inline_and_arrays_mix_in_one_chunk() -> None:
         (b"a" * (limits.redis.INLINE_BYTES_MAX + 1), "too big inline request"),
         (b'SET a "b\r\n', "unbalanced quotes in request"),
         (b'SET a "b"c\r\n', "unbalanced quotes in request"),
-        (b"POST / HTTP/1.1\r\n", "this is HTTP"),
-        (b"host: localhost:6401\r\n", "this is HTTP"),
+        (b"POST / HTTP/1.1\r\n", "got an HTTP request on the Redis port"),
+        (b"host: localhost:6401\r\n", "got an HTTP request on the Redis port"),
     ],
 )
 def test_a_protocol_error_is_reported_after_the_valid_requests_before_it(
