@@ -16,7 +16,7 @@ import time
 from array import array
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -334,7 +334,8 @@ async def preload_keys(clients: Sequence[RawClient], workload: Workload) -> None
     Raises:
         ValueError: A batch still failed after PRELOAD_TIMEOUT_S, or its connection was closed.
     """
-    values = RequestSource(workload)
+    # Only puts carry values, so the source must not produce any gets.
+    values = RequestSource(replace(workload, read_share=0.0))
     batch = max(min(PRELOAD_BATCH_BYTES // workload.value_bytes, 64), 1)
     batch_starts = iter(range(0, workload.keys, batch))
 

@@ -168,3 +168,10 @@ def test_preload_writes_every_key_and_retries_rejected_ones() -> None:
     assert len(refused) == 10
     sent = [key for _, key, _ in client.sent]
     assert all(sent.count(key) > 1 for key in refused)
+
+
+@pytest.mark.parametrize("read_share", [0.0, 0.5, 1.0])
+def test_preload_writes_full_size_values_regardless_of_read_share(read_share: float) -> None:
+    client = FakeClient()
+    asyncio.run(raw_load.preload_keys([client], Workload(read_share, value_bytes=10, keys=100)))
+    assert [len(value) for _, _, value in client.sent] == [10] * 100
