@@ -29,7 +29,7 @@ class NodeView(Protocol):
         """
 
     def layout(self) -> Layout:
-        """Return the node's current layout: the cluster's members, keyspaces and replica placement."""
+        """Return the current layout: the cluster's members, keyspaces and replica placement."""
 
     def former_clusters(self) -> Collection[int]:
         """Return the IDs that this cluster had earlier.

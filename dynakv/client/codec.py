@@ -290,7 +290,7 @@ def group_into_steps(ops: Iterable[Operation]) -> list[list[Operation]]:
 
 
 def sort_by_kind(ops: list[Operation]) -> list[Operation]:
-    """Sort concurrent operations by kind, so that all those of one kind are encoded as one batch."""
+    """Sort concurrent operations by kind, so that each kind is encoded as one batch."""
     first = ops[0]
     if all(op.kind is first.kind and op.keep_ttl == first.keep_ttl for op in ops):
         return ops

@@ -299,7 +299,7 @@ class Dispatcher:
     # --- request ids -------------------------------------------------------------------------
 
     def _start_execute(self, op: Operation) -> None:
-        """Queue a write to a Raft keyspace as soon as it has a request ID, or fail it on timeout."""
+        """Queue a write to a Raft keyspace once it has a request ID, or fail it on timeout."""
         if self.assign_request_id(op, partial(self._on_window_space, op)):
             self._route(op, mono_ms())
         else:
@@ -343,7 +343,7 @@ class Dispatcher:
     # --- finishing operations ----------------------------------------------------------------
 
     def succeed(self, op: Operation, result: Any) -> None:
-        """Finish an operation with its result, or fail it if an atomic batch resulted in an error."""
+        """Finish an operation with its result, or fail it if an atomic batch returned an error."""
         if op.kind is OperationKind.EXECUTE and isinstance(result, DynaKVError):
             self.fail(op, result)
             return
@@ -426,7 +426,7 @@ class Dispatcher:
                 self._route(op, now_ms)
 
     def _flush(self, queue: BatchQueue, *, overdue: bool = False) -> None:
-        """Send every batch of the queue that is ready, and set a timer for operations that remain."""
+        """Send every batch of the queue that is ready, and set a timer to send the rest."""
         queue.is_flushing = False
         keys_limit = (
             self._response_sizes[queue.key.reads].keys_max()

@@ -100,7 +100,7 @@ class Operation:
         *,
         value: bytes = b"",
     ) -> None:
-        """Create an operation that has not been attempted yet. `future` gets its result or error."""
+        """Create an operation that has not been sent yet. `future` gets its result or error."""
         self.kind = kind
         self.key = key
         self.options = options
@@ -138,5 +138,5 @@ class Operation:
 
     @property
     def is_idempotent(self) -> bool:
-        """True if a retry cannot apply the write twice, because it has a timestamp or request ID."""
+        """True if a retry cannot apply the write twice, thanks to its timestamp or request ID."""
         return bool(self.timestamp or (self.sequence and self.kind is OperationKind.EXECUTE))

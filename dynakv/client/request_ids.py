@@ -92,7 +92,7 @@ class RequestIds:
         self._windows: dict[tuple[str, int], SequenceWindow] = {}
 
     def window(self, keyspace: str, group: int) -> SequenceWindow:
-        """Return the object that issues request IDs for one Raft group, creating it on first use."""
+        """Return the source of request IDs for one Raft group, creating it on first use."""
         window = self._windows.get((keyspace, group))
         if window is None:
             client = self._random.randrange(1, 1 << 64)

@@ -176,11 +176,11 @@ class Driver:
         return self._node.layout
 
     def former_clusters(self) -> Collection[int]:
-        """Return the cluster's earlier IDs. Each forced recovery from a lost quorum changes the ID."""
+        """Return the cluster's earlier IDs. A forced recovery from quorum loss changes the ID."""
         return metadata.former_clusters(self._node.context.store.persisted.metadata)
 
     def member_views(self) -> dict[str, MemberView]:
-        """Return what this node knows about each cluster member, such as its liveness, by node ID."""
+        """Return what this node knows about each member, such as its liveness, by node ID."""
         return self._node.member_views()
 
     async def flush(self) -> None:
@@ -231,7 +231,7 @@ class Driver:
             self._loop.call_soon(self._iterate_or_halt)
 
     def _iterate_or_halt(self) -> None:
-        """Process queued messages once. An exception halts the node, whose state is then undefined."""
+        """Process queued messages. An exception halts the node, whose state is then undefined."""
         self._scheduled = False
         if self.halted.done():
             return

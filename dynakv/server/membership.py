@@ -143,7 +143,7 @@ class LayoutWatcher:
         self._peers.set_peers(peer_addresses(self._config, self._node.layout) | overrides)
 
     def _configured_addresses(self) -> dict[str, str]:
-        """Return the peers' `--cluster` addresses that differ from those in the cluster metadata."""
+        """Return the peers' `--cluster` addresses that differ from the cluster metadata."""
         known = peer_addresses(self._config, self._node.layout)
         via = self._config.peers.via
         return {

@@ -119,7 +119,7 @@ class DemoController:
         return await self._poll_views(self._see_each_other, within_ms)
 
     async def _poll_views(self, condition: Callable[[Views], bool], within_ms: int) -> Views:
-        """Poll each node's view of the ring until `condition` holds or time runs out; return those."""
+        """Poll each node's view of the ring until `condition` holds or time runs out."""
         end = time.monotonic() + within_ms / 1000
         while True:
             views = await fetch_views(self.children.values())

@@ -108,7 +108,7 @@ class _Demo:
         self._children: list[NodeProcess] = []
 
     async def run(self) -> int:
-        """Start the nodes, proxies, load and prompt, wait for a stop request, and stop them again."""
+        """Run the nodes, proxies, background load and prompt until a stop is requested."""
         self._install_signal_handlers()
         async with AsyncExitStack() as cleanup:
             network = None

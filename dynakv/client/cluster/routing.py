@@ -198,12 +198,12 @@ class Router:
 
     @property
     def unconfirmed(self) -> tuple[str, ...]:
-        """The addresses learned from the cluster that still need a successful handshake before use."""
+        """The addresses learned from the cluster that need a successful handshake before use."""
         return tuple(endpoint for endpoint in self._learned if endpoint not in self._nodes)
 
     @property
     def lost(self) -> tuple[str, ...]:
-        """The addresses learned from the cluster (not configured) that were in use and then failed."""
+        """The addresses learned from the cluster (not configured) that worked and then failed."""
         return tuple(self._lost)
 
     @property
@@ -260,7 +260,7 @@ class Router:
         return self._modes.get(keyspace) == ring_pb2.MODE_RAFT
 
     def group_of(self, keyspace: str, key: bytes) -> int:
-        """Return the index of a key's shard group (token range), or -1 if the placement is unknown."""
+        """Return the index of a key's shard group (token range), or -1 if that is unknown."""
         routes = self._routes.get(keyspace)
         return -1 if routes is None else routes.group(key)
 

@@ -60,7 +60,7 @@ def as_tables(config: BaseModel) -> dict[str, Any]:
 
 
 def as_toml(tables: Mapping[str, Any], origins: Mapping[str, str]) -> str:
-    """Format a configuration as loadable TOML, with a comment that says where each value was set."""
+    """Format a configuration as loadable TOML, with comments that say where each value was set."""
     top_level = {k: v for k, v in tables.items() if not _is_table(v)}
     lines = list(_format_pairs("", top_level, origins))
     for name, table in tables.items():
