@@ -51,10 +51,16 @@ def keys(count: int) -> list[bytes]:
 INCONSISTENT_PIPELINES: dict[str, tuple[list[pb.Step], str]] = {
     "fewer-values": (
         [put(K, K2, values=[b"v"])],
-        r"steps\[1\].put.values has 1 entries for 2 keys",
+        r"steps\[1\].put.values has 1 entries for 2 keys. It must have one per key.",
     ),
-    "more-values": ([put(K, values=[b"v"] * 3)], r"steps\[1\].put.values has 3 entries for 1 keys"),
-    "no-values": ([put(K, values=[])], r"steps\[1\].put.values has 0 entries for 1 keys"),
+    "more-values": (
+        [put(K, values=[b"v"] * 3)],
+        r"steps\[1\].put.values has 3 entries for 1 keys. It must have one per key.",
+    ),
+    "no-values": (
+        [put(K, values=[])],
+        r"steps\[1\].put.values has 0 entries for 1 keys. It must have one per key.",
+    ),
     "ttls": (
         [put(K, K2, K, ttls_ms=[1, 2])],
         r"steps\[1\].put.ttls_ms has 2 entries for 3 keys. It must have 0, 1 or 3.",
@@ -65,7 +71,7 @@ INCONSISTENT_PIPELINES: dict[str, tuple[list[pb.Step], str]] = {
     ),
     "times": (
         [put(K, K2, times=[1], writers=[1, 1])],
-        r"steps\[1\].put.times has 1 entries for 2 keys",
+        r"steps\[1\].put.times has 1 entries for 2 keys. It must have one per key.",
     ),
     "writers": (
         [delete(K, K2, K, times=[1, 1, 1], writers=[1, 1])],
