@@ -21,7 +21,7 @@ from enum import Enum
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import grpc.aio
 
@@ -106,7 +106,7 @@ class Load:
         self._stopping = False
         self._tasks: list[asyncio.Task[None]] = []
 
-    async def __aenter__(self) -> "Load":
+    async def __aenter__(self) -> Self:
         """Start the workers."""
         for number in range(WORKERS_PER_NODE):
             for node in self._nodes:

@@ -13,6 +13,7 @@ from random import Random
 import pytest
 
 from dynakv.client.aio import AsyncClient
+from dynakv.v1 import ring_pb2
 from tests.process import ring
 from tests.process.history import (
     KEYS,
@@ -130,7 +131,7 @@ async def test_a_killed_node_is_replaced_under_load(tmp_path: Path) -> None:
             cluster[0].kill()
             new = cluster.add_joining_node("n4", via=1).start(env=SETTINGS)
             candidate = await ring.wait_for_join_request(clients[1], "n4")
-            replaced = ring.ring_pb2.ReplaceMember(node_id="n1", member=candidate)
+            replaced = ring_pb2.ReplaceMember(node_id="n1", member=candidate)
             await ring.apply(clients[1], ring.Change(replace=replaced))
             await new.wait_ready()
             await ring.wait_for_members(clients[1], {"n2", "n3", "n4"})

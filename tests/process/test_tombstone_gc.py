@@ -6,6 +6,7 @@ and GC must keep the tombstones that this node has missed until it is back.
 
 import asyncio
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -40,14 +41,14 @@ async def put_all(clients: Clients) -> None:
         ttl_ms = TTL_MS if i in EXPIRING else 0
         request = pb.PutRequest(key=key(i), value=b"v%d" % i, ttl_ms=ttl_ms, level=ALL)
         stub = clients[i % 3]
-        await eventually(lambda stub=stub, request=request: stub.Put(request, timeout=5))
+        await eventually(partial(stub.Put, request, timeout=5))
 
 
 async def delete(clients: Clients, keys: range, indexes: tuple[int, ...]) -> None:
     for i in keys:
         request = pb.DeleteRequest(key=key(i), level=QUORUM)
         stub = clients[indexes[i % len(indexes)]]
-        await eventually(lambda stub=stub, request=request: stub.Delete(request, timeout=5))
+        await eventually(partial(stub.Delete, request, timeout=5))
 
 
 async def status_of(clients: Clients, index: int) -> node_status_pb2.GetNodeStatusResponse:

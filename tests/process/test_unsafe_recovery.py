@@ -81,7 +81,7 @@ def rows_of(node: NodeProcess, keyspace: Keyspace) -> dict[bytes, bytes]:
 
 
 async def get(clients: Clients, index: int, key: bytes, keyspace: str = "") -> pb.GetResponse:
-    request = pb.GetRequest(keyspace=keyspace, key=key, level=QUORUM if not keyspace else 0)
+    request = pb.GetRequest(keyspace=keyspace, key=key, level=QUORUM if not keyspace else None)
     response: pb.GetResponse = await eventually(
         functools.partial(clients[index].Get, request, timeout=5)
     )

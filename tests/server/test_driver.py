@@ -585,7 +585,7 @@ def test_time_in_the_queue_is_subtracted_from_the_timeout() -> None:
 
 def test_disk_usage_includes_writes_since_the_last_measurement() -> None:
     async def test() -> None:
-        def last_usage() -> DiskUsage:
+        def last_usage() -> object:
             return [what for kind, what in harness.fake.events if kind == "disk is"][-1]
 
         harness = DriverHarness()

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from msgspec.structs import replace
@@ -40,7 +40,7 @@ class MovedNode:
         monkeypatch.setattr(membership, "fetch_run_id", self.fetch_run_id)
         monkeypatch.setattr(membership, "request_ring_change", self.request_ring_change)
         view: Any = SimpleNamespace(member_views=lambda: {"a": MemberView(True, "a:1", 0)})
-        self.membership = LayoutWatcher(config, self.node, view, self.end)
+        self.membership = LayoutWatcher(config, cast(Any, self.node), view, self.end)
 
     @staticmethod
     def layout(layout: Layout, address: str) -> Layout:

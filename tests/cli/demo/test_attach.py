@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -55,9 +56,7 @@ def listening(*plans: DemoPlan) -> Iterator[None]:
             await stop.wait()
             return
         plan = rest[0]
-        children = [
-            NodeProcess(n, plan, Path("/nowhere"), None, lambda _: None) for n in plan.nodes
-        ]
+        children = [NodeProcess(n, plan, Path("/nowhere"), None, AsyncMock()) for n in plan.nodes]
         async with attach.listening(DemoController(children, None), plan):
             await nested(rest[1:])
 

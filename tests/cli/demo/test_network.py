@@ -89,7 +89,7 @@ class Dialer:
 async def nothing_from(reader: asyncio.StreamReader) -> bool:
     """Return True if nothing has arrived after the event loop has had time to forward data."""
     await let_loop_run()
-    return not reader._buffer and not reader.at_eof()
+    return not reader._buffer and not reader.at_eof()  # type: ignore[attr-defined]
 
 
 async def let_loop_run() -> None:

@@ -1,6 +1,7 @@
 """Tests for the quorum calculation and the output of the demo's `status` command."""
 
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 from dynakv.cli.admin.ring.report import Balance, Group, RingNode, RingReport
 from dynakv.cli.demo import cluster, status
@@ -24,9 +25,7 @@ def view(*up: str, replicas: list[list[str]] | None = None) -> RingReport:
 
 def children(*states: ProcessState) -> list[NodeProcess]:
     plan = cluster.make_plan(3, 41_000, None)
-    result = [
-        NodeProcess(node, plan, Path("/nowhere"), None, lambda _: None) for node in plan.nodes
-    ]
+    result = [NodeProcess(node, plan, Path("/nowhere"), None, AsyncMock()) for node in plan.nodes]
     for child, state in zip(result, states, strict=True):
         child.state = state
     return result

@@ -153,7 +153,7 @@ def test_the_listen_address_is_advertised_instead_of_the_listed_address(
     """The member list dates from the first start, so a node that has moved must override it."""
 
     def advertised(**listen: str) -> str | None:
-        flags = {f"listen.{name}": address for name, address in listen.items()}
+        flags: dict[str, object] = {f"listen.{name}": address for name, address in listen.items()}
         flags |= {"node.id": "n2", "insecure": True}
         return load_text(config_file, THREE, flags).config.advertised
 

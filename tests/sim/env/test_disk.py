@@ -64,7 +64,7 @@ def random_record(random: Random) -> Record:
 
 def test_rows_match_the_result_of_the_storage_operations() -> None:
     random = Random(5)
-    disk, reference = make(), dict[RowKey, Record]()
+    disk, reference = make(), dict[RowKey, Record | None]()
     for _ in range(300):
         batch: list[WriteOperation] = [
             merging(*[random_record(random) for _ in range(random.randrange(1, 4))])
@@ -164,7 +164,7 @@ def test_removals_and_metadata_become_durable_with_their_transaction() -> None:
     commit(
         disk, merging(gone), PutMetadata({"merkle_checkpoint/1": b"a", "merkle_checkpoint/2": b"b"})
     )
-    todo = [
+    todo: list[operations.WriteOperation] = [
         PurgeRecords(KEYSPACE, [0], [b"k"], [gone.checksum]),
         PutMetadata({"merkle_checkpoint/1": None}),
     ]

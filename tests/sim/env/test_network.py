@@ -88,7 +88,8 @@ def test_failures_are_not_reported_if_reporting_is_off() -> None:
     pair.network.cut("a", "b")
     pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.run()
-    assert pair.delivered == pair.failed == []
+    assert pair.delivered == []
+    assert pair.failed == []
 
 
 def test_link_stays_cut_until_every_cut_is_undone() -> None:

@@ -94,7 +94,7 @@ def put_and_run(simulation: LeaderlessSimulation, value: bytes) -> list[Call]:
     return finished
 
 
-def stored_values(simulation: LeaderlessSimulation) -> list[list[bytes]]:
+def stored_values(simulation: LeaderlessSimulation) -> list[list[bytes | None]]:
     """Return the values of the keyspace under test on each disk."""
     keyspace = int(simulation.keyspace.keyspace_id)
     return [

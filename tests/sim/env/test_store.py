@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 from random import Random
+from typing import Any
 
 from dynakv import limits
 from dynakv.core.record import RowKey, make_record
@@ -40,9 +41,7 @@ class Driver:
     def _stored(
         self,
         calls: list[int],
-        responses: Sequence[
-            WriteOperationResult | ReadRecordsResult | ScanRecordsResult | PeerFailure
-        ],
+        responses: Sequence[Any],
         sequence: int | None,
     ) -> None:
         self.results.append((calls, sequence))

@@ -14,7 +14,7 @@ def keyspace_id_reused() -> Any:
     """A recreated keyspace gets the ID of its predecessor."""
     original = changes.LayoutChanges._start_change
 
-    def begin(self: changes.LayoutChanges, pending: Any) -> Any:
+    def begin(self: Any, pending: Any) -> Any:
         self._new_keyspace_id = lambda: xxh3_64_intdigest(name_of(pending.change).encode())
         return original(self, pending)
 

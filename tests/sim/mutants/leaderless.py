@@ -15,7 +15,9 @@ from dynakv.core import hlc, record
 from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import NO_EXPIRY, Corrupt, Record
 from dynakv.core.store import cache, merkle, operations
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.coordinator import expire, read, read_repair, write
+from dynakv.node.coordinator.digests import resolve_digests
 from dynakv.node.hints import delivery, store
 from dynakv.node.membership import rollback_detection
 from dynakv.node.messages import repair
@@ -178,7 +180,7 @@ def stamp_before_request() -> Any:
     original = timestamps.TimestampAllocator._on_bound_raised
 
     def raised(self: timestamps.TimestampAllocator, response: Any) -> None:
-        self._waiting = {number: (0, *rest) for number, (_, *rest) in self._waiting.items()}
+        self._waiting = {number: (0, *entry[1:]) for number, entry in self._waiting.items()}
         original(self, response)
 
     return patched((timestamps.TimestampAllocator, "_on_bound_raised", raised))
@@ -232,7 +234,7 @@ def late_response_wins() -> Any:
 
     def merge(
         self: read.QuorumRead,
-        replica: str,
+        replica: NodeId,
         entries: list[int],
         records: list[Any],
         watermarks: list[int] | None,
@@ -258,10 +260,11 @@ def digest_used_as_value() -> Any:
 
 def newer_digest_ignored() -> Any:
     """The coordinator treats a mismatching digest as if it matched the record that it has."""
-    original = read.resolve_digests
+    original = resolve_digests
 
     def recognised(entries: list[int], response: Any, resolver: Any) -> Any:
         taken, early, unknown = original(entries, response, resolver)
+        assert taken.statuses is not None
         outcomes, records = list(taken.statuses), list(taken.records)
         for place in unknown:
             outcomes[place], records[place] = KeyStatus.OK, resolver.winners[entries[place]]
@@ -388,6 +391,7 @@ def sync_error_swallowed() -> Any:
     def synced(self: Store, run_id: int, duration_ms: int) -> None:
         if self.syncs_to_fail and run_id == self._run_id:
             self.syncs_to_fail -= 1
+            assert self.disk._open is not None
             responses = self.disk._open.responses
             self.disk.crash(survives=False)
             self._respond(responses, duration_ms, self.disk.commit_sequence)
@@ -407,7 +411,7 @@ def hint_counted_as_w() -> Any:
     """A replica for which a hint is stored counts towards the write quorum."""
     original = write.QuorumWrite._process_response
 
-    def take(self: write.QuorumWrite, replica: str, entries: list[int], response: Any) -> None:
+    def take(self: write.QuorumWrite, replica: NodeId, entries: list[int], response: Any) -> None:
         if isinstance(response, PeerFailure):
             self._missed.append((replica, entries, None))
             self._count_acks(entries)
@@ -526,6 +530,7 @@ def recovery_from_too_few_replicas() -> Any:
         if self._ctx.store.recovering.get(where) is not merged or placement is None:
             return
         keyspace = placement.keyspace
+        assert merged is not None
         if len(merged) >= max(keyspace.read_quorum, keyspace.n - keyspace.write_quorum + 1) - 1:
             self._finish(where)
 

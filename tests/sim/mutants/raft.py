@@ -16,6 +16,7 @@ from dynakv.core.raft import leader
 from dynakv.core.raft.messages import ConfState, MemberId, MessageType
 from dynakv.core.record import Record
 from dynakv.core.statemachine import write_batch
+from dynakv.core.statemachine.schema import session_to_row, state_to_row
 from dynakv.core.statemachine.sessions import ClientSession, encode_session
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.node.membership import rollback_detection
@@ -23,11 +24,12 @@ from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.raft import RaftResult, SnapshotChunkResponse
 from dynakv.node.multiraft import group as multiraft_group
 from dynakv.node.multiraft import reads, router, snapshot, startup, transport
+from dynakv.node.multiraft.snapshot import create_snapshot
 from tests.sim.mutants.patching import Patch, patched
 
 
 def _state_row(**fields: Any) -> list[Patch]:
-    original = write_batch.state_to_row
+    original = state_to_row
     return [(write_batch, "state_to_row", lambda state: original(structs.replace(state, **fields)))]
 
 
@@ -36,7 +38,7 @@ def _session_row(client: int, session: bytes) -> Record:
     return raft_write_session_row(client, encode_session(ClientSession(0, 0, ())))
 
 
-raft_write_session_row = write_batch.session_to_row
+raft_write_session_row = session_to_row
 
 
 def _without_sessions(
@@ -102,7 +104,7 @@ def _mutants() -> dict[str, list[Patch]]:
             (
                 multiraft_group,
                 "create_snapshot",
-                lambda state, term, of=multiraft_group.create_snapshot: structs.replace(
+                lambda state, term, of=create_snapshot: structs.replace(
                     of(state, term), membership=ConfState()
                 ),
             )

@@ -155,6 +155,7 @@ def revert_skips_a_group() -> AbstractContextManager[None]:
 
     def reverted(layout: Any) -> Any:
         back = original(layout)
+        assert back.change is not None
         ways = tuple(
             structs.replace(
                 way,

@@ -1,11 +1,13 @@
 """Tests for the progress summary of a running ring change."""
 
+from typing import Any
+
 from dynakv.cli.admin.ring.progress import change_progress
 from dynakv.v1 import ring_pb2
 from tests.support.admin_nodes import state
 
 
-def changing_ring(**fields: int) -> ring_pb2.GetRingStateResponse:
+def changing_ring(**fields: Any) -> ring_pb2.GetRingStateResponse:
     """Return the ring state of three nodes in which the first shard group is being copied to n3."""
     ring = state(3)
     keyspace = ring.keyspaces[0]

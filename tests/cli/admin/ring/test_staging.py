@@ -164,13 +164,13 @@ def test_apply_wait_fails_if_the_change_is_reverted(
         keyspace = node.ring.keyspaces[0]
         keyspace.destinations.extend(keyspace.groups)
         node.ring.change.CopyFrom(ring_pb2.RingChange(groups=8, groups_arrived=3, reverting=True))
-        print_stderr = staging.terminal.print_stderr
+        print_stderr = terminal.print_stderr
 
         def print_and_finish_revert(text: str) -> None:
             print_stderr(text)
             node.ring.ClearField("change")  # The revert has finished.
 
-        monkeypatch.setattr(staging.terminal, "print_stderr", print_and_finish_revert)
+        monkeypatch.setattr(terminal, "print_stderr", print_and_finish_revert)
         assert asyncio.run(staging._wait_for_change([node.address], 5, 5_000)) == 1
     assert "the change was reverted: layout epoch 6" in capsys.readouterr().err
 
