@@ -263,7 +263,7 @@ def encode_change_ring(change: ChangeRing) -> ring_changes_pb2.ChangeRingRequest
         apply=change.apply,
         force=change.force,
         if_epoch=change.if_epoch,
-        alone=change.alone,
+        alone=change.skip_staged,
         if_staged=encode_staged(change.if_staged),
     )
 
@@ -273,7 +273,7 @@ def decode_change_ring(request: ring_changes_pb2.ChangeRingRequest, timeout_ms: 
     return ChangeRing(
         decode_member_changes(request.changes),
         apply=request.apply,
-        alone=request.alone,
+        skip_staged=request.alone,
         force=request.force,
         if_epoch=request.if_epoch,
         timeout_ms=timeout_ms,

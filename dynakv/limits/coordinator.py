@@ -4,7 +4,7 @@ from typing import Final
 
 from dynakv.limits.defaults import REQUEST_TIMEOUT_MS
 
-# Client requests that arrive in one driver iteration are combined up to this many keys.
+# Client requests that arrive in one iteration of the event loop are combined up to this many keys.
 BATCH_KEYS_MAX: Final = 512
 
 # Total size of the values of combined requests, so that they fit the data lane.
@@ -19,7 +19,7 @@ SLOW_PEER_MS: Final = 50
 # A read that has used up 1/N of its time is sent to all replicas.
 READ_ALL_DIVISOR: Final = 4
 
-# At most one such read goes to all replicas in this interval, because under overload every response
+# At most one late read goes to all replicas in this interval, because under overload every response
 # is late.
 READ_ALL_INTERVAL_MS: Final = 100
 
@@ -30,8 +30,8 @@ READ_RESPONSE_BYTES_MAX: Final = 4 << 20
 # Shard groups whose keys one reader task counts.
 COUNT_GROUPS_MAX: Final = 32
 
-# Time for one such task. It is half a request timeout, so that there is time left to try another
-# replica.
+# Time for counting the keys of `COUNT_GROUPS_MAX` shard groups. It is half a request timeout, so
+# that there is time left to try another replica.
 COUNT_TIMEOUT_MS: Final = REQUEST_TIMEOUT_MS // 2
 
 # Count requests that may wait on one node. The node runs one at a time.

@@ -26,7 +26,7 @@ DIGEST_THRESHOLD_BYTES: Final = 8 << 10
 # A node rejects a timestamp that is further ahead of its wall clock than this.
 CLOCK_OFFSET_MS_MAX: Final = 500
 
-# A node rejects a client's write whose stamp is older than this.
+# A node rejects a write whose client-supplied timestamp is older than this.
 STAMP_AGE_MS_MAX: Final = 60_000
 
 # Timeout of one attempt of a request for which the client sets no deadline.
@@ -47,14 +47,14 @@ DOWNTIME_MS_MAX: Final = 10 * 24 * 3_600_000
 # after every read that began before then has ended. Each takes at most DEADLINE_MS_MAX.
 CORRUPTION_REPAIR_DELAY_MS: Final = 2 * DEADLINE_MS_MAX
 
-# A node that lost data starts to recover this long after its start. By then every request has ended
-# that may have counted an acknowledgement of its previous run.
+# A node that lost data starts to recover this long after its start. By then, every request has
+# ended that may have counted an acknowledgement from before the restart.
 RECOVERY_DELAY_MS: Final = DEADLINE_MS_MAX + 1_000
 
 # A recovering node checks at this interval whether it can start on more shard groups.
 RECOVERY_POLL_MS: Final = 100
 
-# Hints that are stored for one target node.
+# Total size of the hints that are stored for one target node.
 HINT_BYTES_MAX: Final = 1 << 30
 
 # Hints expire after this time. After a longer outage, anti-entropy transfers fewer bytes.
@@ -103,7 +103,7 @@ RAFT_TICK_MS: Final = 100
 # Timeout of one request to a Raft leader. After it, the node looks for the leader again.
 RAFT_REQUEST_TIMEOUT_MS: Final = 1_000
 
-# A node checks at this interval whether another member should lead one of its groups.
+# A node checks at this interval whether another node should lead one of its Raft groups.
 RAFT_BALANCE_INTERVAL_MS: Final = 5_000
 
 # Pause between the pages that the expiry worker scans, which gives 1,280 rows a second.
@@ -115,6 +115,6 @@ RAFT_LOG_ENTRIES_MAX: Final = 4_096
 # Applied entries that remain after a compaction.
 RAFT_LOG_ENTRIES_KEPT: Final = 1_024
 
-# Total size of the commands in one group's log. A compaction keeps a quarter of this for lagging
-# followers.
+# Total size of the entries in one Raft group's log. The log is normally compacted to three quarters
+# of this. The last quarter is used only for entries that a lagging follower needs.
 RAFT_LOG_BYTES_MAX: Final = 16 << 20

@@ -27,7 +27,7 @@ SUSPICION_MS_MAX: Final = 12_000
 # The worst local health score (Lifeguard). A node with this score waits nine times as long.
 LOCAL_HEALTH_MAX: Final = 8
 
-# Rumors in one message: about 16 of them, so that the message stays one packet.
+# Total size of the rumors in one message: about 16 of them, so that the message stays one packet.
 RUMOR_BYTES_MAX: Final = 512
 
 # Size of a rumor without its two node IDs.
@@ -49,18 +49,19 @@ PUSH_PULL_INTERVAL_MS: Final = 30_000
 # once.
 PUSH_PULL_JITTER_DIVISOR: Final = 4
 
-# A node persists the runs and commit sequences of its peers at this interval.
+# To detect rollbacks, a node persists at this interval each peer's run (the ID of its current
+# process) and commit sequence number.
 PEER_STATE_PERSIST_MS: Final = 1_000
 
-# Earlier runs that a node records on its own disk. For an older run, the node cannot determine
-# whether it has lost data.
+# Earlier runs (process lifetimes) that a node records on its own disk. For an older run, the node
+# cannot determine whether it has lost data.
 RUNS_KEPT: Final = 64
 
-# If a peer sees an earlier run of this node commit this many more times, that run is a second
-# process with the same node ID.
+# If peers report this many times that an earlier run of this node is still committing, that run is
+# a second process with the same node ID.
 DUPLICATE_EVIDENCE_STEPS: Final = 3
 
-# Minimum time between two of these observations.
+# Minimum time between two reports that count towards `DUPLICATE_EVIDENCE_STEPS`.
 DUPLICATE_EVIDENCE_GAP_MS: Final = 1_000
 
 # A node persists the current time this many times per maximum downtime, so that it can measure its

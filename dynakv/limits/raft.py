@@ -27,13 +27,15 @@ POLL_TICKS: Final = 5
 # While the ring changes, leaders compare their group's members with the layout at this interval.
 RECONCILE_TICKS: Final = 2
 
-# Entries in one append message, so that it fits into a frame of the data lane.
+# Total size of the log entries in one append message, so that it fits into one transmission on the
+# data connection to a peer.
 MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX
 
-# Committed entries that are applied in one transaction.
+# Total size of the committed log entries that are applied in one transaction.
 COMMITTED_BYTES_MAX: Final = 4 << 20
 
-# Uncommitted entries of one leader. A leader without a majority reaches this limit.
+# Total size of one leader's uncommitted log entries. A leader without a majority reaches this
+# limit.
 UNCOMMITTED_BYTES_MAX: Final = 16 << 20
 
 # Unacknowledged append messages to one follower.
@@ -42,16 +44,18 @@ INFLIGHT_MESSAGES_MAX: Final = 64
 # Unacknowledged bytes of one group to one follower.
 INFLIGHT_BYTES_MAX: Final = 4 << 20
 
-# Entries in one batch of Raft messages to a peer. Further entries go into another batch.
+# Total size of the log entries in one batch of Raft messages to a peer. Further messages go into
+# another batch.
 BATCH_BYTES_MAX: Final = 1 << 20
 
 # Heartbeats of other groups share a batch with at most this many bytes of entries.
 SHARED_BATCH_BYTES_MAX: Final = 64 << 10
 
-# Messages of a peer that wait until the peer's incarnation has been persisted.
+# Batches of a peer's Raft messages that may wait while the ID of its data directory is being
+# persisted.
 UNBOUND_MESSAGES_MAX: Final = 100
 
-# Commands and reads wait at most this long for the previous batch.
+# New commands and reads wait at most this long for those that all groups submitted before them.
 PROPOSAL_HOLD_TICKS_MAX: Final = 5
 
 # Reads that wait in one group. Further reads are rejected immediately.
@@ -105,20 +109,22 @@ EXPIRY_IDLE_PAUSES: Final = 300
 # transfer may retain the same amount again.
 ALL_LOGS_BYTES_MAX: Final = 256 << 20
 
-# Log entries that one write removes.
+# Compacted log entries that one disk write deletes.
 COMPACTED_ENTRIES_MAX: Final = 512
 
 # A member that has lost its state requests to rejoin its group at this interval.
 REJOIN_RETRY_TICKS: Final = 5
 
-# Groups that one node rejoins at the same time. Each needs a snapshot.
+# Groups that one node rejoins at the same time, each of which needs a snapshot. This also limits
+# the groups about which a node asks at once whether it was removed.
 REJOINS_MAX: Final = 16
 
-# Entries by which a member may lag when it is promoted to voter or receives the leadership.
+# Log entries by which a Raft member may lag when it is promoted to voter or receives the
+# leadership.
 CAUGHT_UP_LAG_MAX: Final = 64
 
-# Old versions of rows that are kept for one outgoing snapshot because they were overwritten during
-# the transfer.
+# Total size of the old row versions that are kept for one outgoing snapshot because the rows were
+# overwritten during the transfer.
 SNAPSHOT_SHADOW_BYTES_MAX: Final = 64 << 20
 
 # Rows in one snapshot chunk. The group applies nothing while a chunk is being read.
@@ -133,5 +139,5 @@ SNAPSHOT_CHUNK_WRITES_MAX: Final = 2
 # The sender abandons a snapshot if the receiver requests no chunk for this long.
 SNAPSHOT_IDLE_TICKS: Final = 100
 
-# Attempts to fetch one chunk.
+# Retries of one snapshot chunk after the first attempt. The follower then abandons the snapshot.
 SNAPSHOT_FETCH_ATTEMPTS_MAX: Final = 5

@@ -1,4 +1,8 @@
-"""Limits of the server process: driver loop, batching, admission control and shutdown."""
+"""Limits of the server process: event loop, request batching, admission control and shutdown.
+
+The *driver* feeds queued messages to the node in rounds, which are called *iterations*. A *batch*
+is a set of client requests that the node receives together.
+"""
 
 from typing import Final
 

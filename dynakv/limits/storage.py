@@ -12,7 +12,8 @@ TRANSACTION_BYTES_MAX: Final = 4 << 20
 # value of 8 MiB.
 REPLACED_BYTES_MAX: Final = 16 << 20
 
-# Rows that Raft groups have applied and that are logged only with the next transaction.
+# Rows that Raft groups have applied, and whose write to the commit log waits for the next
+# transaction.
 DEFERRED_ROWS_MAX: Final = 4_096
 
 # Keys in one SQL statement and in one reader task.
@@ -21,7 +22,7 @@ READ_KEYS_MAX: Final = 256
 # Read connections. Each has its own thread and runs one task at a time.
 READERS: Final = 2
 
-# Larger values are fetched one by one.
+# Values up to this size are read from SQLite many per statement. Larger ones are read one by one.
 INLINE_VALUE_BYTES_MAX: Final = 4096
 
 # Rows in one page of a scan. A page keeps a reader thread busy for a few milliseconds.
@@ -46,15 +47,16 @@ CACHE_WRITTEN_KEYS_MAX: Final = 20_000
 # restarts when they are found again.
 CORRUPT_ROWS_MAX: Final = 10_000
 
-# Rows in the active and the flushing memtable together, which are in the commit log but not yet in
-# SQLite.
+# The active memtable is flushed when it has this many rows. The memtable that is being flushed may
+# hold as many again.
 MEMTABLE_ROWS_MAX: Final = 16_384
 
-# Size of the commit log. Flushing it, or replaying it at startup, takes about a tenth of a second.
+# Size of one commit log segment, of which there are at most two. Flushing one, or replaying it at
+# startup, takes about a tenth of a second.
 COMMIT_LOG_BYTES_MAX: Final = 16 << 20
 
-# On a small disk, the commit log takes at most 1/N of the disk reserve, because its rows may need
-# six times as much space in SQLite.
+# On a small disk, a commit log segment takes at most 1/N of the space that is kept free, because
+# its rows may need six times as much space in SQLite.
 COMMIT_LOG_RESERVE_DIVISOR: Final = 16
 
 # The writer checkpoints after SQLite's WAL has grown by this much.
@@ -105,7 +107,8 @@ FREE_SPACE_POLL_MS: Final = 100
 # given in the wrong unit.
 SNAPSHOT_WAL_BYTES_HARD_MAX: Final = 1 << 40
 
-# After this many steps of SQLite's virtual machine, a snapshot has begun to copy rows.
+# A snapshot's SQL statement reports progress after this many SQLite instructions. By the first
+# report, its read transaction has started.
 SNAPSHOT_PROGRESS_STEPS: Final = 1_000
 
 # The WAL size and the free disk space are checked at this interval while a snapshot runs.

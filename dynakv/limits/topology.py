@@ -1,4 +1,4 @@
-"""Limits on keyspaces and cluster membership, and the pacing of layout changes."""
+"""Limits on keyspaces and cluster membership, and the pacing of cluster metadata changes."""
 
 from typing import Final
 
@@ -52,7 +52,8 @@ STREAMING_GROUPS_MAX: Final = 8
 # layout.
 UNKNOWN_KEYSPACE_REQUESTS_MAX: Final = 1_000
 
-# Layout changes that may wait at the meta leader.
+# Cluster metadata changes that may wait at the meta leader, and layouts that may wait on any node
+# to be persisted.
 QUEUED_CHANGES_MAX: Final = 16
 
 # Rows of dropped keyspaces that one transaction removes.

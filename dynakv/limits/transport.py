@@ -1,11 +1,14 @@
 """Limits of the connections between nodes.
 
+A node has three connections, or *lanes*, to each peer: control, data and bulk. A *frame* is one
+transmission on a lane, and holds any number of requests or responses, its *parts*.
+
 The clients use the same reconnect and keepalive times.
 """
 
 from typing import Final
 
-# The largest frame on the data lane. A larger message travels on the bulk lane.
+# Messages are combined into one frame up to this size. A larger message travels on the bulk lane.
 FRAME_BYTES_MAX: Final = 256 << 10
 
 # The largest gRPC message. It holds a full request with all its fields, and leaves a margin.

@@ -6,7 +6,10 @@ themselves costs one append and one fdatasync per transaction. The rows are flus
 database later, in bulk, and only the newest version of each (`storage/flush.py`). The log stores
 the resulting rows rather than the operations, so replaying it is idempotent.
 
-    commitlog-<base>.log  a segment; <base> is the commit before its first batch, in hexadecimal
+A *batch* is the changes of one transaction, and is numbered by its commit sequence number. The
+*incarnation* is the random ID of the data directory.
+
+    commitlog-<base>.log  a segment; <base> is the sequence number before its first batch, in hex
     segment               a header, then batches with consecutive sequence numbers
     segment header        magic, format, incarnation, base, and xxh3_64 of these fields
     batch                 magic, payload length, sequence number, xxh3_64 of the payload, xxh3_64
@@ -69,7 +72,10 @@ class Segment:
     __slots__ = ("_descriptor", "_incarnation", "path", "size")
 
     def __init__(self, directory: Path, incarnation: int, base: int) -> None:
-        """Durably create the segment that follows the commit `base`. Raises StorageError."""
+        """Durably create an empty log file whose first transaction has sequence number `base` + 1.
+
+        `incarnation` is the ID of the data directory. Raises StorageError.
+        """
         self.path = directory / segment_name(base)
         self._incarnation = incarnation
         header = _SEGMENT_HEADER.pack(_SEGMENT_MAGIC, FORMAT, incarnation, base)
@@ -87,7 +93,9 @@ class Segment:
             raise _io_error(self.path, error) from error
 
     def append(self, batch: Batch) -> None:
-        """Append a batch and sync it. After a StorageError, the caller must not append again."""
+        """Append one transaction's changes and fsync them. After a StorageError, do not append
+        again.
+        """
         try:
             self._write(encode_batch(batch, self._incarnation))
         except OSError as error:
@@ -114,7 +122,7 @@ class Segment:
 
 
 def segment_name(base: int) -> str:
-    """Return the file name of the segment that follows the commit `base`."""
+    """Return the name of the log file whose first transaction has sequence number `base` + 1."""
     return f"commitlog-{base:016x}.log"
 
 
@@ -124,7 +132,11 @@ def list_segments(directory: Path) -> list[Path]:
 
 
 def encode_batch(batch: Batch, incarnation: int) -> bytes:
-    """Encode a batch with its header and checksums. Takes about 0.8 us per row."""
+    """Encode one transaction's changes for the log, with a header and checksums.
+
+    The checksums are seeded with `incarnation`, the ID of the data directory. Takes about 0.8 us
+    per row.
+    """
     writes = batch.writes.items()
     rows = [row_key[:2] + astuple(record) for row_key, record in writes if record is not None]
     removed = (
@@ -137,9 +149,10 @@ def encode_batch(batch: Batch, incarnation: int) -> bytes:
 
 
 def read_batches(directory: Path, incarnation: int) -> list[Batch]:
-    """Return all batches in a directory's commit log, oldest first.
+    """Return all transactions in a data directory's commit log, oldest first.
 
-    A last batch that was torn by a crash is omitted.
+    A last transaction that a crash left partly written is omitted. `incarnation` is the ID of the
+    data directory.
 
     Raises:
         StorageError: The log is corrupt or unreadable, has a newer format, or belongs to another
@@ -239,7 +252,10 @@ def _parse_batches(
 
 
 def _is_torn(content: bytes, start: int, end: int, incarnation: int) -> bool:
-    """Return True if this byte range touches an unwritten sector and no valid batch follows."""
+    """Return True if an invalid byte range of the log looks like a write that a crash interrupted.
+
+    That is the case if it touches a sector of zeros and no valid batch follows it.
+    """
     sectors = range(start - start % _SECTOR_BYTES, end, _SECTOR_BYTES)
     if all(content[max(start, sector) : sector + _SECTOR_BYTES].strip(b"\0") for sector in sectors):
         return False
@@ -271,7 +287,7 @@ def _checksum(header: bytes, incarnation: int) -> bytes:
 def merge_batches(
     batches: list[Batch],
 ) -> tuple[dict[RowKey, Record | None], dict[str, bytes | None]]:
-    """Merge batches, given oldest first, into the final state of each row and metadata entry."""
+    """Merge logged transactions, oldest first, into the final value of each row and metadata key."""
     rows: dict[RowKey, Record | None] = {}
     metadata: dict[str, bytes | None] = {}
     for batch in batches:

@@ -64,7 +64,10 @@ class Committer(Connection):
         self._deferred_bytes = 0  # total size of the deferred values
 
     def begin(self, persisted: PersistedState, rows_written: int) -> None:
-        """Continue from the state loaded at startup in a new log segment. Raises StorageError."""
+        """Open a new commit log segment, and continue from the state that was loaded at startup.
+
+        Raises StorageError.
+        """
         self._incarnation = persisted.incarnation
         self._commit_sequence = persisted.commit_sequence
         self._hlc_upper_bound_ms = persisted.hlc_upper_bound_ms
@@ -85,7 +88,9 @@ class Committer(Connection):
             One result per operation, and the current commit sequence number.
         """
         if self._failed:
-            raise StorageError("an earlier transaction failed")
+            raise StorageError(
+                "the storage engine has stopped because an earlier transaction failed"
+            )
         self._failed = True  # stays set if anything below raises
         memtables = self._memtables
         if memtables.is_full(self._log_bytes_max):
@@ -103,9 +108,10 @@ class Committer(Connection):
         return results, self._commit_sequence
 
     def _defer(self, writes: dict[RowKey, Record | None]) -> bool:
-        """Make rows visible now and log them with the next batch.
+        """Make rows readable now, but write them to the commit log only with the next transaction.
 
-        Returns False, without deferring anything, if that would exceed the limits on deferred rows.
+        This saves an fsync. Returns False, without deferring anything, if too many rows or bytes
+        would be waiting.
         """
         combined = self._deferred | writes
         size = self._deferred_bytes + sum([len(row.value or b"") for row in writes.values() if row])
@@ -127,7 +133,9 @@ class Committer(Connection):
     def _append(
         self, writes: dict[RowKey, Record | None], metadata: dict[str, bytes | None]
     ) -> None:
-        """Append a batch to the commit log, sync it, and add it to the active memtable."""
+        """Append a transaction to the commit log, fsync it, and add its rows to the active
+        memtable.
+        """
         self._deferred, self._deferred_bytes = {}, 0
         self._commit_sequence += 1
         self._rows_written += len(writes)
@@ -139,7 +147,9 @@ class Committer(Connection):
     def freeze(self) -> None:
         """Start flushing everything that has been committed so far. Runs on the commit thread."""
         if self._failed:
-            raise StorageError("an earlier transaction failed")
+            raise StorageError(
+                "the storage engine has stopped because an earlier transaction failed"
+            )
         if self._deferred or self._memtables.active.last_batch is not None:
             self._failed = True
             self._freeze()

@@ -178,7 +178,10 @@ class Writer(Connection):
         self._closing = False
 
     def begin(self) -> None:
-        """Open the WAL index, which SQLite must have created. Raises OSError or StorageError."""
+        """Open SQLite's WAL index (the -shm file), from which the writer reads the size of the WAL.
+
+        SQLite must already have created the file. Raises OSError or StorageError.
+        """
         self._wal_index = os.open(self._wal_index_path, os.O_RDONLY)
         (version,) = unpack("=I", os.pread(self._wal_index, 4, 0))
         if version != _WAL_INDEX_VERSION:
@@ -216,13 +219,18 @@ class Writer(Connection):
             self._loop.call_soon_threadsafe(self._schedule_vacuum)
 
     def run_after_flush(self, job: Callable[[], None]) -> None:
-        """Run `job` on the writer thread, after the flushes that were scheduled before it.
+        """Run `job` unless a memtable flush has failed.
+
+        Submit this method to the writer thread, where it runs after the flushes that were scheduled
+        before it.
 
         Raises:
             StorageError: An earlier flush failed, so the database is incomplete.
         """
         if self._flush_failed:
-            raise StorageError("an earlier transaction failed")
+            raise StorageError(
+                "the database is incomplete because an earlier memtable flush failed"
+            )
         job()
 
     def reclaim_space(self) -> None:
@@ -247,7 +255,10 @@ class Writer(Connection):
             )
 
     def _vacuum_step(self) -> bool:
-        """Run one vacuum step on the writer thread. Return True if another step should follow."""
+        """Return some free pages to the file system. Return True if this should be called again.
+
+        Runs on the writer thread.
+        """
         if self._flush_failed or self.long_read_running:
             return self.long_read_running  # retry later: moved pages would accumulate in the WAL
         more = vacuum.run_step(self._conn, disk_almost_full=self.disk_almost_full)

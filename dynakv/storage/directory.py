@@ -5,8 +5,8 @@
     commitlog-*.log   the commit log (`storage/commit_log.py`); it exists while the node runs and
                       after a crash, and a copy of the directory is incomplete without it
     snapshots/        snapshots (`storage/snapshot/`), unless they are configured to go elsewhere
-    recovery-*        the layout from an unsafe recovery (`storage/unsafe_recovery.py`), which the
-                      operator copies to the other surviving nodes
+    recovery-*        the cluster metadata from an unsafe recovery (`storage/unsafe_recovery.py`),
+                      which the operator copies to the other surviving nodes
 
 A new database is written under a temporary name and renamed once it is complete and durable. A
 `dynakv.db` that is empty or has no tables is therefore corrupt; it cannot result from an
@@ -57,7 +57,7 @@ class Directory:
 
     @property
     def old_identity(self) -> Path:
-        """The file in which a restore keeps the old database's identity until it has finished."""
+        """The file in which a running restore saves the replaced database's node ID and metadata."""
         return self.path / _OLD_IDENTITY
 
     def remove_temporary_files(self) -> None:

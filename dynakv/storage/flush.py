@@ -32,10 +32,11 @@ def write_to_database(
     metadata: Mapping[str, bytes | None],
     last_batch: Batch,
 ) -> Iterator[None]:
-    """Write rows and metadata, and record that the database is complete up to `last_batch`.
+    """Write rows and metadata into SQLite, and record the last transaction that they include.
 
-    A value of None deletes the row or entry. This is a generator that yields after every SQLite
-    transaction, so that the caller can checkpoint. Raises sqlite3.Error.
+    `last_batch` is that transaction from the commit log. A value of None deletes the row or
+    metadata key. This is a generator that yields after every SQLite transaction, so that the caller
+    can checkpoint. Raises sqlite3.Error.
     """
     execute = connection.execute
     execute("PRAGMA synchronous = NORMAL")  # sync at checkpoints only, not at commits
@@ -113,7 +114,10 @@ def replay(connection: sqlite3.Connection, directory: Path) -> None:
 
 
 def set_log_in_use(connection: sqlite3.Connection, *, in_use: bool) -> None:
-    """Record in the database whether it depends on a commit log. Raises sqlite3.Error."""
+    """Record in the database whether it is incomplete without its commit log.
+
+    That is so from a node's start until its clean shutdown. Raises sqlite3.Error.
+    """
     connection.execute("INSERT OR REPLACE INTO commit_log VALUES (1, ?)", (int(in_use),))
 
 

@@ -1,8 +1,8 @@
 """The identity of a data directory, and the check that it matches the node's configuration.
 
-The layout stored in the directory is authoritative. The members and keyspaces in the configuration
-are used only to create a new directory, because both change while a cluster runs. A start is
-therefore rejected only for definite mistakes:
+The layout (the cluster metadata) stored in the directory is authoritative. The cluster members and
+keyspaces in the configuration are used only to create a new directory, because both change while a
+cluster runs. A start is therefore rejected only for definite mistakes:
 
 * The directory belongs to another node.
 * The node has left its cluster.
@@ -30,7 +30,10 @@ from dynakv.storage.schema import unsigned
 
 
 def create_database(directory: Directory, node_id: str, layout: bytes) -> None:
-    """Create the database of a new data directory, with a new incarnation. Raises StorageError."""
+    """Create the database of a new data directory, and give it a random ID (its incarnation).
+
+    `layout` is the encoded initial cluster metadata. Raises StorageError.
+    """
     try:
         # The incarnation is used as a writer ID, and writer 0 marks a register that was never
         # written.
@@ -44,13 +47,15 @@ def create_database(directory: Directory, node_id: str, layout: bytes) -> None:
 def load_and_count_start(
     connection: sqlite3.Connection, directory: Path, node_id: str, configured: Layout
 ) -> PersistedState:
-    """Check the directory's identity, durably count this start, and return the persisted state.
+    """Check that the data directory belongs to this node, and return the node's persisted state.
+
+    This also durably increments the number of times that the node has started.
 
     Args:
         connection: A writable connection to the database, after the commit log was replayed.
         directory: The data directory, for error messages.
         node_id: The configured node ID.
-        configured: The first layout that the configuration describes.
+        configured: The initial cluster metadata that the configuration describes.
 
     Raises:
         StorageError: The directory is corrupt or does not match the configuration.
@@ -98,7 +103,7 @@ def find_mismatch(
 
     Args:
         stored: The layout stored in the directory.
-        configured: The first layout that the configuration describes.
+        configured: The initial cluster metadata that the configuration describes.
         node_id: The ID of this node.
         former_cluster_ids: The IDs that the cluster had before unsafe recoveries.
     """

@@ -31,7 +31,9 @@ Span = tuple[int, bytes, bytes]  # group, first key, exclusive end key
 
 
 class CorruptIndexError(sqlite3.DatabaseError):
-    """The index does not match the rows. It looks like SQLite's own corruption error."""
+    """SQLite's index does not match the rows. It has the error code of SQLite's own corruption
+    error.
+    """
 
     def __init__(self) -> None:
         """Set the error code and name that SQLite uses for a corrupt index."""
@@ -43,9 +45,10 @@ class CorruptIndexError(sqlite3.DatabaseError):
 def find_suspects(
     connection: sqlite3.Connection, keyspace: int, spans: Sequence[Span]
 ) -> list[IndexEntry]:
-    """Return the index entries next to the spans that differ from their rows.
+    """Return the SQLite index entries that border the key ranges `spans` and differ from their
+    rows.
 
-    Raises sqlite3.Error.
+    Such an entry may be corrupt, and may hide keys in the range. Raises sqlite3.Error.
     """
     entries: list[IndexEntry] = []
     for start in range(0, len(spans), limits.storage.READ_KEYS_MAX):
@@ -61,9 +64,10 @@ def find_suspects(
 
 
 def has_suspect_neighbour_sql(key: str) -> str:
-    """Return an SQL condition: an entry next to (`k`, `g`, `key`) differs from its row.
+    """Return an SQL condition that is true if a corrupt index entry may be hiding a key.
 
-    `k`, `g` and the column named by `key` must be defined by the enclosing statement.
+    It tests whether an index entry next to (`k`, `g`, `key`) differs from its row. The enclosing
+    statement must define the keyspace `k`, the shard group `g` and the column named by `key`.
     """
     return f"coalesce({_BELOW.format(key)}, {_ABOVE.format(key)}) IS NOT NULL"
 
@@ -77,7 +81,11 @@ def decode_entries(text: str, shape: type[T]) -> T:
 
 
 def _neighbour_sql(side: str, order: str) -> str:
-    """Return SQL for the entry on one side of the key `{}`, or NULL if it matches its row."""
+    """Return an SQL template that checks the index entry just before or after a key.
+
+    The query yields that entry if it differs from its row, and otherwise NULL. `{}` stands for the
+    key.
+    """
     return (
         "(SELECT CASE WHEN NOT EXISTS (SELECT 1 FROM records AS r NOT INDEXED WHERE r.id = e.id "  # noqa: S608
         f"AND r.keyspace = e.keyspace AND r.grp = e.grp AND r.key = e.key) THEN {ENTRY_SQL} END "

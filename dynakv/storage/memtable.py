@@ -25,7 +25,7 @@ RowMap = dict[RowKey, Record | None]  # None marks a deleted row
 
 
 class Memtable:
-    """The rows and metadata changes of all batches in one commit log segment."""
+    """The rows and metadata changes of all transactions in one commit log segment."""
 
     __slots__ = ("last_batch", "metadata", "rows", "segment")
 
@@ -38,7 +38,10 @@ class Memtable:
 
 
 class Memtables:
-    """The memtables of one store. `row_maps` holds the active, flushing and flushed rows."""
+    """A node's three memtables: the active one, the one being flushed, and the last flushed one.
+
+    `row_maps` holds their rows in that order. The last one serves as a cache.
+    """
 
     __slots__ = ("_active", "_failed", "_idle", "row_maps")
 
@@ -99,7 +102,7 @@ class Memtables:
         return found, missing
 
     def add_batch(self, batch: Batch) -> None:
-        """Add a durable batch to the active memtable."""
+        """Add a transaction that is durable in the commit log to the active memtable."""
         active = self._active
         active.rows.update(batch.writes)
         active.metadata.update(batch.metadata)

@@ -1,7 +1,7 @@
-"""Aggregate queries: row counts, database statistics and the search for orphaned rows.
+"""Aggregate queries: row counts, database statistics and the search for dropped keyspaces' rows.
 
 These queries read only the database and not the memtables, so `Store` flushes the memtables before
-it runs them.
+it runs them. For statistics, it waits for the flush only if that is quick.
 """
 
 import sqlite3
@@ -95,11 +95,11 @@ _decode_rows: Final = msgspec.json.Decoder(list[tuple[int, str]]).decode
 def find_orphaned_rows(
     connection: sqlite3.Connection, request: FindOrphanedRows
 ) -> FindOrphanedRowsResult:
-    """Return up to `rows_max` rows of the first keyspace that is not in `request.keyspaces`.
+    """Return the keys of up to `rows_max` rows that a dropped keyspace has left in the database.
 
-    Keyspace IDs are never reused, so the rows of dropped keyspaces can be identified from the
-    layout and the index at any time, and the cleanup needs no durable state. Takes O(keyspaces +
-    rows). Raises sqlite3.Error.
+    A keyspace counts as dropped if it is not in `request.keyspaces`. Keyspace IDs are never reused,
+    so such rows can be identified at any time, and the cleanup needs no durable state. Takes
+    O(keyspaces + rows). Raises sqlite3.Error.
     """
     existing = {signed(keyspace) for keyspace in request.keyspaces}
     candidate = connection.execute(_FIRST_KEYSPACE).fetchone()

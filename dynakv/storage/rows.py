@@ -213,7 +213,7 @@ def _parse_row(key: bytes, columns: object) -> Row:
 
 
 def _check_entry(connection: sqlite3.Connection, row_key: RowKey) -> None:
-    """Raise CorruptIndexError if the index hides this row or points to another key's row.
+    """Raise CorruptIndexError if SQLite's index hides this row or points to another key's row.
 
     In the second case, repairing the apparently corrupt row would overwrite the other key.
     """
@@ -226,10 +226,10 @@ def _check_entry(connection: sqlite3.Connection, row_key: RowKey) -> None:
 def verify_entries(
     connection: sqlite3.Connection, suspects: Iterable[index_check.IndexEntry]
 ) -> None:
-    """Check that the row of each suspect index entry is intact under the entry's key.
+    """Check SQLite index entries that differ from their rows, and raise if the index is at fault.
 
-    If it is, only the row's own copy of the key is corrupt, which is harmless because reads take
-    the key from the index.
+    Each row's checksum is verified with the key from the index. If it matches, only the row's own
+    copy of the key is corrupt, which is harmless because reads take the key from the index.
 
     Raises:
         CorruptIndexError: A row fails its checksum with the key from the index.

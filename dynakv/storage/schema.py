@@ -1,7 +1,8 @@
 """The tables of the database, the data format number, and the storage of unsigned integers.
 
-    records      One row per key, with two registers and a checksum (`core/record.py`). A NULL
-                 value is a tombstone, and an empty value is an empty blob.
+    records      One row per key: its value and its expiry, each with a version, and a checksum
+                 (`core/record.py`). A NULL value is a tombstone, and an empty value is an empty
+                 blob.
     node_state   One row: the commit up to which the database is complete, the HLC upper bound, and
                  the total number of rows written.
     commit_log   One row: 1 from a node's start until its clean shutdown. During that time the

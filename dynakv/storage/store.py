@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from dynakv import limits
-from dynakv.core.store.disk_space import classify_disk_usage, reserve_bytes
+from dynakv.core.store.disk_space import DiskUsage, classify_disk_usage, reserve_bytes
 from dynakv.core.store.operations import (
     CountLive,
     CountRecords,
@@ -56,7 +56,9 @@ Callback = Callable[[T | StorageError], None]
 
 
 class Store:
-    """An open data directory. Use it only in the event loop that opened it.
+    """The storage engine of one node, on an open data directory.
+
+    Use it only in the event loop that opened it.
 
     Attributes:
         persisted: The state that was loaded when the directory was opened.
@@ -91,17 +93,16 @@ class Store:
         create: bool = True,
         log_bytes_max: int = limits.storage.COMMIT_LOG_BYTES_MAX,
     ) -> "Store":
-        """Open a data directory, replay its commit log, and count this start.
+        """Open a data directory, replay its commit log, and increment its count of node starts.
 
         Args:
             path: The data directory.
             node_id: The ID of the node that must own the directory.
-            layout: The encoded first layout that the configuration describes. It is stored in a new
-                directory, and checked against an existing one (`storage/identity.py`).
-            create: Initialize a missing or empty directory with a new incarnation, instead of
-                rejecting it.
-            log_bytes_max: The size limit of a commit log segment, which one batch may exceed. There
-                are at most two segments. The limit is lowered on small disks.
+            layout: The encoded initial cluster metadata from the configuration. It is stored in a
+                new directory, and checked against an existing one (`storage/identity.py`).
+            create: Initialize a missing or empty directory, instead of rejecting it.
+            log_bytes_max: The size limit of a commit log segment, which its last transaction may
+                exceed. There are at most two segments. The limit is lowered on small disks.
 
         Raises:
             StorageError: The directory is in use, belongs to another node or cluster, has another
@@ -157,42 +158,43 @@ class Store:
         return store
 
     def commit_soon(
-        self, operations: Sequence[WriteOperation], done: Callback[list[WriteOperationResult]]
+        self, operations: Sequence[WriteOperation], callback: Callback[list[WriteOperationResult]]
     ) -> None:
-        """Apply the operations in one durable transaction, then call `done` in the event loop.
+        """Apply the operations in one durable transaction, then call `callback` in the event loop.
 
-        `done` receives one result per operation, in order, or a StorageError. It is called exactly
-        once, and never before this method returns. Transactions run one at a time, and each
-        operation sees the effects of earlier ones.
+        `callback` receives one result per operation, in order, or a StorageError. It is called
+        exactly once, and never before this method returns. Transactions run one at a time, and each
+        operation sees the effects of earlier ones. If all operations allow it (`can_defer_sync`),
+        the transaction may become durable only with the next one.
         """
         error = self.failure or self._closed
         if error is not None:
-            self._loop.call_soon(done, error)
+            self._loop.call_soon(callback, error)
             return
         committer = self._committer
         committer.submit(
-            partial(committer.transact, operations), partial(self._on_commit_done, done)
+            partial(committer.transact, operations), partial(self._on_commit_done, callback)
         )
 
     def read_soon(
-        self, requests: Sequence[ReadOperation], done: Callback[list[ReadOperationResult]]
+        self, requests: Sequence[ReadOperation], callback: Callback[list[ReadOperationResult]]
     ) -> None:
-        """Run the requests on a reader thread, then call `done` in the event loop.
+        """Run the requests on a reader thread, then call `callback` in the event loop.
 
-        `done` receives one result per request, or a StorageError. The reads see every transaction
-        that was acknowledged before this call, and possibly later ones. Each row is consistent, but
-        different rows may be read at different times.
+        `callback` receives one result per request, or a StorageError. The reads see every
+        transaction that was acknowledged before this call, and possibly later ones. Each row is
+        consistent, but different rows may be read at different times.
         """
         error = self.failure or self._closed
         if error is not None:
-            self._loop.call_soon(done, error)
+            self._loop.call_soon(callback, error)
             return
         if any(
             isinstance(request, CountRecords | CountLive | FindOrphanedRows) for request in requests
         ):
-            self.flush_soon(lambda: self._submit_read(requests, done))
+            self.flush_soon(lambda: self._submit_read(requests, callback))
         else:
-            self._submit_read(requests, done)
+            self._submit_read(requests, callback)
 
     def flush_soon(
         self, callback: Callable[[], None], job: Callable[[], None] | None = None
@@ -235,17 +237,17 @@ class Store:
         await flushed.wait()
 
     def _submit_read(
-        self, requests: Sequence[ReadOperation], done: Callback[list[ReadOperationResult]]
+        self, requests: Sequence[ReadOperation], callback: Callback[list[ReadOperationResult]]
     ) -> None:
         error = self.failure or self._closed
         if error is not None:
-            done(error)
+            callback(error)
             return
         reader_index = min(range(limits.storage.READERS), key=self._pending_reads.__getitem__)
         self._pending_reads[reader_index] += 1
         reader = self._readers[reader_index]
         reader.submit(
-            partial(reader.read, requests), partial(self._on_read_done, reader_index, done)
+            partial(reader.read, requests), partial(self._on_read_done, reader_index, callback)
         )
 
     async def commit(self, operations: Sequence[WriteOperation]) -> list[WriteOperationResult]:
@@ -300,7 +302,9 @@ class Store:
         return self._directory.database
 
     def set_long_read(self, *, running: bool) -> None:
-        """Announce the start or end of a long read, so that checkpoints do not wait for it."""
+        """Record that a long read, such as a snapshot, starts or ends. Checkpoints do not wait for
+        it.
+        """
         self._writer.long_read_running = running
 
     def free_bytes(self) -> tuple[int, int]:
@@ -319,7 +323,9 @@ class Store:
                 self.fail(error)
                 self._free_bytes = (0, 1)
             self._free_bytes_expiry_s = now + limits.storage.FREE_SPACE_POLL_MS / 1000
-            self._writer.disk_almost_full = bool(classify_disk_usage(*self._free_bytes))
+            self._writer.disk_almost_full = (
+                classify_disk_usage(*self._free_bytes) is not DiskUsage.NORMAL
+            )
             if self._writer.disk_almost_full:
                 self.flush_soon(_no_op)
                 self._writer.reclaim_space()
@@ -362,22 +368,22 @@ class Store:
 
     def _on_commit_done(
         self,
-        done: Callback[list[WriteOperationResult]],
+        callback: Callback[list[WriteOperationResult]],
         outcome: tuple[list[WriteOperationResult], int] | BaseException,
     ) -> None:
         if isinstance(outcome, BaseException):
-            done(self.fail(outcome))
+            callback(self.fail(outcome))
             return
         results, self.commit_sequence = outcome
-        done(self._result_or_failure(results))
+        callback(self._result_or_failure(results))
 
     def _on_read_done(
-        self, reader_index: int, done: Callback[T], outcome: T | BaseException
+        self, reader_index: int, callback: Callback[T], outcome: T | BaseException
     ) -> None:
         self._pending_reads[reader_index] -= 1
         if isinstance(outcome, BaseException):
             self.fail(outcome)
-        done(self._result_or_failure(outcome))
+        callback(self._result_or_failure(outcome))
 
     def _result_or_failure(self, outcome: T | BaseException) -> T | StorageError:
         if self.failure is not None:

@@ -1,18 +1,19 @@
 """Apply an unsafe recovery to the data directory of a stopped node.
 
-`core/topology/unsafe_recovery.py` computes a layout without the nodes that are permanently lost.
-One surviving node creates that layout and saves it to a file, from which the other survivors read
-it. Each node replays its commit log and then applies the layout in a single transaction, so a crash
+An unsafe recovery restarts the surviving nodes as a new cluster after a permanent loss of quorum.
+`core/topology/unsafe_recovery.py` computes a layout (cluster metadata) without the lost nodes. One
+surviving node creates that layout and saves it to a file, from which the other survivors read it.
+Each node replays its commit log and then applies the layout in a single transaction, so a crash
 leaves the directory either unchanged or fully recovered. Repeating the recovery has no effect.
 
-A surviving node has not lost any data, so it keeps its incarnation and all its rows. Its metadata
-about the lost nodes is deleted. Shard groups that were recovering and would wait for the lost nodes
-forever are no longer marked as recovering, and serve the data that they have.
+A surviving node has not lost any data, so it keeps its data directory ID (incarnation) and all its
+rows. Its metadata about the lost nodes is deleted. Shard groups that were recovering and would wait
+for the lost nodes forever are no longer marked as recovering, and serve the data that they have.
 
 A Raft group that has lost its majority is re-bootstrapped. Its surviving members get their initial
 member IDs and a term above all earlier terms. The configuration changes in its log are replaced by
 empty entries, because they would add the lost nodes again. A member that had lost its Raft state
-has no usable log, but may have the last copy of the data; if it is the only survivor, the group
+has no usable log, but may have the last copy of the data. If it is the only survivor, the group
 restarts from that data.
 """
 
@@ -84,7 +85,7 @@ class RecoveryResult(Struct, frozen=True):
 
 
 def plan_path(directory: Path, cluster_id: int) -> Path:
-    """Return the path of the recovery file for the new cluster with this ID."""
+    """Return the path of the file that holds the unsafe recovery plan for this new cluster ID."""
     return directory / f"{RECOVERY_PREFIX}{cluster_id:016x}"
 
 
@@ -325,10 +326,10 @@ def metadata_changes(stored: DirectoryState, recovery: UnsafeRecovery) -> dict[s
 def _abandoned_recoveries(
     stored: DirectoryState, recovery: UnsafeRecovery
 ) -> list[tuple[int, int]]:
-    """Return the recovering groups that have lost the replicas that they would recover from.
+    """Return the shard groups whose repair after data loss cannot finish without the lost nodes.
 
-    The new layout merges the remaining replicas of these groups instead. A group that lost no
-    replica is not included, and continues its normal recovery.
+    After the unsafe recovery, the remaining replicas of these groups merge their data instead. A
+    group that lost no replica is not included, and continues its normal repair.
     """
     merging = {
         (int(keyspace.keyspace_id), transition.group)

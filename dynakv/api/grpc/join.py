@@ -71,7 +71,7 @@ class JoinRequests:
                 )
             elif request.admit:
                 change = ChangeRing(
-                    (Join(member),), apply=True, alone=True, timeout_ms=_ADMIT_TIMEOUT_MS
+                    (Join(member),), apply=True, skip_staged=True, timeout_ms=_ADMIT_TIMEOUT_MS
                 )
                 result = await change_layout(self._node, change)
                 if not isinstance(result, Failure):

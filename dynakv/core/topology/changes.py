@@ -40,13 +40,13 @@ Staged = tuple[MemberChange, ...]
 class ChangeRing(Struct, frozen=True, gc=False):
     """A request to stage membership changes for review and, with `apply`, to start all staged ones.
 
-    With `alone`, only the changes of this request are applied, and other staged changes stay
+    With `skip_staged`, only the changes of this request are applied, and other staged changes stay
     staged.
     """
 
     changes: tuple[MemberChange, ...] = ()
     apply: bool = False
-    alone: bool = False
+    skip_staged: bool = False
     force: bool = False  # Do not wait for replicas that are down to apply each step.
     if_epoch: int = 0  # If not 0, the layout must have this epoch.
     timeout_ms: int = 0
@@ -104,9 +104,9 @@ def _apply_ring_request(layout: Layout, change: RingRequest) -> Layout | Failure
 
 
 def _stage_or_apply(layout: Layout, change: ChangeRing) -> Layout | Failure:
-    if change.alone and not change.apply:
+    if change.skip_staged and not change.apply:
         return Failure(ErrorKind.INVALID, "alone = true requires apply = true")
-    staged = change.changes if change.alone else (*layout.staged, *change.changes)
+    staged = change.changes if change.skip_staged else (*layout.staged, *change.changes)
     if not staged:
         return _precondition("nothing is staged. First stage a node to join, leave or change.")
     if len(staged) > limits.topology.MEMBERS_MAX:
@@ -119,7 +119,9 @@ def _stage_or_apply(layout: Layout, change: ChangeRing) -> Layout | Failure:
     if not change.apply:
         return replace(layout, epoch=layout.epoch + 1, staged=staged)
     begun = transition.begin_change(layout, planned.after, forced=change.force)
-    return replace(begun, staged=_remaining_staged(layout.staged, staged) if change.alone else ())
+    return replace(
+        begun, staged=_remaining_staged(layout.staged, staged) if change.skip_staged else ()
+    )
 
 
 def _remaining_staged(

@@ -1,15 +1,17 @@
-"""Serves requests to change the layout, such as creating a keyspace or adding a node.
+"""Serves requests to change the cluster metadata, such as creating a keyspace or adding a node.
 
-Only the meta leader creates layouts (`node/topology/meta_group.py`), so any other node forwards the
-request to it. The meta leader commits the layout of the next epoch, persists it, and pushes it to
-every member. It responds when all members that are up have persisted and applied it. Members that
-are down fetch it later. The cluster serves clients throughout.
+The cluster metadata is called the *layout*, and its version number is the *epoch*. Only the *meta
+leader*, the leader of the Raft group that stores the layout, creates new layouts
+(`node/topology/meta_group.py`). Any other node forwards the request to it. The meta leader commits
+the layout of the next epoch, persists it, and pushes it to every cluster member. It responds when
+all members that are up have persisted and applied it. Members that are down fetch it later. The
+cluster serves clients throughout.
 
 A change requires that a majority of the members are up. Creating a keyspace also requires a
-majority of the replicas of each of its groups. A keyspace is not dropped while enough of its
+majority of the replicas of each of its shard groups. A keyspace is not dropped while enough of its
 replicas are unreachable to keep serving it on their own. A new keyspace is visible through every
-node, because a node reports a keyspace as unknown only after a majority has confirmed that
-(`node/request/unknown_keyspace.py`).
+node, because a node reports a keyspace as unknown only after a majority has confirmed that it does
+not exist (`node/request/unknown_keyspace.py`).
 
 A committed layout is never revoked, and an interrupted change completes by itself
 (`node/topology/sync.py`). A request that times out after its change has started gets an unknown
@@ -57,7 +59,7 @@ _FORWARDING_MARGIN_MS: Final = 2 * limits.api.DEADLINE_BUCKET_MS
 
 
 class _PendingChange:
-    """A request for a layout change that has not been responded to yet."""
+    """A request to change keyspaces or the ring that has not been responded to yet."""
 
     __slots__ = ("change", "deadline_ms", "epoch", "keyspace_id", "previous_layout", "respond")
 
@@ -76,10 +78,14 @@ class _PendingChange:
 
 
 class LayoutChanges:
-    """Accepts layout changes, and either executes them as the meta leader or forwards them."""
+    """Serves requests to change the layout (the cluster's members, keyspaces and placement).
+
+    The leader of the metadata Raft group executes them one at a time. Any other node forwards them
+    to that leader.
+    """
 
     def __init__(self, ctx: Context, layouts: LayoutSync, meta_group: MetaGroup) -> None:
-        """Commit new layouts through `meta_group`, and apply them locally through `layouts`."""
+        """Commit new cluster metadata through `meta_group`, and apply it locally through `layouts`."""
         self._ctx = ctx
         self._layouts = layouts
         self._meta_group = meta_group
@@ -92,18 +98,23 @@ class LayoutChanges:
 
     @property
     def is_idle(self) -> bool:
-        """True if this node is ready to create layouts and no change is queued or in progress."""
+        """True if this node may commit new cluster metadata and no change is queued or in progress."""
         busy = self._current is not None or self._queue or self._layouts.is_persisting
         return self._meta_group.is_ready and not (busy or self._committing)
 
     def publish(self, layout: Layout) -> None:
-        """Commit and distribute the next step of a ring change. Call this only if `is_idle`."""
+        """Commit and distribute the cluster metadata for the next stage of a running ring change.
+
+        Call this only if `is_idle`. A failure is ignored, because the rebalancer tries again.
+        """
         self._commit(layout, self._ctx.runtime.deadline(0), lambda _: None)
 
     def _commit(
         self, layout: Layout, deadline_ms: int, on_failure: Callable[[Failure], None]
     ) -> None:
-        """Commit a layout in the meta group, and only then persist and distribute it."""
+        """Commit new cluster metadata through Raft, and only then persist it and push it to the
+        peers.
+        """
         self._committing = True
         staying = {member.node_id for member in layout.members}
         removed = [peer for peer in self._ctx.peers.ids if peer not in staying]
@@ -123,7 +134,7 @@ class LayoutChanges:
         message: ProposeLayoutRequest | PushLayoutRequest | FetchLayoutRequest,
         respond: Callable[[PeerResponse], None],
     ) -> None:
-        """Serve a peer's request to propose, push or fetch a layout."""
+        """Serve a peer's request to change, store or fetch the layout (the cluster metadata)."""
         match message:
             case ProposeLayoutRequest():
                 self._handle_forwarded(message.change, respond)
@@ -135,7 +146,11 @@ class LayoutChanges:
     # --- executing changes -------------------------------------------------------------------
 
     def change(self, call_id: int, change: LayoutChange) -> None:
-        """Serve a client's request for a layout change, locally or through the meta leader."""
+        """Serve a client's request to change keyspaces or the ring.
+
+        The leader of the metadata Raft group executes it, so the request is forwarded if that is
+        another node.
+        """
         ctx = self._ctx
 
         def respond(response: ProposeLayoutResponse) -> None:
@@ -164,7 +179,9 @@ class LayoutChanges:
         self._meta_group.find_leader(deadline_ms, on_leader, on_no_leader)
 
     def _dispatch(self, pending: _PendingChange, leader: NodeId) -> None:
-        """Queue a change if this node is the meta leader, and otherwise forward it."""
+        """Queue a change if this node leads the metadata Raft group, or else forward it to
+        `leader`.
+        """
         ctx, change = self._ctx, pending.change
         if leader == ctx.node_id:
             self._submit(pending)
@@ -202,7 +219,7 @@ class LayoutChanges:
     def _handle_forwarded(
         self, change: LayoutChange, respond: Callable[[PeerResponse], None]
     ) -> None:
-        """Serve a change that another node has forwarded to this one."""
+        """Queue a cluster metadata change that a peer forwarded, or reject it if not the leader."""
         ctx = self._ctx
         if not self._meta_group.is_leader:
             detail = f"nothing was done: node {ctx.node_id} is not the meta leader. Try again"
@@ -225,7 +242,7 @@ class LayoutChanges:
         self._start_next()
 
     def _resume_queue(self) -> None:
-        """Resume the changes that were queued while another layout was in progress."""
+        """Restart the queue of changes, which waits while other cluster metadata is being applied."""
         if self._queue:
             self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms, self._start_next)
 
@@ -239,7 +256,9 @@ class LayoutChanges:
                 pending.respond(ProposeLayoutResponse(self._layouts.epoch, 0, failure))
 
     def _start_change(self, pending: _PendingChange) -> Failure | None:
-        """Build and propose the layout for a change. Return a failure if the change is rejected."""
+        """Build and propose the new cluster metadata for a change. Return a failure if it is
+        rejected.
+        """
         ctx, change = self._ctx, pending.change
         failure = validate_layout_change(ctx.topology.layout, change) or self._check_cluster_ready(
             change
@@ -313,10 +332,10 @@ class LayoutChanges:
                 return KeyspaceId(candidate)
 
     def _push(self, layout: Layout, deadline_ms: int, removed: Sequence[NodeId] = ()) -> None:
-        """Push a locally durable layout to all members. A member that misses it fetches it later.
+        """Send new cluster metadata, which is durable on this node, to all cluster members.
 
-        `removed` lists the members that the layout removes. They also receive it, and then shut
-        down.
+        A member that misses it fetches it later. `removed` lists the members that the new metadata
+        removes. They also receive it, and then shut down.
         """
         ctx = self._ctx
         message = PushLayoutRequest(encode(layout))
@@ -328,7 +347,11 @@ class LayoutChanges:
             self._schedule_poll()
 
     def _schedule_poll(self) -> None:
-        """Recheck the current change later, when a silent member may be marked as down."""
+        """Check again later whether the current metadata change can be reported as successful.
+
+        A member that has not confirmed the change may by then be marked as down, and need not be
+        waited for.
+        """
         ctx = self._ctx
 
         def poll() -> None:
@@ -354,7 +377,10 @@ class LayoutChanges:
             self._start_next()
 
     def _unconfirmed_members(self, current: _PendingChange) -> list[NodeId]:
-        """Return the members that must still confirm a layout before its change succeeds."""
+        """Return the nodes that must still confirm new cluster metadata before its change succeeds.
+
+        Nodes that are down are left out if the remaining confirmations are enough.
+        """
         ctx = self._ctx
         missing = [
             peer for peer in ctx.peers.ids if not self._layouts.peer_has_epoch(peer, current.epoch)

@@ -1,9 +1,10 @@
 """Background deletion of the rows and metadata that dropped keyspaces leave on this node's disk.
 
-The orphaned rows are found by comparing the disk with the current layout. The cleanup therefore
-needs no state of its own, and continues after a restart. The rows are never read or written again,
-because their keyspace ID is in no layout and is never reused. Hints and the rows of Raft groups are
-stored in system keyspaces, which are kept as long as the keyspace that they belong to exists.
+These *orphaned* rows are found by comparing the keyspace IDs on disk with those that the cluster
+currently has. The cleanup therefore needs no state of its own, and continues after a restart. The
+rows are never read or written again, because a keyspace ID is never reused. Hints and the rows of
+Raft groups are stored in internal system keyspaces, which are kept as long as the keyspace that
+they belong to exists.
 """
 
 from collections.abc import Sequence
@@ -26,10 +27,10 @@ _GROUP_METADATA_KINDS = (
 
 
 class KeyspaceCleanup:
-    """Deletes orphaned rows in small batches, at startup and after a keyspace is dropped."""
+    """Deletes the rows of dropped keyspaces in small batches, at startup and after each drop."""
 
     def __init__(self, ctx: Context) -> None:
-        """Schedule the first scan, and delete the metadata of keyspaces that no longer exist."""
+        """Schedule a search for rows of dropped keyspaces, and delete those keyspaces' metadata."""
         self._ctx = ctx
         self._running = False
         self._rescan_needed = False
@@ -62,7 +63,7 @@ class KeyspaceCleanup:
             )
 
     def _start_scan(self) -> None:
-        """Start to search for rows of keyspaces that are not in the current layout."""
+        """Start to search the disk for rows of keyspaces that no longer exist."""
         if self._running:
             self._rescan_needed = True
             return
@@ -131,4 +132,4 @@ class KeyspaceCleanup:
 
 
 def _ignore_result(_: object) -> None:
-    """Ignore the result. The store works in order, so there is no need to wait for it."""
+    """Ignore a disk write's result. Writes run in order, so nothing has to wait for this one."""

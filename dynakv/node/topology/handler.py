@@ -1,4 +1,4 @@
-"""Routes the layout and rebalancing requests of peers to the component that serves them."""
+"""Routes peers' requests about cluster metadata and rebalancing to the right component."""
 
 from dynakv.node.messages.peer import Respond
 from dynakv.node.messages.topology import RebalanceStatusRequest, TopologyRequest
@@ -7,10 +7,10 @@ from dynakv.node.topology.rebalancer import Rebalancer
 
 
 class TopologyHandler:
-    """The entry point for every `TopologyRequest`."""
+    """Receives all requests from peers that concern cluster metadata or rebalancing progress."""
 
     def __init__(self, changes: LayoutChanges, rebalancer: Rebalancer) -> None:
-        """Route to the given components."""
+        """Route rebalancing status requests to `rebalancer`, and all other requests to `changes`."""
         self._changes = changes
         self._rebalancer = rebalancer
 

@@ -1,24 +1,27 @@
 """Handoff of the rows of shard groups that this node no longer replicates to their replicas.
 
-This is ownership handoff after a ring change, in leaderless keyspaces. For hinted handoff, see
-`node/hints/`.
+This is ownership handoff after a ring change, in leaderless keyspaces. A shard group is a token
+range of one keyspace. For hinted handoff, see `node/hints/`.
 
 A group's quorums never need a former replica (`core/topology/transition.py`). However, that replica
 may hold the only copy of a write at consistency level one, or of a write that it accepted while the
-others were down. A row is therefore deleted here only after a current replica is known to *cover*
-it, which means that it has the same or a newer version, or that its GC watermark makes the row
-obsolete. Rows that the replica lacks are sent to it first, together with this node's GC watermark.
-The watermark is sent as 0 if this node was recovering from data loss when it left the group.
+other replicas were down. A row is therefore deleted here only after a current replica is known to
+*cover* it. That replica either has the same or a newer version, or its *GC watermark* makes the row
+obsolete. The watermark is the timestamp up to which all replicas were proven equal, so that
+tombstones may have been purged.
+
+Rows that the replica lacks are sent to it first, together with this node's GC watermark. The
+watermark is sent as 0 if this node was recovering from data loss when it left the group.
 
 A replica that is still joining is not used, because it has no GC watermark yet and would accept
 rows that were deleted long ago. If the group has just shrunk to two replicas, both must cover each
 row. Either one may still find that its own copy is corrupt, and then needs this node's copy
 (`node/repair/corruption.py`).
 
-A marker for each former group is persisted together with the layout that moves the group away
-(`node/topology/sync.py`). It is deleted with the group's GC fence and watermark once no rows are
-left, so a node that returns to the group starts empty. The handoff processes one page at a time,
-and pauses between pages so that client requests take priority.
+A marker for each former group is persisted together with the cluster metadata that moves the group
+away (`node/topology/sync.py`). Once no rows are left, the marker is deleted along with the group's
+tombstone GC state, so a node that returns to the group starts empty. The handoff processes one page
+of rows at a time, and pauses between pages so that client requests take priority.
 """
 
 from collections.abc import Callable
@@ -52,7 +55,11 @@ _ALL_LEAVES = list(range(LEAVES))
 
 
 class Handoff:
-    """Hands off and deletes the rows of this node's former shard groups, one page at a time."""
+    """Empties the shard groups (token ranges) that this node no longer replicates.
+
+    One page of rows at a time, it makes sure that a current replica has the rows, and then deletes
+    them here.
+    """
 
     def __init__(self, ctx: Context) -> None:
         """Create the handoff. It does nothing until `start` is called."""
@@ -66,7 +73,7 @@ class Handoff:
         self._task: Task | None = None
 
     def start(self) -> None:
-        """Resume the handoffs that an earlier run did not finish, and watch for new layouts."""
+        """Resume the handoffs that were unfinished at the last restart, and watch for ring changes."""
         ctx = self._ctx
         for keyspace, group, marker in metadata.group_entries(
             ctx.store.persisted.metadata, metadata.FORMER_GROUP
@@ -78,7 +85,9 @@ class Handoff:
         self._start_next_page()
 
     def _on_layout_change(self) -> None:
-        """Record the groups that the current layout has moved away from this node."""
+        """Queue the shard groups that new cluster metadata has moved away from this node for
+        handoff.
+        """
         ctx = self._ctx
         replicated, former_groups = (
             dict.fromkeys(ctx.topology.leaderless_groups()),
@@ -99,16 +108,16 @@ class Handoff:
             self._start_next_page()
 
     def _is_former_group(self, keyspace: int, group: int) -> bool:
-        """Return True if the keyspace exists and this node is not a replica of the group.
+        """Return True if the keyspace exists and this node is not a replica of the shard group.
 
-        A directory that was rolled back may mark a group as former although the node is a replica
-        again.
+        The handoff marker on disk is not enough to decide this. A data directory that was rolled
+        back may have the marker although the node is a replica again.
         """
         placement = self._ctx.topology.by_id.get(keyspace)
         return placement is not None and not placement.is_leaderless_replica[group]
 
     def _start_next_page(self) -> None:
-        """Start a page of the group that has waited longest, and move that group to the back."""
+        """Start to hand off one page of rows. The shard groups that need a handoff take turns."""
         ctx, former_groups = self._ctx, self._ctx.store.former_groups.pending
         group_id = next(iter(former_groups), None)
         self._running = group_id is not None
@@ -128,7 +137,7 @@ class Handoff:
         self._ctx.store.pending_writes.after_pending(partial(self._scan_page, group_id, after))
 
     def schedule_next_page(self, *, failed: bool = False) -> None:
-        """Schedule the next page after a pause, which is longer if this page failed."""
+        """Schedule the handoff of the next page of rows, after a pause that is longer if `failed`."""
         self._failures += failed
         config, now_ms = self._ctx.config, self._ctx.runtime.now.mono_ms
         throttle_ms = self._ctx.runtime.throttle.pause_ms(self._work_unit, now_ms)
@@ -179,7 +188,10 @@ class Handoff:
         _PageHandoff(self, self._ctx, placement, group_id[1], peers, page).start(page_start)
 
     def _finish_group(self, group_id: _GroupId) -> None:
-        """Delete the metadata of an empty group. Only then may the group move back here."""
+        """Delete the metadata of a shard group whose rows have all been handed off.
+
+        Only after that may the group be assigned to this node again.
+        """
         ctx = self._ctx
         ctx.store.gc_watermarks.remove_group(*group_id)
         names = [
@@ -198,7 +210,7 @@ class Handoff:
 
 
 class _PageHandoff:
-    """Hands off one page of rows to each of the given replicas in sequence, and then deletes it."""
+    """Makes sure that each of the given replicas has one page of rows, then deletes the rows here."""
 
     def __init__(
         self,
@@ -222,7 +234,10 @@ class _PageHandoff:
         self._keys_to_keep: dict[bytes, None] = {}
 
     def start(self, after: bytes | None) -> None:
-        """Ask the next replica which versions it has of the page, whose keys follow `after`."""
+        """Ask the next replica for its versions of the page's keys, to find the rows that it lacks.
+
+        The page starts after the key `after`, or at the first key if that is None.
+        """
         self._after = after
         self._peer, *self._peers = self._peers
         self._peer_records: dict[bytes, Record] = {}
@@ -293,7 +308,11 @@ class _PageHandoff:
         self._send(request, partial(self._on_write_response, records))
 
     def _on_write_response(self, records: list[Record], response: object) -> None:
-        """Keep the rows that the replica did not accept. Rows below its GC fence are obsolete."""
+        """Mark the rows that the replica did not accept, so that they are not deleted here.
+
+        A row that it rejected as too old for tombstone GC (`GC_FENCED`) is obsolete, and is
+        deleted.
+        """
         if isinstance(response, PeerFailure):
             self._handoff.schedule_next_page(failed=True)
             return
@@ -328,7 +347,9 @@ class _PageHandoff:
         )
 
     def _on_purged(self, handed_off: list[Record], rows: list[Record | None]) -> None:
-        """Reread the rows that were not purged. They may be corrupt, or may already be gone."""
+        """Reread the handed-off rows that could not be deleted, to find out which of them are
+        corrupt.
+        """
         remaining = [
             record.key for record, row in zip(handed_off, rows, strict=True) if row is None
         ]
@@ -344,7 +365,10 @@ class _PageHandoff:
             self._handoff.schedule_next_page()
 
     def _delete_corrupt_rows(self, keys: list[bytes], response: object) -> None:
-        """Delete the corrupt rows. Any other remaining row is handled in a later pass."""
+        """Delete the corrupt rows of a page, because they can never be handed off.
+
+        Any other remaining row is handled when the shard group is scanned again.
+        """
         assert isinstance(response, ReadRecordsResult)
         ctx, keyspace, former_groups = (
             self._ctx,

@@ -1,14 +1,15 @@
 """The meta group on a node: committing layouts, finding the meta leader, and re-bootstrapping.
 
-The meta group is the Raft group that stores the latest layout (`core/topology/meta_group.py`). Only
-its leader, the *meta leader*, creates layouts, and it commits each one before any other node sees
-it.
+A *layout* is one version of the cluster metadata: the members, the keyspaces and the replica
+placement. The *meta group* is the Raft group that stores the latest layout
+(`core/topology/meta_group.py`). Only its leader, the *meta leader*, creates layouts, and it commits
+each one before any other node sees it.
 
 A new meta leader first reads and applies the last committed layout. A layout whose author crashed
 right after the commit is therefore still applied, first on the new leader and then on all nodes,
-which see its epoch in the header of every frame. Other nodes find the meta leader in the same way
-as the leader of any Raft group. Without a majority of the meta group, the layout cannot change, but
-nothing else is affected.
+which see its epoch (version number) in the header of every message. Other nodes find the meta
+leader in the same way as the leader of any Raft group. Without a majority of the meta group, the
+layout cannot change, but nothing else is affected.
 
 `MetaRebootstrap` replaces a meta group that has permanently lost its quorum.
 """
@@ -35,10 +36,14 @@ _Term = tuple[int, int]  # (the meta group's keyspace ID, Raft term)
 
 
 class MetaGroup:
-    """Tracks whether this node may create layouts, and commits them in the meta group."""
+    """This node's interface to the meta group, the Raft group that stores the cluster metadata.
+
+    It finds the group's leader. On the leader, it also commits new versions of the metadata
+    (layouts).
+    """
 
     def __init__(self, ctx: Context, raft: MultiRaft, layouts: LayoutSync) -> None:
-        """Watch for elections, because a new leader must read the last committed layout."""
+        """Watch for elections, because a new leader must first read the committed cluster metadata."""
         self._ctx = ctx
         self._raft = raft
         self._layouts = layouts
@@ -57,19 +62,23 @@ class MetaGroup:
 
     @property
     def _leading_member(self) -> RaftGroup | None:
-        """This node's member of the meta group if it is the leader, and otherwise None."""
+        """This node's member of the metadata Raft group if it is the leader, and otherwise None."""
         group = self._raft.host.groups.get((self._placement.keyspace_id, 0))
         return group if group is not None and group.is_leader else None
 
     @property
     def is_ready(self) -> bool:
-        """True if this node is the meta leader and has applied the last committed layout."""
+        """True if this node leads the metadata Raft group and has applied its last committed
+        layout.
+        """
         group = self._leading_member
         return group is not None and _term_of(group) == self._caught_up_term
 
     @property
     def is_leader(self) -> bool:
-        """True if this node is the meta leader, even if it has not read the last layout yet."""
+        """True if this node leads the metadata Raft group, even if it has not read the metadata
+        yet.
+        """
         return self._leading_member is not None
 
     def find_leader(
@@ -78,7 +87,10 @@ class MetaGroup:
         on_found: Callable[[NodeId], None],
         on_failure: Callable[[str], None],
     ) -> None:
-        """Call `on_found` with the meta leader's node, or `on_failure` at the deadline."""
+        """Find the node that leads the metadata Raft group, and pass its ID to `on_found`.
+
+        If no leader responds by the deadline, call `on_failure` with an error message.
+        """
         search = _FindLeaderRequest(
             self._ctx.node_id, self._placement, deadline_ms, on_found, on_failure
         )
@@ -87,7 +99,7 @@ class MetaGroup:
     # --- committing layouts ------------------------------------------------------------------
 
     def commit(self, layout: Layout, callback: Callable[[Failure | None], None]) -> None:
-        """Commit a layout in the meta group. Call this only if `is_ready`.
+        """Commit a new version of the cluster metadata through Raft. Call this only if `is_ready`.
 
         `callback` gets None on success. Otherwise it gets a failure, which says whether the layout
         may still have been committed.
@@ -128,7 +140,9 @@ class MetaGroup:
             self._catch_up()
 
     def _catch_up(self) -> None:
-        """Read the last committed layout, once in each term in which this node leads."""
+        """Read and apply the committed cluster metadata, once in each term in which this node
+        leads.
+        """
         group = self._raft.host.groups.get((self._placement.keyspace_id, 0))
         if group is None or group.raft.member.role is not Role.LEADER or self._reading:
             return
@@ -188,7 +202,7 @@ def _commit_failure(outcome: tuple[OperationResult, ...] | RaftResult) -> Failur
 
 
 class _FindLeaderRequest(LeaderRequest):
-    """Finds the meta leader with a linearizable read, which only the real leader can serve."""
+    """Finds the metadata Raft group's leader with a linearizable read, which only it can serve."""
 
     __slots__ = ("_node_id", "_on_failure", "_on_found")
 
@@ -240,31 +254,32 @@ def _no_listener() -> None:
 
 
 class MetaRebootstrap:
-    """Re-bootstraps the meta group after a majority of its members have lost their Raft state.
+    """Replaces the Raft group that stores the cluster metadata after most members lost their state.
 
-    This happens when a whole cluster is restored from snapshots, and when a single-node cluster is.
-    A member that lost its state never votes under its old ID again, and it cannot rejoin without a
-    majority (`node/multiraft/membership/rejoin.py`). The old group can therefore never commit
-    again, and has committed nothing since the loss, so the layouts on the members are the newest
-    that exist. The replica with the smallest node ID then creates a layout with a new meta group.
-    Its epoch jumps far ahead, so that it cannot equal an epoch that the old group committed and all
-    nodes have lost.
+    This happens when a whole cluster, or a cluster of one node, is restored from snapshots. A
+    member that lost its Raft state never votes under its old ID again, and it cannot rejoin without
+    a majority (`node/multiraft/membership/rejoin.py`). The old meta group can therefore never
+    commit again, and has committed nothing since the loss. The layouts (versions of the cluster
+    metadata) on the nodes are thus the newest that exist. The replica with the smallest node ID
+    then creates a layout with a new meta group. Its epoch jumps far ahead, so that it cannot equal
+    an epoch that the old group committed and all nodes have lost.
 
     The members must have been without their state at the same time, because one could have rejoined
-    before the next one failed. They are therefore polled twice, and a member counts only if it
-    reports the same pending member ID both times. A member that has been admitted no longer reports
-    that ID.
+    before the next one failed. They are therefore polled twice. Each reports the new member ID
+    under which it is waiting to rejoin, and counts only if it reports the same ID both times. A
+    member that has been admitted no longer reports that ID.
 
-    Every member of the cluster must respond, including those outside the meta group. An unreachable
+    Every node of the cluster must respond, including those outside the meta group. An unreachable
     node may be the only one that knows a keyspace, and it would delete that keyspace when it
-    received a layout with a higher epoch. A change is acknowledged once a majority of all members
-    have it, so fewer responses would be enough in a large cluster in which few nodes lost data, but
-    that case does not justify a separate rule. A node that is permanently gone has to be started
-    with an empty directory.
+    received a layout with a higher epoch. Fewer responses would be enough in a large cluster in
+    which few nodes lost data, but that case does not justify a separate rule. A node that is
+    permanently gone has to be started with an empty data directory.
     """
 
     def __init__(self, ctx: Context, raft: MultiRaft, layouts: LayoutSync) -> None:
-        """Create the check. It does nothing until `start` is called."""
+        """Prepare to check whether the metadata Raft group has lost its quorum. `start` begins
+        that.
+        """
         self._ctx = ctx
         self._raft = raft
         self._layouts = layouts
@@ -274,7 +289,9 @@ class MetaRebootstrap:
         self._outstanding = 0
 
     def start(self) -> None:
-        """Start checking periodically whether the meta group must be re-bootstrapped."""
+        """Start to check periodically whether the metadata Raft group must be replaced by a new
+        one.
+        """
         self._schedule_poll()
 
     def _schedule_poll(self) -> None:
@@ -302,9 +319,11 @@ class MetaRebootstrap:
             )
 
     def _may_rebootstrap(self, group: Keyspace) -> bool:
-        """Return True if this node is responsible for a re-bootstrap and the group has no leader.
+        """Return True if this node is the one to replace the metadata Raft group, if that is
+        needed.
 
-        The node must also have the newest layout that it knows of.
+        It must be the replica with the smallest node ID, see no leader in the group, and know of no
+        newer cluster metadata than its own.
         """
         ctx = self._ctx
         if min(group.placement[0]) != ctx.node_id:
@@ -324,7 +343,7 @@ class MetaRebootstrap:
             self._evaluate_reports(group)
 
     def _evaluate_reports(self, group: Keyspace) -> None:
-        """Re-bootstrap the group if the last two polls both show that it has lost its majority."""
+        """Replace the metadata Raft group if two polls in a row show that most members lost state."""
         ctx, previous = self._ctx, self._previous_reports
         self._previous_reports = {node: member for node, member in self._reports.items() if member}
         lost = [node for node, member in previous.items() if member == self._reports.get(node)]
@@ -349,4 +368,4 @@ class MetaRebootstrap:
 
 
 def _do_nothing() -> None:
-    """Do nothing. The other nodes fetch the layout when they see its epoch."""
+    """Do nothing. Other nodes fetch the new cluster metadata when they see its version number."""

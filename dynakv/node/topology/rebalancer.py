@@ -1,9 +1,10 @@
-"""The rebalancer, which runs on the meta leader and advances a ring change layout by layout.
+"""The rebalancer, which moves shard groups to their new replicas during a ring change.
 
-It polls every member for the groups in which that member has caught up and the groups that it still
-has to hand off. From the responses, `core/topology/transition.py` computes the next layout, if any
-group can take a step. The whole state of a change is in the layout, so a new meta leader continues
-without any information from the previous one.
+It runs on the meta leader, the node that commits new layouts (versions of the cluster metadata). It
+polls every cluster member for the shard groups that the member has finished streaming and the
+groups that it still has to hand off. From the responses, `core/topology/transition.py` computes the
+next layout, if any group is ready to add or drop a replica. The whole state of a change is in the
+layout, so a new meta leader continues without any information from the previous one.
 """
 
 from functools import partial
@@ -24,12 +25,15 @@ _GroupId = tuple[int, int]  # (keyspace ID, shard group number)
 
 
 class Rebalancer:
-    """Drives a ring change while this node is the meta leader, and reports local progress."""
+    """Drives a ring change while this node leads the metadata Raft group.
+
+    On every node, it also reports the node's own progress to that leader.
+    """
 
     def __init__(
         self, ctx: Context, changes: LayoutChanges, anti_entropy: AntiEntropy, raft: MultiRaft
     ) -> None:
-        """Watch for ring changes, and resume the one in the current layout, if any."""
+        """Watch for ring changes, and resume the one that is in progress, if any."""
         self._ctx = ctx
         self._changes = changes
         self._streaming = Streaming(ctx, anti_entropy)
@@ -106,7 +110,9 @@ class Rebalancer:
             )
 
     def _members_are_current(self) -> bool:
-        """Return True if all live members have the current layout, or the wait has timed out."""
+        """Return True if all live nodes have the current cluster metadata, or waiting has timed
+        out.
+        """
         ctx = self._ctx
         now_ms = ctx.runtime.now.mono_ms
         if not any(ctx.peers.is_up(peer) and self._is_behind(peer) for peer in ctx.peers.ids):
@@ -117,7 +123,7 @@ class Rebalancer:
         return now_ms - self._waiting_since_ms > ctx.config.suspect_timeout_ms
 
     def _is_behind(self, peer: NodeId) -> bool:
-        """Return True if a member has not been seen with the current layout yet."""
+        """Return True if a peer has not been seen with the current version of the cluster metadata."""
         return (self._ctx.peers[peer].epoch or 0) < self._ctx.topology.layout.epoch
 
     def _on_status(self, peer: NodeId, response: object) -> None:
@@ -130,7 +136,7 @@ class Rebalancer:
             self._advance()
 
     def _advance(self) -> None:
-        """Compute the next layout from the members' statuses, and publish it if there is one."""
+        """Advance the ring change: commit new cluster metadata if the nodes' progress allows it."""
         ctx, changes = self._ctx, self._changes
         self._schedule_poll()
         change = ctx.topology.layout.change
@@ -146,8 +152,12 @@ class Rebalancer:
         if layout is not None and layout.change is None and self._outdated.intersection(leaving):
             return  # Under its older layout, a leaving member has not started its handoff yet.
         if layout is not None:
-            done = sum(arrived for arrived, _ in transition.change_progress(layout).values())
-            ctx.runtime.log_event("rebalance_progress", epoch=layout.epoch, groups_arrived=done)
+            groups_arrived = sum(
+                arrived for arrived, _ in transition.change_progress(layout).values()
+            )
+            ctx.runtime.log_event(
+                "rebalance_progress", epoch=layout.epoch, groups_arrived=groups_arrived
+            )
             self._published = ctx.runtime.throttle.begin(ctx.runtime.now.mono_ms)
             changes.publish(layout)
 

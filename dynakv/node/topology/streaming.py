@@ -1,20 +1,24 @@
 """Streaming: a new replica of a leaderless shard group copies the data from the other replicas.
 
-`core/topology/transition.py` determines which replicas must *catch up* before a group takes its
-next step. A replica has caught up when it has merged enough other replicas to form a majority with
-them, or all of them after an unsafe recovery. Each merge is a repair session
-(`node/repair/session.py`). A session counts only if it began after the group got its current
-replicas, and after they started to reject coordinators that know only the previous ones. That is
-the case when the local layout accepts no older epoch for the group, and the peer's frames show that
-it has this layout too.
+A shard group (token range) changes its replicas one at a time. `core/topology/transition.py`
+determines which replicas must *catch up* before the next such change. A replica has caught up when
+it has merged the data of enough other replicas to form a majority with them, or of all of them
+after an unsafe recovery. Each merge is a repair session (`node/repair/session.py`).
+
+A session counts only if it began after the group got its current replicas, and after they started
+to reject coordinators that know only the previous ones. That is the case when the local cluster
+metadata accepts no older epoch for the group, and the peer's messages show that it has this
+metadata too.
 
 A new replica serves requests from the start. It responds to reads with the rows that it has, which
-is safe because reads go to a majority. It also has a GC fence from the start
-(`node/topology/sync.py`), so that rows whose tombstones the others have purged cannot return
-through it. It adopts the GC watermarks of the other replicas when it sees them
-(`node/state/gc_watermarks.py`). That is safe because those watermarks were established before the
-transition, and any valid row at or below them can only have come from a replica that took part in
-establishing them.
+is safe because reads go to a majority.
+
+Deleted rows must not return through a new replica after the other replicas have purged their
+tombstones. It therefore has a *GC fence* from the start, a timestamp at or below which it rejects
+writes (`node/topology/sync.py`). It also adopts the other replicas' *GC watermarks*, the timestamps
+up to which they were proven equal (`node/state/gc_watermarks.py`). That is safe because those
+watermarks were established before the replicas changed. Any valid row at or below them can only
+have come from a replica that took part in establishing them.
 
 No progress is persisted. A restarted node compares the replicas again, which is cheap if they are
 already equal.
@@ -35,24 +39,24 @@ _GroupId = tuple[int, int]  # (keyspace ID, shard group number)
 
 
 class _CatchUpProgress:
-    """The peers that one group has merged since it got its current replicas."""
+    """The peers from which this node has streamed one shard group since its replicas last changed."""
 
     __slots__ = ("caught_up", "in_session", "merged", "order", "since_epoch")
 
-    def __init__(self, since_epoch: int, others: Iterable[NodeId]) -> None:
+    def __init__(self, since_epoch: int, replicas: Iterable[NodeId]) -> None:
         self.since_epoch = since_epoch
         # The order in which to try the peers. A peer whose session fails moves to the end.
-        self.order = list(others)
+        self.order = list(replicas)
         self.merged: dict[NodeId, None] = {}
         self.in_session = False
         self.caught_up = False
 
 
 class Streaming:
-    """Catches up this node's replicas of the groups that are in transition, a few at a time."""
+    """Copies data to this node for the shard groups whose replicas are changing, a few at a time."""
 
     def __init__(self, ctx: Context, anti_entropy: AntiEntropy) -> None:
-        """Watch for new layouts, and start with the groups that are already moving to this node."""
+        """Watch for ring changes, and start with the shard groups that are already moving here."""
         self._ctx = ctx
         self._anti_entropy = anti_entropy
         self._groups: dict[_GroupId, _CatchUpProgress] = {}
@@ -62,10 +66,12 @@ class Streaming:
         self._on_layout_change()
 
     def caught_up_groups(self) -> list[_GroupId]:
-        """Return the (keyspace ID, group) of each group in which this replica has caught up.
+        """Return the (keyspace ID, group) of each shard group that this node has finished
+        streaming.
 
-        A group counts only once the GC watermark of the merged peers is in effect here. Otherwise
-        this replica could accept rows whose tombstones those peers have purged.
+        A group counts only once this node has also adopted the peers' GC watermark, the timestamp
+        up to which they may have purged tombstones. Otherwise it could accept rows that were
+        deleted.
         """
         caught_up = [group_id for group_id, progress in self._groups.items() if progress.caught_up]
         return [
@@ -75,7 +81,10 @@ class Streaming:
         ]
 
     def _on_layout_change(self) -> None:
-        """Track the current layout's transitions, and discard the merges of earlier steps."""
+        """Update the shard groups to stream after the cluster metadata has changed.
+
+        A group whose replicas have changed again starts over.
+        """
         groups: dict[_GroupId, _CatchUpProgress] = {}
         for group_id, transition in self._local_transitions():
             progress = self._groups.get(group_id)
@@ -92,7 +101,7 @@ class Streaming:
             self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms, self._poll)
 
     def _local_transitions(self) -> list[tuple[_GroupId, ReplicaTransition]]:
-        """Return the transitions in which this node must catch up and may already start to."""
+        """Return the shard groups that this node must stream and can start now, with their changes."""
         return [
             ((keyspace, group), transition)
             for keyspace, placement in self._ctx.topology.by_id.items()
@@ -105,7 +114,11 @@ class Streaming:
 
     def _poll(self) -> None:
         ctx = self._ctx
-        unfinished = {w: m for w, m in self._groups.items() if not m.caught_up}
+        unfinished = {
+            group_id: progress
+            for group_id, progress in self._groups.items()
+            if not progress.caught_up
+        }
         self._update_task(len(unfinished))
         if not unfinished:
             self._polling = False
@@ -121,7 +134,10 @@ class Streaming:
                 free_slots -= 1
 
     def _start_session(self, group_id: _GroupId, progress: _CatchUpProgress) -> bool:
-        """Start a repair session with the group's next peer. Return False if none can start now."""
+        """Start to stream a shard group from its next replica, by a repair session.
+
+        Return False if no session can start now.
+        """
         ctx, (keyspace, group) = self._ctx, group_id
         if group_id in ctx.store.recovering or not ctx.store.trees.is_known(keyspace, group):
             return False

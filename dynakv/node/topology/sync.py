@@ -1,21 +1,22 @@
-"""Keeps this node's layout up to date by fetching, persisting and applying newer ones.
+"""Keeps this node's layout (its copy of the cluster metadata) up to date.
 
-A node applies a layout only after it is on its disk. The header of every frame carries the sender's
-epoch. A node that sees a newer epoch fetches that layout, which also completes any change whose
-distribution was interrupted. New layouts are created in `node/topology/changes.py`.
+A node applies a layout only after it is on its disk. The header of every message between nodes
+carries the sender's *epoch*, the version number of its layout. A node that sees a newer epoch
+fetches that layout, which also completes any change whose distribution was interrupted. New layouts
+are created in `node/topology/changes.py`.
 
-A restored data directory may have lost a newer layout. The node therefore stays marked as
-*restored* until enough members have responded in this run and none has a newer layout. While it is
-marked, it does not assume that a keyspace that is new to it is empty, and puts its groups of that
-keyspace into recovery (`node/repair/recovery.py`). A node that is the only member of its layout has
-no peer to ask. It stays marked until an operator confirms that its groups may serve the data that
-they have.
+A data directory that was restored from a backup may have lost a newer layout. The node therefore
+stays marked as *restored* until enough cluster members have responded since it started, and none
+has a newer layout. While it is marked, it does not assume that a keyspace that is new to it is
+empty, and puts its shard groups of that keyspace into recovery (`node/repair/recovery.py`). A node
+that is the only member of its layout has no peer to ask. It stays marked until an operator confirms
+that its groups may serve the data that they have.
 
-A restored directory may also be older than all current members. They still recognize the node, and
-send it their layout (`node/membership/heartbeat.py`). If it reached no member in time, it may have
-continued on its own with a re-bootstrapped meta group (`node/topology/meta_group.py`). However high
-the epoch of such a layout is, it is rejected by every node that has a layout which its authors had
-lost.
+The layout in a restored directory may be so old that it lists none of the current members. They
+still recognize the node, and send it their layout (`node/membership/heartbeat.py`). If the node
+reached no member in time, it may have continued on its own with a new metadata Raft group
+(`node/topology/meta_group.py`). Its layouts then conflict with the cluster's. However high their
+epoch is, they are rejected by every node that has a layout which the restored node had lost.
 """
 
 from collections import deque
@@ -45,7 +46,7 @@ _RESTORED_REASON: Final = "the node was restored and may have held data of this 
 
 
 class LayoutSync:
-    """Persists and applies new layouts, and tracks the layout epoch of each peer."""
+    """Persists and applies new layouts (cluster metadata), and tracks the version on each peer."""
 
     def __init__(
         self,
@@ -83,7 +84,11 @@ class LayoutSync:
             ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._poll_restored_single_node)
 
     def mark_restored(self) -> None:
-        """Mark the node as restored after peers have shown that it has lost data."""
+        """Treat this node as restored from a backup, because peers have shown that it has lost
+        data.
+
+        The node then no longer assumes that a keyspace that is new to it is empty.
+        """
         if self._ctx.peers.ids and not self._ctx.topology.restored:
             self._ctx.topology.set_restored(restored=True)
             mark = operations.PutMetadata({metadata.RESTORED: b"detected by peers"})
@@ -92,7 +97,7 @@ class LayoutSync:
     # --- the layouts of peers ----------------------------------------------------------------
 
     def handle_header(self, header: Header) -> None:
-        """Record the epoch in a peer's frame header, and fetch the peer's layout if it is newer."""
+        """Record the cluster metadata version in a peer's message, and fetch the metadata if newer."""
         ctx = self._ctx
         if self._has_conflicting_layout(header):
             return
@@ -106,10 +111,11 @@ class LayoutSync:
             self._clear_restored_if_confirmed()
 
     def handle_unknown_peer(self, header: Header) -> None:
-        """Record the epoch of a node in this cluster that the current layout does not list.
+        """Record the metadata version (epoch) of a cluster node that this node's metadata does not
+        list.
 
-        If that epoch is newer, this node's layout is outdated and no new layout may be based on it.
-        The epoch is ignored if it belongs to a rejected layout whose author has since been removed.
+        If that epoch is newer, this node's metadata is outdated and no change may be based on it.
+        The epoch is ignored if this node has already rejected that peer's metadata as conflicting.
         """
         if (
             header.cluster_id == self._ctx.topology.layout.cluster_id
@@ -121,22 +127,25 @@ class LayoutSync:
         return self._conflicting_peers.get(header.node_id) == header.incarnation
 
     def lagging_members(self) -> list[str]:
-        """Return the sorted IDs of the members that have not been seen with the current layout."""
+        """Return the sorted IDs of the peers that have not been seen with the current cluster
+        metadata.
+        """
         return sorted(
             peer for peer in self._ctx.peers.ids if not self.peer_has_epoch(peer, self.epoch)
         )
 
     def _clear_restored_if_confirmed(self) -> None:
-        """Clear the restored mark if enough members have responded and none has a newer layout.
+        """Stop treating this node as restored once peers confirm that its cluster metadata is
+        current.
 
-        From then on, a keyspace that is new to this node is really new. A committed layout is not
+        From then on, a keyspace that is new to this node is really new. A metadata change is not
         acknowledged until a majority of the members have it, so a majority of responses is enough,
         and a permanently lost member does not block this. This node does not count towards that
-        majority, because it may have lost the layout itself.
+        majority, because it may have lost the change itself.
 
-        Only responses to heartbeats of this run count, because other frames may be older. Raft
-        groups that are still being loaded must be treated as restored, so the mark stays until they
-        are loaded.
+        Only responses to heartbeats that this process sent count, because other messages may be
+        older. Raft groups that are still being loaded must be treated as restored, so the node also
+        waits until they are loaded.
         """
         ctx = self._ctx
         silent = ctx.peers.without_heartbeat()
@@ -163,11 +172,13 @@ class LayoutSync:
 
     @property
     def epoch(self) -> int:
-        """The epoch of the current layout."""
+        """The version number of the cluster metadata that this node has applied."""
         return self._ctx.topology.layout.epoch
 
     def peer_has_epoch(self, peer: str, epoch: int) -> bool:
-        """Return True if a peer has been seen with a layout of this epoch or a newer one."""
+        """Return True if a peer has been seen with this version of the cluster metadata or a newer
+        one.
+        """
         return (self._ctx.peers[peer].epoch or 0) >= epoch
 
     def _fetch_from(self, peer: str) -> None:
@@ -189,7 +200,10 @@ class LayoutSync:
         )
 
     def _check_for_conflict(self, peer: str, response: PeerResponse) -> None:
-        """Ignore the epochs of a peer with a rejected layout, until its incarnation changes."""
+        """If a peer's cluster metadata was rejected as conflicting, log that and stop fetching it.
+
+        The peer's metadata versions are ignored until its data directory is replaced or restored.
+        """
         ctx = self._ctx
         if response != PeerFailure(FailureReason.CLUSTER_MISMATCH) or ctx.peers[peer].epoch is None:
             return
@@ -206,7 +220,11 @@ class LayoutSync:
     # --- applying layouts --------------------------------------------------------------------
 
     def receive(self, raw: bytes, respond: Callable[[PeerResponse], None]) -> None:
-        """Validate an encoded layout, and respond after it has been persisted and applied."""
+        """Validate encoded cluster metadata and, if it is newer, persist and apply it. Then
+        respond.
+
+        The response is this node's resulting epoch, or a failure if the metadata was rejected.
+        """
         ctx = self._ctx
         try:
             layout = topology_layout.decode(raw)
@@ -228,7 +246,9 @@ class LayoutSync:
             self.install(layout, lambda: respond(PushLayoutResponse(self.epoch)))
 
     def install(self, layout: Layout, callback: Callable[[], None]) -> None:
-        """Persist and apply a layout, unless a newer one is applied first. Then call `callback`."""
+        """Persist and apply new cluster metadata, unless a newer version comes first. Then call
+        back.
+        """
         self._newest_epoch = max(self._newest_epoch, layout.epoch)
         self._persist_queue.append((layout, callback))
         if not self.is_persisting:
@@ -280,11 +300,14 @@ class LayoutSync:
         ]
 
     def _raise_gc_fences(self, layout: Layout) -> dict[str, bytes | None]:
-        """Set the GC fences of the groups that move here, and return their metadata entries.
+        """Make the shard groups that move to this node reject writes older than tombstone GC
+        allows.
 
         A delayed request may carry a row whose tombstone the other replicas have already purged.
-        They reject such a row, and a new replica must do the same from the start. The fence is set
-        as late as any of their fences can be.
+        They reject such a row by their GC fence, a minimum timestamp for writes, and a new replica
+        must do the same from the start. Its fence is set as late as any of their fences can be.
+
+        Return the metadata entries that persist the new fences.
         """
         ctx = self._ctx
         fence = make_timestamp(ctx.clock.wall_now_ms() - ctx.config.gc_grace_ms * 3 // 4)
@@ -309,7 +332,9 @@ class LayoutSync:
         return entries
 
     def _former_group_markers(self, layout: Layout) -> dict[str, bytes | None]:
-        """Return metadata entries that mark the groups that `layout` moves off this node."""
+        """Return the metadata entries that mark for cleanup the groups that `layout` moves off this
+        node.
+        """
         former = [
             (int(keyspace.keyspace_id), group)
             for keyspace in layout.all_keyspaces
@@ -331,7 +356,7 @@ class LayoutSync:
         callback: Callable[[], None],
         response: object,
     ) -> None:
-        """Wait for the writes that were accepted under older layouts, and then apply the layout.
+        """Apply new cluster metadata once the writes accepted under the old version are on disk.
 
         Those writes may need several transactions.
         """

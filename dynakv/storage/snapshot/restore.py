@@ -5,20 +5,20 @@ that have been deleted since. The restore therefore changes the copy as follows:
 
 * Every shard group is marked as recovering (`core/store/metadata.py`), and serves no reads until it
   has been repaired from enough other replicas.
-* The node gets a new incarnation. The incarnation is the writer ID in its stamps and part of its
-  call IDs, and the old one was used for stamps that the snapshot does not contain. With a new
-  incarnation, the node also does not act as its former member of any Raft group
+* The data directory gets a new random ID, its *incarnation*. This ID is part of the version of each
+  write and of each call ID, and the old one was used for writes that the snapshot does not contain.
+  With a new incarnation, the node also does not act as its former member of any Raft group
   (`node/multiraft/startup.py`).
 * The HLC upper bound is set to the maximum of the snapshot's, the old directory's and the wall
   clock.
-* The newer of the snapshot's and the old directory's layout is kept. The entry `metadata.RESTORED`
-  records that the node may have applied an even newer one.
+* The newer of the snapshot's and the old directory's layout (cluster metadata) is kept. The
+  metadata key `metadata.RESTORED` records that the node may have applied an even newer one.
 * Groups that the node replicated at the time of the snapshot, but no longer does, are marked for
   handoff so that their rows are removed.
 * Merkle checkpoints and the metadata about peers are deleted, because they are out of date.
 
 All changes are made to a copy with a temporary name. The old database and its logs are moved into a
-separate folder before the copy takes their place. If the restore is interrupted between these
+subdirectory before the copy takes their place. If the restore is interrupted between these
 steps, no node will start on the directory, and the operator repeats the restore. The identity of
 the old database is saved in a file beforehand, because its files may have been separated by then.
 """
@@ -78,12 +78,12 @@ def restore(data_dir: Path, source: Path, *, discard: bool = False) -> RestoreRe
     """Install a snapshot as the database of a stopped node.
 
     If an error is raised, the directory is either unchanged, or its old database has been moved
-    into a folder and the restore must be repeated.
+    into a subdirectory and the restore must be repeated.
 
     Args:
         data_dir: The node's data directory. It is created if it does not exist.
         source: The snapshot file.
-        discard: Delete the old database instead of keeping it in a folder in `data_dir`.
+        discard: Delete the old database instead of keeping it in a subdirectory of `data_dir`.
 
     Raises:
         UsageError: `source` is not a valid snapshot, or belongs to another node or cluster.
@@ -149,7 +149,7 @@ def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) ->
     directory.remove_temporary_files()
     try:
         shutil.copyfile(source, directory.unfinished)
-        _rewrite(directory.unfinished, layout, entries, (incarnation, starts, hlc_upper_bound_ms))
+        _rewrite(directory.unfinished, layout, entries, incarnation, starts, hlc_upper_bound_ms)
         corrupt_rows = _count_corrupt_rows(directory.unfinished)
         if old is not None and directory.database.exists():
             _save_old_identity(directory, old)
@@ -185,11 +185,13 @@ def _count_corrupt_rows(copy: Path) -> int:
 
 
 def _former_group_entries(snapshot: _Identity, layout: Layout) -> dict[str, bytes]:
-    """Return metadata entries for the groups that the node has left since the snapshot.
+    """Return the handoff markers for the shard groups that the node has left since the snapshot.
 
-    Without these entries the rows would never be removed. If such a group later returned to this
-    node, it would start with values that the other replicas have deleted and purged. The node may
-    have been recovering when the snapshot was taken, so the rows do not support a GC watermark.
+    Without these metadata entries, the groups' rows would never be removed. If such a group later
+    returned to this node, it would start with values that the other replicas have deleted and
+    purged. The markers say that the node was recovering, because it may have been when the snapshot
+    was taken. Its rows may then be incomplete, so the handoff must not rely on its tombstone GC
+    state.
     """
     keyspace_ids = {int(keyspace.keyspace_id) for keyspace in layout.all_keyspaces}
     current_groups = metadata.replicated_groups(layout.all_keyspaces, snapshot.node_id)
@@ -293,13 +295,18 @@ def _check_free_space(path: Path, source: Path) -> None:
 
 
 def _rewrite(
-    path: Path, layout: Layout, entries: dict[str, bytes], run_state: tuple[int, int, int]
+    path: Path,
+    layout: Layout,
+    entries: dict[str, bytes],
+    incarnation: int,
+    starts: int,
+    hlc_upper_bound_ms: int,
 ) -> None:
     """Durably turn the copy of the snapshot into a database on which the node can start.
 
-    `run_state` is the new incarnation, the number of starts, and the HLC upper bound in ms.
+    `entries` are the metadata entries to add. `incarnation` is the new ID of the data directory,
+    and `starts` is the number of times that the node has started.
     """
-    incarnation, starts, hlc_upper_bound_ms = run_state
     connection = sqlite3.connect(path, isolation_level=None)
     try:
         connection.execute("PRAGMA journal_mode = WAL")
@@ -324,22 +331,25 @@ def _rewrite(
 
 
 def _move_old_database(directory: Directory) -> Path | None:
-    """Move the old database and its logs into a new folder. Return it, or None without files."""
+    """Move the old database and its logs into a new subdirectory, and return that subdirectory.
+
+    Return None if there are no such files.
+    """
     database = directory.database
     files = [Path(f"{database}{suffix}") for suffix in ("", "-wal", "-shm")]
     files = [f for f in (*files, *commit_log.list_segments(directory.path)) if f.exists()]
     if not files:
         return None
     stem = directory.path / time.strftime(f"{REPLACED_PREFIX}%Y%m%dT%H%M%SZ", time.gmtime())
-    folder, number = stem, 1
-    while folder.exists():
+    destination, number = stem, 1
+    while destination.exists():
         number += 1
-        folder = Path(f"{stem}-{number}")
-    folder.mkdir(mode=0o700)
+        destination = Path(f"{stem}-{number}")
+    destination.mkdir(mode=0o700)
     # Move the database first, and durably. A node does not start without the database, but it might
     # start on a database that lacks its WAL, and so lose acknowledged writes.
     for file in files:
-        file.rename(folder / file.name)
-        directories.sync(folder)
+        file.rename(destination / file.name)
+        directories.sync(destination)
         directories.sync(directory.path)
-    return folder
+    return destination

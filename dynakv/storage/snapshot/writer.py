@@ -54,7 +54,9 @@ class SnapshotSource(Protocol):
         """Flush all committed rows, run `job` on the writer thread, then call `callback`."""
 
     def set_long_read(self, *, running: bool) -> None:
-        """Announce the start or end of a long read transaction."""
+        """Tell the database that a snapshot's long read starts or ends, so checkpoints need not
+        wait.
+        """
 
 
 class SnapshotOptions(Struct, frozen=True):
@@ -139,9 +141,10 @@ class SnapshotWriter:
             raise StorageError(self._abort_reason)
 
     def _pause_writer(self) -> None:
-        """Block until everything is flushed and the writer thread has paused.
+        """Block until all memtables are flushed and the database's writer thread has paused.
 
-        Raises StorageError if the store has failed.
+        The snapshot can then start from a state without a partly applied flush. Raises StorageError
+        if the storage engine has failed.
         """
         paused = threading.Event()
         is_paused = False
@@ -163,7 +166,7 @@ class SnapshotWriter:
             raise StorageError("the node's database has failed")
 
     def _monitor(self) -> None:
-        """Check the limits until the snapshot ends, and abort it if one is exceeded."""
+        """Watch WAL growth and free disk space, and abort the snapshot if either reaches its limit."""
         wal = Path(f"{self._source.database}-wal")
         base_bytes = file_size(wal)
         while not self._ended.wait(self._options.check_interval_ms / 1000):

@@ -48,7 +48,7 @@ def test_with_admit_the_node_becomes_a_member_and_nothing_else_is_applied(node: 
     assert response.waits_for == ""
     (change,) = node.requests
     assert isinstance(change, ChangeRing)
-    assert (change.changes, change.apply, change.alone) == ((Join(NEW),), True, True)
+    assert (change.changes, change.apply, change.skip_staged) == ((Join(NEW),), True, True)
 
 
 def test_a_temporary_failure_is_reported_and_a_permanent_one_rejects_the_node(node: Any) -> None:

@@ -77,7 +77,7 @@ def test_if_staged_rejects_a_request_after_a_concurrent_change() -> None:
 
 def test_applying_a_change_alone_keeps_other_staged_changes() -> None:
     staged = after(LAYOUT, ChangeRing((NEW, SetWeight(NodeId("a"), 2))))
-    applied = after(staged, ChangeRing((NEW,), apply=True, alone=True))
+    applied = after(staged, ChangeRing((NEW,), apply=True, skip_staged=True))
     assert applied.staged == (SetWeight(NodeId("a"), 2),)
     assert applied.change is not None
     assert [m.weight for m in applied.change.target_members] == [1, 1, 1, 1]
@@ -89,7 +89,7 @@ def test_applying_a_change_alone_keeps_other_staged_changes() -> None:
         (LAYOUT, ChangeRing(apply=True), "nothing is staged"),
         (LAYOUT, ChangeRing((Leave(NodeId("x")),)), "'x' is not a member; the members are a, b, c"),
         (LAYOUT, ChangeRing((NEW,), if_epoch=9), "if_epoch is 9, but the layout has epoch 1"),
-        (LAYOUT, ChangeRing((NEW,), alone=True), "requires apply = true"),
+        (LAYOUT, ChangeRing((NEW,), skip_staged=True), "requires apply = true"),
         (LAYOUT, RevertRing(), "no ring change is staged or in progress"),
         (
             after(LAYOUT, ChangeRing((NEW,), apply=True), RevertRing()),
@@ -134,5 +134,7 @@ def test_describe_subject_names_the_ring_or_the_keyspace() -> None:
 def test_an_address_change_keeps_the_other_staged_changes_of_its_member() -> None:
     moves_away, leaves = SetAddress(NodeId("b"), "b:2"), Leave(NodeId("b"))
     staged = after(LAYOUT, ChangeRing((moves_away, leaves)))
-    moved = after(staged, ChangeRing((SetAddress(NodeId("b"), "b:3"),), apply=True, alone=True))
+    moved = after(
+        staged, ChangeRing((SetAddress(NodeId("b"), "b:3"),), apply=True, skip_staged=True)
+    )
     assert moved.staged == (leaves,)
