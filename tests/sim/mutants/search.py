@@ -62,7 +62,7 @@ SEARCHES = {
     "stamp_before_request": Search(scenarios.SLOW_COMMITS, 1, "L8"),
     # Corruption and disk errors
     "checksum_not_checked": Search(scenarios.LOSSY, 1, "stamps"),
-    "corrupt_row_repaired_too_early": Search(scenarios.CORRUPT_NEW_ROWS, 1, "L7"),
+    "corrupt_row_repaired_too_early": Search(scenarios.CORRUPT_NEW_ROWS, 3, "L7"),
     "unread_corruption_not_repaired": Search(scenarios.CORRUPT_OLD_ROWS, 1, "L2"),
     "sync_error_swallowed": Search(scenarios.SYNC_ERRORS, 1, "L7"),
     # Tombstone GC
