@@ -163,7 +163,7 @@ class Node:
 
         # Hinted handoff, tombstone GC and Raft keyspaces.
         self._hints = HintService(ctx)
-        self.tombstone_gc = TombstoneGC(ctx, self._gc_fence, self.anti_entropy.sync)
+        self.tombstone_gc = TombstoneGC(ctx, self._gc_fence, self.anti_entropy.repair_group)
         self.raft = MultiRaft(ctx, self.gossip_states)
 
         # Layout changes.

@@ -154,8 +154,8 @@ def build_node_status(
         tombstone_gc: The source of the tombstone GC statistics. If None, they are left empty.
     """
     cache, clock_monitor = ctx.store.cache, ctx.clock.monitor
-    waiting = {} if tombstone_gc is None else tombstone_gc.pending_records()
-    waits_for = {} if tombstone_gc is None else tombstone_gc.blocking_nodes()
+    waiting = {} if tombstone_gc is None else tombstone_gc.tombstones_waiting()
+    waits_for = {} if tombstone_gc is None else tombstone_gc.waits_for()
     return NodeStatus(
         starts=ctx.store.persisted.starts,
         commit_sequence=commit_sequence,
@@ -163,7 +163,7 @@ def build_node_status(
         newest_epoch=ctx.topology.newest_epoch,
         clock_in_sync=clock_monitor.in_sync,
         clock_jumps=clock_monitor.jumps,
-        disk_full=bool(ctx.store.disk_usage),
+        disk_full=ctx.store.is_low_on_space,
         recovering_groups=len(ctx.store.recovering),
         corrupt_rows=len(ctx.store.corrupt_rows),
         peers=[

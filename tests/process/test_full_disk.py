@@ -54,10 +54,10 @@ async def test_filling_the_disk_with_values_and_tombstones_does_not_crash_the_no
             puts = deletions = 0
             while not (error := await try_write(clients, put(puts))):
                 puts += 1
-            assert "whose disks are nearly full: n1" in error
+            assert "whose disks are almost full: n1" in error
             while not (error := await try_write(clients, delete_absent_key(deletions))):
                 deletions += 1
-            assert "whose disks are nearly full: n1" in error
+            assert "whose disks are almost full: n1" in error
             assert puts > DISK_MB * 2
             assert deletions
             cluster.kill()

@@ -1,7 +1,8 @@
-"""Batching of the puts and gets that arrive in the same iteration of the driver loop.
+"""Batching of the puts and gets that arrive in the same pass of the node's event loop.
 
-Compatible requests are combined into one `PutBatch` or `GetBatch`. A batch needs only one range of
-timestamps, one deadline timer and one request per peer. Each caller still gets its own response.
+Requests with the same keyspace, consistency, deadline and options are combined into one `PutBatch`
+or `GetBatch`. A batch needs only one range of timestamps, one deadline timer and one request per
+peer. Each caller still gets its own response.
 """
 
 from dynakv import limits
@@ -16,7 +17,11 @@ from dynakv.node.state.context import Context
 
 
 class RequestBatcher:
-    """Collects compatible requests into batches, which start when the iteration ends."""
+    """Combines the puts or gets that arrive together into one quorum write or quorum read.
+
+    Requests are compatible if they have the same keyspace, consistency, deadline and options. The
+    batches start at the end of the current pass of the event loop.
+    """
 
     def __init__(
         self,

@@ -38,10 +38,11 @@ class Consistency(Struct, frozen=True, gc=False):
     def write_quorum(self, placement: Placement) -> int:
         """Return the number of replicas that must acknowledge a write.
 
-        If an explicit number is at least the keyspace's write quorum, it is raised to the write
-        quorum of a group in transition, which can be higher. Otherwise the group's future replicas
-        might lack an acknowledged write. A write is rejected if the group has fewer replicas than
-        the returned number.
+        While the replicas of a shard group are changing, its write quorum can be higher than the
+        keyspace's. A client that explicitly requests at least the keyspace's quorum then gets the
+        higher one. Otherwise the group's future replicas might lack an acknowledged write.
+
+        The result can exceed the number of replicas, in which case the write is rejected.
         """
         quorum = placement.quorums.w
         if not self.explicit:
@@ -167,7 +168,11 @@ def _report_success(
     positions: list[int],
     records: list[Record | None],
 ) -> None:
-    """Report the results of one sub-operation, using the entry indices of the full request."""
+    """Report the successful keys of one quorum operation that served only part of a request.
+
+    `positions` are indices into that part, and `entries` maps them to indices into the whole
+    request.
+    """
     request_entries = [entries[position] for position in positions]
     if records:
         for i, position in zip(request_entries, positions, strict=True):

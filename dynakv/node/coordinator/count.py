@@ -49,7 +49,7 @@ def count_groups(ctx: Context, message: ReplicaCountRequest, respond: Respond) -
 
 
 class QuorumCount:
-    """Coordinates one `CountRequest`."""
+    """Counts the live keys of some shard groups (token ranges) at a read quorum of replicas."""
 
     def __init__(self, ctx: Context, call_id: int, message: CountRequest, deadline_ms: int) -> None:
         """Prepare the count. `deadline_ms` is a monotonic time."""
@@ -71,7 +71,7 @@ class QuorumCount:
         self._finished = False
 
     def start(self) -> None:
-        """Send the request to R replicas of every group."""
+        """Ask a read quorum of the replicas of each shard group to count its live keys."""
         ctx, placement = self._ctx, self._placement
         groups_by_replica: dict[NodeId, list[int]] = {}
         for group in self._counts:

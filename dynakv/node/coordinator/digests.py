@@ -17,7 +17,7 @@ def resolve_digests(
     """Replace the digests in a response with records that the read already has, where possible.
 
     Args:
-        entries: The entries that the response covers.
+        entries: For each key in the response, its index among the keys of the whole read.
         response: A replica's response in which some keys have the status DIGEST.
         resolver: The merged responses that the read has received so far.
 
@@ -58,7 +58,11 @@ def resolve_digests(
 def select_entries(
     entries: list[int], response: ReplicaReadResponse, positions: list[int]
 ) -> tuple[list[int], ReplicaReadResponse]:
-    """Return the entries at `positions`, and the response reduced to those entries."""
+    """Reduce a replica's read response to the keys at `positions` within that response.
+
+    `entries` gives the index of each of the response's keys in the whole read. The result holds the
+    selected indices and the reduced response.
+    """
     statuses, watermarks = response.statuses, response.watermarks
     kept = None if statuses is None else [statuses[position] for position in positions]
     selected = ReplicaReadResponse(
@@ -70,11 +74,11 @@ def select_entries(
 
 
 def _is_superseded(digest: Record, known: Record) -> bool:
-    """Return True if merging the digest's record into `known` would change nothing.
+    """Return True if the record that a digest stands for would add nothing to `known`.
 
-    The full record is then not needed, because the digest's stamps are enough to show that its
-    replica is stale. The value stamp must be strictly older: with equal stamps, the merge would
-    compare the values themselves.
+    The full record need not be fetched then, because the versions in the digest already show that
+    its replica is stale. The value's version must be strictly older: with equal versions, the merge
+    would compare the values themselves.
     """
     return (digest.value_time, digest.value_writer) < (
         known.value_time,

@@ -1,9 +1,9 @@
 """Setting or removing the expiry of existing keys, without rewriting their values.
 
-The coordinator first allocates timestamps, then reads the keys at quorum, and then writes only
-their expiry registers. It writes nothing for a key that is absent, or whose current expiry is not
-later than the allocated timestamp. Such a write could revive a value that other readers have
-already seen as expired.
+A record's expiry has its own timestamp, so it can be written separately from the value. The
+coordinator first allocates timestamps, then reads the keys at quorum, and then writes only their
+new expiries. It writes nothing for a key that is absent or has expired by the allocated timestamp.
+Such a write could revive a value that other readers have already seen as expired.
 """
 
 from dynakv.core.hlc import wall_ms_of
@@ -20,7 +20,10 @@ from dynakv.node.state.context import Context
 
 
 class ExpireBatch:
-    """Coordinates one `ExpireRequest`. These are rare, so they are not batched together."""
+    """Coordinates one `ExpireRequest`: it reads the keys, then writes their new expiries.
+
+    These requests are rare, so several of them are never combined into one operation.
+    """
 
     def __init__(
         self,
@@ -73,7 +76,10 @@ class ExpireBatch:
         )
 
     def _on_read(self, entries: list[int], records: list[Record | None]) -> None:
-        """Write the new expiry for those of the given entries whose keys are live."""
+        """Write the new expiry for the keys that were read and found live, and answer the rest.
+
+        `entries` are the indices of the keys that were read, and `records` is parallel to all keys.
+        """
         now_ms = self._ctx.clock.wall_now_ms()
         written_entries: list[int] = []
         changes: list[Record] = []
@@ -127,7 +133,7 @@ class ExpireBatch:
         )
 
     def _make_change(self, i: int, key: bytes) -> Record:
-        """Return the record to write for entry `i`: a tombstone if the new expiry has passed."""
+        """Return the record that sets the expiry of key `i`, or a tombstone if that is in the past."""
         time, writer = self._first_timestamp + i, self._ctx.clock.writer
         expiry_ms = self._request.expiries_ms[i] if self._request.expiries_ms else 0
         ttl_ms = self._request.ttls_ms[i] if self._request.ttls_ms else 0
@@ -147,7 +153,7 @@ class ExpireBatch:
 
 
 def _is_newer(change: Record, record: Record) -> bool:
-    """Return True if every register in `change` has a higher stamp than the one in `record`."""
+    """Return True if the expiry in `change`, and its value if any, are newer than in `record`."""
     expiry = (change.expiry_time, change.expiry_writer) > (
         record.expiry_time,
         record.expiry_writer,

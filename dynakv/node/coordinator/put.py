@@ -148,7 +148,7 @@ class PutBatch:
     # --- writes that return the previous values ----------------------------------------------
 
     def _on_previous_read(self, entries: list[int], found: list[Record | None]) -> None:
-        """Assign timestamps to entries whose previous records have been read, and write them."""
+        """Assign timestamps to the keys whose previous records have been read, and write them."""
         before = {i: found[i] for i in entries}
         if self._times is not None:
             self._write_if_previous_fits(before, [self._times[i] for i in entries])
@@ -165,7 +165,7 @@ class PutBatch:
     def _write_if_previous_fits(
         self, before: dict[int, Record | None], times: Sequence[int]
     ) -> None:
-        """Write each entry whose previous value fits into the response, and reject the others."""
+        """Write each key whose previous value fits into the response, and reject the other keys."""
         latest: dict[bytes, Record] = {}  # The latest record by key, because a key may be repeated.
         records: dict[int, Record] = {}
         refused: list[int] = []
@@ -194,7 +194,7 @@ class PutBatch:
         )
 
     def _make_record(self, i: int, time: int) -> Record:
-        """Return the record for entry `i` with the given HLC timestamp."""
+        """Return the record for the batch's key number `i`, with the given HLC timestamp."""
         writer = self._ctx.clock.writer if self._writers is None else self._writers[i]
         expiry_ms = 0 if self._expiries_ms is None else self._expiries_ms[i]
         ttl_ms = 0 if self._ttls_ms is None else self._ttls_ms[i]
@@ -204,7 +204,7 @@ class PutBatch:
     # --- records and responses ---------------------------------------------------------------
 
     def _make_records(self) -> list[Record]:
-        """Return the records for all entries. Their timestamps must have been assigned."""
+        """Return the records for all keys of the batch, whose timestamps must be assigned already."""
         times = self._times
         assert times is not None
         default_ttl_ms = self._placement.keyspace.settings.default_ttl_ms
@@ -258,7 +258,7 @@ def put_bytes(put: PutRequest) -> int:
 def _record_with_expiry(
     key: bytes, value: bytes | None, time: int, writer: int, expiry_ms: int, ttl_ms: int
 ) -> Record:
-    """Return the record for one entry. An expiry in the past turns the write into a delete."""
+    """Return the record to write for one key. An expiry in the past turns it into a delete."""
     if value is None:
         return make_record(key, None, 0, time, writer)
     if expiry_ms == KEEP_EXPIRY:

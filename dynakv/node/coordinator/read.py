@@ -34,10 +34,11 @@ from dynakv.node.state.placement import Placement
 
 
 class QuorumRead:
-    """Reads a batch of keys from R replicas each, with one request per replica and attempt.
+    """Reads a batch of keys from a quorum of replicas, and repairs the replicas that are stale.
 
-    Every entry is reported exactly once, through either `on_found(entries, records)` or
-    `on_failed(entries, failure)`. The list `records` is parallel to all keys of the batch.
+    Each replica gets one request for all of its keys. Every key is reported exactly once, through
+    either `on_found(entries, records)` or `on_failed(entries, failure)`. An *entry* is the index of
+    a key in the batch. The list `records` is parallel to all keys of the batch.
     """
 
     def __init__(
@@ -164,7 +165,7 @@ class QuorumRead:
         self._release_if_done()
 
     def _release_if_done(self) -> None:
-        """Release the read's memory once all entries are reported and no request is in flight."""
+        """Release the read's memory once all keys are reported and no request is in flight."""
         if not (self._in_flight or self._read_repair.in_flight or self._open_count):
             self._release()
 
@@ -216,7 +217,7 @@ class QuorumRead:
             self._process_response(replica, *select_entries(entries, response, others))
 
     def _process_errors(self, replica: NodeId, statuses: list[tuple[int, KeyStatus]]) -> None:
-        """Handle the entries for which a replica returned an error status instead of a record."""
+        """Handle the keys for which a replica returned an error status instead of a record."""
         to_retry = [i for i, status in statuses if status is KeyStatus.RETRY]
         needed_entries = [i for i in to_retry if self._needs_response(i)]
         if needed_entries:
@@ -228,7 +229,7 @@ class QuorumRead:
         self._record_failure([i for i, status in statuses if status is not KeyStatus.RETRY])
 
     def _needs_response(self, i: int) -> bool:
-        """Return True if entry `i` is still open, or more responses can repair a corrupt row."""
+        """Return True if key `i` has no result yet, or if more responses can repair a corrupt row."""
         return not self._resolver.reported[i] or self._read_repair.is_corrupt(i)
 
     def _merge(
@@ -238,7 +239,7 @@ class QuorumRead:
         records: list[Record | None],
         watermarks: list[int] | None,
     ) -> None:
-        """Merge the records of one replica, then report or repair the entries that have a quorum.
+        """Merge the records of one replica, then report or repair the keys that have a quorum.
 
         A response beyond the quorum only reveals replicas that need repair. It is ignored while a
         blocking read repair is in progress, because the winning version must not change while its
@@ -286,7 +287,7 @@ class QuorumRead:
         records: list[Record | None],
         watermarks: list[int] | None,
     ) -> bool:
-        """Merge a response that covers all entries and is identical to all earlier ones.
+        """Count a response that covers all keys of the read and equals all earlier responses.
 
         This is the fast path of `_merge`. It handles nearly all responses, in a third of the time.
         It returns False and changes nothing if the response does not qualify.
@@ -322,10 +323,10 @@ class QuorumRead:
         )
 
     def _conclude(self, ready: list[int], late: list[int]) -> None:
-        """Report the ready entries on which the replicas agree, and start read repair for the rest.
+        """Report the keys on which a quorum agrees, and start read repair where replicas differ.
 
-        `ready` lists the entries that have just reached their quorum. `late` lists those that were
-        already reported and for which a differing response has now arrived.
+        `ready` lists the indices of the keys that have just reached their quorum. `late` lists keys
+        that were already reported and for which a differing response has now arrived.
         """
         agreed = [i for i in ready if i not in self._mismatched] if self._mismatched else ready
         if agreed:
@@ -337,7 +338,7 @@ class QuorumRead:
         return record.key == self._resolver.keys[i] and is_intact(record)
 
     def _merge_record(self, i: int, record: Record | None, watermark: int) -> None:
-        """Merge a record that differs from the current winner. The first one becomes the winner."""
+        """Merge one replica's record for key `i` into the newest version that the read has seen."""
         winners, max_watermarks = self._resolver.winners, self._resolver.watermarks
         if not self._resolver.response_counts[i]:
             winners[i], max_watermarks[i] = record, watermark
@@ -353,7 +354,7 @@ class QuorumRead:
             winners[i] = record if known is None else merge(known, record)
 
     def _observe_watermark(self, i: int, watermark: int) -> None:
-        """Report a replica's GC watermark, so that the local replica can adopt a higher one."""
+        """Record up to when a replica may purge tombstones, so that this node can catch up with it."""
         group = self._placement.groups_of([self._resolver.keys[i]])[0]
         self._ctx.store.gc_watermarks.observe_peer_watermark(
             self._placement.keyspace_id, group, watermark
@@ -383,7 +384,10 @@ class QuorumRead:
         self._read_from_spares(entries)
 
     def _read_from_spares(self, entries: list[int] | None = None) -> None:
-        """Request entries from the replicas that are still unused. None means all open entries."""
+        """Read the keys with these indices from the replicas that have not been contacted yet.
+
+        If `entries` is None, all keys that still need a response are read.
+        """
         needed_entries = None if entries is None else set(entries)
         for replica in sorted(self._spare):
             spare = self._spare[replica]

@@ -44,10 +44,12 @@ class ReadResolver:
 
 
 class ReadRepair:
-    """Writes the winning versions of one read to the replicas that lack them.
+    """Writes the newest versions that a quorum read found to the replicas that lack them.
 
-    Every unreported entry that is passed to `repair` ends in exactly one call of
-    `on_complete(entries)` or `on_failed(entries)`, unless the deadline passes first.
+    An *entry* is the index of a key in the read, and its *winner* is the merge of all responses for
+    it. If a key that is passed to `repair` has not been reported to the client yet, it ends in
+    exactly one call of `on_complete(entries)` or `on_failed(entries)`, unless the deadline passes
+    first.
     """
 
     __slots__ = (
@@ -81,11 +83,11 @@ class ReadRepair:
         on_failed: Callable[[list[int]], None],
         on_write_done: Callable[[], None],
     ) -> None:
-        """Prepare the repair.
+        """Prepare the read repair for one quorum read.
 
-        An entry is complete when `copies_required` replicas store its winner; with 0, it never
-        waits. `on_write_done` is called after each response to a write, and `in_flight` is the
-        number of writes that have no response yet.
+        A key is reported to `on_complete` when `copies_required` replicas store its newest version.
+        With 0, the read never waits for a repair. `on_write_done` is called after each response to
+        a repair write.
         """
         self._ctx = ctx
         self._replica = replica
@@ -115,7 +117,11 @@ class ReadRepair:
         watermarks: list[int] | None,
         invalid: list[int],
     ) -> None:
-        """Record which versions a replica has, except for the `invalid` entries."""
+        """Record which version of each key a replica returned, to tell later whether it is stale.
+
+        `entries` are the indices of the keys in the read. Those in `invalid` failed verification
+        and are left out.
+        """
         if invalid:
             bad = set(invalid)
             good = [position for position, i in enumerate(entries) if i not in bad]
@@ -124,24 +130,25 @@ class ReadRepair:
         self._responses.append((replica, entries, records, watermarks))
 
     def record_corruption(self, replica: NodeId, i: int, status: KeyStatus) -> None:
-        """Record whether `status` reports a corrupt row, and whether it may be overwritten."""
+        """Record it if a replica's status for key `i` says that its row is corrupt or repairable."""
         if status in {KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE}:
             self._corrupt.setdefault(i, []).append(replica)
         if status is KeyStatus.CORRUPT_REPAIRABLE:
             self._repairable.setdefault(i, []).append(replica)
 
     def is_corrupt(self, i: int) -> bool:
-        """Return True if any replica reported a corrupt row for entry `i`."""
+        """Return True if any replica reported a corrupt row for the read's key number `i`."""
         return i in self._corrupt
 
     def corrupt_replicas(self, entries: list[int]) -> list[NodeId]:
-        """Return the replicas with a corrupt row for any of the entries, possibly with repeats."""
+        """Return the replicas with a corrupt row for any of these keys, possibly with repeats."""
         return [replica for i in entries for replica in self._corrupt.get(i, ())]
 
     def repair(self, entries: list[int]) -> None:
-        """Send the winner of each entry to every replica that is not known to store it.
+        """Send the newest version of some keys to every replica that is not known to store it.
 
-        Entries whose winner already has enough copies are completed immediately.
+        `entries` are the indices of the keys in the read. A key whose newest version is already on
+        enough replicas is reported to `on_complete` immediately.
         """
         ctx, resolver = self._ctx, self._resolver
         stale: dict[NodeId, list[int]] = {}
@@ -175,8 +182,9 @@ class ReadRepair:
     def repair_corrupt_rows(self) -> None:
         """Overwrite corrupt rows with the merged records of enough other replicas.
 
-        This waits until the entry has been reported or its winner is final. Otherwise a replica
-        that was repaired with an older version could be counted as storing the winner.
+        This waits until the read has settled on the version that it returns for the key. Otherwise
+        a replica that was repaired with an older version could be counted as storing the newest
+        one.
         """
         if not self._repairable:
             return
@@ -254,7 +262,11 @@ class ReadRepair:
         self._on_write_done()
 
     def _count_acks(self, replica: NodeId, entries: list[int], response: object) -> None:
-        """Count a replica's acknowledgements, and complete the entries that have enough copies."""
+        """Count a replica's response to a repair write, and report the keys that are now decided.
+
+        A key succeeds once enough replicas store its newest version, and fails once that is out of
+        reach.
+        """
         statuses = response.statuses if isinstance(response, ReplicaWriteResponse) else None
         failed = isinstance(response, PeerFailure)
         done, unreachable = [], []
@@ -280,10 +292,10 @@ class ReadRepair:
             self._on_failed(unreachable)
 
     def _queue_anti_entropy(self, i: int, replica: NodeId) -> None:
-        """Queue the shard group of entry `i` for anti-entropy.
+        """Queue anti-entropy for key `i`, because `replica` rejected its read repair as too old.
 
-        If this node is another replica of the group, it queues the comparison with `replica`.
-        Otherwise it queues one with each remote replica of the group.
+        If this node is another replica of the key's shard group, it queues a comparison with
+        `replica`. Otherwise it queues one with each remote replica of the group.
         """
         group = self._placement.groups_of([self._resolver.keys[i]])[0]
         keyspace, own = self._placement.keyspace_id, self._ctx.node_id

@@ -1,4 +1,4 @@
-"""The order in which a coordinator contacts replicas, and the time after which it tries all."""
+"""The order in which a read contacts replicas, and the time after which it contacts them all."""
 
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
@@ -26,9 +26,10 @@ def by_preference(ctx: Context, replicas: tuple[NodeId, ...]) -> list[NodeId]:
 
 
 def forced_hedge_at_ms(runtime: Runtime, deadline_ms: int) -> int:
-    """Return the monotonic time at which a read that starts now hedges regardless of budget.
+    """Return the monotonic time at which a read that starts now should try all other replicas.
 
-    A peer can respond to heartbeats but not to reads. It then counts as up and no failure is
+    Such hedged reads are normally limited by a budget, which no longer applies from that time. A
+    peer can respond to heartbeats but not to reads. It then counts as up and no failure is
     reported, so only a hedged read can get around it.
     """
     now_ms = runtime.now.mono_ms

@@ -4,9 +4,9 @@ Each node gets one scan request that covers all of its groups. Its response cove
 its `next` cursor. The client's page ends at the smallest such cursor, because some replica has not
 reported the keys beyond it.
 
-Tombstones and expired records take part in the merge but are omitted from the result. So are
-records that are obsolete under the GC watermark of another response (`core/gc_watermark.py`). Stale
-replicas are repaired without delaying the response.
+Tombstones and expired records take part in the merge but are omitted from the result. So are old
+records whose tombstones another replica has already purged (`core/gc_watermark.py`). Stale replicas
+are repaired without delaying the response.
 
 A scan is not a snapshot. Unlike a quorum get, it also does not guarantee that a returned version is
 stored on a quorum of replicas.
@@ -85,7 +85,7 @@ class QuorumScan:
         self._finished = False
 
     def start(self) -> None:
-        """Send the scan to R replicas of every group."""
+        """Send the scan to a read quorum of the replicas of each shard group (token range)."""
         ctx, quorums_of = self._ctx, self._placement.quorums_of
         if not ctx.clock.monitor.in_sync:
             ctx.metrics.clock_refusals += 1

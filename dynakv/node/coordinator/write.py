@@ -1,9 +1,9 @@
 """The quorum write: send records to all their replicas and wait until W have them on disk.
 
-An entry succeeds when W replicas have it on disk, and fails when W can no longer be reached. A
-failed entry is reported as refused if no replica can have stored it. Otherwise its outcome is
-reported as unknown. This follows DeCandia et al., "Dynamo" (2007), section 4.5, but without sloppy
-quorums: only the key's own replicas count.
+The write of a record succeeds when W replicas have it on disk, and fails when W can no longer be
+reached. A failed write is reported as refused if no replica can have stored it. Otherwise its
+outcome is reported as unknown. This follows DeCandia et al., "Dynamo" (2007), section 4.5, but
+without sloppy quorums: only the key's own replicas count.
 
 When all replicas have responded or the deadline has passed, each record that a replica missed is
 passed to hinted handoff (`node/hints/service.py`), provided that at least one replica stored it.
@@ -38,9 +38,9 @@ MissedWriteCallback = Callable[[Placement, NodeId, list[Record], KeyStatus | Non
 class QuorumWrite:
     """Writes a batch of records to their replicas, with one request per replica.
 
-    Every entry is reported exactly once, through either `on_stored(entries, previous)` or
-    `on_failed(entries, failure)`. The list `previous` is parallel to all records, and is empty
-    unless the previous records were requested.
+    Every record is reported exactly once, through either `on_stored(entries, previous)` or
+    `on_failed(entries, failure)`. An *entry* is the index of a record in the batch. The list
+    `previous` is parallel to all records, and is empty unless the previous records were requested.
     """
 
     __slots__ = (
@@ -161,7 +161,10 @@ class QuorumWrite:
         )
 
     def _send(self, replica: NodeId, entries: list[int], full_request: ReplicaWriteRequest) -> None:
-        """Send entries to a replica. All replicas that get the full batch share one message."""
+        """Send a replica the records with the indices `entries`.
+
+        All replicas that get the whole batch share the message `full_request`.
+        """
         ctx = self._ctx
         request = full_request
         if len(entries) < len(full_request.records):
@@ -184,7 +187,10 @@ class QuorumWrite:
             self._finish()
 
     def _release_callbacks(self) -> None:
-        """Drop the callbacks once all entries are reported. Some replicas may still respond."""
+        """Drop the callbacks to free memory once every record has an outcome.
+
+        Some replicas may still respond after that.
+        """
         self._previous = []
         self._on_stored = self._on_failed = expect_no_entries
 
@@ -258,9 +264,10 @@ class QuorumWrite:
             self._fail(unknown, ErrorKind.UNKNOWN, self._describe_unknown_outcome())
 
     def _record_failure(self, entries: list[int], *, not_stored: bool) -> None:
-        """Record that a replica will not acknowledge entries, and fail those that cannot reach W.
+        """Count a replica's failure for some records, and fail those that cannot reach a quorum.
 
-        `not_stored` is True if it is certain that the replica did not store them.
+        `entries` are the indices of the records in the batch. `not_stored` is True if it is certain
+        that the replica did not store them.
         """
         self._uniform_count = None
         n = self._placement.quorums.n
@@ -294,7 +301,11 @@ class QuorumWrite:
                 self._previous[i] = record if seen is None else merge(seen, record)
 
     def _on_deadline(self) -> None:
-        """Report an unknown outcome for the undecided entries, which may have been stored."""
+        """Report an unknown outcome for the records that have not reached a quorum in time.
+
+        Records that at least one replica stored become hints for the replicas that have not
+        responded.
+        """
         for call_id in self._call_ids:
             self._ctx.runtime.cancel_request(call_id)
         if self._undecided:
@@ -324,10 +335,10 @@ class QuorumWrite:
         )
 
     def _describe_full_disks(self) -> str:
-        """Return a suffix for an error message that names the replicas with nearly full disks."""
+        """Return a suffix for an error message that names the replicas that lack disk space."""
         full = ", ".join(sorted(self._full_replicas))
         return (
-            f"; free some space on these nodes, whose disks are nearly full: {full}" if full else ""
+            f"; free some space on these nodes, whose disks are almost full: {full}" if full else ""
         )
 
     def _describe_unknown_outcome(self) -> str:

@@ -1,6 +1,7 @@
 """Hinted handoff: a coordinator stores the writes that a replica missed and delivers them later.
 
-Read `service.py` first.
+The replica that a hint is meant for is its *target*. The hints of one keyspace for one target form
+a *backlog*. Read `service.py` first.
 
     service.py   accepts missed writes and stores them as hints, within the limits
     delivery.py  sends hints to their targets, and discards those that are too old

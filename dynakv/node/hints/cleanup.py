@@ -1,10 +1,11 @@
-"""Removes the hints of dropped keyspaces and removed members, page by page.
+"""Removes the hints of dropped keyspaces and of nodes that have left the cluster, page by page.
 
-A metadata entry records each cleanup until it is complete, so the cleanup continues after a
-restart. That entry is submitted after the last hint, so a scan sees all hints once the entry is
-durable.
+The hints of one keyspace for one peer are the rows of an internal *system keyspace*
+(`node/hints/store.py`), which this module empties. A marker on disk records each cleanup until it
+is complete, so the cleanup continues after a restart. The marker is submitted after the last hint,
+so a scan sees all hints once the marker is durable.
 
-A new member with the ID of a removed one uses the same system keyspace. No hints are stored for it
+A new node with the ID of a removed one uses the same system keyspace. No hints are stored for it
 until that keyspace is empty.
 """
 
@@ -27,7 +28,7 @@ from dynakv.node.state.runtime import Runtime
 
 
 class HintCleanup:
-    """Empties the system keyspaces of obsolete hint stores, each one page at a time."""
+    """Deletes the hints of dropped keyspaces and removed nodes from disk, one page at a time."""
 
     def __init__(self, runtime: Runtime, config: NodeConfig) -> None:
         """Start with nothing to remove."""
@@ -36,11 +37,14 @@ class HintCleanup:
         self._clearing: dict[int, None] = {}  # The system keyspaces that are being emptied.
 
     def is_clearing(self, system_keyspace: int) -> bool:
-        """Return True if a system keyspace is being emptied, so that new hints could be removed."""
+        """Return True while the hints in this internal keyspace are being deleted.
+
+        No new hints may be stored in it during that time, because they would be deleted too.
+        """
         return system_keyspace in self._clearing
 
     def clear(self, system_keyspace: int, groups_count: int) -> None:
-        """Remove every row of a system keyspace. A metadata entry records this until it is done."""
+        """Delete all hints in an internal keyspace. The deletion continues after a restart."""
         if self.is_clearing(system_keyspace):  # No hints were added since the cleanup started.
             return
         self._clearing[system_keyspace] = None
@@ -53,7 +57,7 @@ class HintCleanup:
         self._runtime.send_request(STORE, message, 0, on_persisted)
 
     def resume(self, system_keyspace: int, groups_count: int) -> None:
-        """Remove the remaining rows of a system keyspace whose cleanup is already recorded."""
+        """Delete the remaining hints of an internal keyspace whose cleanup is recorded on disk."""
         self._clearing[system_keyspace] = None
         self._clear_page(system_keyspace, groups_count, 0, None)
 
@@ -66,7 +70,7 @@ class HintCleanup:
                 group_key(DROPPED_HINTS, system_keyspace, groups_count): None
             }
             self._runtime.send_request(STORE, PutMetadata(done), 0, lambda _: None)
-            del self._clearing[system_keyspace]  # The store runs later writes after this removal.
+            del self._clearing[system_keyspace]  # The disk runs later writes after this removal.
             return
         scan = scan_for_purge(system_keyspace, group, after)
 

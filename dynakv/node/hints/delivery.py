@@ -23,7 +23,7 @@ from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
 )
-from dynakv.node.hints.store import HintStore, HintTarget, hint_bytes, newest_stamp_ms
+from dynakv.node.hints.store import HintBacklog, HintTarget, hint_bytes, newest_stamp_ms
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
@@ -39,11 +39,12 @@ _FINAL_STATUSES = (KeyStatus.OK, KeyStatus.GC_FENCED, KeyStatus.NOT_REPLICA)
 
 
 class _DeliveryPass:
-    """One pass over the shard groups of a `HintStore`."""
+    """The state of one attempt to deliver all hints of one keyspace to one peer, page by page."""
 
     __slots__ = (
         "after",
         "age_cutoff_ms",
+        "backlog",
         "delivered",
         "expire_only",
         "failed",
@@ -53,17 +54,16 @@ class _DeliveryPass:
         "pending_groups",
         "placement",
         "retry_groups",
-        "store",
     )
 
     def __init__(
-        self, store: HintStore, placement: Placement, age_cutoff_ms: int, *, expire_only: bool
+        self, backlog: HintBacklog, placement: Placement, age_cutoff_ms: int, *, expire_only: bool
     ) -> None:
-        self.store = store
+        self.backlog = backlog
         self.placement = placement
         self.age_cutoff_ms = age_cutoff_ms  # Hints stamped before this Unix time are too old.
         self.expire_only = expire_only  # The target is down, so this pass only discards old hints.
-        self.pending_groups = list(store.groups)
+        self.pending_groups = list(backlog.groups)
         self.page_groups: list[int] = []  # The groups that the current page is read from.
         self.after: bytes | None = None  # The key after which the next page of these groups starts.
         self.page_started_ms = 0  # The time at which the current page was started.
@@ -92,27 +92,30 @@ class HintDelivery:
         )
 
     def _start_pass(self, target: HintTarget) -> None:
-        """Start a pass for the target if there is work to do now, or else check again later."""
+        """Start delivering one keyspace's hints to a peer, or check again later if that must wait.
+
+        If the peer is down, its hints are at most scanned to discard those that are too old.
+        """
         ctx = self._ctx
-        store = target.next_store()
-        placement = None if store is None else ctx.topology.by_id.get(store.keyspace_id)
-        if store is None:
+        backlog = target.next_backlog()
+        placement = None if backlog is None else ctx.topology.by_id.get(backlog.keyspace_id)
+        if backlog is None:
             self._finish_delivery(target)
         elif placement is None:  # The keyspace was dropped, and its hints are about to be removed.
             self._schedule_pass(target, ctx.config.heartbeat_interval_ms)
         elif ctx.peers.is_up(target.peer):
             self._update_task(target)
             delivery_pass = _DeliveryPass(
-                store, placement, self._age_cutoff_ms(), expire_only=False
+                backlog, placement, self._age_cutoff_ms(), expire_only=False
             )
-            store.groups = {}
+            backlog.groups = {}
             self._read_page(delivery_pass)
         else:
             self._end_task(target, f"{target.peer} is down")
             target.failures = 0  # No backoff, so that delivery starts as soon as it is up.
-            if self._is_age_check_due(store):
+            if self._is_age_check_due(backlog):
                 self._read_page(
-                    _DeliveryPass(store, placement, self._age_cutoff_ms(), expire_only=True)
+                    _DeliveryPass(backlog, placement, self._age_cutoff_ms(), expire_only=True)
                 )
             else:
                 self._schedule_pass(target, ctx.config.heartbeat_interval_ms)
@@ -138,9 +141,9 @@ class HintDelivery:
             self._ctx.tasks.end(target.task, self._ctx.runtime.now.mono_ms, reason)
             target.task = None
 
-    def _is_age_check_due(self, store: HintStore) -> bool:
-        oldest_ms = store.oldest_ms
-        if oldest_ms is None or self._ctx.runtime.now.mono_ms < store.age_check_at_ms:
+    def _is_age_check_due(self, backlog: HintBacklog) -> bool:
+        oldest_ms = backlog.oldest_ms
+        if oldest_ms is None or self._ctx.runtime.now.mono_ms < backlog.age_check_at_ms:
             return False
         return oldest_ms < self._age_cutoff_ms()
 
@@ -152,14 +155,14 @@ class HintDelivery:
     # --- delivering one page -----------------------------------------------------------------
 
     def _read_page(self, delivery_pass: _DeliveryPass) -> None:
-        """Read the next page from disk.
+        """Read the next page of hints from disk, so that it can be delivered or checked for age.
 
-        The pass ends instead if no groups are left, the last page failed, or the target went up or
-        down.
+        The delivery pass ends instead if no shard groups are left, if the last page failed, or if
+        the target peer went up or down.
         """
-        ctx, store = self._ctx, delivery_pass.store
+        ctx, backlog = self._ctx, delivery_pass.backlog
         if not delivery_pass.page_groups:
-            count = store.target.groups_per_page
+            count = backlog.target.groups_per_page
             delivery_pass.page_groups, delivery_pass.pending_groups = (
                 delivery_pass.pending_groups[:count],
                 delivery_pass.pending_groups[count:],
@@ -168,13 +171,13 @@ class HintDelivery:
         if (
             not delivery_pass.page_groups
             or delivery_pass.failed
-            or ctx.peers.is_up(store.target.peer) == delivery_pass.expire_only
+            or ctx.peers.is_up(backlog.target.peer) == delivery_pass.expire_only
         ):
             self._end_pass(delivery_pass)
             return
         delivery_pass.page_started_ms = ctx.runtime.now.mono_ms
         scan = ScanRecords(
-            store.system_keyspace,
+            backlog.system_keyspace,
             delivery_pass.page_groups,
             b"",
             delivery_pass.after,
@@ -222,7 +225,7 @@ class HintDelivery:
         # A page of hints is as large as a page of repair, so it gets the same timeout.
         deadline_ms = self._ctx.runtime.deadline(self._ctx.config.repair_timeout_ms)
         self._ctx.runtime.send_request(
-            delivery_pass.store.target.peer, request, deadline_ms, callback
+            delivery_pass.backlog.target.peer, request, deadline_ms, callback
         )
 
     def _on_response(
@@ -232,12 +235,13 @@ class HintDelivery:
         old: list[Record],
         response: object,
     ) -> None:
-        """Remove the hints that the target no longer needs, and keep the others for a later pass.
+        """Remove the hints that the peer no longer needs, and keep the rest for a later attempt.
 
-        A page may have failed because it was too large for the link. The following pages therefore
-        cover fewer and fewer groups, until the problem delays only the group that causes it.
+        A page of hints may have failed because it was too large for the link. The following pages
+        therefore cover fewer and fewer shard groups, until the problem delays only the group that
+        causes it.
         """
-        target = delivery_pass.store.target
+        target = delivery_pass.backlog.target
         if isinstance(response, PeerFailure):
             delivery_pass.failed = True
             target.groups_per_page = max(1, target.groups_per_page // 2)
@@ -269,7 +273,7 @@ class HintDelivery:
         keys = [record.key for record in records]
         groups = delivery_pass.placement.groups_of(keys)
         checksums = [record.checksum for record in records]
-        message = PurgeRecords(delivery_pass.store.system_keyspace, groups, keys, checksums)
+        message = PurgeRecords(delivery_pass.backlog.system_keyspace, groups, keys, checksums)
         self._ctx.runtime.send_request(
             STORE, message, 0, partial(self._on_removed, delivery_pass, groups)
         )
@@ -285,12 +289,12 @@ class HintDelivery:
                 delivery_pass.retry_groups[group] = None
             else:
                 size = hint_bytes(row) + value_bytes
-                delivery_pass.store.add_usage(-1, -size)
-                self._report_progress(delivery_pass.store.target, size)
+                delivery_pass.backlog.add_usage(-1, -size)
+                self._report_progress(delivery_pass.backlog.target, size)
         self._schedule_next_page(delivery_pass)
 
     def _report_progress(self, target: HintTarget, size: int) -> None:
-        """Count one removed hint in the target's task."""
+        """Add one delivered or discarded hint to the progress that operators see for a peer."""
         task = target.task
         if task is not None:
             task.done += 1
@@ -307,14 +311,18 @@ class HintDelivery:
         )
 
     def _end_pass(self, delivery_pass: _DeliveryPass) -> None:
-        """Return the unfinished groups to the hint store, and schedule the next pass."""
-        ctx, store = self._ctx, delivery_pass.store
-        target = store.target
+        """End one attempt to deliver a keyspace's hints to a peer, and schedule the next attempt.
+
+        The shard groups that still have hints are queued again. The next attempt is delayed with
+        exponential backoff if this one failed or made no progress.
+        """
+        ctx, backlog = self._ctx, delivery_pass.backlog
+        target = backlog.target
         complete = not delivery_pass.page_groups and not delivery_pass.pending_groups
         if delivery_pass.expire_only:
             if complete:
-                store.oldest_ms = delivery_pass.age_cutoff_ms  # All remaining hints are newer.
-                store.age_check_at_ms = (
+                backlog.oldest_ms = delivery_pass.age_cutoff_ms  # All remaining hints are newer.
+                backlog.age_check_at_ms = (
                     ctx.runtime.now.mono_ms
                     + ctx.config.hint_age_ms // limits.hints.EXPIRY_CHECKS_PER_AGE
                 )
@@ -326,7 +334,7 @@ class HintDelivery:
             for group in (*delivery_pass.page_groups, *delivery_pass.pending_groups)
             if group not in delivery_pass.retry_groups
         ]
-        store.groups.update(dict.fromkeys(remaining) | delivery_pass.retry_groups)
+        backlog.groups.update(dict.fromkeys(remaining) | delivery_pass.retry_groups)
         target.delivered += delivery_pass.delivered
         if delivery_pass.failed or (
             delivery_pass.retry_groups
@@ -338,8 +346,8 @@ class HintDelivery:
             self._schedule_pass(target, ctx.config.heartbeat_interval_ms << backoff)
             return
         target.failures = 0
-        if not store.groups:
-            store.reset()
+        if not backlog.groups:
+            backlog.reset()
         self._schedule_pass(target, ctx.config.hint_pause_ms)
 
     # --- hints that cannot be delivered ------------------------------------------------------
@@ -347,7 +355,7 @@ class HintDelivery:
     def _queue_anti_entropy(self, delivery_pass: _DeliveryPass, keys: list[bytes]) -> None:
         for group in delivery_pass.placement.groups_of(keys):
             self._ctx.tasks.repair_queue.add(
-                delivery_pass.store.keyspace_id, group, delivery_pass.store.target.peer
+                delivery_pass.backlog.keyspace_id, group, delivery_pass.backlog.target.peer
             )
 
     def _discard_corrupt(self, delivery_pass: _DeliveryPass, keys: list[bytes]) -> None:
@@ -356,5 +364,5 @@ class HintDelivery:
         self._ctx.metrics.corrupt_rows += len(keys)
         self._queue_anti_entropy(delivery_pass, keys)
         groups = delivery_pass.placement.groups_of(keys)
-        purge_corrupt_rows(self._ctx.runtime, delivery_pass.store.system_keyspace, groups, keys)
+        purge_corrupt_rows(self._ctx.runtime, delivery_pass.backlog.system_keyspace, groups, keys)
         delivery_pass.retry_groups.update(dict.fromkeys(groups))

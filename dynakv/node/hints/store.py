@@ -35,7 +35,7 @@ class HintStats(Struct, frozen=True):
 
 
 def hint_keyspace_id(peer: NodeId, keyspace_id: int) -> int:
-    """Return the ID of the system keyspace that stores a keyspace's hints for a peer.
+    """Return the ID of the internal keyspace that stores a keyspace's hints for a peer.
 
     The ID is a hash. User keyspaces have random IDs, so a collision is as unlikely as one between
     two user keyspaces.
@@ -51,12 +51,15 @@ def hint_bytes(row: Row) -> int:
 
 
 def newest_stamp_ms(record: Record) -> int:
-    """Return the Unix time in milliseconds of a record's newest stamp, which is a hint's age."""
+    """Return the Unix time in milliseconds of a record's last write, from which a hint ages."""
     return wall_ms_of(max(record.value_time, record.expiry_time))
 
 
-class HintStore:
-    """The bookkeeping for the hints of one keyspace for one target."""
+class HintBacklog:
+    """The number, size and age of the hints that this node has for one keyspace and one peer.
+
+    It also buffers the new hints that have not been written to disk yet.
+    """
 
     __slots__ = (
         "age_check_at_ms",
@@ -97,7 +100,10 @@ class HintStore:
         self.age_check_at_ms = 0  # The earliest monotonic time of the next scan for old hints.
 
     def record_existing(self, rows: int, size: int) -> None:
-        """Record the hints that earlier runs left on disk. Their groups and ages are unknown."""
+        """Record the number and total size of the hints that were already on disk at startup.
+
+        Their ages are unknown, and they may be in any shard group.
+        """
         self.counted = True
         self.add_usage(rows, size + rows * limits.hints.ROW_OVERHEAD_BYTES)
         if rows:
@@ -112,7 +118,7 @@ class HintStore:
         self.oldest_ms = ms if known is None else min(known, ms)
 
     def add_usage(self, rows: int, size: int) -> None:
-        """Add rows and bytes, which may be negative, to this store's and the target's totals."""
+        """Adjust the number and size of the stored hints, both here and in the peer's totals."""
         if not self.removed:
             self.rows += rows
             self.bytes += size
@@ -120,7 +126,10 @@ class HintStore:
             self.target.bytes += size
 
     def reset(self) -> None:
-        """Reset the totals because all hints are gone. This corrects errors from corrupt rows."""
+        """Set the number and size of the stored hints to zero, because none are left on disk.
+
+        The totals can be too high by then, because the size of a removed corrupt hint is unknown.
+        """
         self.add_usage(-self.rows, -self.bytes)
         self.oldest_ms = None
 
@@ -129,6 +138,7 @@ class HintTarget:
     """A peer for which this node stores hints, and the state of their delivery."""
 
     __slots__ = (
+        "backlogs",
         "busy",
         "bytes",
         "delivered",
@@ -137,7 +147,6 @@ class HintTarget:
         "peer",
         "rows",
         "shedding",
-        "stores",
         "task",
     )
 
@@ -146,34 +155,40 @@ class HintTarget:
         self.peer = peer
         self.rows = 0  # The number of hints on disk in all keyspaces.
         self.bytes = 0
-        self.stores: dict[int, HintStore] = {}  # By keyspace ID, in round-robin order.
+        self.backlogs: dict[int, HintBacklog] = {}  # By keyspace ID, in round-robin order.
         self.busy = False  # A pending timer or request will continue the delivery.
         self.failures = 0  # Consecutive passes that failed or delivered nothing.
         # The maximum number of groups in the next page.
         self.groups_per_page = limits.hints.GROUPS_PER_PAGE_MAX
-        self.delivered = 0  # Hints delivered since the backlog was last empty.
-        # Hints were rejected for lack of space since the backlog was last empty.
+        self.delivered = 0  # Hints delivered since the target last had none.
+        # Hints were rejected for lack of space since the target last had none.
         self.shedding = False
         # The progress that operators see. None if the target is down or has no hints.
         self.task: Task | None = None
 
     def buffered_bytes(self) -> int:
         """Return the size of the hints that are not on disk yet, summed over all keyspaces."""
-        return sum(store.buffered_bytes for store in self.stores.values())
+        return sum(backlog.buffered_bytes for backlog in self.backlogs.values())
 
     def oldest_ms(self) -> int | None:
-        """Return a lower bound on the stamps of the hints on disk as a Unix time, or None.
+        """Return a Unix time that no stored hint for this peer is older than, or None if unknown.
 
-        The age of hints from an earlier run is unknown until they have been delivered or scanned.
+        The age of the hints that were already on disk at startup is unknown until they have been
+        delivered or scanned. The result is also None if there are no hints.
         """
-        known = [store.oldest_ms for store in self.stores.values() if store.oldest_ms is not None]
+        known = [
+            backlog.oldest_ms for backlog in self.backlogs.values() if backlog.oldest_ms is not None
+        ]
         return min(known, default=0) or None
 
-    def next_store(self) -> HintStore | None:
-        """Return the next hint store that may have hints, in round-robin order, or None."""
-        for keyspace_id in list(self.stores):
-            store = self.stores.pop(keyspace_id)
-            self.stores[keyspace_id] = store
-            if store.groups:
-                return store
+    def next_backlog(self) -> HintBacklog | None:
+        """Return the peer's hints of the next keyspace that may have any, or None if none has.
+
+        The keyspaces take turns, so that one with many hints does not delay the others.
+        """
+        for keyspace_id in list(self.backlogs):
+            backlog = self.backlogs.pop(keyspace_id)
+            self.backlogs[keyspace_id] = backlog
+            if backlog.groups:
+                return backlog
         return None

@@ -53,7 +53,7 @@ class Gossiper:
         self._set_timer()
 
     def _on_layout_change(self) -> None:
-        """Add and remove gossip members to match the layout."""
+        """Add and remove gossip members after nodes have joined or left the cluster."""
         peers = dict.fromkeys(self._ctx.peers.ids)
         for gone in [peer for peer in self._members if peer not in peers]:
             self._swim.remove_member(gone)

@@ -54,7 +54,7 @@ class Heartbeat:
         ctx = self._ctx
         if not self._check_cluster(sender, request):
             return PeerFailure(FailureReason.CLUSTER_MISMATCH)
-        if not self._rollback_detector.check_claim(
+        if not self._rollback_detector.check_last_seen(
             sender, (request.known_run_id, request.known_sequence), request.epoch
         ):
             return PeerFailure(FailureReason.RECOVERING)
@@ -70,7 +70,7 @@ class Heartbeat:
             self._downtime_check.uptime_ms(),
             ctx.topology.layout.epoch,
             self._rollback_detector.run_id,
-            *self._rollback_detector.claim_for(sender),
+            *self._rollback_detector.last_seen_of(sender),
             disk_usage=ctx.store.disk_usage,
         )
 
@@ -107,14 +107,14 @@ class Heartbeat:
         interval_ms = ctx.config.heartbeat_interval_ms
         sent_ms = ctx.runtime.now.mono_ms
         self._due_ms[peer] = sent_ms + interval_ms
-        claim = self._rollback_detector.claim_for(peer)
+        last_seen = self._rollback_detector.last_seen_of(peer)
         request = PeerHeartbeatRequest(
             ctx.topology.layout.cluster_id,
             ctx.topology.layout_digest,
             ctx.runtime.now.wall_ms,
             ctx.config.client_address,
             ctx.topology.layout.epoch,
-            *claim,
+            *last_seen,
             shared_settings={}
             if ctx.peers[peer].answered_heartbeat
             else ctx.config.shared_settings,
@@ -132,11 +132,11 @@ class Heartbeat:
             elif isinstance(response, PeerHeartbeatResponse) and self._check_cluster(
                 peer, response
             ):
-                self._rollback_detector.record_accepted_claim(peer, claim, response.run_id)
+                self._rollback_detector.record_confirmation(peer, last_seen, response.run_id)
                 # The clock counts as in sync only after samples from a majority, and the node
                 # serves no clients before that. So by then, a majority has also checked it for a
                 # rollback.
-                if self._rollback_detector.check_claim(
+                if self._rollback_detector.check_last_seen(
                     peer, (response.known_run_id, response.known_sequence), response.epoch
                 ):
                     self._record_response(peer, response, sent_ms)
@@ -144,11 +144,12 @@ class Heartbeat:
         ctx.runtime.send_request(peer, request, sent_ms + interval_ms, on_response)
 
     def _push_layout(self, peer: NodeId) -> None:
-        """Send the current layout to a peer whose older layout does not include this node.
+        """Send the current cluster layout to a peer whose older copy does not list this node.
 
-        Such a peer would never request it, because it contacts only the members of its own layout.
-        This happens after a restore from a time before the other members joined. The first
-        rejection is ignored, because a layout that has only just changed reaches all nodes anyway.
+        Such a peer would never request the layout, because it contacts only the members that it
+        knows. This happens if the peer was restored from a backup made before this node joined.
+        Nothing is sent after the peer's first rejected heartbeat, because a layout that has only
+        just changed reaches all nodes anyway.
         """
         ctx = self._ctx
         if (
@@ -174,9 +175,10 @@ class Heartbeat:
     def _check_cluster(
         self, peer: str, message: PeerHeartbeatRequest | PeerHeartbeatResponse
     ) -> bool:
-        """Return True if a peer belongs to this cluster, even with an older or newer layout.
+        """Return True if a peer belongs to this cluster, and mark it as compatible or incompatible.
 
-        The peer is marked as compatible or incompatible accordingly.
+        The peer may have an older or newer version of the cluster layout. It is incompatible if it
+        has another cluster ID, or a different layout with the same version.
         """
         layout = self._ctx.topology.layout
         same = message.cluster_id == layout.cluster_id
@@ -189,10 +191,10 @@ class Heartbeat:
         return same
 
     def handle_rejected_header(self, header: Header) -> None:
-        """Mark a member as incompatible if its frame was rejected for its protocol version.
+        """Mark a peer as incompatible if its messages were rejected for their protocol version.
 
-        This does nothing while the member responds normally, because the frame must then come from
-        another process that uses its node ID.
+        This does nothing while the peer responds normally, because the rejected messages must then
+        come from another process that uses its node ID.
         """
         ctx, peer = self._ctx, header.node_id
         peer_version, local_version = header.version, PROTOCOL_VERSION

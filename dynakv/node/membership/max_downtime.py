@@ -2,7 +2,7 @@
 
 A node knows when it was last alive from the persisted upper bound of its clock (`core/hlc.py`).
 That bound is only slightly ahead of the clock, and is raised periodically even without writes.
-Every heartbeat response says when the responding node was last alive before its current run, and
+Every heartbeat response says when the responding node was last alive before its latest start, and
 how long it has been up. A returning node can therefore compute how long each peer ran without it.
 Time during which the peers were down too does not count, for example while the whole cluster was
 switched off. The computation compares wall clocks. That is precise enough, because the clock offset
@@ -29,9 +29,10 @@ from dynakv.node.state.context import Context
 
 
 class DowntimeCheck:
-    """Computes, once per run and peer, how long the peer ran while this node was down.
+    """Detects after a restart that this node was down for too long to trust its own data.
 
-    It also keeps this node's persisted last-alive time up to date.
+    It computes once for each peer how long that peer ran while this node was down. It also keeps
+    the persisted time at which this node was last alive up to date.
     """
 
     def __init__(
@@ -62,7 +63,11 @@ class DowntimeCheck:
         self._timestamps.keep_alive()
 
     def uptime_ms(self) -> int:
-        """Return the duration of this run, or 0 if peers cannot recover from this node's data."""
+        """Return the uptime that this node reports in heartbeats, or 0 while it is recovering.
+
+        A peer uses the uptime to decide whether it must rebuild its data from this node. It must
+        not do so while this node may itself have lost data.
+        """
         return 0 if self._ctx.store.recovering else self._ctx.runtime.now.mono_ms - self._started_ms
 
     def handle_heartbeat(self, peer: NodeId, response: PeerHeartbeatResponse) -> None:

@@ -1,8 +1,8 @@
 """Anti-entropy: replicas compare their Merkle trees and transfer the records that differ.
 
-`AntiEntropy.sync` repairs one shard group between this node and one peer. Periodic repair,
-tombstone GC, streaming and replica recovery all use it. It runs a limited number of repair sessions
-(`node/repair/session.py`) at a time, in the order in which they were requested.
+`AntiEntropy.repair_group` repairs one shard group (token range) between this node and one peer.
+Periodic repair, tombstone GC, streaming and replica recovery all use it. It runs a limited number
+of repair sessions (`node/repair/session.py`) at a time, in the order in which they were requested.
 """
 
 from collections.abc import Callable
@@ -25,7 +25,7 @@ _SessionKey = tuple[int, int, NodeId]  # The keyspace ID, the shard group and th
 
 
 class AntiEntropy:
-    """Queues and runs this node's repair sessions."""
+    """Queues and runs repair sessions, each of which repairs one shard group with one peer."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class AntiEntropy:
         """Return the number of running and queued sessions."""
         return self._running + len(self._queued)
 
-    def sync(
+    def repair_group(
         self,
         keyspace_id: int,
         group: int,
@@ -71,11 +71,12 @@ class AntiEntropy:
         if placement is None or group >= len(placement.replicas):
             callback(
                 RepairResult(
-                    RepairOutcome.FAILED, f"there is no group {group} of keyspace {keyspace_id:x}"
+                    RepairOutcome.FAILED,
+                    f"there is no shard group {group} in the keyspace with ID {keyspace_id:x}",
                 )
             )
         elif not {ctx.node_id, peer} <= set(placement.replicas[group]) or peer == ctx.node_id:
-            reason = f"group {group} is not replicated on both {ctx.node_id} and {peer}"
+            reason = f"shard group {group} is not replicated on both {ctx.node_id} and {peer}"
             callback(RepairResult(RepairOutcome.FAILED, reason))
         elif not ctx.peers.is_up(peer):
             callback(RepairResult(RepairOutcome.FAILED, f"{peer} is down"))
@@ -113,8 +114,8 @@ class AntiEntropy:
             if adopt_watermark is not None and placement.is_joining(group, peer):
                 if not merged:
                     reason = (
-                        "a recovering replica must merge an established replica before a joining "
-                        "one"
+                        f"this node is recovering from data loss and cannot repair from {peer} "
+                        "yet, because that replica is still joining the shard group"
                     )
                     self._on_session_end(callbacks, RepairResult(RepairOutcome.NOT_READY, reason))
                     continue

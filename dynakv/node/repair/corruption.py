@@ -38,7 +38,11 @@ _NO_USABLE_COPY: Final = (KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE, KeySt
 
 
 class CorruptionRepair:
-    """Periodically repairs those corrupt rows of this node whose delay has passed."""
+    """Periodically overwrites this node's corrupt rows with the data of other replicas.
+
+    A row is repaired only `corruption_repair_delay_ms` after it was found, so that all writes that
+    were in progress at that time have finished.
+    """
 
     def __init__(self, ctx: Context, replica: Replica) -> None:
         """Create the repair. It does nothing until `start` is called."""
@@ -103,10 +107,12 @@ class CorruptionRepair:
             ).start()
 
     def _source_rounds(self, placement: Placement, key: bytes) -> list[list[NodeId]]:
-        """Return the nodes from which to read a row, in rounds, or [] if a quorum read works.
+        """Return the nodes from which to repair a corrupt row, or [] if a quorum read can do it.
 
-        If an operator has accepted the data loss, these are the other replicas that are up now or
-        were up at that time.
+        The inner lists are read one after the other. If the key's shard group has just shrunk to
+        two replicas, the former replicas come first, followed by the other current one. If an
+        operator has accepted the data loss, there is one list: the other replicas that are up now
+        or were up at that time.
         """
         ctx = self._ctx
         (group,) = placement.groups_of([key])

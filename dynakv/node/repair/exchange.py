@@ -1,5 +1,6 @@
-"""An exchange: compares all shard groups that two nodes share, and repairs those that differ.
+"""An anti-entropy exchange: compares all data that two nodes share, and repairs the differences.
 
+The data is divided into shard groups (token ranges), each of which has its own Merkle tree.
 One `MerkleCompareRequest` covers many groups, and its response contains the leaves of a limited
 number of those that differ. Under load, most groups differ at any moment, because some writes have
 reached only one of the two nodes so far. A repair session for each of them would list their keys
@@ -30,7 +31,11 @@ GroupIds = list[tuple[int, int]]  # Pairs of keyspace ID and shard group.
 
 
 class Exchange:
-    """Compares shard groups with one peer, then ends its task and calls `callback`."""
+    """Compares the Merkle trees of many shard groups with one peer, and repairs the differences.
+
+    When it has finished, it ends the task that shows its progress to operators, and calls
+    `callback`.
+    """
 
     def __init__(
         self,
@@ -62,7 +67,7 @@ class Exchange:
         self._started_ms: dict[int, int] = {}  # By keyspace.
 
     def start(self) -> None:
-        """Compare the next groups, as many as fit into one request."""
+        """Send the peer the Merkle roots of the next shard groups, as many as fit in one request."""
         ctx = self._ctx
         batch, roots = self._take_batch()
         if not batch:
@@ -78,9 +83,9 @@ class Exchange:
         ctx.runtime.send_request(self.peer, compare, deadline_ms, partial(self._on_compared, batch))
 
     def _take_batch(self) -> tuple[GroupIds, list[int]]:
-        """Remove the next groups of one keyspace from the list, and return them with their roots.
+        """Take the next shard groups to compare, and return them with their local Merkle roots.
 
-        Groups whose local tree is unknown are skipped.
+        All of them belong to one keyspace. A group whose Merkle tree is being rebuilt is skipped.
         """
         batch: GroupIds = []
         roots: list[int] = []
@@ -134,7 +139,11 @@ class Exchange:
             self._schedule_next_batch()
 
     def _compare_leaves(self, group_id: tuple[int, int], remote: list[int]) -> None:
-        """Record a group's differing leaves. In the second pass, repair those that still differ."""
+        """Find the Merkle leaves in which a shard group differs from the peer's copy.
+
+        The first of the two passes only records them, because writes in progress also cause
+        differences. The second pass repairs the leaves that differed both times.
+        """
         keyspace, group = group_id
         local = self._ctx.store.trees.leaves(keyspace, group)
         if local is None:
@@ -150,7 +159,7 @@ class Exchange:
         leaves = {leaf: None for leaf in leaves if leaf in before}
         if leaves:
             callback = partial(self._on_session_end, keyspace)
-            self._anti_entropy.sync(keyspace, group, self.peer, callback, leaves)
+            self._anti_entropy.repair_group(keyspace, group, self.peer, callback, leaves)
         else:
             self._record_equal(keyspace)
             self._finish_group()
@@ -167,7 +176,11 @@ class Exchange:
         )
 
     def _record_equal(self, keyspace: int, counted: int = 1) -> None:
-        """Count a group as equal. After a keyspace's last group, record the completed exchange."""
+        """Count a shard group as equal on both nodes, either already or after its repair.
+
+        After a keyspace's last group, this records when the keyspace was last fully compared with
+        the peer. `counted` is 0 if the metrics already include the group.
+        """
         now_ms = self._ctx.runtime.now.mono_ms
         self._ctx.metrics.groups_compared += counted
         self._task.done += 1

@@ -30,7 +30,7 @@ _GroupId = tuple[int, int]  # The keyspace ID and the shard group.
 
 
 class MerkleCheckpoints:
-    """Loads the Merkle checkpoints at startup, and saves new ones for idle groups."""
+    """Saves the Merkle trees of idle shard groups to disk, and loads them again at startup."""
 
     def __init__(self, ctx: Context) -> None:
         """Load the checkpoints from the data directory, and schedule the check for idle groups."""
@@ -49,7 +49,9 @@ class MerkleCheckpoints:
         )
 
     def checkpoint_all(self, callback: Callable[[], None]) -> None:
-        """Checkpoint every group that can have a checkpoint, then call `callback`.
+        """Save all Merkle trees that are not on disk yet, and then call `callback`.
+
+        Trees that are being rebuilt and shard groups with corrupt rows are skipped.
 
         This is used at shutdown. The node no longer accepts requests, but earlier requests and
         background work can still write to one group while others are being saved. The method
@@ -71,7 +73,7 @@ class MerkleCheckpoints:
         )
         idle = self._idle_groups()
         self._submitted_at_last_poll = ctx.store.pending_writes.submitted
-        if idle and not ctx.store.disk_usage:
+        if idle and not ctx.store.is_low_on_space:
             self._save(idle, _do_nothing)
 
     def _idle_groups(self) -> list[_GroupId]:
@@ -125,7 +127,10 @@ class MerkleCheckpoints:
 
 
 def encode_checkpoint(leaves: list[int]) -> bytes:
-    """Encode a group's leaves together with their root hash. An empty group has no leaves."""
+    """Encode the leaves of a Merkle tree for the disk, with their root hash as a checksum.
+
+    The leaves of an empty shard group are omitted.
+    """
     if not any(leaves):
         return msgpack.encode((b"", 0))
     packed = merkle.pack(leaves)

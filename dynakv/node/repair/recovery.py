@@ -6,14 +6,16 @@ been deleted and purged everywhere else. Each affected group is durably marked a
 (`RECOVERING` in `core/store/metadata.py`). It still accepts writes, but it serves no reads, scans,
 Merkle comparisons or GC fence requests, so coordinators treat the replica as failed.
 
-A group recovers by completely merging max(R, N - W + 1) other replicas. At least W - 1 of the W
-replicas that acknowledged a write are other nodes, so at most N - W others lack it, and one of the
-merged replicas has it. A local row that a peer has already purged under its GC watermark is
-obsolete (`core/gc_watermark.py`), and `node/repair/session.py` removes it. Replicas that are still
-joining the group are merged last. A row that they lack is not necessarily obsolete, and they could
-accept obsolete rows from this node as valid.
+A group recovers by *merging* max(R, N - W + 1) other replicas, that is, by completing a repair
+session with each. At least W - 1 of the W replicas that acknowledged a write are other nodes. At
+most N - W others therefore lack the write, so one of the merged replicas has it.
 
-A coordinator may still be counting an acknowledgement from this node's previous run. The write
+A local row is obsolete if a peer has already purged its tombstone (`core/gc_watermark.py`), and
+`node/repair/session.py` removes such rows. Replicas that are still joining the group are merged
+last. A row that they lack is not necessarily obsolete, and they could accept obsolete rows from
+this node as valid.
+
+A coordinator may still be counting an acknowledgement from before this node's restart. The write
 could then reach its quorum on a replica that has already been merged. Only sessions that start at
 least `recover_after_ms` after this node's startup therefore count, because all such requests have
 ended by then. Records that anti-entropy transfers earlier are still stored.
@@ -40,10 +42,14 @@ _GroupId = tuple[int, int]  # The keyspace ID and the shard group.
 
 
 class ReplicaRecovery:
-    """Recovers this node's marked shard groups, a few at a time."""
+    """Repairs the shard groups in which this node may have lost data, from other replicas.
+
+    These groups are marked as recovering on disk, and serve no reads until the repair is complete.
+    A few of them are repaired at a time.
+    """
 
     def __init__(self, ctx: Context, anti_entropy: AntiEntropy) -> None:
-        """Create the recovery, and resume it for the groups that are marked on disk."""
+        """Resume the repair of the shard groups that are marked on disk as having lost data."""
         self._ctx = ctx
         self._anti_entropy = anti_entropy
         self._in_session: dict[_GroupId, None] = {}  # Groups with a repair session in progress.
@@ -81,11 +87,16 @@ class ReplicaRecovery:
         ctx.runtime.send_request(STORE, PutMetadata(entries), 0, _ignore)
 
     def accept_loss(self, keyspace_id: int | None = None) -> int:
-        """End the recovery of a keyspace's groups, so that they serve the data that they have.
+        """Accept possible data loss: let recovering shard groups serve reads with what they have.
 
-        With None, this applies to all keyspaces. The result is the number of groups.
+        This applies to one keyspace, or to all if `keyspace_id` is None. The result is the number
+        of groups.
         """
-        selected = [w for w in self._ctx.store.recovering if keyspace_id in (None, w[0])]
+        selected = [
+            group_id
+            for group_id in self._ctx.store.recovering
+            if keyspace_id in (None, group_id[0])
+        ]
         for group_id in selected:
             self._finish(group_id)
         if selected:
@@ -128,7 +139,11 @@ class ReplicaRecovery:
                 free_slots -= 1
 
     def _merge_next_replica(self, group_id: _GroupId) -> bool:
-        """Start a session with the next replica of a group. Return False if none was started."""
+        """Start repairing a recovering shard group from one more replica, if one is available.
+
+        Returns False if no repair session was started. The recovery ends here if the group needs no
+        further replica, or if this node no longer replicates it.
+        """
         ctx = self._ctx
         keyspace, group = group_id
         placement = ctx.topology.by_id.get(keyspace)
@@ -146,7 +161,7 @@ class ReplicaRecovery:
             if peer != ctx.node_id and peer not in merged and ctx.peers.is_up(peer):
                 self._in_session[group_id] = None
                 callback = partial(self._on_session_end, group_id, merged, peer)
-                self._anti_entropy.sync(keyspace, group, peer, callback)
+                self._anti_entropy.repair_group(keyspace, group, peer, callback)
                 return True
         return False
 
@@ -168,7 +183,7 @@ class ReplicaRecovery:
             self._finish(group_id)
 
     def _finish(self, group_id: _GroupId) -> None:
-        """Remove a group's mark from disk. The group serves reads only once that is durable."""
+        """End a shard group's recovery on disk. It serves reads again only once that is durable."""
         ctx = self._ctx
         self._finishing[group_id] = None
 
@@ -183,7 +198,10 @@ class ReplicaRecovery:
 
 
 def _has_merged_enough(merged: Container[NodeId], placement: Placement, group: int) -> bool:
-    """Return True if the merged replicas together must have every acknowledged write."""
+    """Return True if a recovering shard group has been repaired from enough other replicas.
+
+    There are enough if at least one of the replicas in `merged` must have each acknowledged write.
+    """
     present = sum(peer in merged for peer in placement.replicas[group])
     return present >= placement.quorums_of(group).repair_sources
 
@@ -193,14 +211,15 @@ def _metadata_key(group_id: _GroupId) -> str:
 
 
 def _ignore(_: object) -> None:
-    """Ignore the result. A mark takes effect in memory at once, so nothing waits for the disk."""
+    """Ignore the disk's result. A group stops serving reads at once, so nothing waits for it."""
 
 
 class RecoveryProgress:
-    """Shows the progress of replica recovery to operators, as one task for the whole node.
+    """Shows operators how far this node is in repairing the shard groups that may have lost data.
 
-    The task starts when the first group is marked and ends when the last one has recovered. This
-    class polls the set of recovering groups, so the code that changes the set need not notify it.
+    There is one task for the whole node. It starts when the first group begins to recover and ends
+    when the last one has recovered. This class polls the set of recovering groups, so the code that
+    changes the set need not notify it.
     """
 
     def __init__(self, ctx: Context) -> None:

@@ -1,7 +1,8 @@
 """The peer's side of a repair session: compares Merkle trees and lists the keys in their leaves.
 
 The responder keeps no state between requests, so a request can safely be lost or repeated. Its only
-side effect is that it purges any leftover rows that are purgeable at the GC watermark.
+side effect is that it purges leftover tombstones and expired records that tombstone GC should
+already have removed.
 """
 
 from dynakv import limits
@@ -31,7 +32,11 @@ class RepairResponder:
         self._ctx = ctx
 
     def compare(self, message: MerkleCompareRequest, respond: Respond) -> None:
-        """Report which groups differ, with the leaves of the first `LEAF_GROUPS_MAX` of those."""
+        """Tell a peer in which of the requested shard groups the Merkle trees differ.
+
+        The response includes the leaf hashes of at most `LEAF_GROUPS_MAX` differing groups. The
+        peer must request the other differing groups again.
+        """
         placement = placement_for(self._ctx.topology, message.keyspace, message.epoch, respond)
         if placement is None:
             return

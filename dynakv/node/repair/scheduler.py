@@ -1,6 +1,7 @@
 """Decides when this node compares its shard groups with which peer.
 
-An exchange (`node/repair/exchange.py`) with a peer starts:
+An exchange (`node/repair/exchange.py`) is an anti-entropy comparison of all shard groups (token
+ranges) that two nodes share. An exchange with a peer starts:
 
 * every `repair_interval_ms`, on the node with the smaller ID;
 * immediately when this node has started and first reaches the peer;
@@ -27,17 +28,25 @@ from dynakv.node.state.tasks import TaskKind
 
 
 class _PlannedExchange(Struct, frozen=True):
-    """An exchange that starts at `due_ms`, unless the peer starts one at or after `since_ms`."""
+    """The next planned anti-entropy comparison with a peer, in monotonic milliseconds.
+
+    It starts at `due_ms`. It is skipped if the peer has itself started a comparison with this node
+    at or after `since_ms`.
+    """
 
     due_ms: int
     since_ms: int
 
 
 class RepairScheduler:
-    """Starts this node's exchanges, and the repair sessions for groups in the repair queue."""
+    """Decides when this node runs anti-entropy, and with which peer.
+
+    It starts exchanges, which compare all data that is shared with one peer. It also starts repair
+    sessions for the single shard groups that other subsystems have put into the repair queue.
+    """
 
     def __init__(self, ctx: Context, anti_entropy: AntiEntropy) -> None:
-        """Create the scheduler. It starts an exchange with each peer when that peer is first up."""
+        """Create the scheduler. It runs anti-entropy with each peer as soon as that peer is up."""
         self._ctx = ctx
         self._anti_entropy = anti_entropy
         self._exchanges: list[Exchange] = []  # The first one is running, and the others are queued.
@@ -51,17 +60,19 @@ class RepairScheduler:
         ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._poll)
 
     def record_peer_exchange(self, peer: str, compare: MerkleCompareRequest) -> None:
-        """Record that a peer is running an exchange, which makes one from this node unnecessary.
+        """Record that a peer is running anti-entropy with this node, so that it is not done twice.
 
-        A request for a single group belongs to a repair session and does not count.
+        A request for a single shard group does not count, because it is not part of a full
+        comparison.
         """
         if len(compare.groups) > 1:
             self._peer_exchange_ms[peer] = self._ctx.runtime.now.mono_ms
 
     def repair(self, keyspace_id: int | None = None, group: int | None = None) -> list[int]:
-        """Start an exchange with every peer for all keyspaces, one keyspace or one group.
+        """Queue anti-entropy with every peer for all keyspaces, one keyspace or one shard group.
 
-        Returns the IDs of the new tasks. There is none for a peer that shares none of the groups.
+        Returns the IDs of the new tasks, one for each peer that shares some of that data with this
+        node.
         """
         tasks = []
         for peer in self._ctx.peers.ids:
@@ -99,7 +110,7 @@ class RepairScheduler:
         self._process_repair_queue()
 
     def _plan_if_returned(self, peer: NodeId) -> None:
-        """Plan an exchange with a peer that has come back or is up for the first time."""
+        """Plan anti-entropy with a peer that has come back or is up for the first time."""
         ctx = self._ctx
         up_count, known = ctx.peers.reachability.up_count(peer), self._up_counts.get(peer, 0)
         if up_count == known:
@@ -120,7 +131,10 @@ class RepairScheduler:
         self._plans[peer] = _PlannedExchange(now_ms + delay_steps * step_ms, now_ms)
 
     def _plan_periodic(self, peer: NodeId) -> None:
-        """Plan the next periodic exchange, with jitter so that the nodes do not synchronize."""
+        """Plan the next periodic anti-entropy with a peer, if this node has the smaller ID.
+
+        The time has some jitter, so that the nodes do not all start at once.
+        """
         ctx = self._ctx
         self._plans.pop(peer, None)
         if ctx.node_id < peer:
@@ -171,7 +185,9 @@ class RepairScheduler:
                 continue  # The group's actual replicas compare it in their next exchange.
             if ctx.peers.is_up(peer) and ctx.store.trees.is_known(keyspace, group):
                 free_slots -= 1
-                self._anti_entropy.sync(keyspace, group, peer, partial(self._on_session_end, entry))
+                self._anti_entropy.repair_group(
+                    keyspace, group, peer, partial(self._on_session_end, entry)
+                )
             else:
                 ctx.tasks.repair_queue.add(*entry)
 
@@ -189,7 +205,9 @@ class RepairScheduler:
             )
 
     def _schedule_retry(self, entry: tuple[int, int, NodeId]) -> None:
-        """Put an entry back into the repair queue after a delay, unless that is already planned."""
+        """Queue a failed repair of a shard group again after a delay, unless that is planned
+        already.
+        """
         if entry in self._retries:
             return
         ctx = self._ctx

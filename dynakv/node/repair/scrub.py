@@ -132,7 +132,11 @@ class Scrubber:
     def _track_corruption(
         self, group_id: _GroupId, page: ScanRecordsResult, *, scrub: bool
     ) -> dict[bytes, Row]:
-        """Update the list of corrupt rows from a page, and return its rows with those marked."""
+        """Record which rows of a scanned page are corrupt, and return the page's rows by key.
+
+        A row that is known to be corrupt is returned as `CORRUPT`. Only a scrub, which reads the
+        values, can show that such a row is intact again.
+        """
         ctx, keyspace = self._ctx, group_id[0]
         rows = dict(zip(page.keys, page.rows, strict=True))
         for key, row in rows.items():

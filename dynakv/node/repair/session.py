@@ -4,13 +4,15 @@
 2. Both list the *key digests* (records without their values) in the differing leaves, page by page
    in key order. The session walks through the two lists together.
 3. The session pulls the records that are newer on the peer and pushes those that are newer locally.
-   It does both if each side has the newer version of one of a record's two registers.
+   It does both if one side has a record's newer value and the other its newer expiry.
 
-If a session ends with DONE, then each side covers (`core.record.covers`) everything that the other
-side had in the differing leaves, and the other leaves were already equal. A key that is absent
-under a GC watermark covers any record that is purgeable at that watermark. Every record is sent
-with the watermark under which it was read, so that the receiver's GC fence can accept it where that
-is safe (`ReplicaWriteRequest.watermarks`).
+If a session ends with DONE, each side has every record that the other had in the differing leaves,
+or a newer version (`core.record.covers`). The other leaves were already equal.
+
+A replica's GC watermark is the timestamp up to which it may have purged tombstones. A replica need
+not receive a record that it could have purged. Every record is sent with the watermark of the
+replica that it was read from. The receiver normally rejects very old writes, and uses that
+watermark to decide when an exception is safe (`ReplicaWriteRequest.watermarks`).
 
 The use of Merkle trees follows DeCandia et al., "Dynamo" (2007), section 4.7. The session transfers
 individual records instead of key ranges, to avoid the over-streaming known from other systems. Both
@@ -52,9 +54,10 @@ from dynakv.node.state.placement import Placement
 
 
 class RepairDiff(Struct, frozen=True):
-    """The differences between two replicas of a group that one page of a repair session found.
+    """The differences between two replicas of a shard group that one page of a repair found.
 
-    `local` holds the key digests that only this node has, and `remote` those that only `peer` has.
+    `local` holds the versions that this node has and `peer` lacks, and `remote` the reverse. Both
+    map keys to records without their values.
     """
 
     placement: Placement
@@ -65,7 +68,10 @@ class RepairDiff(Struct, frozen=True):
 
 
 class KeyDigests:
-    """The key digests that one replica has listed so far from the differing leaves."""
+    """The records, without values, that one replica has listed so far in a repair session.
+
+    Only the keys in the differing Merkle leaves are listed, page by page in key order.
+    """
 
     def __init__(self) -> None:
         """Start with nothing listed."""
@@ -164,7 +170,7 @@ AdoptWatermark = Callable[[Placement, int, int, Callable[[], None]], None]
 
 
 class RepairSession:
-    """Repairs one shard group between this node and one peer."""
+    """Repairs one shard group (token range) between this node and one peer, in both directions."""
 
     def __init__(
         self,
@@ -177,12 +183,15 @@ class RepairSession:
         callback: Callable[[RepairResult], None],
         adopt_watermark: AdoptWatermark | None = None,
     ) -> None:
-        """Prepare the session. Both nodes must be replicas of the group.
+        """Prepare the repair session. Both nodes must be replicas of the shard group.
 
         `on_diff` is called with the differences in each page, and `callback` exactly once with the
-        result. `adopt_watermark` is given only if the local replica is recovering
-        (`node/repair/recovery.py`). The session then raises the local GC watermark to the peer's,
-        and removes the local rows that are obsolete under it.
+        result.
+
+        `adopt_watermark` is given only if the local replica is recovering from data loss
+        (`node/repair/recovery.py`). The session then takes over the timestamp up to which the peer
+        has purged tombstones (its GC watermark), and removes the local rows that were deleted
+        before it.
         """
         self._adopt_watermark = adopt_watermark
         self._ctx = ctx
@@ -355,11 +364,15 @@ class RepairSession:
                 self._pushes[key] = local_row
 
     def _without_obsolete(self, local_row: Record, remote_row: Record | None) -> Record | None:
-        """Return the part of a local row that is not obsolete under the peer's GC watermark.
+        """Return a recovering replica's row without the parts that were deleted long ago.
 
-        A register is obsolete if it is at or below that watermark and the peer has neither it nor a
-        newer one. The row can only be removed as a whole, so it is removed once the peer covers its
-        other register. Until then it stays, and the group has to be compared again.
+        A row has two separately versioned parts: its value and its expiry. A part is obsolete if
+        the peer has neither it nor a newer one, and it is so old that the peer may have purged its
+        tombstone.
+
+        The row can only be removed as a whole. If its other part is still valid, the row is removed
+        once the peer has that part. Until then it stays, and the shard group has to be compared
+        again. The result is None if the row was queued for removal.
         """
         watermark = self._remote.watermark
         rest = keep_above(local_row, watermark)
@@ -369,7 +382,9 @@ class RepairSession:
             self._obsolete[local_row.key] = local_row
             return None
         self._record_unrepaired(
-            local_row.key, "it is partly obsolete, and the peer does not have the rest yet"
+            local_row.key,
+            "part of the local record was deleted long ago, and the peer does not have the valid "
+            "part yet",
         )
         return rest
 
@@ -381,7 +396,9 @@ class RepairSession:
         def on_purged(rows: list[Record | None]) -> None:
             for key, row in zip(obsolete, rows, strict=True):
                 if row is None:
-                    self._record_unrepaired(key, "it changed during the comparison")
+                    self._record_unrepaired(
+                        key, "the local record changed before it could be removed as obsolete"
+                    )
             self._pull()
 
         obsolete_rows = list(obsolete.values())
@@ -472,8 +489,9 @@ class RepairSession:
     def _on_push_failed(self, reason: FailureReason) -> None:
         """Fail the session, unless the peer's disk is full and only the pulled records matter.
 
-        That is the case if this replica is recovering or the group is in transition. Finishing the
-        session may then be the very thing that frees space on the other nodes.
+        Only they matter if this replica is recovering from data loss, or if the replicas of the
+        shard group are changing. Finishing the session may then be the very thing that frees space
+        on the other nodes.
         """
         if reason is FailureReason.NO_SPACE and self._pushes_are_optional:
             self._pushes.clear()
@@ -490,10 +508,12 @@ class RepairSession:
     def _transferable_records(
         self, keys: list[bytes], response: ReplicaReadResponse, pending: dict[bytes, Record]
     ) -> tuple[list[Record], list[int]]:
-        """Return the records of a response that can be sent on, and their GC watermarks.
+        """Return the records of a read response that can be written to the other replica.
 
-        The keys are removed from `pending`, except for those that did not fit into the response. A
-        record that was purged after it was listed needs no transfer.
+        The second list has the GC watermark that each record was read with. The keys are removed
+        from `pending`, except for those that did not fit into the response. A record that was
+        purged after it was listed needs no transfer. Other unreadable keys are recorded as
+        unrepaired.
         """
         records: list[Record] = []
         record_watermarks: list[int] = []
@@ -511,9 +531,11 @@ class RepairSession:
                 )
             elif record is None:
                 if not is_purgeable(digest, watermark):
-                    self._record_unrepaired(key, "it disappeared after it was listed")
+                    self._record_unrepaired(
+                        key, "the record disappeared between listing its key and reading it"
+                    )
             elif record.key != key or not is_intact(record):
-                self._record_unrepaired(key, "it arrived with an invalid checksum")
+                self._record_unrepaired(key, "the record arrived with an invalid checksum")
             else:
                 records.append(record)
                 record_watermarks.append(watermark)
@@ -537,7 +559,9 @@ class RepairSession:
             if status is KeyStatus.RETRY and allow_disk_full:  # See `_on_push_failed`.
                 continue
             if status is not KeyStatus.OK and not already_purged:
-                self._record_unrepaired(record.key, f"writing it failed: {status.name.lower()}")
+                self._record_unrepaired(
+                    record.key, f"writing the newer version failed: {status.name.lower()}"
+                )
         return True
 
     def _pause(self) -> None:
@@ -588,11 +612,16 @@ class RepairSession:
     def _fail(self, reason: FailureReason) -> None:
         not_ready = reason is FailureReason.RECOVERING
         outcome = RepairOutcome.NOT_READY if not_ready else RepairOutcome.FAILED
-        self._end(outcome, f"a request failed: {reason.name.lower()}")
+        self._end(
+            outcome,
+            f"a request of the repair session with {self._peer} failed: {reason.name.lower()}",
+        )
 
     def _record_unrepaired(self, key: bytes, reason: str) -> None:
         self._unrepaired_keys.append(key)
-        self._failure_reason = self._failure_reason or f"the first is {key!r}: {reason}"
+        self._failure_reason = (
+            self._failure_reason or f"the first unrepaired key is {key!r}: {reason}"
+        )
 
     def _local_watermark(self) -> int:
         return self._ctx.store.gc_watermarks.watermark(self._placement.keyspace_id, self._group)

@@ -1,24 +1,25 @@
 """Tombstone GC: establishes when tombstones and expired records can be purged safely.
 
-The replica with the smallest node ID coordinates the GC of a shard group. In each round, a node
-scans the groups that it coordinates one after the other, and skips those in which nothing is old
-enough to purge. For the others, it picks a *GC cutoff* S that is `gc_grace_ms` in the past:
+The replica with the smallest node ID coordinates the GC of a shard group (token range). In each
+round, a node scans the groups that it coordinates one after the other, and skips those in which
+nothing is old enough to purge. For each other group, it picks a *GC cutoff* S that is `gc_grace_ms`
+in the past. In the following steps, a write is *old* if its timestamp is at or below S.
 
-1. Raise the *GC fence* to S (`node/replica/gc_fence.py`). Every replica then durably rejects
-   registers at or below S that it does not have, unless they come from a replica with at least its
-   own GC watermark. From now on, every register at or below S already exists on some replica.
-2. Repair twice. The first pass over the other replicas (`AntiEntropy.sync`) brings everything at or
-   below S to this node, and the second pass takes it from here to all of them. One pass is not
+1. Raise the *GC fence* to S (`node/replica/gc_fence.py`). Every replica then durably rejects old
+   writes that it does not have, unless they come from a replica with at least its own GC watermark.
+   From now on, every old write that can still be stored already exists on some replica.
+2. Repair twice (`AntiEntropy.repair_group`). The first pass over the other replicas brings all old
+   writes to this node, and the second pass takes them from here to all replicas. One pass is not
    enough, because the first replica would lack the records that came from the last one.
-3. Raise the *GC watermark* to S on all replicas. Each one then purges the records that are
-   purgeable at S (`node/replica/purge.py`). A replica that misses this message learns the watermark
-   from a peer later, and can adopt it because steps 1 and 2 have made it safe.
+3. Raise the *GC watermark* to S on all replicas. Each one then purges the tombstones and expired
+   records up to S (`node/replica/purge.py`). A replica that misses this message learns the
+   watermark from a peer later, and can adopt it because steps 1 and 2 have made it safe.
 
 All replicas must take part in steps 1 and 2. The attempt ends if one is down, is recovering or
 rejects a request. That only costs time: the fences stay, and the next attempt uses a later cutoff.
-Tombstones therefore accumulate while a member is down. `TombstoneGC.blocking_nodes` reports that
-member, and `TombstoneGC.pending_records` the number of records. Only the fences of an unfinished
-attempt survive a restart.
+Tombstones therefore accumulate while a node is down. `TombstoneGC.waits_for` reports that node, and
+`TombstoneGC.tombstones_waiting` the number of records. Only the fences of an unfinished attempt
+survive a restart.
 
 Scylla's repair-based tombstone GC has no fence, and resurrected deleted data that was replayed
 after the repair (scylladb#23712, #24415). Step 1 prevents that.
@@ -49,7 +50,7 @@ _REPAIR_PASSES = 2
 
 
 class RepairFunction(Protocol):
-    """The signature of `AntiEntropy.sync`, which repairs a group between this node and a peer."""
+    """A function that repairs a shard group with a peer, such as `AntiEntropy.repair_group`."""
 
     def __call__(
         self, keyspace_id: int, group: int, peer: NodeId, callback: Callable[[RepairResult], None]
@@ -58,15 +59,19 @@ class RepairFunction(Protocol):
 
 
 class TombstoneGC:
-    """Coordinates the GC of the shard groups in which this node has the smallest replica ID."""
+    """Coordinates tombstone GC for the shard groups whose replica with the smallest ID is this
+    node.
+    """
 
-    def __init__(self, ctx: Context, gc_fence: GCFenceService, sync: RepairFunction) -> None:
+    def __init__(
+        self, ctx: Context, gc_fence: GCFenceService, repair_group: RepairFunction
+    ) -> None:
         """Schedule the first round at a random time within `gc_interval_ms`; 0 disables GC."""
         self._ctx = ctx
         self._gc_fence = gc_fence
-        self._sync = sync
+        self._repair_group = repair_group
         # The results of the latest attempt, by (keyspace ID, group).
-        self._pending_records: dict[tuple[int, int], int] = {}  # Purgeable records that remain.
+        self._tombstones_waiting: dict[tuple[int, int], int] = {}  # Purgeable records that remain.
         self._blockers: dict[tuple[int, int], NodeId] = {}  # The replica that blocked the attempt.
         interval_ms = ctx.config.gc_interval_ms
         if interval_ms:
@@ -75,15 +80,18 @@ class TombstoneGC:
                 self._start_round,
             )
 
-    def pending_records(self) -> dict[int, int]:
-        """Return the number of purgeable records by keyspace ID, as of the latest scans."""
+    def tombstones_waiting(self) -> dict[int, int]:
+        """Return by keyspace ID how many tombstones and expired records are overdue for purging.
+
+        The counts cover the shard groups whose GC this node coordinates, as of their latest scans.
+        """
         counts: dict[int, int] = {}
-        for (keyspace, _), count in self._pending_records.items():
+        for (keyspace, _), count in self._tombstones_waiting.items():
             counts[keyspace] = counts.get(keyspace, 0) + count
         return counts
 
-    def blocking_nodes(self) -> dict[NodeId, int]:
-        """Return for each member the number of groups whose latest GC attempt it blocked."""
+    def waits_for(self) -> dict[NodeId, int]:
+        """Return for each node the number of shard groups whose tombstone GC is waiting for it."""
         counts: dict[NodeId, int] = {}
         for node_id in self._blockers.values():
             counts[node_id] = counts.get(node_id, 0) + 1
@@ -101,7 +109,7 @@ class TombstoneGC:
             if replicas[0] == ctx.node_id  # Replicas are sorted by node ID.
         ]
         known = dict.fromkeys(coordinated)
-        for results in (self._pending_records, self._blockers):
+        for results in (self._tombstones_waiting, self._blockers):
             for group_id in [group_id for group_id in results if group_id not in known]:
                 del results[group_id]
         next_round_ms = ctx.runtime.now.mono_ms + ctx.config.gc_interval_ms
@@ -128,22 +136,22 @@ class TombstoneGC:
 
     # --- used by `_GCAttempt` ----------------------------------------------------------------
 
-    def record_pending(self, keyspace: int, group: int, count: int) -> None:
+    def record_tombstones_waiting(self, keyspace: int, group: int, count: int) -> None:
         """Record the number of purgeable records in a group."""
-        self._pending_records[keyspace, group] = count
+        self._tombstones_waiting[keyspace, group] = count
 
     def record_blocker(self, keyspace: int, group: int, member: NodeId | None) -> None:
-        """Record the replica that blocked an attempt, or None if no replica did."""
+        """Record the replica that kept a shard group's tombstone GC from finishing, or None."""
         if member is None:
             self._blockers.pop((keyspace, group), None)
         else:
             self._blockers[keyspace, group] = member
 
-    def sync(
+    def repair_group(
         self, keyspace: int, group: int, peer: NodeId, callback: Callable[[RepairResult], None]
     ) -> None:
         """Repair a group between this node and a peer."""
-        self._sync(keyspace, group, peer, callback)
+        self._repair_group(keyspace, group, peer, callback)
 
     def send(
         self,
@@ -164,7 +172,11 @@ class TombstoneGC:
 
 
 class _GCAttempt:
-    """One GC attempt for one shard group. It ends with exactly one call of `on_end`."""
+    """One attempt to make a shard group's old tombstones purgeable on all its replicas.
+
+    It blocks old writes on all replicas, repairs the replicas, and then allows them to purge. It
+    ends with exactly one call of `on_end`.
+    """
 
     def __init__(
         self,
@@ -196,7 +208,11 @@ class _GCAttempt:
             self._scan_page(None)
 
     def _placement(self) -> Placement | None:
-        """Return the placement, or None if this node may no longer coordinate the attempt."""
+        """Return the keyspace's replica placement, or None if this GC attempt must be abandoned.
+
+        That is the case if the keyspace or its replicas have changed, or if the local replica is
+        recovering from data loss.
+        """
         placement = self._ctx.topology.by_id.get(self._keyspace)
         if placement is None or (self._keyspace, self._group) in self._ctx.store.recovering:
             return None
@@ -225,14 +241,14 @@ class _GCAttempt:
                 partial(self._scan_page, page.next),
             )
             return
-        self._gc.record_pending(self._keyspace, self._group, self._purgeable_count)
+        self._gc.record_tombstones_waiting(self._keyspace, self._group, self._purgeable_count)
         if self._purgeable_count:
             self._raise_fence()
         else:
             self._end(None)
 
     def _raise_fence(self) -> None:
-        """Step 1: raise the GC fence on all replicas, provided that all of them are up."""
+        """Step 1: make all replicas reject writes up to the GC cutoff, if all of them are up."""
         placement = self._placement()
         if placement is None:
             self._on_end()
@@ -244,28 +260,31 @@ class _GCAttempt:
         fence = GCFenceRequest(self._keyspace, placement.epoch, [self._group], self._cutoff)
         self._send_to_all(placement, fence, partial(self._repair, 0))
 
-    def _repair(self, step: int) -> None:
-        """Step 2: run the next repair session. After the last one, raise the watermark (step 3)."""
+    def _repair(self, sessions_done: int) -> None:
+        """Step 2: repair with the next replica. After two rounds, let all replicas purge (step 3).
+
+        `sessions_done` is the number of repair sessions that this attempt has completed.
+        """
         placement = self._placement()
         if placement is None:
             self._on_end()
             return
         others = [r for r in placement.replicas[self._group] if r != self._ctx.node_id]
-        if step == _REPAIR_PASSES * len(others):
+        if sessions_done == _REPAIR_PASSES * len(others):
             request = GCWatermarkRequest(
                 self._keyspace, placement.epoch, [self._group], self._cutoff
             )
             self._send_to_all(placement, request, self._on_success)
             return
-        peer = others[step % len(others)]
+        peer = others[sessions_done % len(others)]
 
         def on_repaired(result: RepairResult) -> None:
             if result.outcome is RepairOutcome.DONE:
-                self._repair(step + 1)
+                self._repair(sessions_done + 1)
             else:
                 self._end(peer)
 
-        self._gc.sync(self._keyspace, self._group, peer, on_repaired)
+        self._gc.repair_group(self._keyspace, self._group, peer, on_repaired)
 
     def _send_to_all(
         self,
@@ -295,7 +314,7 @@ class _GCAttempt:
 
     def _on_success(self) -> None:
         self._ctx.metrics.gc_groups += 1
-        self._gc.record_pending(self._keyspace, self._group, 0)
+        self._gc.record_tombstones_waiting(self._keyspace, self._group, 0)
         self._end(None)
 
     def _end(self, blocker: NodeId | None) -> None:

@@ -35,7 +35,11 @@ class UnderReplicationAlarm:
         self._unlogged_count = 0  # Versions found since then.
 
     def check(self, diff: RepairDiff) -> None:
-        """Count the copies of those versions in `diff` that are older than the maximum downtime."""
+        """Check whether the very old versions that a repair found missing are on too few replicas.
+
+        A version is checked if it is older than the maximum downtime of a node, because repair
+        should have spread it to all replicas long ago.
+        """
         ctx = self._ctx
         cutoff = make_timestamp(max(0, ctx.clock.wall_now_ms() - ctx.config.downtime_ms_max))
         old: list[Record] = []
@@ -75,7 +79,7 @@ class UnderReplicationAlarm:
 
 
 class _CopyCount:
-    """Counts how many replicas of a group lack each of some versions."""
+    """Reads old versions from the other replicas, and reports those that lack a write quorum."""
 
     def __init__(
         self, alarm: UnderReplicationAlarm, ctx: Context, diff: RepairDiff, records: list[Record]

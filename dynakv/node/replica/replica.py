@@ -83,7 +83,7 @@ class Replica:
         placement = placement_for(self._ctx.topology, request.keyspace, request.epoch, respond)
         if placement is None:
             return
-        if self._ctx.store.disk_usage and not any(map(self._has_space_for, request.records)):
+        if self._ctx.store.is_low_on_space and not any(map(self._has_space_for, request.records)):
             respond(PeerFailure(FailureReason.NO_SPACE))
             return
         if self._ctx.store.disk_backlogged:
@@ -375,7 +375,7 @@ class Replica:
     ) -> list[KeyStatus] | None:
         """Validate each record before the write. Return their statuses, or None if all are OK."""
         latest = self._ctx.clock.hlc.latest_accepted(self._ctx.clock.wall_now_ms())
-        is_replica, full = placement.is_leaderless_replica, bool(self._ctx.store.disk_usage)
+        is_replica, low_on_space = placement.is_leaderless_replica, self._ctx.store.is_low_on_space
         statuses: list[KeyStatus] | None = None
         for i, (record, group) in enumerate(zip(records, groups, strict=True)):
             if record.value_time > latest or record.expiry_time > latest:
@@ -383,7 +383,7 @@ class Replica:
                 self._ctx.metrics.rejected_timestamps += 1
             elif not is_replica[group]:
                 status = KeyStatus.NOT_REPLICA
-            elif full and not self._has_space_for(record):
+            elif low_on_space and not self._has_space_for(record):
                 status = KeyStatus.RETRY
             elif local or is_intact(record):
                 continue

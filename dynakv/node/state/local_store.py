@@ -59,6 +59,11 @@ class LocalStore:
         self.disk_usage = DiskUsage.NORMAL
         self.disk_backlogged = False
 
+    @property
+    def is_low_on_space(self) -> bool:
+        """True if the disk is almost full or full, so that it accepts at most deletes."""
+        return self.disk_usage is not DiskUsage.NORMAL
+
     def set_disk_usage(self, disk_usage: DiskUsage) -> None:
         """Record the fill level of the disk."""
         self.disk_usage = disk_usage

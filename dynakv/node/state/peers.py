@@ -109,7 +109,8 @@ class Peers:
     def record_heartbeat(self, peer: str, client_address: str, disk_usage: DiskUsage) -> None:
         """Record that a peer has answered a heartbeat, with its client address and disk usage."""
         state = self._states[peer]
-        self._full_disks += bool(disk_usage) - bool(state.disk_usage)
+        was_low_on_space = state.disk_usage is not DiskUsage.NORMAL
+        self._full_disks += (disk_usage is not DiskUsage.NORMAL) - was_low_on_space
         state.answered_heartbeat = True
         state.client_address = client_address
         state.disk_usage = disk_usage

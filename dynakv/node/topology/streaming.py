@@ -148,7 +148,7 @@ class Streaming:
             if ready and peer not in progress.merged:
                 progress.in_session = True
                 callback = partial(self._on_session_done, group_id, progress, peer)
-                self._anti_entropy.sync(keyspace, group, peer, callback)
+                self._anti_entropy.repair_group(keyspace, group, peer, callback)
                 return True
         return False
 

@@ -76,7 +76,9 @@ class DiskRollbacks:
         """Return true if a running node has seen a commit that the image does not contain."""
         machines = self._placement.machines
         known = [
-            p.node.rollback_detector.claim_for(process.name) for p in machines if p.node is not None
+            p.node.rollback_detector.last_seen_of(process.name)
+            for p in machines
+            if p.node is not None
         ]
         return any(sequence > image.commit_sequence for _, sequence in known)
 

@@ -50,7 +50,7 @@ def test_a_put_rejected_for_disk_space_names_the_nodes() -> None:
         cluster.nodes[name].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.pass_ms(2_000)  # The nodes learn each other's disk usage.
     failure = failure_of(cluster.put(b"k", b"v"))
-    assert failure.reason.endswith("whose disks are nearly full: n1, n2, n3")
+    assert failure.reason.endswith("whose disks are almost full: n1, n2, n3")
 
 
 def test_a_put_batched_with_a_delete_also_names_the_full_disks() -> None:
@@ -60,7 +60,7 @@ def test_a_put_batched_with_a_delete_also_names_the_full_disks() -> None:
     parts = cluster.request(PutRequest("default", [b"k", b"j"], [b"v", None]))
     assert [part.entries for part in parts if isinstance(part, PutResponse)] == [[1]]
     failure = failure_of([part for part in parts if isinstance(part, ErrorResponse)])
-    assert failure.reason.endswith("whose disks are nearly full: n1, n2, n3")
+    assert failure.reason.endswith("whose disks are almost full: n1, n2, n3")
 
 
 def test_a_put_stored_only_locally_has_an_unknown_outcome() -> None:

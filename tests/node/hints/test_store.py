@@ -11,7 +11,7 @@ from dynakv.core.record import (
 )
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.hints.store import (
-    HintStore,
+    HintBacklog,
     HintTarget,
     hint_bytes,
     hint_keyspace_id,
@@ -46,7 +46,7 @@ def test_a_hint_counts_its_key_value_and_overhead_and_a_missing_row_counts_zero(
 
 def test_a_target_sums_the_totals_of_its_stores() -> None:
     target = HintTarget(N2)
-    one, other = HintStore(target, 1, 4), HintStore(target, 2, 4)
+    one, other = HintBacklog(target, 1, 4), HintBacklog(target, 2, 4)
     record = make_record(b"k", b"v", 0, make_timestamp(5), 1)
     one.record_write(3, None, record)
     other.record_existing(10, 100)
@@ -56,7 +56,7 @@ def test_a_target_sums_the_totals_of_its_stores() -> None:
 
 
 def test_hints_of_earlier_runs_may_be_in_any_group_and_of_any_age() -> None:
-    store = HintStore(HintTarget(N2), 1, 4)
+    store = HintBacklog(HintTarget(N2), 1, 4)
     store.record_existing(1, 10)
     assert (list(store.groups), store.oldest_ms) == ([0, 1, 2, 3], 0)
 
@@ -64,8 +64,8 @@ def test_hints_of_earlier_runs_may_be_in_any_group_and_of_any_age() -> None:
 def test_stores_with_hints_are_served_in_round_robin_order() -> None:
     target = HintTarget(N2)
     for keyspace in (1, 2, 3):
-        store = target.stores[keyspace] = HintStore(target, keyspace, 4)
+        store = target.backlogs[keyspace] = HintBacklog(target, keyspace, 4)
         if keyspace != 2:
             store.groups[0] = None
-    turns = [target.next_store() for _ in range(3)]
+    turns = [target.next_backlog() for _ in range(3)]
     assert [store.keyspace_id for store in turns if store] == [1, 3, 1]

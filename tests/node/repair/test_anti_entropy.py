@@ -11,7 +11,7 @@ def keyspace_of(cluster: Cluster) -> int:
 
 def start(cluster: Cluster, group: int, peer: str = "n2") -> list[RepairResult]:
     ended: list[RepairResult] = []
-    cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), group, peer, ended.append)  # type: ignore[arg-type]
+    cluster.nodes["n1"].anti_entropy.repair_group(keyspace_of(cluster), group, peer, ended.append)  # type: ignore[arg-type]
     cluster.run()
     return ended
 
@@ -52,7 +52,7 @@ def test_an_impossible_repair_fails_with_a_reason() -> None:
     placement = cluster.nodes["n1"].context.topology.by_id[keyspace_of(cluster)]
     other_group = placement.is_leaderless_replica.index(False)
     shared = next(g for g, r in enumerate(placement.replicas) if {"n1", "n2"} <= set(r))
-    assert "there is no group 64" in start(cluster, 64)[0].reason
+    assert "there is no shard group 64" in start(cluster, 64)[0].reason
     assert "not replicated on both" in start(cluster, other_group)[0].reason
     assert "not replicated on both" in start(cluster, shared, "n1")[0].reason
     cluster.nodes["n1"].context.peers.reachability.mark_down("n2")

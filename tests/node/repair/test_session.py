@@ -80,7 +80,7 @@ def sync(
 ) -> RepairResult:
     """Repair `GROUP` between two nodes, and return the result."""
     ended: list[RepairResult] = []
-    cluster.nodes[at].anti_entropy.sync(keyspace_of(cluster), GROUP, peer, ended.append)  # type: ignore[arg-type]
+    cluster.nodes[at].anti_entropy.repair_group(keyspace_of(cluster), GROUP, peer, ended.append)  # type: ignore[arg-type]
     cluster.run()
     for _ in range(within_ms // 10):
         if ended:
@@ -333,7 +333,9 @@ def test_a_local_page_that_arrives_after_the_session_failed_is_ignored() -> None
     cluster.failing["n2", KeyDigestsRequest] = FailureReason.CONNECTION_LOST
     cluster.hold_disk("n1")
     ended: list[RepairResult] = []
-    cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), ended.append)
+    cluster.nodes["n1"].anti_entropy.repair_group(
+        keyspace_of(cluster), GROUP, NodeId("n2"), ended.append
+    )
     cluster.run()
     assert [result.outcome for result in ended] == [RepairOutcome.FAILED]
     cluster.release_disk("n1")
@@ -346,7 +348,9 @@ def test_both_sides_list_concurrently() -> None:
     cluster = pair()
     write_to(cluster, "n1", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
     cluster.hold_disk("n1")
-    cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None)
+    cluster.nodes["n1"].anti_entropy.repair_group(
+        keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None
+    )
     cluster.run()
     # The request is sent before the local disk has responded.
     assert len(cluster.requests_sent(KeyDigestsRequest)) == 1

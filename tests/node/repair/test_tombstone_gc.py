@@ -109,16 +109,16 @@ def test_gc_waits_for_a_replica_that_is_down_and_reports_it() -> None:
     cluster.pass_ms(6_000)
     assert set(cluster.rows(b"k")) == {"n1", "n2", "n3"}
     tombstone_gc = cluster.nodes["n1"].tombstone_gc
-    assert tombstone_gc.blocking_nodes() == {"n3": 1}
-    assert tombstone_gc.pending_records() == {gc.keyspace: 1, cluster.layout.meta.keyspace_id: 0}
+    assert tombstone_gc.waits_for() == {"n3": 1}
+    assert tombstone_gc.tombstones_waiting() == {gc.keyspace: 1, cluster.layout.meta.keyspace_id: 0}
     status = cluster.nodes["n1"].status()
     assert status.tombstones_waiting == {"default": 1, META_NAME: 0}
     assert status.gc_waits_for == {"n3": 1}
     cluster.unreachable.clear()
     cluster.pass_ms(6_000)
     assert cluster.rows(b"k") == {}
-    assert tombstone_gc.blocking_nodes() == {}
-    assert tombstone_gc.pending_records() == {gc.keyspace: 0, cluster.layout.meta.keyspace_id: 0}
+    assert tombstone_gc.waits_for() == {}
+    assert tombstone_gc.tombstones_waiting() == {gc.keyspace: 0, cluster.layout.meta.keyspace_id: 0}
 
 
 def test_a_replica_that_rejects_the_fence_ends_the_attempt() -> None:
@@ -130,7 +130,7 @@ def test_a_replica_that_rejects_the_fence_ends_the_attempt() -> None:
     run_gc(gc)
     assert len(cluster.rows(b"k")) == 3
     assert cluster.requests_sent(GCWatermarkRequest) == []
-    assert cluster.nodes["n1"].tombstone_gc.blocking_nodes() == {"n2": 1}
+    assert cluster.nodes["n1"].tombstone_gc.waits_for() == {"n2": 1}
 
 
 def test_a_failed_repair_ends_the_attempt() -> None:
@@ -156,7 +156,7 @@ def test_a_replica_that_missed_the_watermark_adopts_it_from_a_later_repair() -> 
     run_gc(gc)
     assert list(cluster.rows(b"k")) == ["n3"]
     ended: list[RepairResult] = []
-    cluster.nodes["n3"].anti_entropy.sync(gc.keyspace, gc.group, "n1", ended.append)  # type: ignore[arg-type]
+    cluster.nodes["n3"].anti_entropy.repair_group(gc.keyspace, gc.group, "n1", ended.append)  # type: ignore[arg-type]
     cluster.pass_ms(1_500)
     assert [result.outcome for result in ended] == [RepairOutcome.DONE]
     assert cluster.rows(b"k") == {}

@@ -24,7 +24,7 @@ def aged_cluster(nodes: int = 3) -> Cluster:
 
 def sync(cluster: Cluster, at: str, peer: str) -> RepairResult:
     ended: list[RepairResult] = []
-    cluster.nodes[at].anti_entropy.sync(keyspace_of(cluster), GROUP, peer, ended.append)  # type: ignore[arg-type]
+    cluster.nodes[at].anti_entropy.repair_group(keyspace_of(cluster), GROUP, peer, ended.append)  # type: ignore[arg-type]
     cluster.pass_ms(200)
     (result,) = ended
     assert result.outcome is RepairOutcome.DONE

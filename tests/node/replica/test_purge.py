@@ -190,7 +190,7 @@ def test_a_purgeable_row_stored_after_the_purge_is_removed_by_repair() -> None:
         cluster.disks[holder].rows[row_id] = placeholder
         context.store.trees.update(*row_id, None, placeholder)
         ended: list[object] = []
-        sync = cluster.nodes["n1"].anti_entropy.sync
+        sync = cluster.nodes["n1"].anti_entropy.repair_group
         sync(gc.keyspace, gc.group, NodeId("n3"), ended.append)
         cluster.pass_ms(200)
         assert len(ended) == 1
@@ -226,7 +226,7 @@ def test_a_replica_that_missed_the_watermark_learns_it_from_a_repair_session() -
     gc = _purged_except_on("n3")
     cluster = gc.cluster
     ended: list[object] = []
-    cluster.nodes["n1"].anti_entropy.sync(gc.keyspace, gc.group, NodeId("n3"), ended.append)
+    cluster.nodes["n1"].anti_entropy.repair_group(gc.keyspace, gc.group, NodeId("n3"), ended.append)
     cluster.pass_ms(500)
     assert len(ended) == 1
     assert (

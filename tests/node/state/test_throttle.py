@@ -43,7 +43,9 @@ def session_ms(*, requests: int) -> int:
     write_to(cluster, "n2", make_record(key, b"v", 0, timestamp_at(0), 1))
     ended: list[object] = []
     cluster.hold("n2", ReplicaReadRequest)
-    cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), ended.append)
+    cluster.nodes["n1"].anti_entropy.repair_group(
+        keyspace_of(cluster), GROUP, NodeId("n2"), ended.append
+    )
     cluster.run()
     for _ in range(requests):
         cluster.put(b"other", b"v")
@@ -69,7 +71,9 @@ def test_a_corrupt_row_that_only_anti_entropy_has_read_is_repaired() -> None:
     cached = cluster.get(key, "n2")
     cluster.corrupt_row("n2", key)
     cluster.nodes["n2"].context.store.cache.apply_write(keyspace_of(cluster), key, cached)
-    cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None)
+    cluster.nodes["n1"].anti_entropy.repair_group(
+        keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None
+    )
     cluster.run()
     cluster.pass_ms(10_000)
     assert row_of(cluster, "n2", key) == cached

@@ -403,8 +403,8 @@ def sync_error_swallowed() -> Any:
 
 def hint_dropped_on_restart() -> Any:
     """A restarted node ignores the hints on its disk."""
-    original = store.HintStore.record_existing
-    return patched((store.HintStore, "record_existing", lambda self, *_: original(self, 0, 0)))
+    original = store.HintBacklog.record_existing
+    return patched((store.HintBacklog, "record_existing", lambda self, *_: original(self, 0, 0)))
 
 
 def hint_counted_as_w() -> Any:
@@ -515,7 +515,7 @@ def recovering_replica_serves_reads() -> Any:
 
 def rollback_not_detected() -> Any:
     """A node does not detect that its data directory was wiped or rolled back."""
-    return patched((rollback_detection.RollbackDetector, "check_claim", lambda *_: True))
+    return patched((rollback_detection.RollbackDetector, "check_last_seen", lambda *_: True))
 
 
 def recovery_from_too_few_replicas() -> Any:

@@ -126,7 +126,7 @@ def _mutants() -> dict[str, list[Patch]]:
         "wiped_member_votes": [
             (
                 rollback_detection.RollbackDetector,
-                "check_claim",
+                "check_last_seen",
                 lambda *_: True,
             ),  # heartbeats do not reveal the loss either
             (transport.PeerIncarnations, "is_stale", lambda self, *known: False),
