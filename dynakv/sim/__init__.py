@@ -1,7 +1,7 @@
 """A deterministic simulator that runs whole clusters of the real node in one process.
 
-The simulator takes the place of the server's driver, disk, network and clocks, injects faults, and
-checks invariants after every event. The same seed always gives the same run. See
+The simulator takes the place of the server's event loop, disk, network and clocks, injects faults,
+and checks invariants after every event. The same seed always produces the same events. See
 `docs/simulator.md`, and read `scenarios/base.py` first.
 
 This package may import `core`, `node` and `codec`, but nothing that uses the real network or disk.

@@ -1,4 +1,4 @@
-"""Run simulations, print a summary of each, and exit with status 1 at the first violation."""
+"""Run simulations, print a summary of each, and exit with 1 once an invariant is violated."""
 
 import argparse
 import sys
@@ -12,9 +12,10 @@ from dynakv.sim.scenarios.raft import simulate_raft, simulate_raft_ring
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the requested seeds and return the exit status.
+    """Run one simulation for each requested seed, and return the exit status.
 
-    The last line of the output is the trace hash of the last simulation.
+    The first violated invariant ends the command with status 1. The last line of the output is a
+    hash of all events of the last simulation, which shows whether two simulations were identical.
     """
     parser = argparse.ArgumentParser(prog="python -m dynakv.sim", description=__doc__)
     parser.add_argument("--seed", type=int, default=1, help="the first seed (default 1)")

@@ -1,5 +1,6 @@
 """Checkers that observe a simulation and raise `Violation` when an invariant does not hold.
 
-Read `leaderless.py` or `raft.py` first. `docs/simulator.md` lists the invariants under the names
-used here, such as L7. Within the simulator, this package imports only `env`.
+Read `leaderless.py` or `raft.py` first. Each invariant has a short name, such as L7 for "quorum
+reads never go back in time", and `docs/simulator.md` lists them all. Within the simulator, this
+package imports only `env`.
 """

@@ -1,7 +1,7 @@
 """Checks that replicas converge: their rows must be equal, and so must their Merkle trees.
 
 This checker reads two things from inside a node that are not visible on its disk: the Merkle trees,
-and the set of shard groups that are still recovering.
+and the shard groups (token ranges) that the node is still recovering after a loss of data.
 """
 
 from collections.abc import Sequence
@@ -18,35 +18,50 @@ class ConvergenceChecker:
     """Compares the rows and Merkle trees of all replicas."""
 
     def __init__(self, placement: PlacementView) -> None:
-        """Observe all machines."""
+        """Prepare to compare all machines of the simulation, whether they are members or not."""
         self._keyspace_id = placement.keyspace_id
         self._placement = placement
         self._groups = len(placement.keyspace.placement)
         self._processes = {process.name: process for process in placement.machines}
 
     def find_differences(self) -> list[str]:
-        """Describe the shard groups that have not converged. An empty list means that all have."""
-        on = {name: process for name, process in self._processes.items() if not process.off}
-        rows = {name: self._rows(process) for name, process in on.items()}
+        """Describe the first few shard groups that have not converged, or return an empty list.
+
+        A shard group has converged if its replicas have equal rows and Merkle roots, none of them
+        is recovering or has corrupt rows, and no other node has rows of the group.
+        """
+        switched_on = {
+            name: process for name, process in self._processes.items() if not process.off
+        }
+        rows = {name: self._rows(process) for name, process in switched_on.items()}
         found: list[str] = []
         for group, replicas in enumerate(self._placement.keyspace.placement):
-            first = rows[replicas[0]][group]
+            reference_rows = rows[replicas[0]][group]
             for name in replicas:
-                mine = rows[name][group]
-                if mine != first:
-                    keys = sorted({*mine.items()} ^ {*first.items()}, key=lambda item: item[0])
-                    found.append(f"group {group} of {replicas[0]} and {name}: {keys[:2]}")
-                corrupt_keys = [row.key for row in mine.values() if not is_intact(row)]
+                replica_rows = rows[name][group]
+                if replica_rows != reference_rows:
+                    differing_rows = sorted(
+                        {*replica_rows.items()} ^ {*reference_rows.items()},
+                        key=lambda item: item[0],
+                    )
+                    found.append(
+                        f"{replicas[0]} and {name} have different rows in shard group {group},"
+                        f" such as {differing_rows[:2]}"
+                    )
+                corrupt_keys = [row.key for row in replica_rows.values() if not is_intact(row)]
                 if self._is_recovering(name, group):
-                    found.append(f"group {group} of {name} is still recovering")
+                    found.append(f"{name} is still recovering shard group {group}")
                 if corrupt_keys:
-                    found.append(f"group {group} of {name} has corrupt rows: {corrupt_keys[:2]}")
+                    found.append(
+                        f"{name} has corrupt rows in shard group {group}, such as "
+                        f"{corrupt_keys[:2]}"
+                    )
             if self._roots_differ(group, replicas):
-                found.append(f"group {group}: the Merkle roots differ or are not built yet")
+                found.append(f"the Merkle roots of shard group {group} differ or are not built yet")
             non_replicas = [name for name in rows if rows[name][group] and name not in replicas]
             if non_replicas:
                 found.append(
-                    f"group {group} still has rows on {non_replicas}, but its replicas are "
+                    f"shard group {group} still has rows on {non_replicas}, but its replicas are "
                     f"{replicas}"
                 )
             if len(found) >= _DIFFERENCES_MAX:
@@ -62,12 +77,15 @@ class ConvergenceChecker:
                 continue
             trees = node.context.store.trees
             if trees.drifts:
-                found.append(f"{name}: a rebuild found a wrong Merkle tree {trees.drifts} times")
+                found.append(
+                    f"{name} rebuilt a Merkle tree from its rows and found that the old tree was"
+                    f" wrong ({trees.drifts} times)"
+                )
             for group, rows in enumerate(self._rows(process)):
                 leaves = trees.leaves(self._keyspace_id, group)
                 if leaves is not None and leaves != _leaves_of(list(rows.values())):
                     found.append(
-                        f"{name}: the Merkle tree of group {group} does not match its rows"
+                        f"{name}: the Merkle tree of shard group {group} does not match its rows"
                     )
         return found
 

@@ -1,8 +1,11 @@
-"""Checks invariant L12: every hint is either delivered or handed over to anti-entropy.
+"""Checks that every hint is either delivered or left to anti-entropy repair (invariant L12).
 
-When a node removes a hint from its disk, the target must have the record or a newer one, apart from
-anything below the target's GC fence. Otherwise the node must have queued the shard group for
-anti-entropy. After all faults have ended, no hints may remain.
+When a node removes a hint from its disk, the target must have the hinted record or a newer one, or
+the node must have queued the shard group for repair. Writes at or below the target's GC fence (the
+timestamp up to which it rejects writes as too old) need not be delivered. A target is exempt if it
+is recovering, has a corrupt row for the key, or is not an established replica of the key.
+
+After all faults have ended, no hints may remain.
 """
 
 from collections.abc import Sequence
@@ -20,7 +23,7 @@ from dynakv.sim.env.process import Process
 
 
 class RecordingRepairQueue(RepairQueue):
-    """A repair queue that also records every entry that was ever added."""
+    """A repair queue that also records every shard group and peer that was ever queued."""
 
     def __init__(self) -> None:
         """Create an empty queue."""
@@ -34,10 +37,10 @@ class RecordingRepairQueue(RepairQueue):
 
 
 class HintChecker:
-    """Checks every removal of a hint from any disk."""
+    """Checks that no node removes a hint from its disk while the target still needs it."""
 
     def __init__(self, placement: PlacementView) -> None:
-        """Install the callbacks on all machines."""
+        """Install callbacks on all machines, to observe node starts and removals of hints."""
         self._placement = placement
         self._keyspace_id = placement.keyspace_id
         self._processes = {process.name: process for process in placement.machines}
@@ -81,9 +84,10 @@ class HintChecker:
             )
 
     def find_remaining(self) -> list[str]:
-        """Describe how many hints each disk still holds for each target.
+        """Describe how many hints each disk still holds for each target node.
 
-        Rows of any keyspace that the layout does not list count as hints of "another keyspace".
+        Leftover rows that belong neither to a current keyspace nor to the hints of the keyspace
+        under test are reported as hints for "another keyspace".
         """
         counts: dict[str, int] = {}
         for process in self._processes.values():
@@ -95,7 +99,7 @@ class HintChecker:
                     target = self._targets.get(keyspace, "another keyspace")
                     text = f"{process.name} for {target}"
                     counts[text] = counts.get(text, 0) + 1
-        return [f"{text}: {count}" for text, count in counts.items()]
+        return [f"{count} hints on {text}" for text, count in counts.items()]
 
     def check_hint_counts(self) -> None:
         """Check that no node reports pending hints. Call this when no disk holds any."""

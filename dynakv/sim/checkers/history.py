@@ -1,6 +1,8 @@
 """The reads and writes of simulated clients, in the form that the leaderless checker uses.
 
-This module also defines `Violation`, which all checkers raise.
+A stamp is the version of a write: an HLC timestamp and the ID of the writer. A record has one stamp
+for its value and one for its expiry. This module also defines `Violation`, which all checkers
+raise.
 """
 
 from dataclasses import dataclass
@@ -12,17 +14,17 @@ NEVER: Stamp = (0, 0)
 
 
 class Violation(Exception):  # noqa: N818 - reports a finding, not a simulator error
-    """An invariant does not hold."""
+    """The simulated cluster has broken an invariant. `rule` is the name of the invariant."""
 
     def __init__(self, rule: str, text: str) -> None:
-        """Describe a violation of the invariant named `rule`, such as "L7"."""
+        """Describe the fault in `text`. `rule` is an invariant's name in `docs/simulator.md`."""
         super().__init__(f"{rule}: {text}")
         self.rule = rule
 
 
 @dataclass(slots=True, eq=False)
 class Write:
-    """One logical write of one key. A retry with the same stamp is the same write.
+    """One logical write of one key. A retry with the same stamp (version) is the same write.
 
     Invariant: a write whose outcome is unknown is never marked as `refused`.
     """
@@ -46,15 +48,18 @@ class Write:
         """Describe the write on one line."""
         state = "refused" if self.refused else "open" if self.open_attempts else "possible"
         return (
-            f"{self.changes} key={self.key!r} value={_short(self.value)} keeps={self.keep_expiry}"
-            f" ttl_ms={self.ttl_ms} expiry_ms={self.expiry_ms} stamp={stamp_text(self.stamp)}"
-            f" [{self.started_us}..{self.ended_us}] {state}"
+            f"{self.changes} key={self.key!r} value={_short(self.value)}"
+            f" keep_expiry={self.keep_expiry} ttl_ms={self.ttl_ms} expiry_ms={self.expiry_ms}"
+            f" stamp={stamp_text(self.stamp)} [{self.started_us}..{self.ended_us} us] {state}"
         )
 
 
 @dataclass(slots=True, eq=False)
 class Read:
-    """One read of one key, with the oldest value and expiry stamps that it may return."""
+    """One client read of one key, with the oldest versions (stamps) that it may return.
+
+    The value and the expiry of a key are versioned separately, so each has its own minimum.
+    """
 
     key: bytes
     started_us: int
@@ -65,7 +70,7 @@ class Read:
 
 
 class KeyState:
-    """The writes of one key, and the oldest stamps that a quorum read may now return for it."""
+    """A key's writes, and the oldest versions (stamps) that a quorum read may now return."""
 
     __slots__ = ("expiry_min", "value_min", "writes")
 
@@ -87,17 +92,17 @@ def may_remove_value(write: Write, *, newer: bool) -> bool:
 
 
 def value_stamp(record: Record) -> Stamp:
-    """Return the stamp of the value register."""
+    """Return the version of a record's value, as (HLC timestamp, writer ID)."""
     return record.value_time, record.value_writer
 
 
 def expiry_stamp(record: Record) -> Stamp:
-    """Return the stamp of the expiry register."""
+    """Return the version of a record's expiry, as (HLC timestamp, writer ID)."""
     return record.expiry_time, record.expiry_writer
 
 
 def stamp_text(stamp: Stamp | None) -> str:
-    """Format a stamp as `wall_ms.counter@writer`."""
+    """Format a stamp (the version of a write) as `wall_ms.counter@writer`."""
     if stamp is None:
         return "?"
     time, writer = stamp

@@ -1,10 +1,14 @@
 """Checks the guarantees of a leaderless keyspace while the simulation runs.
 
 The checker sees client requests and responses, and the records that nodes send and store. It never
-looks inside a node. Every written value is unique, so a value identifies its write. For the value
-and the expiry of each key, the checker keeps a minimum stamp: the newest one that a write quorum
-has acknowledged or a quorum read has returned. A quorum read that starts later must not return
-anything older.
+looks inside a node. Every written value is unique, so a value identifies its write.
+
+A stamp is the version of a write: an HLC timestamp and the ID of the writer. For the value and the
+expiry of each key, the checker keeps a minimum stamp: the newest one that a write quorum has
+acknowledged or a quorum read has returned. A quorum read that starts later must not return anything
+older.
+
+Violations are reported under these names:
 
 * L1: Acknowledged writes are not lost, and refused writes never become visible.
 * L3: A deleted key does not come back. After `gc_grace_ms`, a replica may report a deleted or
@@ -14,6 +18,7 @@ anything older.
 * L8: The stamps of a node increase, and no stamp is older than its request.
 * L9: Stamps that are more than the maximum clock offset in the future are rejected.
 * "stamps": One stamp always identifies the same content.
+* "list": A listing is sorted, has no duplicates and omits no live key.
 """
 
 from collections.abc import Iterable, Sequence
@@ -43,7 +48,7 @@ _WRITES_KEPT = 64  # above this many writes per key, those that cannot matter ar
 
 
 class LeaderlessChecker:
-    """Checks each observation, and raises `Violation` at the first that breaks an invariant."""
+    """Checks the reads and writes of a leaderless keyspace, and raises `Violation` at a fault."""
 
     def __init__(self, clock_error_ms: int, gc_grace_ms: int = 1 << 40) -> None:
         """Create a checker with an empty history.
@@ -77,7 +82,7 @@ class LeaderlessChecker:
         write.open_attempts += 1
 
     def reserve(self, stamp: Stamp) -> bool:
-        """Reserve a stamp for a client. Return false if it has been reserved before."""
+        """Reserve a client-chosen stamp (version) for one write. Return false if it is taken."""
         if stamp in self._reserved:
             return False
         self._reserved[stamp] = None
@@ -89,7 +94,11 @@ class LeaderlessChecker:
         self._check_clock_offset(write, stamp[0], now_us)
         write.acknowledged = True
         if write.stamp is None and stamp[0] < self._earliest(write):
-            raise Violation("L8", f"stamp {stamp_text(stamp)} is older than its request: {write}")
+            raise Violation(
+                "L8",
+                f"stamp {stamp_text(stamp)} that a node gave a write is older than its request: "
+                f"{write}",
+            )
         self._bind(write, stamp)
         # A put whose expiry is not later than its own stamp is stored as a delete.
         already_expired = 0 < write.expiry_ms <= wall_ms_of(stamp[0])
@@ -103,11 +112,14 @@ class LeaderlessChecker:
                 state.expiry_min = max(state.expiry_min, stamp)
 
     def unknown(self, write: Write, now_us: int) -> None:
-        """Record an attempt with an unknown outcome. It may still be applied later."""
+        """Record that an attempt to write ended with an unknown outcome, so it may yet apply."""
         self._end(write, now_us, possible=True)
 
     def refused(self, write: Write, now_us: int) -> None:
-        """Record an attempt that was certainly not applied."""
+        """Record that an attempt to write was certainly not applied.
+
+        If that holds for all attempts of the write, its value must never be read or stored.
+        """
         self._end(write, now_us, possible=False)
         if not write.open_attempts and not write.possible:
             write.refused = True
@@ -117,7 +129,11 @@ class LeaderlessChecker:
                 )
 
     def expired(self, write: Write, read: Read, now_us: int, *, applied: bool) -> None:
-        """Check the response to an expire or persist. `read` holds the minimums at its start."""
+        """Check that a request to change a key's expiry was applied only if the key was live.
+
+        It must also not report a live key as missing. `read` holds the oldest versions of the value
+        and the expiry that the request may have seen.
+        """
         self._end(write, now_us, possible=applied)
         live = self._known_liveness(write, read, now_us) if read.monotonic else None
         self.decided_expires += live is not None
@@ -129,8 +145,9 @@ class LeaderlessChecker:
             )
             raise Violation(
                 "L5",
-                f"{description}: {write}; minimum value stamp {stamp_text(read.value_min)},"
-                f" minimum expiry stamp {stamp_text(read.expiry_min)}",
+                f"{description}: {write}; the request had to see at least the value with stamp"
+                f" {stamp_text(read.value_min)} and the expiry with stamp"
+                f" {stamp_text(read.expiry_min)}",
             )
         write.acknowledged = applied
         if not applied:
@@ -142,7 +159,7 @@ class LeaderlessChecker:
             state.expiry_min = max(state.expiry_min, (self._earliest(write), 0))
 
     def stored(self, value: bytes | None, disk: str) -> None:
-        """Check that a value which became durable, in a row or a hint, was not refused."""
+        """Check that a value stored on node `disk`, as a row or hint, is not of a refused write."""
         write = None if value is None else self._by_value.get(value)
         if write is not None:  # an unknown value is the result of injected corruption
             self._mark_observed(write, f"is stored on the disk of {disk}")
@@ -150,7 +167,7 @@ class LeaderlessChecker:
     # --- reads -------------------------------------------------------------------------------
 
     def begin_read(self, key: bytes, now_us: int, *, strong: bool, monotonic: bool) -> Read:
-        """Start a read now, and capture the oldest stamps that it may return."""
+        """Record the start of a read, with the oldest versions (stamps) that it may return."""
         state = self._state(key)
         return Read(key, now_us, state.value_min, state.expiry_min, strong, monotonic)
 
@@ -162,7 +179,10 @@ class LeaderlessChecker:
                 self._check_order(read, None, now_us)
             return
         if record.key != read.key:
-            raise Violation("L1", f"a read of {read.key!r} returned the key {record.key!r}")
+            raise Violation(
+                "L1",
+                f"a read of key {read.key!r} returned the record of another key, {record.key!r}",
+            )
         self._check_expiry(read, record, now_us)
         self.observe(record, now_us)
         if record.value is not None:
@@ -175,7 +195,11 @@ class LeaderlessChecker:
             state.expiry_min = max(state.expiry_min, expiry_stamp(record))
 
     def _check_order(self, read: Read, record: Record | None, now_us: int) -> None:
-        """Check L7 and L3: a result is below the minimum stamps only if GC can explain that."""
+        """Check that a quorum read neither goes back in time (L7) nor undoes a delete (L3).
+
+        The result may be older than what was acknowledged or read before only if tombstone GC may
+        have purged the newer version.
+        """
         value_below = read.value_min != NEVER and (
             record is None or value_stamp(record) < read.value_min
         )
@@ -197,7 +221,10 @@ class LeaderlessChecker:
             raise Violation("L7", self._describe_stale_read(read, record))
 
     def _may_be_purged(self, read: Read, time: int, now_us: int) -> bool:
-        """Return true if GC may have purged the value whose minimum timestamp is `time`."""
+        """Return true if tombstone GC may have purged the version that a read should have seen.
+
+        `time` is the HLC timestamp of that version.
+        """
         if not self._is_past_gc_grace(time, now_us):
             return False
         known = self._values.get(read.value_min)
@@ -225,7 +252,7 @@ class LeaderlessChecker:
         return time <= make_timestamp(cutoff_ms + 1)
 
     def ended(self, key: bytes, record: Record | None, now_us: int) -> None:
-        """Check the record that all replicas of a key hold at the end of the simulation."""
+        """Check that a key's record at the end of the simulation has lost no acknowledged write."""
         if record is not None:
             self.observe(record, now_us)
         state = self._state(key)
@@ -234,12 +261,20 @@ class LeaderlessChecker:
             self._check_order(read, record, now_us)
         except Violation as violation:
             rule = "L1" if violation.rule == "L7" else violation.rule
-            raise Violation(rule, f"at the end, {violation}") from None
+            raise Violation(
+                rule,
+                "at the end, the replicas store an outdated record. Checked as a read: "
+                f"{violation}",
+            ) from None
 
     def listed(
         self, reads: Sequence[Read], records: Sequence[Record], end: bytes | None, now_us: int
     ) -> None:
-        """Check a listed page that ends at `end`. `reads` covers the keys known at its start."""
+        """Check that a page of a key listing is sorted, is not stale and omits no live key.
+
+        The page ends at the key `end`, or is the last page if `end` is None. `reads` has one `Read`
+        for each key that was known when the request began.
+        """
         keys = [record.key for record in records]
         if keys != sorted(set(keys)):
             raise Violation("list", f"listed keys are out of order or repeated: {keys}")
@@ -256,7 +291,7 @@ class LeaderlessChecker:
                 )
 
     def observe(self, record: Record, now_us: int) -> None:
-        """Check that the stamps of a record have not been seen with different content."""
+        """Check that a record's stamps (versions) were never seen with different content."""
         stamp = value_stamp(record)
         if record.value is not None:
             self._record_content(self._values, stamp, (record.key, record.value))
@@ -270,13 +305,19 @@ class LeaderlessChecker:
     # --- records that nodes send -------------------------------------------------------------
 
     def sent(self, writer: int, records: Iterable[Record], now_us: int) -> None:
-        """Check the records that a node sends to replicas in one iteration."""
+        """Check the stamps (versions) of the records that a node sends to replicas at one time.
+
+        No stamp may be too far in the future, and the stamps that the node assigns to new values
+        must increase. `writer` is the node's writer ID.
+        """
         latest = self._latest_accepted(now_us)
         before = newest = self._issued.get(writer, 0)
         for record in records:
             if record.value_time > latest or record.expiry_time > latest:
                 raise Violation(
-                    "L9", f"sent a record stamped too far in the future: {record_text(record)}"
+                    "L9",
+                    "a node sent a record whose timestamp is too far in the future: "
+                    f"{record_text(record)}",
                 )
             new = record.value_writer == writer and value_stamp(record) not in self._values
             # Deletes are exempt. One may come from an expire request, which gets its stamp before
@@ -285,8 +326,8 @@ class LeaderlessChecker:
                 if record.value_time <= before:
                     raise Violation(
                         "L8",
-                        f"a new stamp {stamp_text(value_stamp(record))} is not above"
-                        f" {stamp_text((before, writer))} of the same node",
+                        f"a node's stamps did not increase: it assigned"
+                        f" {stamp_text(value_stamp(record))} after {stamp_text((before, writer))}",
                     )
                 newest = max(newest, record.value_time)
             self.observe(record, now_us)
@@ -311,7 +352,9 @@ class LeaderlessChecker:
             write.stamp = stamp
         elif write.stamp != stamp:
             raise Violation(
-                "stamps", f"a write appeared with a second stamp, {stamp_text(stamp)}: {write}"
+                "stamps",
+                "one write has two versions: it appeared with a second stamp, "
+                f"{stamp_text(stamp)}: {write}",
             )
 
     @staticmethod
@@ -321,19 +364,27 @@ class LeaderlessChecker:
         before = known.setdefault(stamp, content)
         if before != content:
             raise Violation(
-                "stamps", f"stamp {stamp_text(stamp)} was used for both {before!r} and {content!r}"
+                "stamps",
+                f"one version has two contents: stamp {stamp_text(stamp)} was used for both "
+                f"{before!r} and {content!r}",
             )
 
     def _check_clock_offset(self, write: Write, time: int, now_us: int) -> None:
-        """Check L9. A stamp that is too far ahead now was also too far ahead earlier."""
+        """Check that an accepted write's timestamp is not too far in the future (L9).
+
+        The check runs after the write was accepted. That is sound, because a timestamp that is too
+        far ahead now was also too far ahead earlier.
+        """
         if time > self._latest_accepted(now_us):
-            raise Violation("L9", f"accepted a stamp too far in the future: {write}")
+            raise Violation(
+                "L9", f"a node accepted a write whose timestamp is too far in the future: {write}"
+            )
 
     def _latest_accepted(self, now_us: int) -> int:
         return make_timestamp(true_wall_ms(now_us) + self._error_ms + _CLOCK_OFFSET_MS_MAX + 1)
 
     def _earliest(self, write: Write) -> int:
-        """Return the lowest timestamp that a node may assign to a write without a client stamp."""
+        """Return the lowest timestamp that a node may assign to a write that has none yet."""
         return make_timestamp(true_wall_ms(write.started_us) - self._error_ms)
 
     @staticmethod
@@ -352,10 +403,14 @@ class LeaderlessChecker:
         if write.ttl_ms and expiry_stamp(record) == value_stamp(record):
             due_ms = wall_ms_of(record.value_time) + write.ttl_ms
             if abs(record.expiry_ms - due_ms) > _CLOCK_OFFSET_MS_MAX + self._error_ms:
-                raise Violation("L5", f"expires at {record.expiry_ms}, not {due_ms}: {write}")
+                raise Violation(
+                    "L5",
+                    f"a value expires at {record.expiry_ms} ms, but its TTL should end at about"
+                    f" {due_ms} ms: {write}",
+                )
 
     def _check_expiry(self, read: Read, record: Record, now_us: int) -> None:
-        """Check L5: a value is not returned after its expiry, and not hidden before it."""
+        """Check that a value is not returned after its expiry, and not hidden before it (L5)."""
         if record.value is not None:
             begun_ms = true_wall_ms(read.started_us) - self._error_ms
             if wall_ms_of(record.value_time) < record.expiry_ms <= begun_ms:
@@ -382,9 +437,10 @@ class LeaderlessChecker:
 
     def _describe_stale_read(self, read: Read, record: Record | None) -> str:
         description = (
-            f"read of {read.key!r} started at {read.started_us} returned {record_text(record)},"
-            f" older than the minimum value stamp {stamp_text(read.value_min)}"
-            f" or the minimum expiry stamp {stamp_text(read.expiry_min)}"
+            f"read of {read.key!r} is stale. It started at {read.started_us} us and returned"
+            f" {record_text(record)}, but a quorum had already acknowledged or read the value with"
+            f" stamp {stamp_text(read.value_min)} and the expiry with stamp"
+            f" {stamp_text(read.expiry_min)}. The latest writes of the key:"
         )
         return "\n    ".join([description, *map(str, self._state(read.key).writes[-12:])])
 
@@ -406,7 +462,11 @@ class LeaderlessChecker:
         return False if gone else None
 
     def _others_may_matter(self, write: Write, read: Read) -> bool:
-        """Return true if another write of the key may be newer than one of the minimum stamps."""
+        """Return true if another write of the key may have changed what `read` sees.
+
+        That is the case if the other write may be newer than the oldest value or expiry that the
+        read may return.
+        """
         state = self._state(write.key)
         lower = min(read.value_min, read.expiry_min)
         if len(state.writes) > _WRITES_KEPT:
@@ -420,7 +480,7 @@ class LeaderlessChecker:
         )
 
     def _latest(self, write: Write) -> Stamp:
-        """Return the newest stamp that the write can have."""
+        """Return the newest stamp (version) that a write can have, even if it is not known."""
         if write.stamp is not None:
             return write.stamp
         if not write.acknowledged:

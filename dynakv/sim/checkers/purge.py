@@ -1,10 +1,11 @@
 """Checks that a replica removes a record only when that is safe.
 
-* L4: A tombstone or expired record is purged only after all replicas of its key have confirmed it.
-* L11: A former replica removes a record only if a current replica has it.
+* Invariant L4: A tombstone or expired record is purged only after all replicas of its key have
+  confirmed that they no longer need it.
+* Invariant L11: A former replica removes a record only if a current replica has it.
 
 The check runs when a removal becomes durable, against the disks of all replicas. It therefore finds
-a bug even if no client ever reads the resurrected value.
+a premature purge even if no client ever reads the deleted value that could come back.
 """
 
 from collections.abc import Sequence
@@ -21,10 +22,10 @@ _decoder = msgpack.Decoder(GCState)
 
 
 class PurgeChecker:
-    """Checks every removal of a record from the keyspace under test."""
+    """Checks that each record removed by tombstone GC or a former replica was safe to remove."""
 
     def __init__(self, placement: PlacementView) -> None:
-        """Install the callback on the disks of all machines."""
+        """Install a callback on every machine's disk, to observe the records that it purges."""
         self._placement = placement
         self._processes = {process.name: process for process in placement.machines}
         self.count = 0
@@ -33,13 +34,17 @@ class PurgeChecker:
             process.disk.on_purge = lambda rows, name=process.name: self._check_rows(name, rows)  # type: ignore[misc]
 
     def gc_state(self, name: str, group: int) -> GCState:
-        """Return the durable GC fence and GC watermark of a shard group on one node."""
+        """Return the tombstone GC state of a shard group, as stored on the disk of node `name`.
+
+        It has two timestamps. Up to the GC fence, the node rejects writes that are new to it. Up to
+        the GC watermark, it may purge tombstones.
+        """
         metadata_key = metadata.group_key(metadata.GC_STATE, self._placement.keyspace_id, group)
         entry = self._processes[name].disk.metadata.get(metadata_key)
         return GCState(0, 0, 0) if entry is None else _decoder.decode(entry)
 
     def watermark(self, group: int) -> int:
-        """Return the highest GC watermark among the replicas of a shard group."""
+        """Return the highest timestamp up to which any replica of a shard group may purge."""
         return max(self.gc_state(name, group).watermark for name in self._placement.replicas(group))
 
     def _check_rows(self, name: str, rows: list[tuple[RowKey, Record]]) -> None:
@@ -51,8 +56,8 @@ class PurgeChecker:
         self.count += 1
         group = row_key[1]
         if self._processes[name].disk.is_recovering(row_key[0], group):
-            # A recovering replica also removes live values that the others have purged. L1, L3 and
-            # L7 check the result.
+            # A recovering replica also removes live values that the other replicas have deleted and
+            # purged. The checks of reads (`leaderless.py`) verify the result.
             return
         replicas = self._placement.replicas(group)
         if name not in replicas:
@@ -61,8 +66,8 @@ class PurgeChecker:
         if not is_purgeable(record, self.gc_state(name, group).watermark):
             raise Violation(
                 "L4",
-                f"{name} purged a record that its GC watermark does not cover: "
-                f"{record_text(record)}",
+                f"{name} purged a record that its GC watermark does not cover (it is live or too"
+                f" recent): {record_text(record)}",
             )
         for replica in replicas:
             if replica != name:
@@ -71,7 +76,10 @@ class PurgeChecker:
     def _check_handoff(
         self, name: str, replicas: Sequence[str], row_key: RowKey, record: Record
     ) -> None:
-        """Check that a current replica has a handed-off record, or would reject it as obsolete."""
+        """Check that a record which a former replica removes is not lost.
+
+        A current replica must have the record or a newer one, or would reject it as obsolete.
+        """
         self.handed_off += 1
         # A corrupt row is overwritten with an empty record before it is removed.
         corrupt = not (record.value_time or record.expiry_time)
@@ -84,8 +92,8 @@ class PurgeChecker:
                 return
         raise Violation(
             "L11",
-            f"{name} left group {row_key[1]} and removed {row_key[2]!r}, which no current replica "
-            f"has: {record_text(record)}",
+            f"{name} stopped replicating shard group {row_key[1]} and removed key {row_key[2]!r},"
+            f" although no current replica has the record: {record_text(record)}",
         )
 
     def _check_replica(self, name: str, replica: str, row_key: RowKey, record: Record) -> None:
@@ -105,7 +113,7 @@ class PurgeChecker:
                 else _describe_missing(disk.rows.get(row_key), record, watermark)
             )
         elif not disk.rollback_count and gc_state.fence < time:
-            reason = "has no GC fence above it"
+            reason = "has no GC fence above the record, so it would still accept older writes"
         elif not disk.is_corrupt(row_key):
             reason = _describe_missing(disk.rows.get(row_key), record, gc_state.watermark)
         if reason:
@@ -119,11 +127,11 @@ def _describe_missing(row: Record | None, record: Record, watermark: int) -> str
     if row is not None and covers(row, record):
         return ""
     if not is_purgeable(record, watermark):
-        return f"holds {record_text(row)} instead"
+        return f"holds {record_text(row)}, which is not up to date"
     if row is None:
         return ""
     # This replica has purged the record too, and the key was written again since. The new row must
     # not contain anything older than the purged record.
-    value_back = 0 < row.value_time <= watermark and value_stamp(row) < value_stamp(record)
-    expiry_back = 0 < row.expiry_time <= watermark and expiry_stamp(row) < expiry_stamp(record)
-    return f"has {record_text(row)} again" if value_back or expiry_back else ""
+    value_is_older = 0 < row.value_time <= watermark and value_stamp(row) < value_stamp(record)
+    expiry_is_older = 0 < row.expiry_time <= watermark and expiry_stamp(row) < expiry_stamp(record)
+    return f"has older data again: {record_text(row)}" if value_is_older or expiry_is_older else ""

@@ -2,9 +2,11 @@
 
 Election safety, leader append-only, log matching, leader completeness and state machine safety
 ("equal states") come from figure 3.2 of Ongaro's dissertation (2014). The other checks cover the
-conditions on which those depend. The checker examines a node's members after each iteration,
-compares each outgoing frame with the sender's disk, and compares the replicas' rows after each
-transaction.
+conditions on which these five properties depend.
+
+The checker runs at three points. After each iteration of a node's event loop, it examines the
+node's Raft members. When a node sends Raft messages, it compares them with the node's disk. After
+each storage transaction, it compares the rows of the replicas.
 """
 
 from collections.abc import Callable
@@ -33,7 +35,10 @@ from dynakv.sim.env.process import Process
 
 @dataclass(slots=True)
 class _Observation:
-    """The state of a Raft member when it was last checked, in the process run `run_id`."""
+    """The state of a Raft member when it was last checked.
+
+    `run_id` counts the starts of the member's node, so that the checker notices a restart.
+    """
 
     run_id: int = 0
     member: int = 0  # the member ID changes when a node rejoins after losing its state
@@ -48,7 +53,7 @@ class RaftChecker:
     """Tracks the history of the Raft groups and raises `Violation` if it becomes unsafe."""
 
     def __init__(self, keyspace: int, processes: list[Process]) -> None:
-        """Install the callbacks on the given processes."""
+        """Install callbacks on the processes, to check the Raft keyspace with ID `keyspace`."""
         self._keyspace = keyspace
         self._by_name = {process.name: process for process in processes}
         self._names: dict[tuple[GroupId, int], str] = {}  # member -> node
@@ -72,11 +77,16 @@ class RaftChecker:
     # --- iterations --------------------------------------------------------------------------
 
     def check_process(self, process: Process) -> None:
-        """Check all Raft members of a process after an iteration."""
+        """Check all Raft members of a process after an iteration of its event loop."""
         if process.node is None:
             return
         invalid_messages = process.log_events.get("raft_invalid_message")
-        _require(not invalid_messages, "valid messages", process.name)
+        _require(
+            not invalid_messages,
+            "valid messages",
+            "{} received an invalid Raft message",
+            process.name,
+        )
         for group_id, group in process.node.raft.host.groups.items():
             for member, node in group.nodes.items():
                 self._names.setdefault((group_id, member), node)
@@ -89,13 +99,28 @@ class RaftChecker:
             fresh = _Observation(process.run_id, m.id, m.term, m.log.committed)
             seen = self._seen[process.name, group_id] = fresh
         log = m.log
-        mark = (m.term, log.committed, m.role, log.last, log.last_term, log.offset)
-        if mark == (seen.term, seen.commit, seen.role, *seen.log):
+        current = (m.term, log.committed, m.role, log.last, log.last_term, log.offset)
+        if current == (seen.term, seen.commit, seen.role, *seen.log):
             if m.role is Role.LEADER:
                 self._check_match_indexes(group_id, m, seen)
             return
-        _require(m.term >= seen.term, "monotonic term", process.name, group_id, seen.term, m.term)
-        _require(log.committed >= seen.commit, "monotonic commit", process.name, log.describe())
+        _require(
+            m.term >= seen.term,
+            "monotonic term",
+            "the term of {} in Raft group {} fell from {} to {}",
+            process.name,
+            group_id,
+            seen.term,
+            m.term,
+        )
+        _require(
+            log.committed >= seen.commit,
+            "monotonic commit",
+            "the commit index of {} fell below {}; its log is {}",
+            process.name,
+            seen.commit,
+            log.describe(),
+        )
         self._check_log(group_id, m, seen)
         if m.role is Role.LEADER:
             self._check_leader(group_id, m, seen)
@@ -104,49 +129,107 @@ class RaftChecker:
 
     def _check_log(self, group_id: GroupId, m: RaftState, seen: _Observation) -> None:
         log = m.log
-        mark = (log.last, log.last_term, log.offset)
-        if mark == seen.log:
+        log_bounds = (log.last, log.last_term, log.offset)
+        if log_bounds == seen.log:
             return
         if m.role is Role.LEADER and seen.role is Role.LEADER and seen.term == m.term:
             kept = seen.log[0] < log.offset or log.term(seen.log[0]) == seen.log[1]
-            _require(log.last >= seen.log[0] and kept, "leader append-only", m.id, log.describe())
+            _require(
+                log.last >= seen.log[0] and kept,
+                "leader append-only",
+                "leader {} removed or overwrote entries of its own log, which is now {}",
+                m.id,
+                log.describe(),
+            )
         # Entries that were checked before and are still there are skipped.
         last = seen.log[0]
-        grown = log.offset <= last <= log.last and log.term(last) == seen.log[1]
-        start = max(log.first, last + 1 if grown else log.first)
-        before = log.term(start - 1) or 0
+        only_appended = log.offset <= last <= log.last and log.term(last) == seen.log[1]
+        start = max(log.first, last + 1 if only_appended else log.first)
+        previous_term = log.term(start - 1) or 0
         changes = 0
         for entry in log.slice(start, log.last + 1, 1 << 40):
-            known = self._entries.setdefault((group_id, entry.index, entry.term), (before, entry))
-            _require(known == (before, entry), "log matching", m.id, known, (before, entry))
-            _require(entry.term >= before, "terms increase within a log", m.id, entry)
-            before = entry.term
+            known = self._entries.setdefault(
+                (group_id, entry.index, entry.term), (previous_term, entry)
+            )
+            _require(
+                known == (previous_term, entry),
+                "log matching",
+                "two logs differ at the same index and term: as (previous term, entry), member "
+                "{} has {}, but {} was seen before",
+                m.id,
+                (previous_term, entry),
+                known,
+            )
+            _require(
+                entry.term >= previous_term,
+                "terms increase within a log",
+                "member {} has a log entry with a lower term than the entry before it: {}",
+                m.id,
+                entry,
+            )
+            previous_term = entry.term
             changes += entry.kind is not EntryType.NORMAL and entry.index > log.committed
-        _require(changes <= 1, "one pending change", m.id, log.describe())
-        seen.log = mark
+        _require(
+            changes <= 1,
+            "one pending change",
+            "member {} has more than one uncommitted membership change; its log is {}",
+            m.id,
+            log.describe(),
+        )
+        seen.log = log_bounds
 
     def _check_leader(self, group_id: GroupId, m: RaftState, seen: _Observation) -> None:
         first = self._leaders.setdefault((group_id, m.term), m.id)
-        _require(first == m.id, "election safety", group_id, m.term, first, m.id)
+        _require(
+            first == m.id,
+            "election safety",
+            "Raft group {} has two leaders in term {}: members {} and {}",
+            group_id,
+            m.term,
+            first,
+            m.id,
+        )
         committed = self._committed.setdefault(group_id, {})
         if seen.role is not Role.LEADER or seen.term != m.term:
             self.elections += 1
             for index, (term, entry) in committed.items():
                 if term < m.term and index > m.log.offset:
                     holds = m.log.term(index) == entry.term
-                    _require(holds, "leader completeness", group_id, m.id, entry)
+                    _require(
+                        holds,
+                        "leader completeness",
+                        "in Raft group {}, the new leader {} lacks the committed log entry {}",
+                        group_id,
+                        m.id,
+                        entry,
+                    )
         elif m.log.committed > seen.commit:
             own = m.log.term(m.log.committed) == m.term
-            _require(own, "commit of an own-term entry", m.id, m.log.describe())
+            _require(
+                own,
+                "commit of an own-term entry",
+                "leader {} moved its commit index to an entry of an earlier term; its log is {}",
+                m.id,
+                m.log.describe(),
+            )
             self._check_majority(group_id, m)
         self._check_match_indexes(group_id, m, seen)
 
     def _check_majority(self, group_id: GroupId, m: RaftState) -> None:
-        """Check that a new commit index is durable on a majority of both voter sets."""
+        """Check that a new commit index is durable on a majority of the voters.
+
+        During a joint configuration, this must hold for both the old and the new voters.
+        """
         index = m.log.committed
-        for half in (m.tracker.membership.voters, m.tracker.membership.voters_outgoing):
-            holders = sum(self._holds(group_id, voter, index, m.term) for voter in half)
-            _require(holders > len(half) // 2 or not half, "held by a majority", group_id, index)
+        for voters in (m.tracker.membership.voters, m.tracker.membership.voters_outgoing):
+            holders = sum(self._holds(group_id, voter, index, m.term) for voter in voters)
+            _require(
+                holders > len(voters) // 2 or not voters,
+                "held by a majority",
+                "Raft group {} committed log index {} before a majority had it on disk",
+                group_id,
+                index,
+            )
 
     def _check_match_indexes(self, group_id: GroupId, m: RaftState, seen: _Observation) -> None:
         term, matches = seen.matches
@@ -154,14 +237,34 @@ class RaftChecker:
             matches = {}
         for peer, progress in m.tracker.progress.items():
             before = matches.get(peer, 0)
-            _require(progress.match >= before, "monotonic match", m.id, peer, before)
-            _require(progress.match < progress.next, "match below next", m.id, peer)
+            _require(
+                progress.match >= before,
+                "monotonic match",
+                "on leader {}, the match index of member {} fell below {}",
+                m.id,
+                peer,
+                before,
+            )
+            _require(
+                progress.match < progress.next,
+                "match below next",
+                "on leader {}, the match index of member {} is not below its next index",
+                m.id,
+                peer,
+            )
             if progress.match > before and peer != m.id:
                 entry_term = m.log.term(progress.match)
                 durable = entry_term is None or self._holds(
                     group_id, peer, progress.match, entry_term
                 )
-                _require(durable, "match index is durable", m.id, peer, progress.match)
+                _require(
+                    durable,
+                    "match index is durable",
+                    "leader {} counts on member {} having log index {}, which is not on its disk",
+                    m.id,
+                    peer,
+                    progress.match,
+                )
             matches[peer] = progress.match
         seen.matches = (m.term, matches)
 
@@ -171,7 +274,16 @@ class RaftChecker:
         for index in range(max(seen.commit, log.offset) + 1, log.committed + 1):
             entry = log.slice(index, index + 1, 1)[0]
             _, known = committed.setdefault(index, (m.term, entry))
-            _require(known == entry, "committed entries stay", group_id, m.id, known, entry)
+            _require(
+                known == entry,
+                "committed entries stay",
+                "in Raft group {}, member {} committed {}, but {} was already committed at that "
+                "index",
+                group_id,
+                m.id,
+                entry,
+                known,
+            )
 
     # --- disks -------------------------------------------------------------------------------
 
@@ -180,9 +292,10 @@ class RaftChecker:
         return None if row is None else state_from_row(row)
 
     def _holds(self, group_id: GroupId, member: int, index: int, term: int) -> bool:
-        """Return true if a member's disk has the entry with the given index and term.
+        """Return true if a Raft member's disk has the log entry with this index and term.
 
-        A member whose disk was wiped cannot be checked any more, so its acknowledgement counts.
+        An entry that was compacted counts as present. A member whose disk was wiped cannot be
+        checked any more, so it counts as having every entry.
         """
         process = self._by_name[self._names[group_id, member]]
         state = self._state(process, group_id)
@@ -235,19 +348,26 @@ class RaftChecker:
         total = self._sums.get((process.name, group_id, parity), 0) ^ state.time
         known = self._states.setdefault((group_id, state.applied), total)
         self.states_compared += known == total
-        _require(known == total, "equal states", process.name, group_id, state.applied)
+        _require(
+            known == total,
+            "equal states",
+            "the state of {} in Raft group {} differs from another replica's after log index {}",
+            process.name,
+            group_id,
+            state.applied,
+        )
 
     # --- frames ------------------------------------------------------------------------------
 
     def check_frame(self, envelope: Envelope) -> None:
-        """Check that the votes and acknowledgements in a frame are durable on the sender's disk."""
+        """Check that the Raft votes and acknowledgements that a node sends are on its disk."""
         process = self._by_name[envelope.sender]
         for _, message in envelope.requests:
             if not isinstance(message, RaftBatchRequest):
                 continue
             columns = zip(message.keyspaces, message.groups, message.messages, strict=True)
-            for keyspace, group, one in columns:
-                self._check_message(process, (keyspace, group), one)
+            for keyspace, group, raft_message in columns:
+                self._check_message(process, (keyspace, group), raft_message)
 
     def _check_message(self, process: Process, group_id: GroupId, message: Message) -> None:
         if message.reject or message.kind not in (
@@ -258,9 +378,14 @@ class RaftChecker:
             return
         self.messages_checked += 1
         state = self._state(process, group_id)
-        _require(state is not None, "persisted before sent", process.name, message)
+        details = (
+            "{} sent a vote or acknowledgement that is not on its disk: it stores {} and sent {}",
+            process.name,
+            state,
+            message,
+        )
+        _require(state is not None, "persisted before sent", *details)
         assert state is not None
-        details = (process.name, state, message)
         _require(state.term >= message.term, "persisted before sent", *details)
         if state.term > message.term:
             return  # the message is from an earlier term and had waited for a later write
@@ -273,11 +398,16 @@ class RaftChecker:
 
 
 def row_identity(place: int, keyspace: int, name: bytes) -> int:
-    """Return a number that identifies a data or session row regardless of its generation."""
+    """Return a number that identifies a data row or client session row on every replica.
+
+    A Raft group alternates between two sets of storage keyspaces when it installs snapshots, so
+    replicas can keep the same row in different places. The result is the same for both.
+    """
     kind = place in (session_keyspace(keyspace, 0), session_keyspace(keyspace, 1))
     return int.from_bytes(name[-8:], "big") * 2 + kind
 
 
-def _require(condition: bool, rule: str, *details: object) -> None:
+def _require(condition: bool, rule: str, template: str, *details: object) -> None:
+    """Raise `Violation` unless `condition` holds. Its message is `template` with `details`."""
     if not condition:
-        raise Violation(f"raft {rule}", ", ".join(map(str, details)))
+        raise Violation(f"raft {rule}", template.format(*details))

@@ -2,9 +2,11 @@
 
 The disk runs the same functions of `core/store/operations.py` as the real storage engine. At most
 one transaction is open, and `sync` makes it durable. A crash before that either loses the
-transaction or keeps all of it; a real disk can do both before it acknowledges a write. A
-transaction that may defer its sync becomes visible at once, but a crash undoes it unless a later
-transaction was synced. Latency and the order of responses are simulated in `sim/env/store.py`.
+transaction or keeps all of it, because a real disk can do either before it acknowledges a write.
+
+Some transactions need no fsync of their own. Such a transaction becomes visible when it commits,
+but a crash undoes it unless a later transaction was synced. Latency and the order of responses are
+simulated in `sim/env/store.py`.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -76,10 +78,10 @@ class DiskImage(Struct, frozen=True):
 
 
 class Disk:
-    """The durable state of one node."""
+    """The simulated data directory of one node: its rows, metadata and counters."""
 
     def __init__(self, node_id: str, incarnation: int, layout: bytes) -> None:
-        """Make an empty data directory."""
+        """Create an empty data directory with the random ID `incarnation` and an initial layout."""
         self.rows: dict[RowKey, Record] = {}
         # The keys of `rows`, indexed by (keyspace, group).
         self._keys: dict[tuple[int, int], dict[bytes, None]] = {}
@@ -106,9 +108,8 @@ class Disk:
         # the last synced state of rows whose sync was deferred
         self._undo: dict[RowKey, Record | None] = {}
         self.rollback_count = 0
-        self.undetected_data_loss = (
-            False  # the disk lost data, and the node has not detected that yet
-        )
+        # The disk lost data, and the node has not detected that yet.
+        self.undetected_data_loss = False
         self.wipe_count = 0
         # Called when a layout has become durable.
         self.on_layout: Callable[[bytes], None] = lambda _: None
@@ -140,12 +141,12 @@ class Disk:
 
     @property
     def first_layout(self) -> bytes:
-        """The encoded layout with which the data directory was created."""
+        """The encoded layout (members, keyspaces, placement) that the directory started with."""
         return self._initial_state.layout
 
     @property
     def layout(self) -> bytes:
-        """The encoded layout that is currently stored on this disk."""
+        """The encoded layout (members, keyspaces, placement) that this disk stores now."""
         return self.metadata.get(metadata.LAYOUT, self._initial_state.layout)
 
     def begin(self, operations: Sequence[WriteOperation]) -> None:
@@ -167,7 +168,10 @@ class Disk:
                 ]
 
     def sync(self) -> list[WriteOperationResult]:
-        """Make the open transaction durable and return one response per operation."""
+        """Commit the open transaction and return one response per operation.
+
+        The transaction is durable afterwards, unless all of its operations may defer their fsync.
+        """
         transaction = self._open
         assert transaction is not None
         self._open = None
@@ -226,10 +230,12 @@ class Disk:
         return DiskImage(rows, kept, sequence, self._written, starts, self._clock_bound_ms)
 
     def restore(self, image: DiskImage, incarnation: int, marks: dict[str, bytes]) -> None:
-        """Restore an image as `storage/snapshot/restore.py` does, and add the metadata in `marks`.
+        """Restore the disk from an image, as `dynakv restore` does from a snapshot.
 
-        No transaction may be open. The start counter and the clock's upper bound keep their current
-        values, which are higher than those in the image.
+        `marks` holds the metadata entries that mark the shard groups as recovering, and
+        `incarnation` is the directory's new random ID. No transaction may be open. The start
+        counter and the clock's upper bound keep their current values, which are higher than those
+        in the image.
         """
         self._load_image(image)
         stale = (f"{metadata.MERKLE_CHECKPOINT}/", f"{metadata.PEER}/")
@@ -248,9 +254,9 @@ class Disk:
         self.rollback_count += 1
 
     def roll_back(self, image: DiskImage) -> None:
-        """Return to an image without marking anything, as if an old directory were copied back.
+        """Silently return the disk to an image, as if an old data directory were copied back.
 
-        No transaction may be open.
+        Nothing on the disk tells the node that it has lost data. No transaction may be open.
         """
         self._load_image(image)
         self.metadata = dict(image.metadata)
@@ -258,10 +264,11 @@ class Disk:
         self.undetected_data_loss = True
 
     def wipe(self, incarnation: int, layout: bytes | None = None) -> None:
-        """Replace the data directory with an empty one. No transaction may be open.
+        """Replace the data directory with an empty one whose random ID is `incarnation`.
 
-        If `layout` is given, the directory belongs to a new member that joins with that layout.
-        Otherwise the node has lost its data and must detect that itself.
+        If `layout` is given, the directory belongs to a new cluster member that joins with that
+        layout. Otherwise the node has lost its data and must detect that itself. No transaction may
+        be open.
         """
         assert self._open is None
         self.on_sync(dict.fromkeys(self.rows))
@@ -277,7 +284,10 @@ class Disk:
         self.wipe_count += 1
 
     def is_recovering(self, keyspace: int, group: int) -> bool:
-        """Return true if a group is recovering, or will be once the node detects data loss."""
+        """Return true if the node must repair a shard group before it serves reads from it.
+
+        This includes the case that the disk has lost data and the node has not detected that yet.
+        """
         marked = metadata.group_key(metadata.RECOVERING, keyspace, group) in self.metadata
         return marked or self.undetected_data_loss
 
@@ -345,7 +355,7 @@ class Disk:
         )
 
     def _scan(self, scan: ScanRecords) -> ScanRecordsResult:
-        """Return one page of rows in key order. This sorts all keys of the requested groups."""
+        """Return one page of rows in key order. This sorts all keys of the shard groups."""
         begin = scan.start if scan.after is None else max(scan.start, scan.after + b"\0")
         found = sorted(
             (key, group)

@@ -1,8 +1,9 @@
-"""Queries about the meta group and other Raft groups, for faults, workloads and checkers.
+"""Queries about the state of Raft groups, for faults, workloads and checkers.
 
-The fault budget protects the meta group: its rows are never corrupted, and only one member at a
-time may lose its state (`sim/faults/data_loss.py`). A Raft group cannot recover once a majority of
-its members have lost their state.
+Most of them concern the meta group, the Raft group that replicates the cluster's metadata. A Raft
+group cannot recover once a majority of its members have lost their state. The simulator therefore
+never corrupts the meta group's rows, and lets only one member at a time lose its state
+(`sim/faults/data_loss.py`).
 """
 
 from collections.abc import Sequence
@@ -15,10 +16,11 @@ from dynakv.sim.env.process import Process
 
 
 def is_full_member(process: Process, keyspace_id: int, processes: Sequence[Process]) -> bool:
-    """Return true if a process votes in all of its Raft groups and all peers know its incarnation.
+    """Return true if a node is an established voter in all of its Raft groups.
 
-    The process must have loaded all of its groups of the given keyspace, and none of its groups may
-    be in the middle of a membership change.
+    The node must have loaded all of its groups of the given keyspace, and none of its groups may be
+    in the middle of a membership change. All peers must also know the ID of its data directory, so
+    that they would notice if the directory were wiped.
     """
     if process.node is None:
         return False
@@ -39,7 +41,10 @@ def is_full_member(process: Process, keyspace_id: int, processes: Sequence[Proce
 
 
 def _knows_incarnation(process: Process, other: Process) -> bool:
-    """Return true if `other` knows the incarnation of `process` in all shared groups."""
+    """Return true if `other` knows the ID of the data directory of `process`.
+
+    This ID, the incarnation, must be known in every Raft group that the two nodes share.
+    """
     if process.node is None or other.node is None:
         return False
     for group_id, group in process.node.raft.host.groups.items():
@@ -56,7 +61,11 @@ _MEMBERS_TO_LOSE_ONE_MIN = 3  # a smaller group has no majority after it loses o
 
 
 def find_meta_leader(processes: Sequence[Process]) -> Process:
-    """Return the meta leader with the highest term, or the first process if there is no leader."""
+    """Return the leader of the Raft group that replicates the cluster's metadata.
+
+    Of several leaders, return the one with the highest term. If there is none, return the first
+    process.
+    """
     leaders_by_term = {}
     for process in processes:
         group = _member(process)
@@ -66,7 +75,7 @@ def find_meta_leader(processes: Sequence[Process]) -> Process:
 
 
 def meta_group_can_lose_member(processes: Sequence[Process]) -> bool:
-    """Return true if the meta group would keep a majority after one member lost its state."""
+    """Return true if the Raft group for cluster metadata would survive one wiped member."""
     metas = [_meta_of(process.node.layout) for process in processes if process.node is not None]
     if not metas:
         return True

@@ -1,9 +1,9 @@
-"""The simulated network, which carries frames between processes.
+"""The simulated network, which carries frames (batches of peer messages) between nodes.
 
-Each direction of a link independently delays, loses, duplicates, reorders and corrupts frames, and
-can be clogged or cut. Failure reports follow the contract of `FailureReason`: `UNREACHABLE` means
-that the frame was certainly not delivered, and `CONNECTION_LOST` means that it may have been. Often
-the sender gets no report at all.
+Each direction of a link independently delays, loses, duplicates, reorders and corrupts frames. It
+can also be clogged, which delays all frames for a while, or cut. Failure reports follow the
+contract of `FailureReason`: `UNREACHABLE` means that the frame was certainly not delivered, and
+`CONNECTION_LOST` means that it may have been. Often the sender gets no report at all.
 """
 
 from collections.abc import Callable, Sequence
@@ -24,7 +24,10 @@ _TAIL_US_MAX = 5 * SECOND
 
 
 class Envelope:
-    """A frame in transit. `copied` is true if the network has duplicated it."""
+    """A frame (one batch of requests and responses) in transit from one node to another.
+
+    `copied` is true if the network has duplicated the frame.
+    """
 
     __slots__ = ("copied", "header", "requests", "responses", "sender", "target")
 
@@ -62,7 +65,7 @@ class Link:
 
 
 class Network:
-    """The links between all processes.
+    """The simulated links between all nodes, which carry frames (batches of peer messages).
 
     `deliver(envelope)` passes a frame to its target and returns false if the target is down.
     `fail(sender, call_ids, reason)` reports failed requests to their sender.
@@ -92,7 +95,7 @@ class Network:
         )
 
     def send(self, envelope: Envelope) -> None:
-        """Send a frame, and draw now whether it is lost, corrupted or duplicated."""
+        """Send a frame to a peer, and decide at random if it is lost, corrupted or duplicated."""
         random, params, counts = self._random, self._params, self.counts
         link = self.links[envelope.sender, envelope.target]
         counts["sent"] += 1
@@ -137,7 +140,7 @@ class Network:
             self.release(link)
 
     def release(self, link: Link) -> None:
-        """Deliver the writes that were delayed on a stalled link."""
+        """End the `stall` fault on a link, and deliver the replica writes that it has delayed."""
         held_writes, link.held_writes = link.held_writes or (), None
         for envelope in held_writes:
             self._arrive(envelope)
@@ -162,7 +165,7 @@ class Network:
             self._report(envelope, FailureReason.UNREACHABLE)
 
     def _report(self, envelope: Envelope, reason: FailureReason) -> None:
-        """Report a failure to the sender, if the transport of this simulation detects failures."""
+        """Tell the sender that its requests failed, if `reports_failures` is set for this seed."""
         if self._params.reports_failures and envelope.requests:
             self._schedule_failure(
                 envelope, FailureReason.CONNECTION_LOST if envelope.copied else reason

@@ -2,8 +2,8 @@
 
 A fixed workload on a fixed cluster soon stops finding new bugs. The seed therefore also chooses the
 cluster, the workload and the kinds of fault that can occur ("swarm testing", Groce et al., ISSTA
-2012). Each of the four modes has its own `draw` function. Rates are per second of virtual time, and
-shares are probabilities from 0 to 1.
+2012). There are four `draw` functions, for leaderless and Raft keyspaces with and without ring
+changes. Rates are per second of virtual time, and shares are probabilities from 0 to 1.
 """
 
 from collections.abc import Sequence
@@ -139,9 +139,9 @@ class SimParams:
     def downtime_ms_max(self) -> int:
         """The downtime after which a node must recover its data from other replicas.
 
-        If the simulation corrupts rows, this is longer than any outage. A recovering replica and a
-        corrupt row on another replica would be two lost copies of one key, which exceeds the fault
-        budget.
+        If the simulation corrupts rows, this is longer than any outage. Otherwise one key could be
+        lost on two replicas at once, one recovering and one corrupt, which DynaKV does not promise
+        to survive.
         """
         corrupts = any(fault in self.faults for fault in CORRUPTION_FAULTS)
         return 10 * self.outage_ms if corrupts else self.outage_ms
@@ -153,12 +153,16 @@ class SimParams:
 
     @property
     def corruption_repair_delay_ms(self) -> int:
-        """The wait before repairing a corrupt row: two timeouts, plus 500 ms for rounding."""
+        """The wait before a corrupt row is repaired: two request timeouts and 500 ms of slack."""
         return 2 * self.request_timeout_ms + 500
 
     @property
     def recover_after_ms(self) -> int:
-        """The time after a start in which repairs do not count as recovery."""
+        """The time after a node's start during which repairs do not yet restore its lost data.
+
+        Writes that the node acknowledged before the loss may still be on their way to the other
+        replicas, so an earlier repair could miss them.
+        """
         return self.request_timeout_ms + 500
 
     def config(self, name: str) -> NodeConfig:
@@ -311,7 +315,7 @@ FAULTS_EXCLUDED_IN_RAFT = ("bit_flip", "corrupt_new_rows", "long_outage", "disk_
 
 
 def draw_raft(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
-    """Draw the parameters of a simulation of a Raft keyspace. The arguments are as in `draw`."""
+    """Draw the parameters of a Raft simulation from the seed. See `draw` for the arguments."""
     if nodes is None:
         nodes = choose(seed, "raft/nodes", (1, 3, 3, 3, 3, 4, 5, 5))
     params = draw(seed, seconds, nodes)
@@ -340,13 +344,12 @@ DATA_LOSS_FAULTS = (*CORRUPTION_FAULTS, "disk_rollback")
 
 
 def draw_ring(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
-    """Draw the parameters of a leaderless simulation with ring changes, as `draw` does."""
+    """Draw the parameters of a leaderless simulation in which nodes join and leave."""
     if nodes is None:
         nodes = choose(seed, "ring/nodes", (1, 3, 3, 3, 4, 5))
     params = draw(seed, seconds, nodes)
-    has_two_replicas = (
-        params.replicas == 2 or nodes < 3
-    )  # A cluster that grows from one node passes through two replicas.
+    # A cluster that grows from one node passes through two replicas.
+    has_two_replicas = params.replicas == 2 or nodes < 3
     return replace(
         params,
         faults=tuple(f for f in params.faults if not (has_two_replicas and f in DATA_LOSS_FAULTS)),
@@ -360,7 +363,7 @@ def draw_ring(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
 
 
 def draw_raft_ring(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
-    """Draw the parameters of a Raft simulation with ring changes, as `draw` does."""
+    """Draw the parameters of a Raft simulation in which nodes join and leave."""
     return replace(
         draw_raft(seed, seconds, nodes),
         spares=SPARES,

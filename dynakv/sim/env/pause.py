@@ -1,9 +1,11 @@
-"""A process pause in the middle of an iteration, between two of the node's effects.
+"""A fault that pauses a coordinator while it is sending a write to the replicas.
 
-The coordinator has assigned timestamps to a client's write and may have sent it to some replicas.
-The process then stops for longer than the GC grace period. If the coordinator is not a replica of
-the key, tombstone GC can complete without it, so the remaining copies of the write arrive below the
-GC watermark.
+The pause begins in the middle of an iteration of the node's event loop, between two of its effects
+(actions such as sending a message). The coordinator has assigned timestamps to a client's write and
+may have sent it to some replicas. The process then stops for longer than the GC grace period.
+
+If the coordinator is not a replica of the key, tombstone GC can complete without it. The remaining
+copies of the write then arrive with timestamps for which tombstones may already have been purged.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,7 +17,7 @@ from dynakv.node.messages.replica import ReplicaWriteRequest
 
 
 class MidIterationPause(NamedTuple):
-    """A planned pause: the point of an iteration at which it begins, and its duration."""
+    """A planned process pause that begins while a coordinator is sending a write to replicas."""
 
     writes_before: int  # number of replica writes that are sent before the pause
     span_us: int
@@ -23,7 +25,11 @@ class MidIterationPause(NamedTuple):
 
 
 def count_effects_before_pause(effects: Sequence[Effect], pause: MidIterationPause) -> int | None:
-    """Return the number of effects to execute before the pause, or None to skip this iteration."""
+    """Return how many of a node's pending actions (effects) to execute before it pauses.
+
+    Return None if the pause must wait for a later iteration of the event loop, for example because
+    these effects send no client write to a replica.
+    """
     positions = [i for i, effect in enumerate(effects) if _as_client_write(effect) is not None]
     writes_locally = any(
         isinstance(e, SendRequest) and isinstance(e.message, MergeRecords) for e in effects
@@ -34,7 +40,7 @@ def count_effects_before_pause(effects: Sequence[Effect], pause: MidIterationPau
 
 
 def client_writes_in(effects: Sequence[Effect]) -> Iterator[ReplicaWriteRequest]:
-    """Yield the replica write requests among the effects that carry client writes."""
+    """Yield the client writes that a node's pending actions (effects) send to replicas."""
     return (write for write in map(_as_client_write, effects) if write is not None)
 
 

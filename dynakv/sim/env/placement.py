@@ -1,7 +1,8 @@
 """The current replica placement of the keyspace under test, as seen from outside the nodes.
 
-The newest layout on any disk defines the placement. During ring changes it can change with every
-transaction, so checkers and faults look it up each time that they need it.
+Each disk stores a layout: the cluster's members, keyspaces and replica placement. The newest layout
+on any disk counts as the current one. During ring changes it can change with every transaction, so
+checkers and faults look it up each time that they need it.
 """
 
 from collections.abc import Sequence
@@ -19,7 +20,10 @@ def ids_with_hints(keyspace_id: int, processes: Sequence[Process]) -> dict[int, 
 
 
 class PlacementView:
-    """Gives checkers and faults the placement according to the newest layout on any disk."""
+    """Tells checkers and faults which nodes replicate each shard group (token range) now.
+
+    The answer comes from the newest cluster metadata (layout) on any disk.
+    """
 
     def __init__(self, machines: Sequence[Process], keyspace: Keyspace) -> None:
         """Observe the disks of the given machines, including those that are not members."""
@@ -30,11 +34,11 @@ class PlacementView:
         self.joined_replicas: dict[tuple[str, int], None] = {}
 
     def layout_of(self, process: Process) -> Layout:
-        """Return the layout on the disk of a machine."""
+        """Return the layout (members, keyspaces, placement) on the disk of a machine."""
         return self.decoded(process.disk.layout)
 
     def decoded(self, raw: bytes) -> Layout:
-        """Decode a stored layout, and cache the result."""
+        """Decode and cache a stored layout, and add its joining replicas to `joined_replicas`."""
         found = self._decoded.get(raw)
         if found is None:
             found = self._decoded[raw] = layout.decode(raw)
@@ -52,7 +56,7 @@ class PlacementView:
 
     @property
     def layout(self) -> Layout:
-        """The newest layout on the disk of any machine that is not switched off."""
+        """The newest layout (members, keyspaces, placement) on any machine that is in use."""
         found = [self.layout_of(machine) for machine in self.machines if not machine.off]
         return max(found, key=lambda layout: layout.epoch)
 
@@ -66,10 +70,11 @@ class PlacementView:
         return self.keyspace.placement[group]
 
     def is_established_replica(self, process: Process, group: int) -> bool:
-        """Return true if a process replicates a group in both the newest layout and its own.
+        """Return true if a node is a replica of a shard group and has finished joining it.
 
-        A replica that is still joining the group does not count, because it streams all rows from
-        the other replicas anyway.
+        Both the newest layout and the one on the node's own disk must list it as a replica. A
+        replica that is still joining does not count, because it streams all rows from the other
+        replicas anyway.
         """
         keyspace = self.keyspace
         mine = next(
@@ -91,9 +96,10 @@ class PlacementView:
         return min(quorums.w - 1, quorums.n - quorums.repair_sources)
 
     def is_recoverable(self, name: str) -> bool:
-        """Return true if the node could recover all of its groups that are in transition.
+        """Return true if a node that lost its data could recover its moving shard groups.
 
-        A group with two replicas does not have enough other replicas to recover from.
+        Only the shard groups whose replica set is changing are considered. One that currently has
+        two replicas does not have enough other replicas to recover from.
         """
         keyspace = self.keyspace
         mine = [m.group for m in keyspace.transitions if name in keyspace.placement[m.group]]

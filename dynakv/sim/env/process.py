@@ -1,12 +1,14 @@
-"""A simulated machine, and the driver that runs a node on it.
+"""A simulated machine, and the event loop that runs a node on it.
 
-This module mirrors `server/driver.py`. An iteration first runs the timers that are due. It then
-handles storage results, peer frames and client requests, in that order, and finally executes the
-node's effects. Every request to a peer gets exactly one response or failure, at the latest at its
-deadline. All messages of one iteration for one peer travel in one frame.
+This module mirrors `server/driver.py`. An iteration of the loop first runs the timers that are due.
+It then handles storage results, frames (batches of messages) from peers and client requests, in
+that order. Finally it executes the node's effects, which are the actions that the node has
+requested, such as sending a message or writing to disk.
 
-In some simulations an iteration waits a few milliseconds, so that it handles several inputs
-together. In the others each input gets its own iteration.
+Every request to a peer gets exactly one response or failure, at the latest at its deadline. All
+messages of one iteration for one peer travel in one frame. In some simulations an iteration waits a
+few milliseconds, so that it handles several inputs together. Otherwise each input gets its own
+iteration.
 """
 
 from collections.abc import Callable, Sequence
@@ -37,7 +39,7 @@ class Caller(Protocol):
     """The client side of a request, to which a process sends the response."""
 
     def handle_response(self, response: object) -> bool:
-        """Accept one part of the response. Return true if all entries now have a response."""
+        """Accept a response for some of a request's keys. Return true once all have one."""
 
     def handle_disconnect(self) -> None:
         """Handle a crash of the process before the response was complete."""
@@ -49,7 +51,7 @@ _Action = tuple["InputPriority", Callable[..., None], tuple[object, ...]]
 
 
 class InputPriority(IntEnum):
-    """The order in which an iteration handles its inputs, lowest first."""
+    """The order in which an iteration of the event loop handles its inputs, lowest first."""
 
     STORE = 0
     FRAME = 1
@@ -57,7 +59,7 @@ class InputPriority(IntEnum):
 
 
 class Process:
-    """A machine with a disk and a clock. `node` is None while the process is down."""
+    """A simulated machine that runs one node. `node` is None while the process is down."""
 
     def __init__(
         self,
@@ -87,9 +89,8 @@ class Process:
         self.on_delayed_write: Callable[[ReplicaWriteRequest], None] = lambda _: None
         self.on_crash: Callable[[Process], None] = lambda _: None
         self.on_start: Callable[[Process], None] = lambda _: None
-        self.on_iteration: Callable[[Process], None] = lambda _: (
-            None
-        )  # Called after the effects of an iteration have been executed.
+        # Called after the effects of an iteration have been executed.
+        self.on_iteration: Callable[[Process], None] = lambda _: None
         self.log_events: dict[str, int] = {}
         self.multi_client_iterations = 0  # iterations that handled more than one client request
         self._events = events
@@ -102,9 +103,8 @@ class Process:
     def _begin_run(self) -> None:
         self.store.begin_run()
         self._inbox: list[_Action] = []
-        self._deferred_effects: list[
-            Effect
-        ] = []  # the rest of an iteration that a pause interrupted
+        # the rest of an iteration that a pause interrupted
+        self._deferred_effects: list[Effect] = []
         self._iteration_scheduled = False
         # call IDs of requests to peers that await a response
         self._pending_requests: dict[int, None] = {}
@@ -128,7 +128,7 @@ class Process:
         self._flush()
 
     def crash(self, reason: str) -> None:
-        """Kill the process. All state in memory and all unsynced writes are lost."""
+        """Kill the process. Its memory is lost, and unsynced writes may or may not survive."""
         if self.node is None:
             return
         self._trace.add(f"{self.name} crash {reason}")
@@ -152,7 +152,7 @@ class Process:
             self.pauses += 1
 
     def resume(self) -> None:
-        """Finish the interrupted iteration, if any, and then handle the queued inputs."""
+        """End a pause: execute the actions that it interrupted, then handle the queued inputs."""
         if not self.paused:
             return
         self._trace.add(f"{self.name} resume")
@@ -173,7 +173,7 @@ class Process:
             self._enqueue(InputPriority.CLIENT, self._handle_client_request, message, caller)
 
     def receive(self, envelope: Envelope) -> bool:
-        """Queue a frame from a peer. Return false if the process is down."""
+        """Queue a frame (a batch of messages) from a peer. Return false if the process is down."""
         if self.node is None:
             return False
         self._enqueue(InputPriority.FRAME, self._receive, envelope)
@@ -187,7 +187,7 @@ class Process:
     def _enqueue(
         self, priority: InputPriority, action: Callable[..., None], *arguments: object
     ) -> None:
-        """Queue an input for the next iteration."""
+        """Queue an input for the next iteration of the event loop."""
         self._inbox.append((priority, action, arguments))
         self._schedule_iteration()
 
@@ -202,7 +202,7 @@ class Process:
         self._events.after(delay_us, self._process_inbox, self.run_id)
 
     def _process_inbox(self, run_id: int) -> None:
-        """Handle the queued inputs, either in one iteration or in one iteration each."""
+        """Handle the queued inputs: all in one event loop iteration, or each in its own."""
         if run_id != self.run_id or self.node is None or self.paused:
             return
         self._iteration_scheduled = False
@@ -279,7 +279,7 @@ class Process:
         responses: Sequence[WriteOperationResult | ReadOperationResult | PeerFailure],
         sequence: int | None,
     ) -> None:
-        """Queue storage results. `sequence` is None unless they come from a transaction."""
+        """Queue storage results. `sequence` is their commit sequence number, or None if none."""
         if sequence is not None:
             self._trace.add(f"{self.name} commit {sequence} {len(calls)}")
         self._enqueue(InputPriority.STORE, self._handle_store_results, calls, responses, sequence)
@@ -305,7 +305,7 @@ class Process:
     # --- effects -----------------------------------------------------------------------------
 
     def _flush(self) -> None:
-        """Execute the node's effects, up to the point of a planned crash or pause."""
+        """Execute the actions (effects) that the node requests, up to a planned crash or pause."""
         effects = self._node.take_effects()
         fatal = self.crash_after is not None and len(effects) > self.crash_after
         if fatal:
@@ -342,7 +342,9 @@ class Process:
         requests: dict[str, list[tuple[int, PeerRequest]]],
         responses: dict[str, list[tuple[int, PeerResponse]]],
     ) -> str | None:
-        """Pass effects to the store and the clients, and group the messages for peers by target.
+        """Execute a node's actions (effects), except for sending messages to peers.
+
+        Those messages are added to `requests` and `responses`, by target node.
 
         Returns:
             The reason if the node halts, otherwise None.
@@ -366,9 +368,10 @@ class Process:
         return None
 
     def _records(self, effects: list[Effect]) -> list[Record]:
-        """Return the records that the effects store or replicate, except those of the meta group.
+        """Return the records that a node's actions (effects) store or send to replicas.
 
-        A Raft group assigns its own timestamps, so the leaderless checker must not see its records.
+        The records of the Raft group for cluster metadata are left out. A Raft group assigns its
+        own timestamps, so the leaderless checker must not see them.
         """
         meta = self._node.layout.meta
         assert meta is not None, "every simulated cluster has a meta group"
@@ -396,7 +399,7 @@ class Process:
         self, effect: SendResponse, responses: dict[str, list[tuple[int, PeerResponse]]]
     ) -> None:
         caller = self._callers.get(effect.call_id)
-        assert caller is not None, f"{self.name} responded to call {effect.call_id} again"
+        assert caller is not None, f"{self.name} responded twice to call {effect.call_id}"
         if isinstance(caller, tuple):
             del self._callers[effect.call_id]
             sender, call = caller

@@ -1,8 +1,9 @@
 """The simulated storage worker of one machine: group commit, latency and I/O errors.
 
-As in the real driver, one write transaction is in flight at a time, the writes that arrive
-meanwhile form the next one, and reads run concurrently. The store outlives restarts of the process
-and discards results that belong to an earlier run. Any I/O error crashes the process.
+As in the real server, one write transaction is in flight at a time, the writes that arrive
+meanwhile form the next one, and reads run concurrently. A `Store` outlives restarts of the process,
+and discards the results of operations that began before the last restart. Any I/O error crashes the
+process.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,8 +32,8 @@ ResultCallback = Callable[
 class Store:
     """Executes the storage operations of a node on a `Disk`, with random latency.
 
-    Results go to `on_results(call_ids, responses, commit_sequence)`. The commit sequence is None
-    unless the results belong to a committed transaction.
+    Results go to `on_results(call_ids, responses, commit_sequence)`. The commit sequence number is
+    None unless the results belong to a committed transaction.
     """
 
     def __init__(
@@ -69,7 +70,7 @@ class Store:
 
     def fill_up(self) -> None:
         """Turn an almost full disk into a full one. Do nothing if space was freed meanwhile."""
-        if self.disk_usage:
+        if self.disk_usage is not DiskUsage.NORMAL:
             self.disk_usage = DiskUsage.FULL
 
     def free_space(self) -> None:
@@ -84,7 +85,10 @@ class Store:
             self._writes.append(call, message, deadline_ms)
 
     def commit(self, mono_ms: int = 0) -> None:
-        """Start a transaction if none is in flight. Deadlines are compared with `mono_ms`."""
+        """Start a transaction with the queued writes, unless one is already in flight.
+
+        Writes whose deadline has passed at the monotonic time `mono_ms` are rejected.
+        """
         if self._committing or not self._writes:
             return
         operations = self._writes.take(mono_ms)
@@ -126,7 +130,7 @@ class Store:
         )
 
     def _reject_expired(self, run_id: int) -> None:
-        """Respond to a batch in which every write had passed its deadline."""
+        """Reject writes that had all passed their deadline, so that no transaction began."""
         if run_id == self._run_id:
             self._committing = False
             self._respond([], 0, None)

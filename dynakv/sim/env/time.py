@@ -60,7 +60,10 @@ class MachineClock:
     __slots__ = ("_events", "drift_ppm", "jump_ms", "offset_ms")
 
     def __init__(self, events: EventQueue, offset_ms: int = 0, drift_ppm: int = 0) -> None:
-        """Create clocks that run `drift_ppm` parts per million fast, with the given wall offset."""
+        """Create clocks that run `drift_ppm` parts per million fast.
+
+        The wall clock also starts `offset_ms` ahead of true time.
+        """
         self._events = events
         self.offset_ms = offset_ms
         self.drift_ppm = drift_ppm

@@ -1,15 +1,16 @@
 """Faults in which a node loses acknowledged data: a disk rollback and a wiped directory.
 
 In a leaderless simulation, a node restarts from an older image of its disk. Half of the time this
-models `dynakv restore`: the node gets the old rows, metadata and layout, a new incarnation, and all
-groups marked as recovering. Otherwise it gets an old or empty directory without any mark, and must
-detect the loss itself (`node/membership/rollback_detection.py`). That is possible only if a peer
-has seen a later commit of the node, which the fault budget ensures.
+models `dynakv restore`: the node gets the old rows and metadata, a new incarnation (the random ID
+of its data directory), and all shard groups are marked as recovering. Otherwise it gets an old or
+empty directory with no sign of the loss, and must detect the loss itself
+(`node/membership/rollback_detection.py`). That is possible only if a peer has seen a later commit
+sequence number of the node, so the fault is injected only then.
 
-In a Raft simulation, a node restarts with an empty directory. Only one member of a group may lose
-its state at a time, so all members must be voters. All nodes must also know each other's
-incarnations, because a wiped node acts as an initial member until a peer notices that its
-incarnation has changed.
+In a Raft simulation, a node restarts with an empty directory. Only one member of a Raft group may
+lose its state at a time, so the fault waits until all members are voters. All nodes must also know
+each other's incarnations, because a wiped node acts as a founding member of the group until a peer
+notices that its incarnation has changed.
 """
 
 from collections.abc import Callable, Sequence
@@ -27,7 +28,7 @@ from dynakv.sim.env.trace import Trace
 
 
 class DiskRollbacks:
-    """Takes disk images, and later rolls disks back to them if the fault budget allows it."""
+    """Takes disk images and later rolls disks back to them, if the cluster must survive that."""
 
     def __init__(
         self,
@@ -47,7 +48,11 @@ class DiskRollbacks:
         self._restart = restart
 
     def schedule(self, process: Process, span_us: int) -> bool:
-        """Take an image and schedule a rollback to it. Return false if that is not possible."""
+        """Take an image of a node's disk, and schedule a rollback to it in `span_us`.
+
+        Return false, and do nothing, if the keyspace has too few replicas to recover from a
+        rollback.
+        """
         keyspace = self._placement.keyspace
         if keyspace.n - 1 < max(keyspace.read_quorum, keyspace.n - keyspace.write_quorum + 1):
             return False  # there are too few other replicas to recover from
@@ -55,8 +60,8 @@ class DiskRollbacks:
         self._events.after(span_us, self._roll_back, process, disk.image(), disk.wipe_count)
         return True
 
-    def _roll_back(self, process: Process, image: DiskImage, directory: int) -> None:
-        if process.disk.wipe_count != directory or process.off or not self._allowed(process):
+    def _roll_back(self, process: Process, image: DiskImage, wipe_count: int) -> None:
+        if process.disk.wipe_count != wipe_count or process.off or not self._allowed(process):
             return  # also covers a removed node, which may only rejoin with an empty directory
         roll = self._random.random()
         if roll < 0.5 and not self._is_detectable(process, image):
@@ -73,7 +78,11 @@ class DiskRollbacks:
             self._events.after(self._random.randrange(100 * MS), self._restart, process)
 
     def _is_detectable(self, process: Process, image: DiskImage) -> bool:
-        """Return true if a running node has seen a commit that the image does not contain."""
+        """Return true if the cluster could detect a rollback of the node's disk to `image`.
+
+        That requires a running node that has seen a higher commit sequence number of the node than
+        the image has.
+        """
         machines = self._placement.machines
         known = [
             p.node.rollback_detector.last_seen_of(process.name)
@@ -105,9 +114,9 @@ def may_have_lost_data(process: Process) -> bool:
 
 
 def has_only_copy_of_layout(process: Process, processes: Sequence[Process]) -> bool:
-    """Return true if no other process stores this process's layout.
+    """Return true if no other node stores this node's version of the cluster metadata.
 
-    A rollback would then lose a layout that may still be on its way to other nodes.
+    A rollback of its disk would then lose a layout that may still be on its way to other nodes.
     """
     others = [other for other in processes if other is not process]
     return all(other.disk.layout != process.disk.layout for other in others)
@@ -120,16 +129,18 @@ def wipe(
     random: Random,
     trace: Trace,
 ) -> bool:
-    """Crash a process and empty its disk. Return false if the fault budget does not allow it.
+    """Crash a process and empty its disk. Return false if a Raft group might not survive that.
 
     The fault injector restarts the process later, as after any crash.
     """
     keyspace_id = int(keyspace.keyspace_id)
     # The only initial member of a group would bootstrap the group again. In production, such a node
     # creates a cluster with a new ID or joins an existing one.
-    alone = any((process.name,) == initial_members for initial_members in keyspace.initial_members)
+    is_sole_founder = any(
+        (process.name,) == initial_members for initial_members in keyspace.initial_members
+    )
     if (
-        alone
+        is_sole_founder
         or keyspace.n < 3
         or not all(is_full_member(p, keyspace_id, processes) for p in processes)
     ):

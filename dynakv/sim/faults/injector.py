@@ -39,7 +39,7 @@ _LEADER_CUT_US = 2 * SECOND  # long enough for the other nodes to elect a leader
 
 
 class FaultInjector:
-    """Injects the kinds of fault that the parameters list, from `run` until `heal`."""
+    """Injects random faults of the kinds in `SimParams.faults`, between `run()` and `heal()`."""
 
     def __init__(
         self,
@@ -389,9 +389,8 @@ class FaultInjector:
     def _clock_jump(self, random: Random) -> bool:
         """Make a wall clock jump by seconds or an hour, and later back, on a minority of nodes."""
         process = self._random_process(random)
-        members = (
-            self._placement.layout.members
-        )  # a sole member cannot detect that its clock jumped
+        # A sole member cannot detect that its clock jumped.
+        members = self._placement.layout.members
         if (
             len(self._jumped_clocks) >= (len(members) - 1) // 2
             or process.name in self._jumped_clocks
@@ -447,7 +446,7 @@ class FaultInjector:
         return True
 
     def _bit_flip(self, random: Random) -> bool:
-        """Flip bits in up to three rows of a disk, as far as the budget allows."""
+        """Flip bits in up to three rows of a disk, if enough intact replicas of each remain."""
         process = self._random_process(random)
         rows = [
             row_key for row_key in process.disk.rows if row_key[0] in self._corruptible_keyspaces
@@ -455,10 +454,10 @@ class FaultInjector:
         return self._flip(random, process, random.sample(rows, min(3, len(rows))))
 
     def _corrupt_new_rows(self, random: Random) -> bool:
-        """Make a disk corrupt some of the rows that it writes for a while.
+        """For a while, make a disk corrupt some of the rows that it writes.
 
-        Usually the other disks are slowed down as well, so that a row is corrupted while the write
-        that it acknowledged is still in progress on the other replicas.
+        Usually the other disks are slowed down as well. A replica then acknowledges a write and
+        corrupts it while the other replicas are still storing it.
         """
         process = self._random_process(random)
 
@@ -481,7 +480,7 @@ class FaultInjector:
             self._fast_disk(other)
 
     def _disk_rollback(self, random: Random) -> bool:
-        """Restart a process from an image of its disk that is up to 20 s old."""
+        """Take an image of a node's disk, and restart the node from it up to 20 s later."""
         return self._rollbacks.schedule(
             self._random_process(random), _span_us(random, 4_000, _IMAGE_US_MAX)
         )
@@ -496,14 +495,20 @@ class FaultInjector:
         return wipe(process, self._processes, self._placement.keyspace, random, self._trace)
 
     def may_lose_data(self, process: Process) -> bool:
-        """Return true if the fault budget allows this process to lose its data now."""
-        lost = has_only_copy_of_layout(process, self._processes)
-        may = not (lost or self._is_data_loss_unsafe(process))
-        self.suppressed += not (may or self._healed)
-        return may and not self._healed
+        """Return true if the cluster is required to survive this node losing its data now.
+
+        The result is always false once the faults have been healed.
+        """
+        has_only_layout = has_only_copy_of_layout(process, self._processes)
+        allowed = not (has_only_layout or self._is_data_loss_unsafe(process))
+        self.suppressed += not (allowed or self._healed)
+        return allowed and not self._healed
 
     def _is_data_loss_unsafe(self, process: Process) -> bool:
-        """Return true if another process may have lost data, or too few replicas would remain."""
+        """Return true if this node could not recover from a loss of its data now.
+
+        That is the case if another node may have lost data too, or too few replicas would remain.
+        """
         others = [p for p in self._processes if p is not process]
         if any(p.disk.has_corrupt_rows() or may_have_lost_data(p) for p in others):
             return True
@@ -528,7 +533,7 @@ class FaultInjector:
         return flipped > 0
 
     def _may_corrupt(self, process: Process, group: int, row_key: RowKey) -> bool:
-        """Return true if the fault budget allows this row of the process to be corrupted.
+        """Return true if enough intact replicas would remain after corrupting this row.
 
         It does not matter whether another replica has the row, because every acknowledged write is
         on a write quorum of replicas.
@@ -544,5 +549,5 @@ class FaultInjector:
 
 
 def _span_us(random: Random, mean_ms: int, span_us_max: int) -> int:
-    """Draw the duration of a fault from an exponential distribution, capped at `most_us`."""
+    """Draw a fault's duration from an exponential distribution, capped at `span_us_max`."""
     return min(int(random.expovariate(1 / (mean_ms * MS))), span_us_max)

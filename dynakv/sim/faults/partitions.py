@@ -15,18 +15,18 @@ def between(ours: Sequence[str], theirs: Sequence[str]) -> Pairs:
 
 
 def halves(names: Sequence[str]) -> Pairs:
-    """Cut the first half off from the second."""
+    """Return the links to cut to separate the first half of the nodes from the second half."""
     half = len(names) // 2
     return between(names[:half], names[half:])
 
 
 def isolate(names: Sequence[str]) -> Pairs:
-    """Cut the first node off from all others."""
+    """Return the links to cut to separate the first node from all other nodes."""
     return between(names[:1], names[1:])
 
 
 def majorities_ring(names: Sequence[str]) -> Pairs:
-    """Let every node reach a majority, but no two nodes the same majority."""
+    """Return the links to cut so that every node reaches a different majority of the nodes."""
     count = len(names)
     near = (count // 2 + 1) // 2  # reachable neighbors on each side
     return [
@@ -38,6 +38,6 @@ def majorities_ring(names: Sequence[str]) -> Pairs:
 
 
 def bridge(names: Sequence[str]) -> Pairs:
-    """Cut two halves off from each other, while the first node still reaches both."""
+    """Return the links to cut to split the nodes into two halves that only `names[0]` joins."""
     half = (len(names) - 1) // 2
     return between(names[1 : 1 + half], names[1 + half :])

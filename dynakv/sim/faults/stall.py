@@ -1,7 +1,7 @@
-"""A fault that delays one coordinator's writes until a ring change has taken its next step.
+"""A fault that delays one coordinator's writes until a ring change has changed the replicas.
 
-Writes that were routed by an outdated layout are otherwise rare, because a step of a ring change
-takes only a few messages.
+The writes then arrive although they were routed with an outdated replica placement. Without this
+fault that rarely happens, because a ring change needs only a few messages to switch the placement.
 """
 
 from collections.abc import Sequence
@@ -26,10 +26,11 @@ def stall(
     events: EventQueue,
     random: Random,
 ) -> bool:
-    """Delay the replica writes of a random process. Return false if that is not possible now.
+    """Delay the writes that a random node sends to replicas, for a few seconds at most.
 
-    The delay lasts either until a shard group has gained a replica, or until replicas reject the
-    current epoch.
+    The delay lasts either until a shard group has gained a replica, or until replicas reject
+    requests that were routed with the current placement. Return false if the node has no peers or
+    its writes are already delayed.
     """
     names = [process.name for process in processes]
     sender = random.choice(names)
@@ -40,7 +41,7 @@ def stall(
     for link in links:
         link.held_writes = []
     epoch, end_us = placement.layout.epoch, events.now_us + _STALL_US_MAX
-    until = random.choice((_has_grown, _rejects_epoch))
+    until = random.choice((_has_gained_replica, _rejects_epoch))
 
     def poll() -> None:
         if not until(placement.keyspace, epoch) and events.now_us < end_us:
@@ -54,8 +55,8 @@ def stall(
     return True
 
 
-def _has_grown(keyspace: Keyspace, epoch: int) -> bool:
-    """Return true if a shard group has gained a replica since the given epoch."""
+def _has_gained_replica(keyspace: Keyspace, epoch: int) -> bool:
+    """Return true if a shard group has gained a replica since layout version `epoch`."""
     return any(
         move.since_epoch > epoch
         and len(keyspace.placement[move.group]) > len(move.previous_replicas)
@@ -64,5 +65,5 @@ def _has_grown(keyspace: Keyspace, epoch: int) -> bool:
 
 
 def _rejects_epoch(keyspace: Keyspace, epoch: int) -> bool:
-    """Return true if replicas now reject requests that were routed with the given epoch."""
+    """Return true if replicas now reject requests routed with layout version `epoch`."""
     return keyspace.oldest_accepted_epoch > epoch

@@ -50,7 +50,11 @@ class Outcome(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The outcome for one key. `steps` is the number of operations tried against the model."""
+    """The result of the linearizability check of one key.
+
+    `steps` measures the search effort: the number of times that an operation was tried on the
+    model.
+    """
 
     key: str
     outcome: Outcome
@@ -86,7 +90,7 @@ def check(
 
 
 def overall(verdicts: Sequence[Verdict]) -> Outcome:
-    """Combine the verdicts of all keys. `NOT` takes precedence over `UNKNOWN`."""
+    """Combine all keys' verdicts into the worst outcome: `NOT`, `UNKNOWN` or `LINEARIZABLE`."""
     found = [verdict.outcome for verdict in verdicts]
     for outcome in (Outcome.NOT, Outcome.UNKNOWN):
         if outcome in found:
@@ -106,16 +110,16 @@ def _check_key(key: str, operations: list[Operation], model: Model, steps_max: i
     if outcome is Outcome.UNKNOWN:
         reason = f"not decided within {steps_max:,} steps"
     elif outcome is Outcome.NOT:
-        reason = f"no order explains {search.stuck_at()}"
+        reason = f"no sequential order explains the result of {search.stuck_at()}"
     return Verdict(key, outcome, search.steps, reason)
 
 
 class _Search:
-    """A depth-first search over the operations of one key.
+    """A depth-first search for a valid sequential order of the operations on one key.
 
     Invocations and responses form a doubly linked list in time order. An invocation at the same
     time as a response sorts first, because the two operations may have overlapped. Placing an
-    operation unlinks its two events, and backtracking links them in again.
+    operation in the order unlinks its two events, and backtracking links them in again.
     """
 
     def __init__(self, operations: Sequence[Operation], model: Model) -> None:
@@ -174,7 +178,10 @@ class _Search:
         return str(self._stuck) if self._stuck else "an empty history"
 
     def _candidates(self, node: "_Node") -> Iterator["_Node"]:
-        """Yield the possible next nodes. The caller must restore the list before it resumes."""
+        """Yield the search nodes that extend the order of `node` by one more operation.
+
+        The caller must undo its changes to the linked list of events before it takes the next one.
+        """
         event = self._next[0]
         while not self._ends[event]:
             index = self._place[event]
@@ -200,7 +207,12 @@ class _Search:
                     yield child
 
     def _after(self, node: "_Node", operation: Operation) -> State:
-        """Return the state after an operation, or `IMPOSSIBLE` if it is invalid or redundant."""
+        """Return the model's state after appending an operation to the order of `node`.
+
+        Return `IMPOSSIBLE` if the operation is invalid there. Also return it if the previous
+        operation has an unknown outcome and this one does not depend on it, because the search
+        tries that case separately.
+        """
         self.steps += 1
         after = self._step(node.state, operation)
         if node.before is _NOTHING or after is IMPOSSIBLE:
@@ -211,7 +223,11 @@ class _Search:
         return IMPOSSIBLE if without == after or as_good_before else after
 
     def _is_new(self, node: "_Node") -> bool:
-        """Cache a node. Return false if an equal one used a subset of its unknown operations."""
+        """Cache a search node, and return false if exploring it cannot find anything new.
+
+        That is the case if the same completed operations and state were reached before with a
+        subset of its operations with an unknown outcome.
+        """
         used_unknown = self._seen.setdefault((node.placed, node.state, node.before), [])
         if any(known & node.used_unknown == known for known in used_unknown):
             return False
@@ -247,7 +263,7 @@ _NOTHING: Final = object()
 
 @dataclass(slots=True)
 class _Node:
-    """A node of the search: a set of placed operations and the state that they produce."""
+    """A node of the search tree: the operations ordered so far, and the state they produce."""
 
     placed: int  # bit set of completed operations
     used_unknown: int  # bit set of operations with an unknown outcome
@@ -258,10 +274,11 @@ class _Node:
 
 
 def _find_previous_equal(operations: Sequence[Operation]) -> list[int]:
-    """Return for each unknown operation the index of the previous equal one, or -1.
+    """Return, for each operation, the index of the last equal one before it, or -1.
 
-    The search places equal operations in this order only. Any other order works just as well with
-    the two swapped, because the earlier one started first and neither has an end.
+    All given operations have an unknown outcome, and the search orders equal ones only by their
+    start. This loses no solution. If the later one comes first in a valid order, the two can be
+    swapped, because the earlier one had already started and neither has an end.
     """
     last: dict[tuple[str, State], int] = {}
     indexes = []

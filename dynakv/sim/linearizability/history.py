@@ -30,7 +30,11 @@ CLIENTS_MAX: Final = 10  # per key
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One line of a history. `at` is a time on the clock that all events share."""
+    """The start or the end of a client operation: one line of a history file.
+
+    As in Jepsen, `process` identifies the client and `f` names the operation. `at` is a time on the
+    clock that all events share.
+    """
 
     process: int
     type: str
@@ -46,7 +50,8 @@ class Event:
 class Operation:
     """One client operation with its arguments, its time interval and its result.
 
-    Invariant: `ended` is None exactly if the outcome is unknown. `result` is then meaningless.
+    As in Jepsen, `process` identifies the client and `f` names the operation, such as "read".
+    `ended` is None exactly if the outcome is unknown, and `result` is then meaningless.
     """
 
     process: int

@@ -26,7 +26,11 @@ _UNREAD: Final = object()  # stands for every string that is not a prefix of any
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """The specification of one data type. Invariant: `step` is a pure function."""
+    """The sequential specification of one data type, such as a register or a counter.
+
+    `step` is a pure function that returns the state after an operation, or `IMPOSSIBLE` if the
+    operation could not have had its recorded result.
+    """
 
     name: str
     initial: State

@@ -1,8 +1,8 @@
 """The parts that all simulations share: machines, network, fault injector and result.
 
-As in production, the nodes gossip, a meta group manages the layout, and every peer message is
-encoded and decoded. Each machine, the network, the workload and each kind of fault has its own
-random number generator, which is derived from the seed and the component's name.
+As in production, the nodes gossip, a Raft group replicates the cluster's metadata, and every peer
+message is encoded and decoded. Each machine, the network, the workload and each kind of fault has
+its own random number generator, which is derived from the seed and the component's name.
 """
 
 from collections.abc import Callable
@@ -22,7 +22,7 @@ from dynakv.sim.env.time import SECOND, EventQueue, MachineClock
 from dynakv.sim.env.trace import Trace
 from dynakv.sim.faults.injector import FaultInjector
 
-OK_SHARE_MIN = 0.15  # a run in which a smaller share of entries succeeds proves nothing
+OK_SHARE_MIN = 0.15  # if a smaller share of the operations succeeds, the simulation proves nothing
 
 
 @dataclass
@@ -46,7 +46,7 @@ class SimResult:
 
 
 class Simulation:
-    """A cluster with one keyspace, `default`. Subclasses add the workload and the checkers."""
+    """A simulated cluster with the keyspace `default`. Subclasses add workload and checkers."""
 
     def __init__(self, params: SimParams, mode: Mode) -> None:
         """Build the machines, the network and the fault injector. No node is started yet."""
@@ -127,11 +127,15 @@ class Simulation:
             process.start()
 
     def _require_load(self, counts: dict[str, int], ok_per_s_min: int) -> None:
-        """Raise `Violation` if too few requests succeeded for the run to prove anything."""
+        """Raise `Violation` if too few operations succeeded for the simulation to prove much."""
         ok = counts.get("ok", 0)
         failed = sum(count for name, count in counts.items() if name.startswith("failed"))
         if ok < ok_per_s_min * self.params.seconds or ok < OK_SHARE_MIN * (ok + failed):
-            raise Violation("load", f"too little load: {ok} entries ok, {failed} failed")
+            raise Violation(
+                "load",
+                f"too little load to prove anything: {ok} key operations succeeded, {failed} "
+                "failed",
+            )
 
     def _result(
         self, violation: Violation | None, counts: dict[str, int], faults: dict[str, int]

@@ -56,7 +56,7 @@ class _Process:
 
 
 class GossipSimulation:
-    """The members `m0`, `m1` and so on, and the network between them."""
+    """A simulated cluster whose members `m0`, `m1`, ... run only the SWIM failure detector."""
 
     def __init__(
         self,
@@ -214,7 +214,10 @@ class GossipSimulation:
 
 
 class GossipStats(Struct, frozen=True):
-    """The measurements for one cluster size. Detection times start at the member's death."""
+    """The failure detection times, false positives and gossip traffic of one cluster size.
+
+    Detection times are measured from the moment at which a member is killed.
+    """
 
     members: int
     first_ms: list[int]  # for each death, the time until the first member declared it
@@ -227,7 +230,12 @@ class GossipStats(Struct, frozen=True):
 
 
 def measure(count: int, seed: int, quiet_s: int, deaths: int) -> GossipStats:
-    """Measure one cluster size: `quiet_s` seconds with message loss only, then `deaths` deaths."""
+    """Measure gossip in a cluster of `count` members.
+
+    For `quiet_s` seconds, the only fault is message loss, which shows the traffic and the false
+    positives. Then `deaths` members are killed and restarted in turn, which shows the detection
+    times.
+    """
     simulation = GossipSimulation(count, seed)
     simulation.run(10_000)
     for process in simulation.processes.values():

@@ -10,8 +10,8 @@ these steps, whose order matters:
 4. All nodes restart and every key is read again, now from the disks.
 5. The rows are compared once more, and each Merkle tree is compared with the rows on its disk.
 
-With `--ring`, nodes also join and leave (invariant L11). After healing, the ring changes must
-finish and destroyed machines must be replaced. Only the final replicas may then hold any rows.
+With `--ring`, nodes also join and leave. After healing, the ring changes must finish, destroyed
+machines must be replaced, and only the final replicas may hold any rows (invariant L11).
 """
 
 from collections.abc import Callable, Iterable
@@ -39,7 +39,7 @@ DRAIN_S = 8  # time after healing in which the requests in flight finish
 RECOVERY_S_MAX = 30  # time limit for each recovery step after healing
 RING_CHANGE_S_MAX = 60  # time after healing in which all ring changes must finish
 _READ_KEYS = 50
-OK_PER_S_MIN = 10  # a run with fewer successful entries per second proves nothing
+OK_PER_S_MIN = 10  # with fewer successful operations per second, a simulation proves nothing
 
 
 class LeaderlessSimulation(Simulation):
@@ -68,11 +68,11 @@ class LeaderlessSimulation(Simulation):
             process.disk.on_written = partial(self._on_written, process.name)
 
     def is_below_gc_watermark(self, key: bytes, time: int) -> bool:
-        """Return true if a timestamp is at or below the GC watermark of the key's shard group."""
+        """Return true if GC may have purged tombstones of this key that have timestamp `time`."""
         return time <= self.purge_checker.watermark(token_of(key, hash_tags=False) >> self._shift)
 
     def _on_delayed_write(self, write: ReplicaWriteRequest) -> None:
-        """Count the records of a delayed write that are below the GC watermark by now."""
+        """Count the records of a delayed write that tombstone GC has overtaken meanwhile."""
         late = sum(
             self.is_below_gc_watermark(r.key, max(r.value_time, r.expiry_time))
             for r in write.records
@@ -114,7 +114,7 @@ class LeaderlessSimulation(Simulation):
         self.events.run_until(end_us)
 
     def _start_operators(self, end_us: int) -> None:
-        """Start the operators, which change the layout until `end_us`."""
+        """Start the simulated administrators, who change keyspaces or the ring until `end_us`."""
         self.keyspaces.run(end_us)
 
     def _wait_for_changes(self) -> None:
@@ -130,18 +130,24 @@ class LeaderlessSimulation(Simulation):
             if self.events.now_us >= end_us:
                 epochs = self.keyspaces.epochs()
                 raise Violation(
-                    "L10", f"{LAYOUT_SYNC_S_MAX} s after healing layouts differ: {epochs}"
+                    "L10",
+                    f"{LAYOUT_SYNC_S_MAX} s after the faults ended, the nodes still have different"
+                    f" layouts; epoch by node: {epochs}",
                 )
             self._run_for(SECOND)
         end_us = self.events.now_us + RECOVERY_S_MAX * SECOND
         while remaining := self.hint_checker.find_remaining():
             if self.events.now_us >= end_us:
-                raise Violation("L12", f"hints left {RECOVERY_S_MAX} s after healing: {remaining}")
+                raise Violation(
+                    "L12",
+                    f"hints are still undelivered {RECOVERY_S_MAX} s after the faults ended:"
+                    f" {remaining}",
+                )
             self._run_for(SECOND)
         self.hint_checker.check_hint_counts()
 
     def _converge(self) -> None:
-        """Check L2: all replicas and their Merkle trees become equal without client requests."""
+        """Check that replicas and their Merkle trees become equal without client requests (L2)."""
         began_us = self.events.now_us
         # A write that no replica acknowledged gets no hint, so it has to wait for anti-entropy.
         compared_s = 2 * self.params.repair_interval_ms // 1000
@@ -152,7 +158,9 @@ class LeaderlessSimulation(Simulation):
                 break
             if self.events.now_us - began_us >= seconds_max * SECOND:
                 raise Violation(
-                    "L2", f"{seconds_max} s after healing: " + "\n    ".join(differences)
+                    "L2",
+                    f"the replicas have not converged {seconds_max} s after the faults ended:\n    "
+                    + "\n    ".join(differences),
                 )
             self._run_for(SECOND // 2)
         self.workload.count("ms to converge", (self.events.now_us - began_us) // 1000)
@@ -165,9 +173,10 @@ class LeaderlessSimulation(Simulation):
         return rows // params.repair_page_rows * page_ms // 1000
 
     def _check_trees(self) -> None:
-        """Check that every Merkle tree matches the rows on its disk, and that no rebuild disagreed.
+        """Check that every Merkle tree matches the rows on its node's disk, and always did.
 
-        Tombstone GC is still running, so a tree may briefly lag behind its disk.
+        A node counts the times that it rebuilt a tree and found the old one wrong. Tombstone GC is
+        still running, so a tree may briefly lag behind its disk.
         """
         for _ in range(30):
             wrong = self.convergence_checker.find_wrong_trees()
@@ -186,9 +195,10 @@ class LeaderlessSimulation(Simulation):
             if self.events.now_us >= end_us:
                 raise Violation(
                     "L2",
-                    f"{RECOVERY_S_MAX} s after healing ({round_name} caches): writes through nodes"
-                    f" {list(unwritten)} fail, and {len(self._unread)} keys cannot be read,"
-                    f" such as {list(self._unread)[:5]}",
+                    f"the cluster is still unavailable without faults: for {RECOVERY_S_MAX} s with"
+                    f" {round_name} caches, writes failed through the nodes with indexes"
+                    f" {list(unwritten)}, and {len(self._unread)} keys could not be read, such as"
+                    f" {list(self._unread)[:5]}",
                 )
             for i in unwritten:
                 self._probe(i, probes[i], unwritten)
@@ -221,7 +231,7 @@ class LeaderlessSimulation(Simulation):
     # --- the end -----------------------------------------------------------------------------
 
     def _compare_rows(self) -> None:
-        """Check that the replicas of each key have the same row (L2), the newest (L1, L3)."""
+        """Check that all replicas of each key have the same row, and that it is up to date."""
         for key in self.checker.keys:
             group = token_of(key, hash_tags=False) >> self._shift
             row_key = (int(self.keyspace.keyspace_id), group, key)
@@ -269,7 +279,7 @@ class RingSimulation(LeaderlessSimulation):
     """A simulation of a leaderless keyspace in which nodes join and leave."""
 
     def __init__(self, params: SimParams) -> None:
-        """Add the ring operator and the topology checker to the leaderless simulation."""
+        """Add a simulated administrator who changes the ring, and a checker for those changes."""
         super().__init__(params)
         self.topology_checker = TopologyChecker(self.placement)
         self.operator = RingOperator(
@@ -278,8 +288,8 @@ class RingSimulation(LeaderlessSimulation):
         # A group in transition has one more replica, so an explicit `r` counts as a quorum only if
         # it is a majority of N + 1. An explicit `w` counts if it reaches the keyspace's write
         # quorum.
-        most = params.replicas + 1
-        self.workload.n, self.workload.read_quorum = most, majority(most)
+        replicas_max = params.replicas + 1
+        self.workload.n, self.workload.read_quorum = replicas_max, majority(replicas_max)
         self.workload.write_quorum = majority(params.replicas)
 
     def _start_operators(self, end_us: int) -> None:
@@ -287,12 +297,19 @@ class RingSimulation(LeaderlessSimulation):
         self.operator.run(end_us)
 
     def _wait_for_changes(self) -> None:
-        """Check L11: every ring change finishes, with extra time allowed for streaming."""
+        """Check that all ring changes finish in time once the faults have ended (L11).
+
+        The time limit grows with the amount of data that may have to be streamed.
+        """
         began_us = self.events.now_us
         seconds_max = RING_CHANGE_S_MAX + self._repair_s()
         while not self.operator.is_done():
             if self.events.now_us - began_us >= seconds_max * SECOND:
-                raise Violation("L11", f"{seconds_max} s after healing: {self._describe_change()}")
+                raise Violation(
+                    "L11",
+                    f"the ring change has not finished {seconds_max} s after the faults ended:"
+                    f" {self._describe_change()}",
+                )
             self._run_for(SECOND // 2)
         self.workload.count("ms to finish ring changes", (self.events.now_us - began_us) // 1000)
         self.topology_checker.check_final_state()
@@ -303,9 +320,9 @@ class RingSimulation(LeaderlessSimulation):
         first = keyspace.transitions[0] if keyspace.transitions else None
         replicas = keyspace.placement[first.group] if first else ()
         return (
-            f"epoch {layout.epoch}, members {[m.node_id for m in layout.members]}, epochs on disk"
-            f" {epochs}; {len(keyspace.transitions)} groups are in transition, such as {first}"
-            f" to {replicas}; the change is {layout.change}"
+            f"layout epoch {layout.epoch}, members {[m.node_id for m in layout.members]}, epochs on"
+            f" disk {epochs}; {len(keyspace.transitions)} shard groups are moving, such as {first}"
+            f" to the replicas {replicas}; the change is {layout.change}"
         )
 
     def result(self, violation: Violation | None) -> SimResult:

@@ -1,14 +1,14 @@
 """Simulations of a Raft keyspace, with a fixed ring or with ring changes.
 
 A simulation runs load under faults, and checks Raft's safety properties after every event. After
-healing, every group must elect a leader within ten election timeouts, every node must serve
-requests, and all replicas must apply the same entries. The history of each key must be
-linearizable. A stale read must not return a value that was overwritten longer ago than the read's
-maximum age.
+the faults have ended, every Raft group must elect a leader within ten election timeouts, every node
+must serve requests, and all replicas must apply the same log entries. The history of each key must
+be linearizable. A read that accepts stale data must not return a value that was overwritten longer
+ago than the read's maximum age.
 
-With `--ring`, nodes also join and leave (invariant L11). After healing, the ring changes must
-finish, the voters of each group must be exactly its replicas in the layout, and no other node may
-hold any of its rows.
+With `--ring`, nodes also join and leave. After the faults have ended, the ring changes must finish,
+the voters of each Raft group must be exactly its assigned replicas, and no other node may hold any
+of its rows (invariant L11).
 """
 
 from dynakv.core.statemachine.commands import Put
@@ -79,7 +79,10 @@ class RaftSimulation(Simulation):
         within_us = ticks * self.params.raft_tick_ms * MS + SECOND
         while missing := self._groups_without_leader():
             if self.events.now_us - began_us > within_us:
-                raise Violation("raft leader", f"no leader of groups {missing} after healing")
+                raise Violation(
+                    "raft leader",
+                    f"Raft groups {missing} did not elect a leader in time after the faults ended",
+                )
             self._run_for(SECOND // 10)
         self.workload.count_by("ms to elect leaders", (self.events.now_us - began_us) // 1000)
         self.workload.stopped = True
@@ -93,22 +96,23 @@ class RaftSimulation(Simulation):
 
     def _serve_everywhere(self, round_name: str) -> None:
         """Check that two keys can be written and read back through every node."""
-        left = dict.fromkeys(
+        unserved = dict.fromkeys(
             (node, probe) for node in range(len(self.processes)) for probe in (0, 1)
         )
         end_us = self.events.now_us + RECOVERY_S_MAX * SECOND
-        while left:
+        while unserved:
             if self.events.now_us >= end_us:
                 raise Violation(
                     "raft availability",
-                    f"these (node, probe) pairs were not served with {round_name} caches: "
-                    f"{list(left)}",
+                    f"without faults and with {round_name} caches, test keys could not be written"
+                    f" and read for {RECOVERY_S_MAX} s; as (node index, key number): "
+                    f"{list(unserved)}",
                 )
-            for node, probe in left:
-                self._probe(node, probe, left)
+            for node, probe in unserved:
+                self._probe(node, probe, unserved)
             self._run_for(SECOND)
 
-    def _probe(self, node: int, probe: int, left: dict[tuple[int, int], None]) -> None:
+    def _probe(self, node: int, probe: int, unserved: dict[tuple[int, int], None]) -> None:
         key = b"probe-%d-%d" % (node, probe)
 
         def written(response: object) -> None:
@@ -118,7 +122,7 @@ class RaftSimulation(Simulation):
         def read(response: object) -> None:
             records = getattr(response, "records", None)
             if records and records[0] is not None:
-                left.pop((node, probe), None)
+                unserved.pop((node, probe), None)
 
         message = ExecuteRequest("default", [(Put(key, b"v"),)])
         self.workload.send(message, Attempt(written), node)
@@ -152,20 +156,25 @@ class RaftSimulation(Simulation):
             early = [w for w in writes if w.f == "write" and (w.ended or 0) < since_us]
             if early and not deleted:
                 raise Violation(
-                    "raft staleness", f"a read found no {stale.key} long after {early[0]}"
+                    "raft staleness",
+                    f"a read was staler than its limit of {stale.max_age_ms} ms: it did not find"
+                    f" key {stale.key} after {early[0]}",
                 )
             return
-        shown = [
+        matching_writes = [
             w for w in writes if w.f in ("write", "cas") and _written_value(w.value) == stale.value
         ]
-        for write in shown:
+        for write in matching_writes:
             assert write.ended is not None
             for later in writes:
-                over = later.f in ("write", "delete") and later.started > write.ended
+                overwrites = later.f in ("write", "delete") and later.started > write.ended
                 assert later.ended is not None
-                if over and later.ended < since_us:
+                if overwrites and later.ended < since_us:
                     raise Violation(
-                        "raft staleness", f"a read of {stale.key} saw {write} long after {later}"
+                        "raft staleness",
+                        f"a read was staler than its limit of {stale.max_age_ms} ms: for key"
+                        f" {stale.key} it returned the value of {write}, although {later} had"
+                        " overwritten it",
                     )
 
     def _wait_until_equal(self) -> None:
@@ -175,7 +184,12 @@ class RaftSimulation(Simulation):
             if not unequal:
                 return
             self._run_for(SECOND)
-        raise Violation("raft converge", f"groups {unequal}: {self._applied(unequal[0])}")
+        raise Violation(
+            "raft converge",
+            f"the replicas of Raft groups {unequal} have not applied the same log entries after"
+            f" {RECOVERY_S_MAX} s; the applied indexes in group {unequal[0]} are"
+            f" {self._applied(unequal[0])}",
+        )
 
     def _applied(self, group: int) -> set[int]:
         keyspace = int(self.keyspace.keyspace_id)
@@ -211,13 +225,13 @@ class RaftRingSimulation(RaftSimulation):
     """A simulation of a Raft keyspace in which nodes join and leave."""
 
     def __init__(self, params: SimParams) -> None:
-        """Add the ring operator and the topology checker to the Raft simulation."""
+        """Add a simulated administrator who changes the ring, and a checker for those changes."""
         super().__init__(params)
         self.topology_checker = TopologyChecker(self.placement)
         self.operator = RingOperator(self.workload, self.placement, self.members, self._may_destroy)
 
     def _may_destroy(self, _: Process) -> bool:
-        """Return true if a machine may be destroyed, which requires all members to be voters."""
+        """Return true if a machine may lose its data: every Raft member must be a voter."""
         keyspace_id = int(self.keyspace.keyspace_id)
         return all(
             is_full_member(process, keyspace_id, self.processes) for process in self.processes
@@ -233,7 +247,11 @@ class RaftRingSimulation(RaftSimulation):
         began_us = self.events.now_us
         while reason := self._unfinished():
             if self.events.now_us - began_us >= RING_CHANGE_S_MAX * SECOND:
-                raise Violation("L11", f"{RING_CHANGE_S_MAX} s after healing: {reason}")
+                raise Violation(
+                    "L11",
+                    f"the ring change has not finished {RING_CHANGE_S_MAX} s after the faults"
+                    f" ended: {reason}",
+                )
             self._run_for(SECOND // 2)
         self.workload.count_by("ms to finish ring changes", (self.events.now_us - began_us) // 1000)
         self.topology_checker.check_final_state()
@@ -243,7 +261,10 @@ class RaftRingSimulation(RaftSimulation):
         layout, keyspace = self.placement.layout, self.placement.keyspace
         if not self.operator.is_done():
             running = [process.name for process in self.processes]
-            return f"epoch {layout.epoch}, {running} are running, the change is {layout.change}"
+            return (
+                f"the layout has epoch {layout.epoch}, the nodes {running} are running, and the"
+                f" change in progress is {layout.change}"
+            )
         groups = [
             group
             for process in self.processes
@@ -255,12 +276,18 @@ class RaftRingSimulation(RaftSimulation):
             voters = group.state.membership.voters
             nodes = sorted(str(group.nodes.get(member)) for member in voters)
             if nodes != sorted(keyspace.placement[group.id[1]]):
-                return f"group {group.id[1]} has the members {nodes}"
+                return (
+                    f"the voters of Raft group {group.id[1]} are {nodes}, but its replicas should"
+                    f" be {keyspace.placement[group.id[1]]}"
+                )
         places = (int(keyspace.keyspace_id), *system_keyspaces(int(keyspace.keyspace_id)))
         for machine in self.machines:
             for place, number, key in machine.disk.rows:
                 if place in places and machine.name not in keyspace.placement[number]:
-                    return f"{machine.name} still has {key!r} of group {number}"
+                    return (
+                        f"{machine.name} is not a replica of Raft group {number}, but still stores"
+                        f" its key {key!r}"
+                    )
         return ""
 
     def result(self, violation: Violation | None) -> SimResult:

@@ -1,7 +1,8 @@
 """One client request to a leaderless keyspace, from sending it to receiving the response.
 
-A response can arrive in several parts, each for some entries of the request. This module checks the
-invariant "responses": a running node responds to every entry exactly once.
+A request has one entry for each of its keys, and an entry is identified by its index. A response
+can arrive in several parts, each for some of the entries. This module checks the invariant named
+"responses": a running node responds to every entry exactly once.
 """
 
 from collections.abc import Callable, Sequence
@@ -43,7 +44,7 @@ class RequestState:
         "kind",
         "message",
         "reads",
-        "retried",
+        "retryable",
         "strong",
         "succeeded",
         "writes",
@@ -59,7 +60,10 @@ class RequestState:
         strong: bool,
         callback: "Callable[[Call], None] | None",
     ) -> None:
-        """Wrap a message. `writes` and `reads` match its keys; `callback` runs when it ends."""
+        """Track the request `message`. `callback` runs when the request has ended.
+
+        `writes` and `reads` are the checker's view of the request, in the order of its keys.
+        """
         self.kind = kind
         self.message = message
         self.writes = writes
@@ -67,7 +71,7 @@ class RequestState:
         self.strong = strong
         self.callback = callback
         self.attempt = 1
-        self.retried = False  # has client stamps, so it is retried after an unknown outcome
+        self.retryable = False  # has client stamps, so it is retried after an unknown outcome
         self.succeeded = 0  # number of entries
         self.found: dict[int, Record | None] = {}
         self.keys = [] if isinstance(message, ListRequest) else message.keys
@@ -76,7 +80,7 @@ class RequestState:
 
 
 class CallOwner(Protocol):
-    """The part of `LeaderlessWorkload` that a call uses."""
+    """The methods and attributes of `LeaderlessWorkload` that a request in flight uses."""
 
     events: EventQueue
     random: Random
@@ -91,7 +95,7 @@ class CallOwner(Protocol):
         """Add to a counter in the summary of the simulation."""
 
     def record_response(self, request: RequestState, response: object) -> None:
-        """Check one part of a response that has reached its client."""
+        """Check a response, for some or all keys of a request, that has reached the client."""
 
     def record_failure(
         self, request: RequestState, entries: Sequence[int], *, refused: bool
@@ -100,7 +104,7 @@ class CallOwner(Protocol):
 
 
 class Call:
-    """Carries one request to a process, and the parts of its response back to the client."""
+    """Carries one client request to a node, and its responses back to the client."""
 
     __slots__ = (
         "_arrived",
@@ -127,7 +131,7 @@ class Call:
 
     @property
     def ok(self) -> bool:
-        """True if every entry succeeded."""
+        """True if the request succeeded for all of its keys."""
         return self.request.succeeded == self.request.entries
 
     def arrive(self) -> None:
@@ -139,7 +143,10 @@ class Call:
         process.client(self.request.message, self)
 
     def handle_response(self, response: object) -> bool:
-        """Forward or lose one part of the response. Return true after the last part."""
+        """Pass a response for some of the request's keys to the client, or lose it at random.
+
+        Return true once the node has responded for all keys.
+        """
         assert isinstance(
             response, PutResponse | GetResponse | ExpireResponse | ListResponse | ErrorResponse
         )
@@ -147,7 +154,7 @@ class Call:
             if entry not in self._unanswered:
                 raise Violation(
                     "responses",
-                    f"{self.process.name} responded twice to entry {entry} of "
+                    f"{self.process.name} responded twice for the key at index {entry} of "
                     f"{self.request.message}",
                 )
             del self._unanswered[entry]
@@ -168,17 +175,17 @@ class Call:
             self.workload.events.after(self.workload.client_delay_us(), self.give_up)
 
     def give_up(self) -> None:
-        """Time out the call. The outcome of all entries without a response is unknown.
+        """Time out the call. The outcome is unknown for all keys that have no response.
 
         Raises:
-            Violation: The node ran without interruption but did not respond to every entry.
+            Violation: The node ran without interruption but did not respond for every key.
         """
         process = self.process
         served = self._arrived and self._run_id == process.run_id and process.node is not None
         if self._unanswered and served and not process.paused and self._pauses == process.pauses:
             raise Violation(
                 "responses",
-                f"{process.name} never responded to entries {list(self._unanswered)}"
+                f"{process.name} never responded for the keys at indexes {list(self._unanswered)}"
                 f" of {self.request.message}",
             )
         if self._unreceived:

@@ -1,8 +1,9 @@
 """Short client scripts that each drive a fresh key into a known edge case.
 
-A script is a generator. It yields either a pause in milliseconds or a step that sends a request,
-and resumes with the finished call. Scripts contain no assertions. Few writes touch a script's key,
-so the general checker can decide cases that would be ambiguous on a busy key.
+A script is a generator. It yields either a pause in milliseconds or a function that sends a
+request, and it resumes when the pause or the request has ended. Scripts contain no assertions. Few
+writes touch a script's key, so the leaderless checker can decide cases that would be ambiguous on a
+busy key.
 """
 
 from collections.abc import Callable, Generator, Sequence
@@ -33,7 +34,7 @@ class ScriptClient(CallOwner, Protocol):
         """Return a value that has never been written."""
 
     def stamp(self, writes: Sequence[Write], *, in_future: bool = False) -> None:
-        """Assign client-chosen stamps to writes."""
+        """Give each write a version (HLC timestamp and writer ID) chosen by the client."""
 
     def get(
         self,
@@ -43,7 +44,7 @@ class ScriptClient(CallOwner, Protocol):
         node: int | None = None,
         callback: Callback | None = None,
     ) -> None:
-        """Send a read."""
+        """Send a read of `keys`, and call `callback` when it has ended."""
 
     def put(
         self,
@@ -53,7 +54,7 @@ class ScriptClient(CallOwner, Protocol):
         node: int | None = None,
         callback: Callback | None = None,
     ) -> None:
-        """Send puts and deletes."""
+        """Send a request that writes or deletes keys, and call `callback` when it has ended."""
 
     def expire(
         self,
@@ -63,7 +64,7 @@ class ScriptClient(CallOwner, Protocol):
         node: int | None = None,
         callback: Callback | None = None,
     ) -> None:
-        """Send expiry changes."""
+        """Send a request that changes the expiry of keys, and call `callback` when it has ended."""
 
 
 def run_script(script: Script, workload: ScriptClient) -> None:
@@ -112,7 +113,7 @@ def _expiry_wait_ms(workload: ScriptClient, ttl_ms: int) -> int:
 
 
 def expire_after_expiry(workload: ScriptClient, key: bytes) -> Script:
-    """Persist or extend a value that has already expired. It must stay expired."""
+    """Remove or extend the TTL of a value that has already expired. It must stay expired."""
     ttl_ms = 100 + workload.random.randrange(400)
     yield _put(workload, Write(key, workload.value(), ttl_ms=ttl_ms))
     yield _expiry_wait_ms(workload, ttl_ms)
@@ -180,7 +181,10 @@ def out_of_order_stamps(workload: ScriptClient, key: bytes) -> Script:
 
 
 def partial_write(workload: ScriptClient, key: bytes) -> Script:
-    """Read a write with W=1 repeatedly. Once a read has returned it, all later reads must."""
+    """Write a key with W=1 and read it repeatedly through different nodes.
+
+    Once a quorum read has returned the new value, all later quorum reads must return it too.
+    """
     random = workload.random
     yield _put(workload, Write(key, workload.value()))
     for _ in range(2):
@@ -205,7 +209,7 @@ def concurrent_writes_and_reads(workload: ScriptClient, key: bytes) -> Script:
 
 
 def repeated_key(workload: ScriptClient, key: bytes) -> Script:
-    """Write one key several times in one request. The entries must be applied in order."""
+    """Write one key several times in one request. The writes must be applied in order."""
     values = [Write(key, workload.value()) for _ in range(3)]
     if workload.random.random() < 0.5:
         values.append(Write(key))
@@ -273,7 +277,10 @@ def _gc_wait_ms(workload: ScriptClient) -> int:
 
 
 def retry_after_gc(workload: ScriptClient, key: bytes) -> Script:
-    """Retry a write with its old stamp after the key was deleted and the tombstone purged."""
+    """Retry a write with its old timestamp after the key was deleted and the tombstone purged.
+
+    The retry must not bring the deleted value back.
+    """
     random = workload.random
     write = Write(key, workload.value())
     workload.stamp([write])
@@ -326,7 +333,7 @@ def access_during_gc(workload: ScriptClient, key: bytes) -> Script:
 
 
 def future_stamp(workload: ScriptClient, key: bytes) -> Script:
-    """Write with a stamp too far in the future. It must be rejected and not hide later writes."""
+    """Write with a timestamp too far in the future. It must fail and not hide later writes."""
     early = Write(key, workload.value())
     workload.stamp([early], in_future=True)
     yield _put(workload, early)

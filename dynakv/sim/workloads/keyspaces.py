@@ -1,17 +1,20 @@
-"""An operator who creates, alters and drops keyspaces, and the clients that use them.
+"""A simulated administrator who creates, alters and drops keyspaces, and their clients.
 
-The operator reuses a few names and sends each change to a random node. The meta leader is sometimes
-crashed during a change. Clients write each key only once, so a read has exactly one correct result.
-Every change is conditional on an epoch, so a change with an unknown outcome cannot be applied after
-a later one has been acknowledged.
+The administrator reuses a few names and sends each change to a random node. The leader of the Raft
+group for cluster metadata is sometimes crashed during a change. Clients write each key only once,
+so a read has exactly one correct result.
+
+Every change is conditional on the epoch (version number) of the layout, which is the cluster's
+metadata. A change with an unknown outcome therefore cannot be applied after a later one has been
+acknowledged.
 
 This module also checks three invariants:
 
 * K1: A dropped keyspace serves no reads, and a recreated one has no data of its predecessor.
 * K2: Acknowledged writes remain until the keyspace is dropped. Every node knows a keyspace once its
   creation has been acknowledged.
-* L10: There is one layout per epoch, and no disk returns to an older one. After healing, all nodes
-  have the same layout and no rows of dropped keyspaces.
+* L10: There is one layout per epoch, and no disk returns to an older one. After the faults have
+  ended, all nodes have the same layout and no rows of dropped keyspaces.
 """
 
 from collections.abc import Callable, Sequence
@@ -55,7 +58,7 @@ _CRASH_SHARE = 0.3  # changes during which the meta leader crashes
 
 
 class _KeyspaceState:
-    """The facts about one keyspace name of which the clients are certain."""
+    """The clients' knowledge of one keyspace name: its creations, drops and written keys."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -103,7 +106,7 @@ class _Call:
 
 
 class KeyspaceWorkload:
-    """Changes keyspaces, reads and writes in them, and checks the results."""
+    """Creates, alters and drops keyspaces, reads and writes in them, and checks the results."""
 
     def __init__(
         self,
@@ -203,7 +206,10 @@ class KeyspaceWorkload:
         self._request_change(DropKeyspace(name.name, self._epoch(), _TIMEOUT_MS), name, dropped)
 
     def _after_drop(self, name: _KeyspaceState) -> None:
-        """Read old keys at once, or recreate the keyspace while its rows are being removed."""
+        """After a drop, either read the keyspace's old keys or recreate it at once.
+
+        Both happen while the nodes may still be removing the old rows.
+        """
         if self.events.now_us >= self._until_us:
             return
         if self.random.random() < _RECREATE_SHARE:
@@ -222,7 +228,7 @@ class KeyspaceWorkload:
         self._request_change(change, name, lambda: None)
 
     def _request_change(
-        self, change: KeyspaceChange, name: _KeyspaceState, done: Callable[[], None]
+        self, change: KeyspaceChange, name: _KeyspaceState, on_applied: Callable[[], None]
     ) -> None:
         kind = type(change).__name__
 
@@ -232,7 +238,7 @@ class KeyspaceWorkload:
             self.workload.count(f"keyspace changes {result}")
             self._trace.add(f"operator {kind} {name.name} {description}")
             if isinstance(response, ChangeResponse):
-                done()
+                on_applied()
 
         self._trace.add(f"operator requests {kind} {name.name}")
         self._send(change, on_response)
@@ -299,7 +305,11 @@ class KeyspaceWorkload:
                 put_drops == drops and put_us > create_acked_us and stored_us < requested_us
             )
             if exists and same_keyspace and value != key:
-                raise Violation("K2", f"{key!r} of keyspace {name.name} is lost: {value!r}")
+                raise Violation(
+                    "K2",
+                    f"the acknowledged write of key {key!r} in keyspace {name.name} is lost: a read"
+                    f" returned {value!r}",
+                )
 
         self._send(GetRequest(name.name, [key], timeout_ms=_TIMEOUT_MS), on_response)
 
@@ -321,14 +331,22 @@ class KeyspaceWorkload:
         for process in self._processes:
             epoch = self._layout_of(process).epoch
             if self._layouts.setdefault(epoch, process.disk.layout) != process.disk.layout:
-                raise Violation("L10", f"{process.name} has a different layout for epoch {epoch}")
+                raise Violation(
+                    "L10",
+                    f"{process.name} stored a different layout for epoch {epoch} than a node did "
+                    "before",
+                )
             disk = process.name, process.disk.rollback_count
             if epoch < self._epochs.get(disk, 0):
-                raise Violation("L10", f"{process.name} went back to layout epoch {epoch}")
+                raise Violation(
+                    "L10",
+                    f"{process.name} went back to an older layout, from epoch {self._epochs[disk]}"
+                    f" to {epoch}",
+                )
             self._epochs[disk] = epoch
 
     def layouts_agree(self) -> bool:
-        """Return true if all processes have the same layout, both in memory and on disk."""
+        """Return true if all nodes have the same cluster metadata, in memory and on disk."""
         self._check_disks()
         return len({process.disk.layout for process in self._processes}) == 1 and all(
             process.node is not None and layout.encode(process.node.layout) == process.disk.layout
@@ -336,13 +354,16 @@ class KeyspaceWorkload:
         )
 
     def epochs(self) -> dict[str, int]:
-        """Return the epoch on each disk."""
+        """Return the version (epoch) of the cluster metadata on each disk, by node name."""
         return {process.name: self._layout_of(process).epoch for process in self._processes}
 
     def check_final_state(self) -> None:
-        """Raise `Violation` if layouts differ or rows of dropped keyspaces remain."""
+        """Raise `Violation` if nodes differ in their metadata or keep dropped keyspaces' rows."""
         if not self.layouts_agree():
-            raise Violation("L10", f"layouts differ at the end: epochs {self.epochs()}")
+            raise Violation(
+                "L10",
+                f"the nodes have different layouts at the end; epoch by node: {self.epochs()}",
+            )
         for process in self._processes:
             kept = ids_with_rows(self._layout_of(process))
             left = [row_key for row_key in process.disk.rows if row_key[0] not in kept]

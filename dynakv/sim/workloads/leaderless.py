@@ -1,8 +1,8 @@
 """The clients of a leaderless keyspace: random requests, retries and follow-up reads.
 
-A simulated client observes only what a real one would: parts of a response, a lost connection, or a
-timeout. It reports these to the checker. Random requests and the scripts of
-`sim/workloads/edge_cases.py` start from the same stream of arrivals.
+A simulated client observes only what a real one would: responses for some or all keys of a request,
+a lost connection, or a timeout. It reports these to the checker. Work arrives at random times, and
+each arrival starts either a random request or a script of `sim/workloads/edge_cases.py`.
 """
 
 from collections.abc import Callable, Sequence
@@ -169,7 +169,10 @@ class LeaderlessWorkload:
         return b"v%d." % self._values + b"x" * size
 
     def stamp(self, writes: Sequence[Write], *, in_future: bool = False) -> None:
-        """Give each write a unique client stamp. With `in_future`, nodes must reject the stamps."""
+        """Give each write a unique version (HLC timestamp and writer ID) chosen by the client.
+
+        With `in_future`, the timestamps are so far ahead that nodes must reject the writes.
+        """
         random = self.random
         writer = 1 + int(random.random() * _CLIENTS)
         error_ms = self.params.clock_error_ms
@@ -239,7 +242,7 @@ class LeaderlessWorkload:
             "put", message, writes=writes, strong=self._strong(level, w), callback=callback
         )
         request.attempt = attempt
-        request.retried = bool(stamps)
+        request.retryable = bool(stamps)
         self._send(request, node)
 
     def expire(
@@ -272,7 +275,10 @@ class LeaderlessWorkload:
         self._send(request, node)
 
     def list_keys(self, limit: int, after: bytes | None = None) -> None:
-        """List the shared keys after `after` through random nodes, one page at a time."""
+        """List the keys of the random requests that sort after `after`, in pages of `limit`.
+
+        Each page is requested through a random node.
+        """
         now_us, checker = self.events.now_us, self.checker
         keys = sorted(k for k in checker.keys if k.startswith(b"key-") and k > (after or b""))
         reads = [checker.begin_read(key, now_us, strong=True, monotonic=False) for key in keys]
@@ -322,7 +328,7 @@ class LeaderlessWorkload:
     # --- responses ---------------------------------------------------------------------------
 
     def record_response(self, request: RequestState, response: object) -> None:
-        """Check one part of a response that has reached its client."""
+        """Check a response, for some or all keys of a request, that has reached the client."""
         now_us, checker = self.events.now_us, self.checker
         match response:
             case PutResponse(entries):
@@ -370,9 +376,10 @@ class LeaderlessWorkload:
     def record_failure(
         self, request: RequestState, entries: Sequence[int], *, refused: bool
     ) -> None:
-        """Record that writes were refused, or that their outcome is unknown.
+        """Record that the writes at the indexes `entries` were refused or have no known outcome.
 
-        Writes with an unknown outcome are retried if the client chose their stamps.
+        A write with an unknown outcome is retried if the client chose its timestamp, because the
+        retry is then the same write.
         """
         now_us = self.events.now_us
         for i in entries:
@@ -380,7 +387,7 @@ class LeaderlessWorkload:
                 self.checker.refused(request.writes[i], now_us)
             else:
                 self.checker.unknown(request.writes[i], now_us)
-        if request.retried and not refused and request.attempt < _RETRIES_MAX and not self.healed:
+        if request.retryable and not refused and request.attempt < _RETRIES_MAX and not self.healed:
             again = [request.writes[i] for i in entries]
             self.count("retries")
             delay_us = int(self.random.random() * SECOND)

@@ -90,7 +90,7 @@ class Attempt:
 
 
 class Client:
-    """A client that runs random operations, one at a time."""
+    """A simulated client of a Raft keyspace that runs random operations, one at a time."""
 
     def __init__(self, workload: "RaftWorkload", number: int) -> None:
         """Create a client with its own session ID."""
@@ -189,7 +189,11 @@ class Client:
             if refused and not maybe_applied:
                 assert isinstance(response, ErrorResponse)
                 if response.failure.kind not in REFUSAL_KINDS:
-                    raise Violation("responses", f"{f} {key} was refused: {response.failure}")
+                    raise Violation(
+                        "responses",
+                        f"{f} of key {key} was refused with an unexpected error: "
+                        f"{response.failure}",
+                    )
                 workload.count(f"failed {response.failure.kind.value}")
             elif unknown or refused:
                 self._record_unknown(key, f, value, started_us)
@@ -239,12 +243,16 @@ class Client:
                     return
                 mismatch = isinstance(one, ConditionFailed)
                 if not isinstance(one, Applied) and not (mismatch and f == "cas"):
-                    raise Violation("responses", f"{f} {key} had the unexpected result {one}")
+                    raise Violation(
+                        "responses", f"{f} of key {key} had the unexpected result {one}"
+                    )
                 result = one.number if isinstance(one, Applied) and f == "incr" else None
                 if f in ("write", "cas") and not mismatch:
                     self._known[key] = value[1] if isinstance(value, tuple) else value
             case _:
-                raise Violation("responses", f"{f} {key} got the unexpected response {response}")
+                raise Violation(
+                    "responses", f"{f} of key {key} got the unexpected response {response}"
+                )
         workload.count("ok")
         workload.record_operation(
             self._process, f, key, value, started_us, ended=True, result=result, mismatch=mismatch
@@ -364,7 +372,11 @@ class RaftWorkload:
         result: object = None,
         mismatch: bool = False,
     ) -> None:
-        """Add an operation to the history."""
+        """Add an operation to the history for the linearizability checker.
+
+        `process` is the client's ID and `f` the operation's name. `ended` is false if the outcome
+        is unknown.
+        """
         self._orders += 1
         now_us = self.events.now_us
         seen = HistoryOperation(

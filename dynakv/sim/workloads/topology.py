@@ -1,17 +1,19 @@
-"""An operator who changes the ring, and starts and stops machines to match the layout.
+"""A simulated administrator who changes the ring, and starts and stops machines to match.
 
-The operator adds, removes, replaces and reweights members, one or several at a time, even while
-another change is in progress. Some changes are only staged, and some are reverted halfway. Now and
-then a machine is destroyed with its data, and then replaced. Each request goes to a random member.
+This operator adds, removes, replaces and reweights cluster members, one or several at a time, even
+while another change is in progress. Some changes are only staged, and some are reverted halfway.
+Now and then a machine is destroyed with its data, and then replaced. Each request goes to a random
+member.
 
-A new member starts on an empty disk with the layout that added it. A removed machine keeps serving
-clients for a while. It is switched off once another member has stored a layout without it, and its
-name may be reused with an empty disk. With `old_directories`, a machine that was down or cut off
-during its removal rejoins with its old data. Its directory has no record of the removal, so it
-starts normally.
+A new member starts on an empty disk with the layout (the cluster's members, keyspaces and replica
+placement) that added it. A removed machine keeps serving clients for a while. It is switched off
+once another member has stored a layout without it, and its name may be reused with an empty disk.
+With `old_directories`, a machine that was down or cut off during its removal rejoins with its old
+data. Its directory has no record of the removal, so it starts normally.
 
-The fault budget allows one destroyed machine at a time, only while no other node has lost data, and
-only if every shard group has at least three replicas.
+The operator causes only failures that DynaKV promises to survive. It destroys one machine at a
+time, only while no other node has lost data, and only if every shard group has at least three
+replicas.
 """
 
 from collections.abc import Callable, Sequence
@@ -60,7 +62,7 @@ class Clients(Protocol):
 
 
 class RingOperator:
-    """Requests random ring changes, and keeps the running machines in line with the layout."""
+    """Requests random ring changes, and starts and stops machines as they join and leave."""
 
     def __init__(
         self,
@@ -94,7 +96,7 @@ class RingOperator:
         self._random_change()
 
     def is_done(self) -> bool:
-        """Return true if no change is in progress and exactly the members are running."""
+        """Return true if no ring change is in progress and exactly the cluster's members run."""
         layout = self._placement.layout
         names = [str(member.node_id) for member in layout.members]
         running = [process.name for process in self._running]
@@ -103,22 +105,22 @@ class RingOperator:
     # --- machines ----------------------------------------------------------------------------
 
     def _reconcile_machines(self) -> None:
-        """Switch machines on and off to match the newest layout, after a random delay."""
+        """Switch on the machines that joined and switch off those that left, after a delay."""
         self._events.after(_RECONCILE_US, self._reconcile_machines)
         layout = self._placement.layout
-        names = {str(member.node_id) for member in layout.members}
+        names = {str(is_member.node_id) for is_member in layout.members}
         for machine in self._placement.machines:
-            member, here = machine.name in names, machine in self._running
-            if member == here:
+            is_member, is_running = machine.name in names, machine in self._running
+            if is_member == is_running:
                 self._due_us.pop(machine.name, None)
                 continue
             healed = self._events.now_us >= self._until_us
             late_us = int(
-                self._random.random() * (_START_DELAY_US_MAX if member else _STOP_DELAY_US_MAX)
+                self._random.random() * (_START_DELAY_US_MAX if is_member else _STOP_DELAY_US_MAX)
             )
             due_us = self._due_us.setdefault(machine.name, self._events.now_us + late_us)
             if self._events.now_us >= due_us or healed:
-                if member:
+                if is_member:
                     self._admit(machine, layout)
                 elif self._removal_is_known(machine):
                     self._switch_off(machine)
@@ -127,7 +129,7 @@ class RingOperator:
             self._replace_destroyed(layout)
 
     def _admit(self, machine: Process, layout: Layout) -> None:
-        """Start a new member, normally on an empty disk with the layout that added it."""
+        """Start a machine that has joined the cluster, normally with an empty disk."""
         if machine.name in self._old_directories:
             del self._old_directories[machine.name]
             self._workload.count("machines back with old directories")
@@ -142,7 +144,7 @@ class RingOperator:
         machine.start()
 
     def _removal_is_known(self, machine: Process) -> bool:
-        """Return true if another member has stored a layout without this machine."""
+        """Return true if another cluster member has stored the removal of this machine."""
         others = (self._placement.layout_of(m) for m in self._members if m is not machine)
         return any(all(m.node_id != machine.name for m in layout.members) for layout in others)
 
@@ -160,7 +162,7 @@ class RingOperator:
             self._destroyed = None
 
     def _destroy_machine(self) -> None:
-        """Switch a random member off permanently, if the fault budget allows it."""
+        """Switch a random cluster member off permanently, if no data can be lost by that."""
         machine = self._random.choice(self._members)
         safe = self._replicas_min(self._placement.layout) >= 3
         if self._destroyed is None and safe and self._may_lose_data(machine):
@@ -172,8 +174,10 @@ class RingOperator:
     def _replicas_min(self, layout: Layout) -> int:
         """Return the lowest replica count of any shard group, now or after the current change."""
         destinations = () if layout.change is None else layout.change.destinations
-        here = self._placement.keyspace_id
-        targets = [destination.n for destination in destinations if destination.keyspace_id == here]
+        keyspace_id = self._placement.keyspace_id
+        targets = [
+            destination.n for destination in destinations if destination.keyspace_id == keyspace_id
+        ]
         return min([*map(len, self._placement.keyspace.placement), *targets])
 
     # --- changes -----------------------------------------------------------------------------
@@ -200,33 +204,33 @@ class RingOperator:
                 )
 
     def _random_member_changes(self, layout: Layout) -> tuple[MemberChange, ...]:
-        """Draw up to three changes that are compatible with each other and with the target ring."""
+        """Draw up to three membership changes that fit each other and any running ring change."""
         random = self._random
         after = layout.members if layout.change is None else layout.change.target_members
         remaining = [member.node_id for member in after]
-        free = self._free(layout)
+        free = self._spare_machines(layout)
         changes: list[MemberChange] = []
         for _ in range(random.choice((1, 1, 2, 3))):
             kind = random.choice((Join, Join, Leave, Leave, Replace, SetWeight))
             if kind is Join and free:
-                changes.append(Join(self._new(free)))
+                changes.append(Join(self._take_new_member(free)))
             elif kind is Leave and len(remaining) > _MEMBERS_MIN:
                 changes.append(Leave(remaining.pop(random.randrange(len(remaining)))))
             elif kind is Replace and free and len(remaining) >= _MEMBERS_MIN:
                 gone = remaining.pop(random.randrange(len(remaining)))
-                changes.append(Replace(gone, self._new(free)))
+                changes.append(Replace(gone, self._take_new_member(free)))
             elif kind is SetWeight and remaining:
                 node_id = remaining.pop(random.randrange(len(remaining)))
                 changes.append(SetWeight(node_id, random.choice((1, 2, 3))))
         return tuple(changes)
 
-    def _free(self, layout: Layout) -> list[str]:
+    def _spare_machines(self, layout: Layout) -> list[str]:
         """Return the names of the machines that are neither members nor running."""
         known = {str(member.node_id) for member in layout.members}
         on = {process.name for process in self._running}
         return [m.name for m in self._placement.machines if m.name not in known | on]
 
-    def _new(self, free: list[str]) -> Member:
+    def _take_new_member(self, free: list[str]) -> Member:
         name = free.pop(self._random.randrange(len(free)))
         return Member(NodeId(name), f"{name}:1", weight=self._random.choice((1, 1, 2)))
 
@@ -240,11 +244,11 @@ class RingOperator:
         if layout.staged:  # the staged changes may involve the same machines
             self._request_change(RevertRing(layout.epoch, _TIMEOUT_MS))
             return
-        free = self._free(layout)
+        free = self._spare_machines(layout)
         healed = self._events.now_us >= self._until_us
         if not free and len(after) <= _MEMBERS_MIN and not healed:
             return  # wait until a removed machine becomes a spare
-        replaced = Replace(lost, self._new(free)) if free else Leave(lost)
+        replaced = Replace(lost, self._take_new_member(free)) if free else Leave(lost)
         self._request_change(
             ChangeRing((replaced,), True, if_epoch=layout.epoch, timeout_ms=_TIMEOUT_MS)
         )
@@ -259,7 +263,10 @@ class RingOperator:
 
 
 class _ChangeCall:
-    """A ring change request in flight. The operator reads its outcome from the layouts."""
+    """A ring change request in flight, whose response is only counted.
+
+    The operator learns the outcome from the cluster metadata on the nodes' disks.
+    """
 
     def __init__(self, workload: Clients, kind: str) -> None:
         self._workload = workload

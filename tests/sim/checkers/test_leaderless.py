@@ -197,7 +197,7 @@ def test_l5_hiding_a_value_by_an_earlier_expiry_is_a_violation() -> None:
 def test_l5_expiry_that_does_not_match_the_ttl_is_a_violation() -> None:
     checker = LeaderlessChecker(ERROR_MS)
     put(checker, b"a", 2, ttl_ms=10_000)
-    with pytest.raises(Violation, match=r"L5: expires at"):
+    with pytest.raises(Violation, match=r"L5: a value expires at"):
         read(checker, 3, record(b"a", 2, EPOCH_MS + 14_000))
 
 
