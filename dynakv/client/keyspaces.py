@@ -58,8 +58,8 @@ class KeyspaceInfo(Struct, frozen=True):
         default_ttl_ms: The TTL of writes that do not specify one, or 0 for none.
         redis_db: The database number for the Redis SELECT command, if the keyspace has one.
         n: The effective replication factor, which is lower than `replicas` in a small cluster.
-        rq: The read quorum, R.
-        wq: The write quorum, W.
+        read_quorum: The number of replicas that a quorum read waits for, R.
+        write_quorum: The number of replicas that a quorum write waits for, W.
     """
 
     name: str
@@ -72,8 +72,8 @@ class KeyspaceInfo(Struct, frozen=True):
     default_ttl_ms: int
     redis_db: int | None
     n: int
-    rq: int
-    wq: int
+    read_quorum: int
+    write_quorum: int
 
 
 class KeyspaceList(Struct, frozen=True):
@@ -109,8 +109,8 @@ def decode_keyspace_list(response: pb.ListKeyspacesResponse) -> KeyspaceList:
             default_ttl_ms=k.default_ttl_ms,
             redis_db=k.redis_db if k.HasField("redis_db") else None,
             n=k.n,
-            rq=k.read_quorum,
-            wq=k.write_quorum,
+            read_quorum=k.read_quorum,
+            write_quorum=k.write_quorum,
         )
         for k in response.keyspaces
     )

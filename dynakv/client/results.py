@@ -130,8 +130,9 @@ class RingKeyspace(Struct, frozen=True):
         name: The name of the keyspace.
         mode: "leaderless" or "raft".
         n: The effective replication factor.
-        rq: The read quorum, R.
-        wq: The write quorum, W. `rq + wq > n` always holds.
+        read_quorum: The number of replicas that a quorum read waits for, R.
+        write_quorum: The number of replicas that a quorum write waits for, W. R + W > N always
+            holds.
         hash_tags: True if keys with the same `{tag}` are placed in the same shard group.
         default_level: The consistency level of requests that do not specify one.
         default_ttl_ms: The TTL of writes that do not specify one, or 0 for none.
@@ -141,8 +142,8 @@ class RingKeyspace(Struct, frozen=True):
     name: str
     mode: str
     n: int
-    rq: int
-    wq: int
+    read_quorum: int
+    write_quorum: int
     hash_tags: bool
     default_level: str
     default_ttl_ms: int

@@ -82,7 +82,12 @@ def test_list_returns_the_keyspaces_of_one_node() -> None:
             "leaderless",
             "quorum",
         )
-        assert (default.replicas, default.n, default.rq, default.wq) == (3, 2, 1, 2)
+        assert (default.replicas, default.n, default.read_quorum, default.write_quorum) == (
+            3,
+            2,
+            1,
+            2,
+        )
         assert (default.groups, default.redis_db, default.hash_tags) == (256, 0, False)
         assert (other.keyspace_id, other.default_ttl_ms, other.redis_db) == (9, 60_000, None)
 

@@ -1,9 +1,9 @@
 """`dynakv-admin accept-data-loss`: make a node stop waiting for replicas that will not return.
 
-A node that may have lost data serves no reads from the affected shard groups until it has repaired
-them from enough other replicas (`node/repair/recovery.py`). The same applies to corrupt rows. After
-this command, the shard groups serve the data that the node has, and the corrupt rows are repaired
-from the replicas that are up.
+A node that may have lost data serves no reads from the affected shard groups (token ranges) until
+it has repaired them from enough other replicas (`node/repair/recovery.py`). A corrupt row likewise
+waits for enough other replicas. After this command, the node serves these shard groups with the
+data that it has, and repairs its corrupt rows from the replicas that are up.
 """
 
 from typing import Final
@@ -21,11 +21,12 @@ TIMEOUT_MS: Final = 5_000
 async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -> int:
     """Print what may be lost, accept the loss if `yes` is set, and return the exit code.
 
-    An empty `keyspace` selects all keyspaces. Nothing is sent to a node that has no recovering
-    shard groups and no corrupt rows.
+    An empty `keyspace` selects all keyspaces. If the node has no recovering shard groups and no
+    corrupt rows, the command only says so.
 
     Raises:
-        UsageError: The node is not a member, or there is a loss to accept and `yes` is not set.
+        UsageError: The node is not in the cluster, or there is a loss to accept and `yes` is not
+            set.
     """
     state = await fanout.first_ring_state(endpoints)
     addresses = fanout.select_nodes(fanout.addresses(state), [node])

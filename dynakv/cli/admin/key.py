@@ -54,7 +54,11 @@ class KeyLocation(Struct, frozen=True):
 
 
 class ReplicaRecord(Struct, frozen=True):
-    """The record of the key on one replica. A stamp is empty if it was never written."""
+    """The record of a key on one replica, and how it compares with the other replicas.
+
+    `stamp` and `expiry_stamp` are the versions (time and writer ID) of the value and of the expiry.
+    Each is empty if that part of the record was never written.
+    """
 
     node: str
     address: str
@@ -69,7 +73,7 @@ class ReplicaRecord(Struct, frozen=True):
 
 
 class KeyReport(Struct, frozen=True):
-    """The result of the command. `--output json` prints these fields."""
+    """The result of `dynakv-admin key`. `--output json` prints these fields."""
 
     summary: str
     key: str
@@ -115,7 +119,10 @@ def locate_key(state: ring_pb2.GetRingStateResponse, keyspace: str, key: bytes) 
 def build_report(
     key: bytes, location: KeyLocation, responses: Mapping[str, pb.InspectKeyResponse | str]
 ) -> KeyReport:
-    """Compare the replicas' records. A string in `responses` is an error message."""
+    """Compare the replicas' records of a key, to find the replicas that lack the newest one.
+
+    `responses` maps each node ID to its response, or to an error message if it did not respond.
+    """
     readable = [
         response
         for response in responses.values()

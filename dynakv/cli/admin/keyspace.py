@@ -58,7 +58,7 @@ def send_change(endpoints: str | None, method: str, request: Any, timeout: str) 
 
 
 async def _warn_if_too_few_nodes(connection: AdminConnection, replicas: int) -> None:
-    """Print a warning if fewer nodes store data than the requested number of replicas."""
+    """Print a warning if the cluster has fewer data-storing nodes than `replicas`."""
     members = (await connection.ring_state()).members
     data_nodes = sum(member.weight > 0 for member in members)
     if data_nodes < replicas:
@@ -71,8 +71,9 @@ async def _warn_if_too_few_nodes(connection: AdminConnection, replicas: int) -> 
 def fetch_keyspaces(endpoints: str | None) -> KeyspaceList:
     """Return the keyspaces from the first endpoint that responds.
 
-    A node confirms a new layout only with its next heartbeat. If some nodes have not confirmed the
-    current layout yet, the request is therefore repeated a few times.
+    The response also names the nodes that have not confirmed the newest cluster metadata. A node
+    confirms it only with its next heartbeat, so the request is repeated a few times while any such
+    node remains.
     """
 
     async def poll() -> KeyspaceList:
@@ -161,7 +162,7 @@ def _setting_rows(keyspace: KeyspaceInfo) -> Iterator[list[str]]:
     yield ["ID", f"{keyspace.keyspace_id:016x}"]
     yield ["mode", f"{keyspace.mode} (fixed)"]
     yield ["replicas", f"{keyspace.replicas} (fixed)"]
-    yield ["in effect", f"N={keyspace.n}, R={keyspace.rq}, W={keyspace.wq}"]
+    yield ["in effect", f"N={keyspace.n}, R={keyspace.read_quorum}, W={keyspace.write_quorum}"]
     yield ["shard groups", f"{keyspace.groups} (fixed)"]
     yield ["hash tags", f"{'yes' if keyspace.hash_tags else 'no'} (fixed)"]
     yield ["default level", _format_level(keyspace)]
@@ -193,6 +194,6 @@ def _json_fields(keyspace: KeyspaceInfo) -> dict[str, Any]:
         "default_ttl_ms": keyspace.default_ttl_ms,
         "redis_db": keyspace.redis_db,
         "n": keyspace.n,
-        "read_quorum": keyspace.rq,
-        "write_quorum": keyspace.wq,
+        "read_quorum": keyspace.read_quorum,
+        "write_quorum": keyspace.write_quorum,
     }

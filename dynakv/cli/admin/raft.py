@@ -48,7 +48,7 @@ class GroupReport(Struct, frozen=True):
 
 
 def build_reports(responses: RaftResponses) -> list[GroupReport]:
-    """Combine the nodes' responses into one report per group, sorted by keyspace and group number.
+    """Combine the nodes' responses into one report per Raft group, sorted by keyspace and number.
 
     If two nodes claim to be the leader of a group, the one with the higher term is reported.
     """
@@ -84,7 +84,7 @@ async def show(endpoints: list[str], keyspace: str, *, json_output: bool) -> int
 
 
 def format_table(reports: list[GroupReport], responses: RaftResponses) -> str:
-    """Format a summary line, the nodes that did not respond, and a table of the groups."""
+    """Format a summary line, the nodes that did not respond, and a table of the Raft groups."""
     errors = [
         f"{node}: {response}" for node, response in responses.items() if isinstance(response, str)
     ]
@@ -101,7 +101,7 @@ def format_table(reports: list[GroupReport], responses: RaftResponses) -> str:
 
 
 def format_json(reports: list[GroupReport], responses: RaftResponses) -> str:
-    """Format the groups and the nodes that did not respond as one line of JSON."""
+    """Format the Raft groups and the nodes that did not respond as one line of JSON."""
     errors = {node: response for node, response in responses.items() if isinstance(response, str)}
     return json.dumps({"groups": [_json_fields(report) for report in reports], "errors": errors})
 
@@ -235,7 +235,7 @@ async def _take_leadership(address: str, target: TransferTarget, timeout_ms: int
 
 
 async def rebalance(endpoints: list[str], keyspace: str) -> int:
-    """Make every node give up the groups that another node should lead.
+    """Spread the Raft leaders evenly, by telling each node to transfer its surplus leaderships.
 
     Return the exit code, which is 1 if a node did not respond.
     """

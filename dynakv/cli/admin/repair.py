@@ -1,8 +1,9 @@
 """`dynakv-admin repair`: start anti-entropy repair and wait for it, or pause automatic repair.
 
-Each selected node repairs with every peer with which it shares shard groups. With `--wait`, the
-command restarts a failed repair until the timeout expires. A repair can fail temporarily, for
-example while a Merkle tree is being rebuilt or a peer is down.
+Each selected node compares and repairs its data with every peer that replicates some of the same
+shard groups (token ranges). With `--wait`, the command restarts a failed repair until the timeout
+expires. A repair can fail temporarily, for example while a Merkle tree is being rebuilt or a peer
+is down.
 """
 
 import asyncio

@@ -77,9 +77,9 @@ def test_effective_n_and_quorums_follow_the_members_from_1_to_3_to_5_to_3() -> N
 
 @pytest.mark.parametrize("n", range(1, limits.topology.REPLICAS_MAX + 1))
 def test_a_read_quorum_overlaps_every_write_quorum(n: int) -> None:
-    rq, wq = quorums_of(n)
-    assert rq + wq == n + 1
-    assert 2 * wq > n  # Two write quorums overlap as well.
+    read_quorum, write_quorum = quorums_of(n)
+    assert read_quorum + write_quorum == n + 1
+    assert 2 * write_quorum > n  # Two write quorums overlap as well.
 
 
 def test_a_join_advances_the_epoch_and_moves_the_share_of_the_new_node() -> None:

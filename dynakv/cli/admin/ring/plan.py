@@ -1,7 +1,8 @@
-"""Prediction of the data that a membership change moves, for `ring plan` and `what-if --join` etc.
+"""Prediction of the data that a membership change moves, for `ring plan` and `what-if`.
 
-The prediction runs locally. It applies the cluster's own planner (`core/topology/planner.py`) to
-the layout that a node has returned, and changes nothing.
+The prediction runs locally and changes nothing. It fetches the layout (the cluster's members,
+keyspaces and replica placement) from a node, and applies the same planner to it that the cluster
+would use (`core/topology/planner.py`).
 """
 
 import json
@@ -52,7 +53,7 @@ class ChangeOptions(Struct, frozen=True):
 
 
 class KeyspacePlan(Struct, frozen=True):
-    """The effect of a change on one keyspace."""
+    """The predicted effect of a membership change on one keyspace's quorums and replicas."""
 
     keyspace: str
     n: int
@@ -67,7 +68,7 @@ class KeyspacePlan(Struct, frozen=True):
 
 
 class NodePlan(Struct, frozen=True):
-    """The effect of a change on one node. It counts the shard groups of all keyspaces."""
+    """The predicted effect of a membership change on one node, summed over all keyspaces."""
 
     node: str
     zone: str
@@ -80,7 +81,7 @@ class NodePlan(Struct, frozen=True):
 
 
 class ChangePlan(Struct, frozen=True):
-    """The predicted effect of a change. `--output json` prints these fields."""
+    """The predicted effect of a membership change. `--output json` prints these fields."""
 
     summary: str
     epoch: int  # The epoch of the layout that the plan is based on.
@@ -91,7 +92,7 @@ class ChangePlan(Struct, frozen=True):
 
 
 async def show(endpoints: list[str], options: ChangeOptions, *, json_output: bool) -> int:
-    """Print the plan for the changes that `what-if` was given, and return the exit code."""
+    """Print how much data the membership changes of `what-if` would move, and return 0."""
     state = await fanout.first_ring_state(endpoints)
     plan = build_plan(state, parse_changes(options, state))
     print(format_json(plan) if json_output else format_table(plan))
@@ -99,11 +100,11 @@ async def show(endpoints: list[str], options: ChangeOptions, *, json_output: boo
 
 
 def add_estimates(plan: ChangePlan, sizes: Mapping[str, int]) -> ChangePlan:
-    """Add size and time estimates to a plan, given the current database size of each node in bytes.
+    """Add size and time estimates to a plan, given each node's current database size in bytes.
 
-    The estimate assumes that all shard groups have the same size. A node copies only a few groups
-    at a time, so the node that receives the most data determines the duration. The duration holds
-    only for idle nodes: under client load the transfer is throttled, and its rate cannot be
+    The estimate assumes that all shard groups have the same size. The duration is a fixed time for
+    each copied shard group, plus the transfer time of the node that receives the most data. It
+    holds only for idle nodes: under client load the transfer is throttled, and its rate cannot be
     predicted.
     """
     total_groups = sum(node.groups for node in plan.nodes if node.node in sizes)
@@ -150,7 +151,7 @@ def parse_changes(
 
 
 def build_plan(state: ring_pb2.GetRingStateResponse, changes: Sequence[MemberChange]) -> ChangePlan:
-    """Predict the effect of the changes. Raise UsageError if the planner rejects them."""
+    """Predict the data movement of membership changes. Raise UsageError if they are invalid."""
     layout = _decode_layout(state)
     planned = planner.plan_ring_change(layout, changes)
     if isinstance(planned, planner.PlanRejected):
@@ -255,9 +256,9 @@ def _decode_members(state: ring_pb2.GetRingStateResponse) -> list[Member]:
 
 
 def _decode_layout(state: ring_pb2.GetRingStateResponse) -> Layout:
-    """Rebuild the layout from a ring state.
+    """Rebuild the layout (members, keyspaces, replica placement) from a node's response.
 
-    A running change is treated as finished, because the next change starts from its result.
+    A running ring change is treated as finished, because the next change starts from its result.
     """
     names = [NodeId(m.node_id) for m in state.members]
     members = tuple(m for m in _decode_members(state) if m.node_id not in state.change.leaving)

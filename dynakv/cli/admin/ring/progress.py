@@ -1,4 +1,7 @@
-"""Descriptions of ring changes: the progress of a running change, and each staged change."""
+"""Text for ring changes: the progress of a running change, and a line for each staged one.
+
+A staged change is a membership change that is recorded but waits for `dynakv-admin ring apply`.
+"""
 
 from typing import Final
 
@@ -21,7 +24,7 @@ _RATE_WINDOW_MS_MIN: Final = 1_000  # A rate that is measured over a shorter tim
 
 
 class ChangeProgress(Struct, frozen=True):
-    """The progress of a ring change. It counts the moving shard groups of all keyspaces."""
+    """The progress of a ring change, in shard groups (token ranges) of all keyspaces."""
 
     summary: str
     groups: int

@@ -60,7 +60,10 @@ class RingNode(Struct, frozen=True):
 
 
 class Balance(Struct, frozen=True):
-    """The spread of shard groups per node. Nodes that should store no data are left out."""
+    """The evenness of a keyspace's placement: actual and ideal numbers of shard groups per node.
+
+    Nodes that should store no data are left out.
+    """
 
     min: int
     max: int
@@ -70,7 +73,7 @@ class Balance(Struct, frozen=True):
 
 
 class Group(Struct, frozen=True):
-    """One shard group and the IDs of its replicas."""
+    """One shard group (token range) and the node IDs of its replicas."""
 
     group: int
     start: str  # The first token of the group's range, as 16 hex digits.
@@ -85,7 +88,7 @@ class Vnode(Struct, frozen=True):
 
 
 class RingReport(Struct, frozen=True):
-    """The ring of one keyspace. `--output json` prints these fields."""
+    """The result of `dynakv-admin ring` for one keyspace. `--output json` prints these fields."""
 
     answered_by: str
     cluster_id: str

@@ -1,7 +1,8 @@
 """Membership changes from the command line: stage them, review the plan, apply or revert them.
 
-As in Riak and Garage, commands such as `join_change` and `leave_change` only stage a change in the
-layout. No data moves until `ring apply` starts all staged changes together. See docs/ring.md.
+As in Riak and Garage, commands such as `join` and `leave` only stage a change, which means that
+they record it in the cluster's metadata. No data moves until `ring apply` starts all staged changes
+together. See docs/ring.md.
 """
 
 import asyncio
@@ -45,7 +46,11 @@ ChangeBuilder = Callable[[RingState], MemberChange]
 
 
 class NewNode(Struct, frozen=True):
-    """The options for a new node. None selects its join request's value or the default."""
+    """The command-line options for a node that is added to the cluster.
+
+    An option that is None is taken from the node's request to join, from the node that it replaces,
+    or from the default.
+    """
 
     node_id: str
     address: str | None = None
@@ -66,12 +71,12 @@ class ApplyOptions(Struct, frozen=True):
 
 
 def join_change(new: NewNode) -> ChangeBuilder:
-    """Return a builder for the change that adds a node."""
+    """Return a function that builds, from the current ring, the change that adds a node."""
     return lambda state: Join(_build_member(new, state, None))
 
 
 def replace_change(old: str, new: NewNode) -> ChangeBuilder:
-    """Return a builder for the change that replaces the node `old`.
+    """Return a function that builds, from the current ring, the change that replaces `old`.
 
     The new node inherits the zone and weight of the old node by default.
     """
@@ -83,10 +88,10 @@ def replace_change(old: str, new: NewNode) -> ChangeBuilder:
 
 
 def leave_change(node: str, *, dead: bool) -> ChangeBuilder:
-    """Return a builder for the change that takes a node out of the cluster.
+    """Return a function that builds, from the current ring, the change that removes a node.
 
-    The builder raises UsageError unless the node's state matches `dead`: the `leave_change` command
-    is for nodes that are up, and the `remove` command is for nodes that are down.
+    That function raises UsageError unless the node's state matches `dead`: the `leave` command is
+    for nodes that are up, and the `remove` command is for nodes that are down.
     """
 
     def build(state: RingState) -> MemberChange:
@@ -111,7 +116,7 @@ def stage(
     *,
     json_output: bool,
 ) -> int:
-    """Build a change from the current ring state, stage and print it, and return the exit code."""
+    """Record a membership change for a later `ring apply`, print it, and return the exit code."""
 
     async def send() -> tuple[MemberChange, int, list[MemberChange]]:
         async with AdminConnection(endpoints) as connection:
@@ -156,10 +161,11 @@ def _find_member(node: str, state: RingState) -> ring_pb2.Member:
 
 
 def _build_member(new: NewNode, state: RingState, replaced: ring_pb2.Member | None) -> Member:
-    """Build the member entry of a new node from its options, join request and the replaced node.
+    """Determine the address, zone and weight of a node that is added to the cluster.
 
-    The options take precedence. Otherwise the zone comes from the join request before the replaced
-    node, and the weight comes from the replaced node before the join request.
+    The command-line options take precedence. Without them, the zone comes from the node's request
+    to join, or else from the node that it replaces. The weight comes from the replaced node, or
+    else from the request to join.
     """
     join_request = next(
         (decode_member(c) for c in state.join_requests if c.node_id == new.node_id), None
@@ -206,7 +212,10 @@ def show_plan(endpoints: Sequence[str], *, json_output: bool) -> int:
 async def _fetch_plan(
     endpoints: Sequence[str],
 ) -> tuple[tuple[MemberChange, ...], ring_plan.ChangePlan | None]:
-    """Return the newest layout's staged changes, and their plan or None if there are none."""
+    """Return the changes that wait for `ring apply`, and the data movement that they would cause.
+
+    The prediction is None if no change is staged.
+    """
     cluster = await fanout.query_cluster(endpoints)
     states = [reply.state for reply in cluster.replies.values() if reply.state is not None]
     if not states:
@@ -286,7 +295,10 @@ def _require_confirmation(options: ApplyOptions) -> None:
 
 
 def revert(endpoints: Sequence[str], if_epoch: int | None, *, json_output: bool) -> int:
-    """Discard the staged changes or, if there are none, reverse the running change."""
+    """Discard the staged changes or, if there are none, reverse the running ring change.
+
+    Return the exit code.
+    """
     before = asyncio.run(fanout.newest_ring_state(endpoints))
     # The request is conditional on the staged changes that were just read. The printed result is
     # therefore correct even if another operator stages or applies a change at the same time.
@@ -306,7 +318,10 @@ def revert(endpoints: Sequence[str], if_epoch: int | None, *, json_output: bool)
 
 
 def _send(endpoints: Sequence[str], method: str, request: Any) -> int | None:
-    """Send a change and return the new epoch. On an unknown outcome, print it and return None."""
+    """Send a ring change request, and return the new epoch (version) of the cluster's layout.
+
+    If the outcome is unknown, print an error and return None.
+    """
 
     async def send() -> int:
         async with AdminConnection(endpoints) as connection:
@@ -320,10 +335,11 @@ def _send(endpoints: Sequence[str], method: str, request: Any) -> int | None:
 
 
 async def _send_with_retries(connection: AdminConnection, method: str, request: Any) -> int:
-    """Send a change, retry while it is refused, and return the new layout epoch.
+    """Send a ring change request, retrying refusals for a few seconds. Return the new epoch.
 
-    While shard groups are moving, new layouts follow each other quickly, and a change is refused
-    for a moment whenever a node has not received the latest one.
+    The epoch is the version of the cluster's metadata. While data is moving, new versions follow
+    each other quickly, and a request is refused for a moment whenever a node has not received the
+    latest one.
     """
     deadline = time.monotonic() + RETRY_FOR_S
     while True:
@@ -338,14 +354,18 @@ async def _send_with_retries(connection: AdminConnection, method: str, request: 
 
 
 async def apply_now(endpoints: Sequence[str], change: MemberChange) -> None:
-    """Apply one change now, without any staged changes. Raise DynaKVError on failure."""
+    """Start one membership change at once, without applying any changes that are staged.
+
+    Raises:
+        DynaKVError: The change failed, or its outcome is unknown.
+    """
     request = pb.ChangeRingRequest(changes=encode_member_changes([change]), apply=True, alone=True)
     async with AdminConnection(endpoints) as connection:
         await _send_with_retries(connection, "ChangeRing", request)
 
 
 async def fetch_member_ids(endpoints: Sequence[str]) -> list[str]:
-    """Return the node IDs in the newest layout. Raise UnreachableError if no node responds."""
+    """Return the IDs of the cluster's members. Raise UnreachableError if no node responds."""
     return [member.node_id for member in (await fanout.newest_ring_state(endpoints)).members]
 
 
@@ -354,10 +374,11 @@ def _report_unknown_outcome(error: UnknownOutcomeError) -> int:
 
 
 async def _wait_for_change(endpoints: Sequence[str], epoch: int, wait_ms: int) -> int:
-    """Print the progress of the change that started at `epoch` until it ends; return the exit code.
+    """Print the progress of a ring change until it ends, and return the exit code.
 
-    The exit code is 1 if the change was reverted or takes longer than `wait_ms`. All nodes of the
-    layout are polled too, because the given endpoints may be the nodes that are leaving.
+    `epoch` is the version of the cluster's metadata in which the change is known to have started.
+    The exit code is 1 if the change was reverted or takes longer than `wait_ms`. All cluster
+    members are polled too, because the given endpoints may be the nodes that are leaving.
     """
     deadline, last_message, reverted = time.monotonic() + wait_ms / 1000, "", False
     addresses = dict.fromkeys(endpoints)

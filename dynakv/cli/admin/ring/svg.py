@@ -1,8 +1,11 @@
-"""The ring of a keyspace as an SVG image, with one band per replica and one color per node.
+"""The ring of a keyspace as an SVG image.
+
+The image has N concentric bands, one for each replica of a token range, and one color per node.
+Adjacent shard groups (token ranges) on the same node form one arc of a band, and each arc has a
+title that browsers show as a tooltip. The nodes' shares are drawn as bars next to the ring.
 
 The output is plain SVG 1.1 without scripts, fonts or links, so that browsers, editors and documents
-render it the same way. Adjacent shard groups on the same node form one arc of a band, and each arc
-has a title that browsers show as a tooltip. The nodes' shares are drawn as bars next to the ring.
+render it the same way.
 """
 
 import colorsys
@@ -78,7 +81,10 @@ def _colors(count: int) -> Iterator[str]:
 
 
 def _bands(groups: Sequence[Sequence[str]], color: dict[str, str]) -> Iterator[str]:
-    """Yield the arcs of all bands. Token 0 is at the top, and tokens increase clockwise."""
+    """Yield the SVG arcs of the ring, which has one concentric band for each replica.
+
+    Token 0 is at the top, and tokens increase clockwise.
+    """
     depth = max(map(len, groups), default=0)
     if not depth:
         return
@@ -96,7 +102,7 @@ def _bands(groups: Sequence[Sequence[str]], color: dict[str, str]) -> Iterator[s
 
 
 def _runs(nodes: Sequence[str]) -> Iterator[tuple[int, int, str]]:
-    """Yield each run of equal node IDs as (first index, exclusive end index, node ID)."""
+    """Yield each stretch of equal adjacent node IDs as (start index, exclusive end, node ID)."""
     first = 0
     for i in range(1, len(nodes) + 1):
         if i == len(nodes) or nodes[i] != nodes[first]:

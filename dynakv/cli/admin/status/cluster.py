@@ -1,8 +1,8 @@
 """The overall health of the cluster, as `dynakv-admin status` reports it.
 
-The command derives the health itself, from the layout and from the nodes that responded. A node
-that did not respond counts as down even if the other nodes consider it up, because its replicas
-cannot be relied on.
+The command derives the health itself, from the replica placement and from the nodes that responded.
+A node that did not respond counts as down even if the other nodes consider it up, because its
+replicas cannot be relied on.
 """
 
 from collections import Counter
@@ -105,7 +105,7 @@ def build_status(cluster: ClusterReplies) -> ClusterStatus:
 
 
 def _is_fully_recovering(node: NodeReport, layout: ring_pb2.GetRingStateResponse) -> bool:
-    """Return True if a node is recovering all of its leaderless shard groups."""
+    """Return True if a node that lost data serves no reads for any leaderless shard group yet."""
     index = [member.node_id for member in layout.members].index(node.node)
     group_count = sum(
         index in group.replicas
@@ -121,11 +121,12 @@ def _describe_quorums(
     worst_case: list[outage.OutageImpact],
     partly_recovering: Set[str],
 ) -> str:
-    """Describe the lost quorums, for the summary line.
+    """Describe which keys lack a quorum, for the summary line.
 
-    A node reports how many shard groups it is recovering, but not which ones. `impacts` therefore
-    ignores the nodes in `partly_recovering`, and `worst_case` treats all of their groups as
-    recovering.
+    A node that has lost data reports how many shard groups it is still recovering, but not which
+    ones. For the nodes in `partly_recovering`, the effect is therefore only known within bounds.
+    `impacts` assumes that they serve reads for all of their shard groups, and `worst_case` that
+    they serve none.
     """
     if any(impact.loses_a_quorum for impact in impacts):
         return outage.describe_impacts(impacts)
@@ -138,7 +139,10 @@ def _describe_quorums(
 
 
 def _describe_clock_outage(nodes: Sequence[NodeReport]) -> str:
-    """Explain why no clock is in sync: too few nodes are up, or their clocks differ."""
+    """Explain why no node accepts requests, given that none can verify its clock.
+
+    Either too few nodes are up to compare clocks with a majority, or their clocks differ.
+    """
     down = [node.node for node in nodes if node.state == "down"]
     if 2 * len(down) < len(nodes):
         return "all clocks are out of sync, so no node accepts requests"
@@ -175,7 +179,7 @@ def _layout_identity(state: ring_pb2.GetRingStateResponse) -> tuple[int, int, in
 def _most_common_layout(
     states: Sequence[ring_pb2.GetRingStateResponse],
 ) -> ring_pb2.GetRingStateResponse:
-    """Return a ring state with the layout that most nodes have. A tie goes to the newest layout."""
+    """Return a response with the cluster metadata that most nodes have. The newest wins a tie."""
     votes = Counter(map(_layout_identity, states))
     return max(states, key=lambda s: (votes[_layout_identity(s)], s.epoch, s.digest))
 

@@ -29,7 +29,7 @@ class PendingHints(Struct, frozen=True):
 
 
 class RepairExchange(Struct, frozen=True):
-    """The latest complete repair of one keyspace that a node started with one peer."""
+    """The last completed anti-entropy repair of one keyspace that a node started with one peer."""
 
     keyspace: str
     node: str  # The peer.
@@ -83,7 +83,10 @@ class NodeReport(Struct, frozen=True):
 
     @property
     def notes(self) -> list[str]:
-        """Observations that do not affect the cluster's health. Each one follows the node's ID."""
+        """Remarks about the node that do not affect the cluster's health.
+
+        Each is a phrase such as "has been down for 2 h", to be printed after the node's ID.
+        """
         notes = []
         if corrupt_rows := self.counters.get("corrupt_rows", 0):
             notes.append(f"has detected corrupt rows since it started: {corrupt_rows:,}")
@@ -122,7 +125,7 @@ class NodeReport(Struct, frozen=True):
 def build_node_reports(
     cluster: ClusterReplies, layout: ring_pb2.GetRingStateResponse
 ) -> list[NodeReport]:
-    """Return a report for each node of the layout, whether it has responded or not."""
+    """Return a report for each member of the cluster, whether it has responded or not."""
     replies = _replies_by_node(cluster)
     addresses: dict[str, str] = {}
     for reply in replies.values():
@@ -158,7 +161,7 @@ def _build_report(
     if reply is None or reply.state is None:
         failed_reply = cluster.replies.get(address) if address else None
         error = failed_reply.error if failed_reply else "no node knows its client address"
-        silent_ms, downtime_ms_max = _downtime(name, replies)
+        downtime_ms, downtime_ms_max = _downtime(name, replies)
         return NodeReport(
             name,
             "down",
@@ -166,7 +169,7 @@ def _build_report(
             member.zone,
             error,
             [],
-            downtime_ms=silent_ms,
+            downtime_ms=downtime_ms,
             downtime_ms_max=downtime_ms_max,
             gossip=_gossip_states(name, replies),
         )
@@ -191,7 +194,7 @@ def _build_report(
 def _add_statistics(
     report: NodeReport,
     status: GetNodeStatusResponse,
-    probe_ms: float | None,
+    latency_ms: float | None,
     replies: dict[str, NodeReply],
 ) -> NodeReport:
     lookups = status.cache.hits + status.cache.misses
@@ -203,7 +206,7 @@ def _add_statistics(
         report.zone,
         report.error,
         report.problems,
-        latency_ms=None if probe_ms is None else round(probe_ms, 2),
+        latency_ms=None if latency_ms is None else round(latency_ms, 2),
         rows_written=store.rows_written if store else None,
         database_bytes=store.database_bytes if store else None,
         wal_bytes=store.wal_bytes if store else None,
@@ -285,7 +288,7 @@ def _find_problems(
     replies: dict[str, NodeReply],
     layout: ring_pb2.GetRingStateResponse,
 ) -> Iterator[str]:
-    """Yield the problems of a node that has responded. Each message follows the node's ID."""
+    """Yield the problems of a node that has responded, as phrases to print after its ID."""
     state, status = reply.state, reply.status
     assert state is not None
     if not _layouts_agree(state, layout):
@@ -319,10 +322,11 @@ def _find_problems(
 def _layouts_agree(
     one: ring_pb2.GetRingStateResponse, other: ring_pb2.GetRingStateResponse
 ) -> bool:
-    """Return True if two nodes have the same layout, or are at different steps of a running change.
+    """Return True if two nodes have the same cluster metadata, or differ only by a ring change.
 
-    A node that is a step behind is not reported as a problem. The next step starts only when every
-    node has the current one, so such a node shows up as a change that makes no progress.
+    A running ring change produces a series of metadata versions, so it is normal that one node is a
+    version behind. The next version is created only when every node has the current one. A node
+    that stays behind therefore shows up as a ring change that makes no progress.
     """
     if one.cluster_id == other.cluster_id and one.epoch != other.epoch:
         return one.HasField("change") or other.HasField("change")
@@ -343,7 +347,7 @@ def _setting_mismatches(
 
 
 def _data_problems(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
-    """Yield the data problems that need other replicas, or an operator if those never return."""
+    """Yield messages about a node's lost or corrupt data, with the remedy for each."""
     command = f"dynakv-admin accept-data-loss --node {name}"
     if status.recovering_groups:
         yield (

@@ -1,12 +1,12 @@
-"""The quorums that are lost while some nodes are down, computed from the layout alone.
+"""The quorums that are lost while some nodes are down, computed from the replica placement.
 
 `dynakv-admin status` uses this for the nodes that are down now, and `dynakv-admin what-if --down`
 for the nodes that the user names.
 
-Both quorums are computed as a majority of the group's current replicas, whose number can differ
-from the keyspace's N while the group is in transition. This also holds for reads, although R can be
-smaller: a quorum read returns a value only once a write quorum of replicas stores it
-(`node/coordinator/consistency.py`).
+A shard group (token range) counts as having a quorum if a majority of its current replicas is
+available. During a ring change, the number of replicas can differ from the keyspace's N. Reads need
+a majority too, although R can be smaller: a quorum read returns a value only once a write quorum of
+replicas stores it (`node/coordinator/consistency.py`).
 
 Hashing spreads keys evenly over a keyspace's shard groups, so the fraction of groups without a
 quorum is approximately the fraction of keys without one.
@@ -35,7 +35,7 @@ _HEADINGS: Final = [
 
 
 class OutageImpact(Struct, frozen=True):
-    """The effect of an outage on one keyspace. All counts are numbers of shard groups."""
+    """The number of shard groups (token ranges) of one keyspace that an outage affects."""
 
     keyspace: str
     n: int
@@ -62,7 +62,7 @@ def compute_impacts(
     """Return the effect of an outage on each keyspace.
 
     Args:
-        state: The layout.
+        state: The cluster's members, keyspaces and replica placement.
         down: Nodes that serve neither reads nor writes.
         full: Nodes with a full disk, which serve reads but no writes.
         recovering: Nodes that serve writes, but no reads in leaderless keyspaces.
@@ -107,7 +107,7 @@ def _compute_impact(
 
 
 def parse_down_nodes(text: str, state: ring_pb2.GetRingStateResponse) -> list[str]:
-    """Parse `--down` into distinct node IDs. Raise UsageError unless they are members."""
+    """Parse `--down` into distinct node IDs. Raise UsageError unless all are in the cluster."""
     known = [member.node_id for member in state.members]
     named = list(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
     unknown = [name for name in named if name not in known]
@@ -118,7 +118,7 @@ def parse_down_nodes(text: str, state: ring_pb2.GetRingStateResponse) -> list[st
 
 
 def format_percent(part: int, total: int) -> str:
-    """Format a fraction as a percentage, without ever rounding to 0 % or 100 %."""
+    """Format `part / total` as a percentage. Only exact values are shown as 0 % or 100 %."""
     if not part:
         return "0 %"
     rounded = round(_HUNDRED * part / total)
@@ -185,7 +185,7 @@ async def show(endpoints: list[str], down: str, *, json_output: bool) -> int:
 
 
 def build_report(state: ring_pb2.GetRingStateResponse, down: Sequence[str]) -> OutageReport:
-    """Return the effect that it would have if the nodes in `down` were down."""
+    """Predict which keys would lose a quorum if the nodes in `down` were down."""
     impacts = compute_impacts(state, frozenset(down))
     summary = f"with {', '.join(down)} down, {describe_impacts(impacts)}"
     return OutageReport(summary, list(down), state.epoch, impacts)

@@ -42,10 +42,11 @@ async def show(endpoints: list[str], options: StatusOptions) -> int:
 async def poll(
     fetch_status: FetchStatus, options: StatusOptions, *, color: bool, clear: bool
 ) -> int:
-    """Call `fetch_status` once, or until the wanted health or the timeout is reached, or forever.
+    """Fetch and print the cluster's status, and return the exit code of the last status.
 
-    With `--watch`, every status is printed. With `--wait-for` alone, only the last one is, and
-    changes of the summary line go to stderr. Return the exit code of the last status.
+    Without options, the status is fetched once. `--watch` prints it repeatedly. `--wait-for` stops
+    as soon as the cluster is healthy enough or the timeout has passed. Without `--watch`, it prints
+    only the last status, and changes of the summary line go to stderr.
     """
     deadline = time.monotonic() + options.timeout_ms / 1000
     last_summary = ""

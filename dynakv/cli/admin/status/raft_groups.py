@@ -1,8 +1,9 @@
 """The problems of Raft groups that `dynakv-admin status` reports.
 
-The layout lists the groups, and their members report the leaders. A leader counts even if this
-command cannot reach it, because clients elsewhere may still do so. A group without a leader serves
-no requests, no matter how many of its replicas are up.
+The cluster's metadata lists the Raft groups, and the members of each group report its leader. A
+group counts as having a leader even if this command cannot reach the leader, because clients
+elsewhere may still reach it. A group without a leader serves no requests, no matter how many of its
+replicas are up.
 """
 
 from collections.abc import Iterator
@@ -39,7 +40,8 @@ def describe_stopped_members(
 ) -> list[str]:
     """Return a message for each node that has stopped participating in some of its Raft groups.
 
-    Groups in transition are ignored, because it is normal that a new replica is not a member yet.
+    Groups whose replicas are being moved are ignored, because it is normal that a new replica has
+    not joined its Raft group yet.
     """
     stable_groups = {
         (keyspace.name, group)
@@ -60,7 +62,10 @@ def describe_stopped_members(
 
 
 def _reported_groups(cluster: ClusterReplies) -> Iterator[tuple[str, raft_pb2.RaftGroup]]:
-    """Yield (node ID, group) for every reported group. A node with two addresses appears twice."""
+    """Yield (node ID, group state) for every Raft group that a node has reported.
+
+    A node that was queried at two addresses appears twice.
+    """
     for reply in cluster.replies.values():
         if reply.raft is not None:
             for group_state in reply.raft.groups:

@@ -1,9 +1,11 @@
 """The state of anti-entropy repair and tombstone GC per keyspace, for `dynakv-admin status`.
 
-Two nodes that share shard groups of a keyspace form a pair. Either node can start a repair of the
-pair, and reports when its latest complete one ended. The more recent of the two reports counts for
-the pair. The oldest pair gives the keyspace's last full repair: since that time, every replica has
-been compared with every other replica.
+Repair runs between pairs of nodes that replicate some of the same shard groups (token ranges).
+Either node of a pair can start a repair, and each node reports the last complete repair that it
+started. The more recent of the two counts for the pair.
+
+The pair that was repaired longest ago gives the keyspace's last full repair: since that time, every
+replica has been compared with every other replica.
 """
 
 from collections.abc import Iterable, Sequence
@@ -89,7 +91,7 @@ def _build_repair_status(
 
 
 def format_repair_table(repairs: Iterable[RepairStatus]) -> list[str]:
-    """Return the lines of the repair table, or no lines if no two nodes share a shard group."""
+    """Return the lines of the repair table, or no lines if no keyspace has several replicas."""
     rows = [_table_row(repair) for repair in repairs if repair.pairs]
     return list(align_columns([_HEADINGS, *rows], right={2, 3, 4})) if rows else []
 
