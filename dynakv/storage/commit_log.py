@@ -93,9 +93,7 @@ class Segment:
             raise _io_error(self.path, error) from error
 
     def append(self, batch: Batch) -> None:
-        """Append one transaction's changes and fsync them. After a StorageError, do not append
-        again.
-        """
+        """Append one transaction's changes and fsync them. Never append after a StorageError."""
         try:
             self._write(encode_batch(batch, self._incarnation))
         except OSError as error:
@@ -287,7 +285,7 @@ def _checksum(header: bytes, incarnation: int) -> bytes:
 def merge_batches(
     batches: list[Batch],
 ) -> tuple[dict[RowKey, Record | None], dict[str, bytes | None]]:
-    """Merge logged transactions, oldest first, into the final value of each row and metadata key."""
+    """Merge logged transactions, oldest first, into the final rows and metadata values."""
     rows: dict[RowKey, Record | None] = {}
     metadata: dict[str, bytes | None] = {}
     for batch in batches:

@@ -133,9 +133,7 @@ class Committer(Connection):
     def _append(
         self, writes: dict[RowKey, Record | None], metadata: dict[str, bytes | None]
     ) -> None:
-        """Append a transaction to the commit log, fsync it, and add its rows to the active
-        memtable.
-        """
+        """Append a transaction to the commit log, fsync it, and add it to the active memtable."""
         self._deferred, self._deferred_bytes = {}, 0
         self._commit_sequence += 1
         self._rows_written += len(writes)

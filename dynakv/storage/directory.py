@@ -30,7 +30,7 @@ SNAPSHOTS: Final = "snapshots"
 _UNFINISHED: Final = "dynakv.db.unfinished"
 _OLD_IDENTITY: Final = f"{_UNFINISHED}-old-identity"
 RECOVERY_PREFIX: Final = "recovery-"
-# A restore moves the old database into a folder with this prefix, for the operator to inspect or
+# A restore moves the old database into a directory with this prefix, for the operator to inspect or
 # delete.
 REPLACED_PREFIX: Final = "dynakv.db.replaced-"
 _MAGIC: Final = b"SQLite format 3\x00"
@@ -57,7 +57,7 @@ class Directory:
 
     @property
     def old_identity(self) -> Path:
-        """The file in which a running restore saves the replaced database's node ID and metadata."""
+        """The file in which a restore saves the replaced database's node ID and metadata."""
         return self.path / _OLD_IDENTITY
 
     def remove_temporary_files(self) -> None:

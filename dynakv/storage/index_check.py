@@ -31,9 +31,7 @@ Span = tuple[int, bytes, bytes]  # group, first key, exclusive end key
 
 
 class CorruptIndexError(sqlite3.DatabaseError):
-    """SQLite's index does not match the rows. It has the error code of SQLite's own corruption
-    error.
-    """
+    """SQLite's index does not match the rows. The error code is SQLite's own for corruption."""
 
     def __init__(self) -> None:
         """Set the error code and name that SQLite uses for a corrupt index."""
@@ -45,8 +43,7 @@ class CorruptIndexError(sqlite3.DatabaseError):
 def find_suspects(
     connection: sqlite3.Connection, keyspace: int, spans: Sequence[Span]
 ) -> list[IndexEntry]:
-    """Return the SQLite index entries that border the key ranges `spans` and differ from their
-    rows.
+    """Return the index entries that border the key ranges `spans` and differ from their rows.
 
     Such an entry may be corrupt, and may hide keys in the range. Raises sqlite3.Error.
     """

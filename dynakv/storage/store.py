@@ -302,9 +302,7 @@ class Store:
         return self._directory.database
 
     def set_long_read(self, *, running: bool) -> None:
-        """Record that a long read, such as a snapshot, starts or ends. Checkpoints do not wait for
-        it.
-        """
+        """Record the start or end of a snapshot's long read, so checkpoints do not wait for it."""
         self._writer.long_read_running = running
 
     def free_bytes(self) -> tuple[int, int]:

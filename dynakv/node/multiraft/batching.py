@@ -64,8 +64,7 @@ class ProposalBatcher:
         self.is_open = True  # True if groups may submit work in this iteration.
 
     def begin_iteration(self) -> dict[GroupId, None]:
-        """Decide if Raft groups may submit new work in this event loop iteration, and set
-        `is_open`.
+        """Decide if Raft groups may submit new work in this loop iteration, and set `is_open`.
 
         They may if the previous batch has finished or has taken too long. In that case, return the
         groups that were waiting to submit.

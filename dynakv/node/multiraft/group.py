@@ -300,8 +300,7 @@ class RaftGroup:
         self._remaining_write: GroupWrite | None = None
 
     def update_members(self, replacements: Iterable[ReplacementMember]) -> None:
-        """Rebuild the maps from Raft member IDs to their nodes and data directory IDs
-        (incarnations).
+        """Rebuild the maps from Raft member IDs to nodes and data directory IDs (incarnations).
 
         `replacements` are the members that joined after the group was created. A local member that
         is still joining has no configuration of its own, and gets them from its leader.
@@ -313,7 +312,7 @@ class RaftGroup:
 
     @property
     def is_leader(self) -> bool:
-        """True if this member leads the group, has not stopped and is not transferring leadership."""
+        """True if this member is the Raft leader, is running, and has no transfer in progress."""
         member = self.raft.member
         return member.role is Role.LEADER and not self.failed and member.transferee == NO_MEMBER
 
@@ -397,8 +396,7 @@ class RaftGroup:
             self._confirmed_reads.append((index, [callback]))
 
     def advance_time(self, time: int, callback: StatusCallback) -> None:
-        """Advance the Raft group's replicated clock to the HLC timestamp `time`, then call
-        `callback`.
+        """Advance the Raft group's replicated clock to the HLC timestamp `time`, then call back.
 
         That clock (group time) is the greatest command timestamp that the group has applied, and it
         decides which records have expired. A no-op command advances it. `callback` gets OK, or the
@@ -462,8 +460,7 @@ class RaftGroup:
     def process_readies(
         self, send: Callable[["RaftGroup", tuple[Message, ...]], None]
     ) -> GroupWrite | None:
-        """Process Raft's pending work (each `Ready`) until it needs a disk write, and return the
-        write.
+        """Process Raft's pending work (each `Ready`) until it needs a disk write, and return that.
 
         Return None if no write is needed. No `Ready` is taken while a write is in progress or a
         snapshot chunk is being read. The caller passes the result of the write to

@@ -87,8 +87,7 @@ class RaftHost:
         self._apply_layout()
 
     def is_loaded(self) -> bool:
-        """Return True if no Raft group that is assigned to this node is still to be loaded from
-        disk.
+        """Return True if no Raft group assigned to this node is still to be loaded from disk.
 
         A group that could not be started counts as loaded.
         """
@@ -117,7 +116,7 @@ class RaftHost:
             self._schedule_tick()
 
     def is_quiesced(self, group_id: GroupId) -> bool:
-        """Return True if a Raft group's timers are stopped, because it is idle or not running here."""
+        """Return True if a Raft group's timers are stopped, as it is idle or not running here."""
         return group_id not in self._active
 
     def _add_group(self, group: RaftGroup) -> None:
@@ -207,8 +206,7 @@ class RaftHost:
         return TermAck(member.id, member.term, self._ctx.store.persisted.incarnation)
 
     def is_valid_term_ack(self, sender: str, group: RaftGroup, term_ack: TermAck) -> bool:
-        """Return True if the Raft term attached to a forwarded read may count towards a read
-        quorum.
+        """Return True if the Raft term attached to a forwarded read may count towards a quorum.
 
         The sending node must host the member that acknowledged the term, and must still have the
         data directory in which that member stored its votes.
@@ -242,7 +240,7 @@ class RaftHost:
                     self._incarnations.log_invalid_message(sender)
 
     def _quiesce_follower(self, group_id: GroupId, leader: str, term: int) -> None:
-        """Stop an idle follower's election timer at its leader's request, if its log is up to date."""
+        """Stop an idle follower's election timer at its leader's request, if it is up to date."""
         group = self.groups.get(group_id)
         if group is None:
             return
@@ -252,8 +250,7 @@ class RaftHost:
     # --- the end of an iteration -------------------------------------------------------------
 
     def flush(self) -> None:
-        """Process all Raft groups that have work, combine their disk writes, and send their
-        messages.
+        """Process all Raft groups that have work, combine their disk writes, and send messages.
 
         The node calls this at the end of each iteration of its event loop.
         """
@@ -289,9 +286,7 @@ class RaftHost:
             ctx.runtime.send_request(STORE, RaftWrite(list(writes.values())), 0, on_written)
 
     def _submit_queued(self, group: RaftGroup, time: int) -> None:
-        """Submit a group's queued commands and reads to Raft, or delay them to batch with other
-        groups.
-        """
+        """Submit a group's queued commands and reads to Raft, or hold them for the next batch."""
         if group.has_queued_commands:
             if self._command_batcher.is_open or not group.is_leader:
                 group.propose_queued(time, self._ctx.clock.writer)
@@ -384,9 +379,7 @@ class RaftHost:
                 self.on_leader_change(group.id)
 
     def stop_stale_members(self, stale: StaleMembers, reason: str) -> None:
-        """Stop local Raft members that a peer reports as removed, replaced or having lost their
-        data.
-        """
+        """Stop local Raft members that a peer reports as removed or as having lost their data."""
         for keyspace, number, member in stale:
             group = self.groups.get((keyspace, number))
             if group is not None and group.raft.member.id == member:
@@ -441,7 +434,7 @@ class RaftHost:
             ctx.runtime.call_at(ctx.runtime.now.mono_ms + wait_ms, self._poll)
 
     def _poll(self) -> None:
-        """Wake the idle groups whose leader appears to be down, and periodically balance leaders."""
+        """Wake idle groups whose leader appears to be down, and periodically balance leaders."""
         ctx = self._ctx
         self._poll_scheduled = False
         if any(placement.raft for placement in ctx.topology.by_id.values()):

@@ -23,7 +23,7 @@ GossipStates = Callable[[], Mapping[str, Liveness]]  # Returns the gossip state 
 
 
 class LeaderBalancer:
-    """Spreads Raft leaders evenly over the nodes, and transfers leadership on request or shutdown."""
+    """Spreads Raft leaders evenly over nodes, and transfers leadership on request or shutdown."""
 
     def __init__(
         self,
@@ -32,7 +32,7 @@ class LeaderBalancer:
         groups: Mapping[GroupId, RaftGroup],
         schedule: Callable[[GroupId], None],
     ) -> None:
-        """Balance the leaders of `groups`. `schedule` tells `RaftHost` that a group has work to do."""
+        """Balance the leaders of `groups`. `schedule` tells `RaftHost` that a group has work."""
         self._ctx = ctx
         self._gossip_states = gossip_states
         self._groups = groups
@@ -42,7 +42,7 @@ class LeaderBalancer:
         self._resigned = False  # The node is shutting down and should lead no group.
 
     def balance(self) -> int:
-        """Start leadership transfers for the groups that another node should lead. Return how many."""
+        """Start leadership transfers for groups that another node should lead. Return how many."""
         led = [group for group in self._groups.values() if group.is_leader]
         return sum(map(self._balance_group, led))
 
@@ -56,8 +56,7 @@ class LeaderBalancer:
         return self.balance()
 
     def request_leadership(self, group_id: GroupId) -> str:
-        """Ask a Raft group's leader to transfer leadership to this node, and exempt it from
-        balancing.
+        """Ask a Raft group's leader to transfer leadership to this node, exempt from balancing.
 
         The transfer succeeds only if the leader is up and this node's log is up to date. To see the
         result, check the group's leader later.
@@ -100,7 +99,7 @@ class LeaderBalancer:
         self.balance()
 
     def handle_leader_change(self, group: RaftGroup) -> None:
-        """Drop the operator's choice of this node as a group's leader if another node now leads it."""
+        """Drop the operator's choice of this node as a group's leader if another node leads it."""
         if group.leader not in (None, self._ctx.node_id) and group.id in self._pinned:
             del self._pinned[group.id]
 
@@ -124,14 +123,11 @@ class LeaderBalancer:
         )
 
     def remove_group(self, group_id: GroupId) -> None:
-        """Drop the operator's choice of this node as the leader of a group that no longer runs
-        here.
-        """
+        """Drop the operator's choice of this node as the leader of a group that was unloaded."""
         self._pinned.pop(group_id, None)
 
     def _balance_group(self, group: RaftGroup) -> bool:
-        """Move a group's leadership to a replica with more disk space, or else to its preferred
-        leader.
+        """Move a group's leadership to a replica with more disk space, or to its preferred leader.
 
         Return True if a transfer started.
         """

@@ -120,9 +120,7 @@ class CommandBatch:
         *,
         previous: bool,
     ) -> None:
-        """Start with no writes. If `previous` is set, results include the records before each
-        write.
-        """
+        """Start empty. If `previous` is set, results include the records before each write."""
         self._ctx = ctx
         self._router = router
         self._ids = ids
@@ -139,7 +137,7 @@ class CommandBatch:
 
     @property
     def size(self) -> int:
-        """The number of writes that have been added. An atomic batch of operations counts as one."""
+        """The number of writes added so far. An atomic batch of operations counts as one."""
         return len(self._batches)
 
     def add(
@@ -587,8 +585,7 @@ class RaftRequests:
     def _check_issue_times(
         self, batches: list[tuple[Operation, ...]], issued_ms: list[int], placement: Placement
     ) -> Failure | None:
-        """Return a failure if a client's request ID has an issue time too far in the future, else
-        None.
+        """Return a failure if a client's request ID was issued too far in the future, else None.
 
         The Raft group stores each result to deduplicate retries, and would have to keep this one
         until that time.

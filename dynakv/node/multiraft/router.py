@@ -100,12 +100,12 @@ class LeaderRequest:
         raise NotImplementedError
 
     def fail(self, leader: str) -> None:
-        """Tell the caller that the deadline has passed. `leader` is a node ID, or empty if unknown."""
+        """Tell the caller that the deadline passed. `leader` is a node ID, or empty if unknown."""
         raise NotImplementedError
 
 
 class Router:
-    """Finds each Raft group's leader, sends requests to it, and retries them until their deadline."""
+    """Finds each Raft group's leader, sends requests to it, and retries them until a deadline."""
 
     def __init__(self, ctx: Context, host: RaftHost) -> None:
         """Route requests for the node that runs `host`."""
@@ -130,8 +130,7 @@ class Router:
         return self._leader_hints.get(group_id, "")
 
     def _informed_member(self, group_id: GroupId) -> RaftGroup | None:
-        """Return this node's member of a Raft group if it can be relied on to know the leader, or
-        None.
+        """Return this node's member of a Raft group if it reliably knows the leader, or None.
 
         A member that is joining or leaving the group may receive nothing from the leader.
         """
@@ -141,8 +140,7 @@ class Router:
         return group if group is not None and staying and not group.state.uninitialized else None
 
     def future_group_time_ms(self, group_id: GroupId) -> int:
-        """Return a Raft group's time in milliseconds if it is far ahead of this node's clock, else
-        0.
+        """Return a Raft group's time in ms if it is far ahead of this node's clock, else 0.
 
         Group time is the greatest command timestamp that the group has applied, so it never
         decreases. It is far ahead after all clocks ran ahead and were then corrected. The group
@@ -163,7 +161,7 @@ class Router:
         return self._host.groups.get(group_id)
 
     def submit(self, request: LeaderRequest) -> None:
-        """Send a request to its group's leader, and retry until it succeeds or its deadline passes."""
+        """Send a request to its group's leader, and retry until it succeeds or times out."""
         if request.deadline_ms not in self._deadlines:
             self._deadlines[request.deadline_ms] = {}
             self._ctx.runtime.call_at(
@@ -552,7 +550,7 @@ class ScanRequest(LeaderRequest):
         )
 
     def handle_response(self, response: object) -> tuple[RaftResult, str]:
-        """Pass the page of records that the leader returned to the caller, if the scan succeeded."""
+        """Pass the leader's page of records to the caller, if the scan succeeded."""
         assert isinstance(response, ForwardScanResponse)
         if response.status is RaftResult.OK and not self.finished:
             self._on_page(response.records, response.next)
@@ -594,7 +592,7 @@ class RequestIds:
     __slots__ = ("_available", "_exhausted", "_seed")
 
     def __init__(self, run_id: int) -> None:
-        """Derive the client IDs from `run_id`, which is different each time that any node starts."""
+        """Derive the client IDs from `run_id`, which differs each time that any node starts."""
         self._seed = b"raft requests\0%016x\0" % run_id
         self._available: dict[int, _Session] = {}
         self._exhausted: dict[int, _Session] = {}

@@ -60,7 +60,7 @@ class MultiRaft:
             listener(group_id)
 
     def reconciled_groups(self) -> list[GroupId]:
-        """Return the Raft groups that this node leads and whose voters are their assigned replicas."""
+        """Return the Raft groups led by this node whose voters are their assigned replicas."""
         return self._reconciler.reconciled_groups()
 
     def pending_meta_member_id(self) -> int:

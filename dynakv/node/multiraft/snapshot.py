@@ -69,7 +69,7 @@ class _SnapshotScan:
 
     @property
     def free_chunk_bytes(self) -> int:
-        """The space in the next snapshot chunk that is not taken by old versions of changed rows."""
+        """The space in the next snapshot chunk not taken by old versions of changed rows."""
         return max(limits.raft.SNAPSHOT_CHUNK_BYTES_MAX - self._value_bytes, 0)
 
     def save_old_rows(self, before: Mapping[bytes, Record | None]) -> None:

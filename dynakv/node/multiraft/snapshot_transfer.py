@@ -166,8 +166,7 @@ class SnapshotReceiver:
         self._delete_chunks(incoming, partial(self._fetch_chunk, incoming))
 
     def _delete_chunks(self, incoming: _IncomingSnapshot, callback: Callable[[], None]) -> None:
-        """Delete all snapshot chunks that a group has received but not installed, then call
-        `callback`.
+        """Delete all snapshot chunks that a group has received but not installed, then call back.
 
         Some chunks may still be queued for the disk. The disk executes writes in order, so an empty
         removal serves as a barrier, and the scan that follows it sees all chunks.
@@ -237,9 +236,7 @@ class SnapshotReceiver:
             self._fetch_or_install(incoming)
 
     def _write_chunk(self, incoming: _IncomingSnapshot, chunk: SnapshotChunkResponse) -> None:
-        """Write a snapshot chunk into the group's inactive copy of its rows, which nothing else
-        writes.
-        """
+        """Write a snapshot chunk into the Raft group's inactive copy of its rows."""
         group = incoming.group.id[1]
         data, sessions = self._next_generation_keyspaces(incoming.group)
         rows = [session_to_row(client, session) for client, session in chunk.sessions]
@@ -283,7 +280,7 @@ class SnapshotReceiver:
             self._abort(incoming)
 
     def _abort(self, incoming: _IncomingSnapshot) -> None:
-        """Abort a snapshot transfer and delete its chunks, which may be what has filled the disk."""
+        """Abort a snapshot transfer and delete its chunks, which may have filled the disk."""
         self._finish(incoming)
         self._delete_chunks(incoming, _do_nothing)
 
@@ -293,8 +290,7 @@ class SnapshotReceiver:
             del self._incoming[incoming.group.id]
 
     def _on_installed(self, group: RaftGroup) -> None:
-        """Clean up after installing a Raft snapshot: delete the replaced rows, and end other
-        transfers.
+        """After installing a Raft snapshot, delete the replaced rows, and end other transfers.
 
         A group's rows alternate between two keyspaces with each snapshot. Any cached rows of the
         keyspace that is now in use date from two snapshots ago, so they are dropped.
@@ -335,8 +331,7 @@ class SnapshotSender:
         self._host = host
 
     def serve_chunk(self, sender: str, message: SnapshotChunkRequest, respond: Respond) -> None:
-        """Send a follower the snapshot chunk that it requests, or tell it that the snapshot is
-        gone.
+        """Send a follower the requested snapshot chunk, or tell it that the snapshot is gone.
 
         Only the next chunk and the most recently sent one are available.
         """

@@ -47,11 +47,11 @@ from dynakv.node.state.placement import Placement
 
 FIRST_INDEX = 1  # The index of the implicit entry that every log starts after.
 FIRST_TERM = 1  # The term of that entry.
-JOINING_REASON = "it is joining the group and is not a voter yet"
+JOINING_REASON = "this replica is joining the group and is not a voter yet"
 
 
 def member_id(keyspace: int, node_id: str) -> MemberId:
-    """Return a node's Raft member ID in the groups of a keyspace in which it is an initial member."""
+    """Return a node's Raft member ID in the groups of a keyspace where it is an initial member."""
     digest = xxh3_64_intdigest(b"raft member\0%016x\0%b" % (keyspace, node_id.encode()))
     # Avoid 0, which means no member, and the two highest IDs, which address the local storage
     # threads.
@@ -144,29 +144,27 @@ class GroupLoader:
                 self._handle_state_row(placement, group_id, row)
 
     def _handle_state_row(self, placement: Placement, group_id: GroupId, row: Row) -> None:
-        """Load, bootstrap or stop a group, depending on its stored Raft state (`row`, None if
-        absent).
-        """
+        """Load, bootstrap or stop a group, based on its stored Raft state (None if absent)."""
         if row is None and placement.keyspace.initial_members:
             self._report_stopped(group_id, JOINING_REASON)
         elif row is None and self._ctx.topology.restored:
             self._report_stopped(
-                group_id, "its node lost data and may have been a member of this group before"
+                group_id, "this node lost data and may have been in the Raft group before"
             )
         elif row is None:
             self._create_group(
                 placement, group_id, self._bootstrap_state(placement, group_id[1]), []
             )
         elif not isinstance(row, Record):
-            self._report_stopped(group_id, "its Raft state is corrupt")
+            self._report_stopped(group_id, "this replica's Raft state is corrupt")
         else:
             state = state_from_row(row)
             if state.incarnation != self._ctx.store.persisted.incarnation:
                 # The restore lost everything that the member acknowledged after the snapshot.
-                reason = "its data directory was restored from a snapshot"
+                reason = "this node's data directory was restored from a snapshot"
                 self._report_stopped(group_id, reason, state.generation)
             elif state.uninitialized:
-                reason = "it had not caught up yet when its node stopped"
+                reason = "this replica had not caught up yet when the node stopped"
                 self._report_stopped(group_id, reason, state.generation)
             else:
                 self._load_log(placement, group_id, state, [], None)
@@ -220,7 +218,9 @@ class GroupLoader:
             entries = [entry_from_row(row) for row in rows if isinstance(row, Record)]
             expected_indexes = list(range(state.offset + 1, state.last + 1))
             if [entry.index for entry in entries] != expected_indexes:
-                self._report_stopped(group_id, "its log is corrupt", state.generation)
+                self._report_stopped(
+                    group_id, "this replica's Raft log is corrupt", state.generation
+                )
             else:
                 self._create_group(placement, group_id, state, entries)
 

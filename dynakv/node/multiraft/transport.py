@@ -93,7 +93,7 @@ class RaftTransport:
                 self._outbox.setdefault(peer, []).append((group.id, message))
 
     def announce_quiesce(self, group: RaftGroup) -> None:
-        """Queue a notice to the followers that the group is idle and its leader stops heartbeats."""
+        """Queue a notice to followers that the group is idle and its leader stops heartbeats."""
         for peer in group.nodes.values():
             if peer != self._config.node_id:
                 notification = (*group.id, group.raft.member.term)
@@ -127,7 +127,9 @@ class RaftTransport:
             if isinstance(response, PeerFailure):
                 self._report_unreachable(batch)
             elif isinstance(response, RaftBatchResponse) and response.stale_members:
-                self._on_stale_members(response.stale_members, "its data directory was lost")
+                self._on_stale_members(
+                    response.stale_members, "this node's data directory was lost"
+                )
 
         election_ms = limits.raft.ELECTION_TICKS * self._config.raft_tick_ms
         # The peer may delay its response to send it with other messages, so the round-trip time is
@@ -137,8 +139,7 @@ class RaftTransport:
         )
 
     def _report_unreachable(self, batch: OutgoingMessages) -> None:
-        """Tell the local Raft leaders which messages were not delivered, so that they stop
-        pipelining.
+        """Tell local Raft leaders which messages were not delivered, so that they stop pipelining.
 
         A snapshot that the follower has started to fetch is not failed, because in that case only
         the response was lost.
@@ -206,9 +207,7 @@ class PeerIncarnations:
         return self._bound.get(f"{RAFT_PEER}/{keyspace:016x}/{node}") == incarnation
 
     def bind_known_peers(self) -> None:
-        """Record the data directory IDs that peers have reported, even before their first Raft
-        message.
-        """
+        """Record the data directory IDs that peers reported, even without a Raft message."""
         ctx = self._ctx
         for keyspace, placement in ctx.topology.by_id.items():
             if not placement.raft:
@@ -230,9 +229,7 @@ class PeerIncarnations:
             self._ctx.runtime.log_event("raft_invalid_message", peer=node)
 
     def remove_dropped_keyspaces(self) -> None:
-        """Delete the peers' data directory IDs that were recorded for keyspaces that no longer
-        exist.
-        """
+        """Delete the peers' data directory IDs recorded for keyspaces that no longer exist."""
         existing = {f"{keyspace:016x}" for keyspace in self._ctx.topology.by_id}
         dropped = [name for name in self._bound if name.split("/")[1] not in existing]
         for name in dropped:

@@ -85,7 +85,7 @@ class LayoutChanges:
     """
 
     def __init__(self, ctx: Context, layouts: LayoutSync, meta_group: MetaGroup) -> None:
-        """Commit new cluster metadata through `meta_group`, and apply it locally through `layouts`."""
+        """Commit cluster metadata through `meta_group`, and apply it locally through `layouts`."""
         self._ctx = ctx
         self._layouts = layouts
         self._meta_group = meta_group
@@ -98,7 +98,7 @@ class LayoutChanges:
 
     @property
     def is_idle(self) -> bool:
-        """True if this node may commit new cluster metadata and no change is queued or in progress."""
+        """True if this node may commit cluster metadata and no change is queued or in progress."""
         busy = self._current is not None or self._queue or self._layouts.is_persisting
         return self._meta_group.is_ready and not (busy or self._committing)
 
@@ -112,9 +112,7 @@ class LayoutChanges:
     def _commit(
         self, layout: Layout, deadline_ms: int, on_failure: Callable[[Failure], None]
     ) -> None:
-        """Commit new cluster metadata through Raft, and only then persist it and push it to the
-        peers.
-        """
+        """Commit new cluster metadata through Raft, and only then persist it and push it out."""
         self._committing = True
         staying = {member.node_id for member in layout.members}
         removed = [peer for peer in self._ctx.peers.ids if peer not in staying]
@@ -179,9 +177,7 @@ class LayoutChanges:
         self._meta_group.find_leader(deadline_ms, on_leader, on_no_leader)
 
     def _dispatch(self, pending: _PendingChange, leader: NodeId) -> None:
-        """Queue a change if this node leads the metadata Raft group, or else forward it to
-        `leader`.
-        """
+        """Queue a change if this node leads the metadata Raft group, or else forward it."""
         ctx, change = self._ctx, pending.change
         if leader == ctx.node_id:
             self._submit(pending)
@@ -242,7 +238,7 @@ class LayoutChanges:
         self._start_next()
 
     def _resume_queue(self) -> None:
-        """Restart the queue of changes, which waits while other cluster metadata is being applied."""
+        """Restart the queue of changes, which waits while other cluster metadata is applied."""
         if self._queue:
             self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms, self._start_next)
 
@@ -256,9 +252,7 @@ class LayoutChanges:
                 pending.respond(ProposeLayoutResponse(self._layouts.epoch, 0, failure))
 
     def _start_change(self, pending: _PendingChange) -> Failure | None:
-        """Build and propose the new cluster metadata for a change. Return a failure if it is
-        rejected.
-        """
+        """Build and propose the new cluster metadata for a change. Return any failure."""
         ctx, change = self._ctx, pending.change
         failure = validate_layout_change(ctx.topology.layout, change) or self._check_cluster_ready(
             change

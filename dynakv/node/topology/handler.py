@@ -10,7 +10,7 @@ class TopologyHandler:
     """Receives all requests from peers that concern cluster metadata or rebalancing progress."""
 
     def __init__(self, changes: LayoutChanges, rebalancer: Rebalancer) -> None:
-        """Route rebalancing status requests to `rebalancer`, and all other requests to `changes`."""
+        """Route rebalancing status requests to `rebalancer`, and other requests to `changes`."""
         self._changes = changes
         self._rebalancer = rebalancer
 

@@ -73,7 +73,7 @@ class Handoff:
         self._task: Task | None = None
 
     def start(self) -> None:
-        """Resume the handoffs that were unfinished at the last restart, and watch for ring changes."""
+        """Resume the handoffs left unfinished at the last restart, and watch for ring changes."""
         ctx = self._ctx
         for keyspace, group, marker in metadata.group_entries(
             ctx.store.persisted.metadata, metadata.FORMER_GROUP
@@ -85,9 +85,7 @@ class Handoff:
         self._start_next_page()
 
     def _on_layout_change(self) -> None:
-        """Queue the shard groups that new cluster metadata has moved away from this node for
-        handoff.
-        """
+        """Queue a handoff for each shard group that new cluster metadata moves off this node."""
         ctx = self._ctx
         replicated, former_groups = (
             dict.fromkeys(ctx.topology.leaderless_groups()),
@@ -137,7 +135,7 @@ class Handoff:
         self._ctx.store.pending_writes.after_pending(partial(self._scan_page, group_id, after))
 
     def schedule_next_page(self, *, failed: bool = False) -> None:
-        """Schedule the handoff of the next page of rows, after a pause that is longer if `failed`."""
+        """Schedule the handoff of the next page of rows, after a longer pause if `failed`."""
         self._failures += failed
         config, now_ms = self._ctx.config, self._ctx.runtime.now.mono_ms
         throttle_ms = self._ctx.runtime.throttle.pause_ms(self._work_unit, now_ms)
@@ -210,7 +208,7 @@ class Handoff:
 
 
 class _PageHandoff:
-    """Makes sure that each of the given replicas has one page of rows, then deletes the rows here."""
+    """Ensures that each of the given replicas has one page of rows, then deletes the rows here."""
 
     def __init__(
         self,
@@ -347,9 +345,7 @@ class _PageHandoff:
         )
 
     def _on_purged(self, handed_off: list[Record], rows: list[Record | None]) -> None:
-        """Reread the handed-off rows that could not be deleted, to find out which of them are
-        corrupt.
-        """
+        """Reread the handed-off rows that could not be deleted, to find the corrupt ones."""
         remaining = [
             record.key for record, row in zip(handed_off, rows, strict=True) if row is None
         ]

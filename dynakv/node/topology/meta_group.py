@@ -43,7 +43,7 @@ class MetaGroup:
     """
 
     def __init__(self, ctx: Context, raft: MultiRaft, layouts: LayoutSync) -> None:
-        """Watch for elections, because a new leader must first read the committed cluster metadata."""
+        """Watch for elections, as a new leader must first read the committed cluster metadata."""
         self._ctx = ctx
         self._raft = raft
         self._layouts = layouts
@@ -68,17 +68,13 @@ class MetaGroup:
 
     @property
     def is_ready(self) -> bool:
-        """True if this node leads the metadata Raft group and has applied its last committed
-        layout.
-        """
+        """True if this node leads the metadata Raft group and has applied its latest metadata."""
         group = self._leading_member
         return group is not None and _term_of(group) == self._caught_up_term
 
     @property
     def is_leader(self) -> bool:
-        """True if this node leads the metadata Raft group, even if it has not read the metadata
-        yet.
-        """
+        """True if this node leads the metadata Raft group, even before it has read the metadata."""
         return self._leading_member is not None
 
     def find_leader(
@@ -140,9 +136,7 @@ class MetaGroup:
             self._catch_up()
 
     def _catch_up(self) -> None:
-        """Read and apply the committed cluster metadata, once in each term in which this node
-        leads.
-        """
+        """Read and apply the committed cluster metadata, once per term in which this node leads."""
         group = self._raft.host.groups.get((self._placement.keyspace_id, 0))
         if group is None or group.raft.member.role is not Role.LEADER or self._reading:
             return
@@ -277,9 +271,7 @@ class MetaRebootstrap:
     """
 
     def __init__(self, ctx: Context, raft: MultiRaft, layouts: LayoutSync) -> None:
-        """Prepare to check whether the metadata Raft group has lost its quorum. `start` begins
-        that.
-        """
+        """Prepare to check whether the metadata Raft group has lost its quorum; see `start`."""
         self._ctx = ctx
         self._raft = raft
         self._layouts = layouts
@@ -289,9 +281,7 @@ class MetaRebootstrap:
         self._outstanding = 0
 
     def start(self) -> None:
-        """Start to check periodically whether the metadata Raft group must be replaced by a new
-        one.
-        """
+        """Start to check periodically whether the metadata Raft group must be replaced."""
         self._schedule_poll()
 
     def _schedule_poll(self) -> None:
@@ -319,8 +309,7 @@ class MetaRebootstrap:
             )
 
     def _may_rebootstrap(self, group: Keyspace) -> bool:
-        """Return True if this node is the one to replace the metadata Raft group, if that is
-        needed.
+        """Return True if this node is the one to replace the metadata Raft group, if needed.
 
         It must be the replica with the smallest node ID, see no leader in the group, and know of no
         newer cluster metadata than its own.
@@ -343,7 +332,7 @@ class MetaRebootstrap:
             self._evaluate_reports(group)
 
     def _evaluate_reports(self, group: Keyspace) -> None:
-        """Replace the metadata Raft group if two polls in a row show that most members lost state."""
+        """Replace the metadata Raft group if two polls in a row show most members lost state."""
         ctx, previous = self._ctx, self._previous_reports
         self._previous_reports = {node: member for node, member in self._reports.items() if member}
         lost = [node for node, member in previous.items() if member == self._reports.get(node)]

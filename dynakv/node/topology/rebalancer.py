@@ -110,9 +110,7 @@ class Rebalancer:
             )
 
     def _members_are_current(self) -> bool:
-        """Return True if all live nodes have the current cluster metadata, or waiting has timed
-        out.
-        """
+        """Return True if all live nodes have the current cluster metadata, or the wait expired."""
         ctx = self._ctx
         now_ms = ctx.runtime.now.mono_ms
         if not any(ctx.peers.is_up(peer) and self._is_behind(peer) for peer in ctx.peers.ids):
@@ -123,7 +121,7 @@ class Rebalancer:
         return now_ms - self._waiting_since_ms > ctx.config.suspect_timeout_ms
 
     def _is_behind(self, peer: NodeId) -> bool:
-        """Return True if a peer has not been seen with the current version of the cluster metadata."""
+        """Return True if a peer has not been seen with the current cluster metadata."""
         return (self._ctx.peers[peer].epoch or 0) < self._ctx.topology.layout.epoch
 
     def _on_status(self, peer: NodeId, response: object) -> None:

@@ -39,7 +39,7 @@ _GroupId = tuple[int, int]  # (keyspace ID, shard group number)
 
 
 class _CatchUpProgress:
-    """The peers from which this node has streamed one shard group since its replicas last changed."""
+    """The peers from which this node streamed one shard group since its replicas last changed."""
 
     __slots__ = ("caught_up", "in_session", "merged", "order", "since_epoch")
 
@@ -53,7 +53,7 @@ class _CatchUpProgress:
 
 
 class Streaming:
-    """Copies data to this node for the shard groups whose replicas are changing, a few at a time."""
+    """Copies data to this node for shard groups whose replicas are changing, a few at a time."""
 
     def __init__(self, ctx: Context, anti_entropy: AntiEntropy) -> None:
         """Watch for ring changes, and start with the shard groups that are already moving here."""
@@ -66,8 +66,7 @@ class Streaming:
         self._on_layout_change()
 
     def caught_up_groups(self) -> list[_GroupId]:
-        """Return the (keyspace ID, group) of each shard group that this node has finished
-        streaming.
+        """Return the (keyspace ID, group) of each shard group that this node finished streaming.
 
         A group counts only once this node has also adopted the peers' GC watermark, the timestamp
         up to which they may have purged tombstones. Otherwise it could accept rows that were
@@ -101,7 +100,7 @@ class Streaming:
             self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms, self._poll)
 
     def _local_transitions(self) -> list[tuple[_GroupId, ReplicaTransition]]:
-        """Return the shard groups that this node must stream and can start now, with their changes."""
+        """Return shard groups that this node must stream and can start now, with transitions."""
         return [
             ((keyspace, group), transition)
             for keyspace, placement in self._ctx.topology.by_id.items()

@@ -84,8 +84,7 @@ class LayoutSync:
             ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._poll_restored_single_node)
 
     def mark_restored(self) -> None:
-        """Treat this node as restored from a backup, because peers have shown that it has lost
-        data.
+        """Treat this node as restored from a backup, because peers showed that it has lost data.
 
         The node then no longer assumes that a keyspace that is new to it is empty.
         """
@@ -97,7 +96,7 @@ class LayoutSync:
     # --- the layouts of peers ----------------------------------------------------------------
 
     def handle_header(self, header: Header) -> None:
-        """Record the cluster metadata version in a peer's message, and fetch the metadata if newer."""
+        """Record the cluster metadata version in a peer's message, and fetch newer metadata."""
         ctx = self._ctx
         if self._has_conflicting_layout(header):
             return
@@ -111,8 +110,7 @@ class LayoutSync:
             self._clear_restored_if_confirmed()
 
     def handle_unknown_peer(self, header: Header) -> None:
-        """Record the metadata version (epoch) of a cluster node that this node's metadata does not
-        list.
+        """Record the metadata version (epoch) of a cluster node that is unknown to this node.
 
         If that epoch is newer, this node's metadata is outdated and no change may be based on it.
         The epoch is ignored if this node has already rejected that peer's metadata as conflicting.
@@ -127,16 +125,13 @@ class LayoutSync:
         return self._conflicting_peers.get(header.node_id) == header.incarnation
 
     def lagging_members(self) -> list[str]:
-        """Return the sorted IDs of the peers that have not been seen with the current cluster
-        metadata.
-        """
+        """Return the sorted IDs of the peers not yet seen with the current cluster metadata."""
         return sorted(
             peer for peer in self._ctx.peers.ids if not self.peer_has_epoch(peer, self.epoch)
         )
 
     def _clear_restored_if_confirmed(self) -> None:
-        """Stop treating this node as restored once peers confirm that its cluster metadata is
-        current.
+        """Stop treating this node as restored once peers confirm that its metadata is current.
 
         From then on, a keyspace that is new to this node is really new. A metadata change is not
         acknowledged until a majority of the members have it, so a majority of responses is enough,
@@ -176,9 +171,7 @@ class LayoutSync:
         return self._ctx.topology.layout.epoch
 
     def peer_has_epoch(self, peer: str, epoch: int) -> bool:
-        """Return True if a peer has been seen with this version of the cluster metadata or a newer
-        one.
-        """
+        """Return True if a peer was seen with this cluster metadata version or a newer one."""
         return (self._ctx.peers[peer].epoch or 0) >= epoch
 
     def _fetch_from(self, peer: str) -> None:
@@ -220,8 +213,7 @@ class LayoutSync:
     # --- applying layouts --------------------------------------------------------------------
 
     def receive(self, raw: bytes, respond: Callable[[PeerResponse], None]) -> None:
-        """Validate encoded cluster metadata and, if it is newer, persist and apply it. Then
-        respond.
+        """Validate encoded cluster metadata, persist and apply it if it is newer, then respond.
 
         The response is this node's resulting epoch, or a failure if the metadata was rejected.
         """
@@ -246,9 +238,7 @@ class LayoutSync:
             self.install(layout, lambda: respond(PushLayoutResponse(self.epoch)))
 
     def install(self, layout: Layout, callback: Callable[[], None]) -> None:
-        """Persist and apply new cluster metadata, unless a newer version comes first. Then call
-        back.
-        """
+        """Persist and apply new cluster metadata, unless it is outdated by then. Then call back."""
         self._newest_epoch = max(self._newest_epoch, layout.epoch)
         self._persist_queue.append((layout, callback))
         if not self.is_persisting:
@@ -300,8 +290,7 @@ class LayoutSync:
         ]
 
     def _raise_gc_fences(self, layout: Layout) -> dict[str, bytes | None]:
-        """Make the shard groups that move to this node reject writes older than tombstone GC
-        allows.
+        """Make shard groups that move to this node reject writes older than tombstone GC allows.
 
         A delayed request may carry a row whose tombstone the other replicas have already purged.
         They reject such a row by their GC fence, a minimum timestamp for writes, and a new replica
@@ -332,9 +321,7 @@ class LayoutSync:
         return entries
 
     def _former_group_markers(self, layout: Layout) -> dict[str, bytes | None]:
-        """Return the metadata entries that mark for cleanup the groups that `layout` moves off this
-        node.
-        """
+        """Return the cleanup markers for the shard groups that `layout` moves off this node."""
         former = [
             (int(keyspace.keyspace_id), group)
             for keyspace in layout.all_keyspaces

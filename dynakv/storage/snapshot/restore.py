@@ -60,7 +60,7 @@ class RestoreResult(Struct, frozen=True):
     recovering_groups: int  # shard groups that were marked as recovering
     members: int  # members in the node's layout, including itself
     incarnation: int
-    old_database: Path | None  # the folder with the old database, if it was kept
+    old_database: Path | None  # the directory with the old database, if it was kept
 
 
 class _Identity(Struct, frozen=True):

@@ -4,7 +4,7 @@
 snapshot gets its final name only after it has been synced and verified, so every file with the
 suffix `.db` is complete. The files of an interrupted snapshot are deleted when the next one starts.
 
-The snapshot folder may be on a network mount that hangs. The event loop therefore never accesses
+The snapshot directory may be on a network mount that hangs. The event loop therefore never accesses
 it, and both starting a snapshot and shutting down the node wait for it only briefly.
 """
 
@@ -40,7 +40,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 # When a snapshot starts, the event loop blocks for at most this long, so that a duplicate name or a
 # full disk can be reported immediately. A local disk responds within 1 ms.
 _PREPARE_WAIT_MS: Final = 50
-_FOLDER_JOBS_MAX: Final = 4  # concurrent list and delete requests; each has its own thread
+_DIRECTORY_JOBS_MAX: Final = 4  # concurrent list and delete requests; each has its own thread
 _DEFAULT_OPTIONS: Final = SnapshotOptions()
 
 T = TypeVar("T")
@@ -55,35 +55,35 @@ class SnapshotService:
     def __init__(
         self,
         source: SnapshotSource,
-        folder: Path | None = None,
+        directory: Path | None = None,
         options: SnapshotOptions = _DEFAULT_OPTIONS,
     ) -> None:
-        """Keep the snapshots in `folder`, which must not be shared with another node.
+        """Keep the snapshots in `directory`, which must not be shared with another node.
 
-        The default is the folder `snapshots` in the data directory.
+        The default is the directory `snapshots` in the data directory.
         """
         self._source = source
         self._database = source.database
-        self._folder = folder or self._database.parent / SNAPSHOTS
+        self._directory = directory or self._database.parent / SNAPSHOTS
         self._options = options
         self._writer: SnapshotWriter | None = None
         self._task: asyncio.Task[None] | None = None
         self._latest: SnapshotStatus | None = None
         self._started_s = 0.0
-        # Operations on the folder that may still be running.
-        self._folder_jobs: list[Future[Any]] = []
+        # Operations on the directory that may still be running.
+        self._directory_jobs: list[Future[Any]] = []
 
     def begin(self, name: str) -> SnapshotStatus:
         """Start creating a snapshot, and return its initial status.
 
-        If `name` is empty, the current UTC time is used. If the folder does not respond
-        immediately, errors that depend on the folder are not raised, but appear later in the list
-        of snapshots.
+        If `name` is empty, the current UTC time is used. If the directory does not respond
+        immediately, errors that depend on the directory are not raised, but appear later in the
+        list of snapshots.
 
         Raises:
             UsageError: The name is invalid or already in use.
             RefusedError: Another snapshot is in progress, or the disk has too little free space.
-            StorageError: The snapshot folder cannot be written.
+            StorageError: The snapshot directory cannot be written.
         """
         running = self.running()
         if running is not None:
@@ -119,7 +119,7 @@ class SnapshotService:
         If the latest snapshot is still in progress or has failed, it is appended to the list.
         """
         running = self.running()
-        complete, bytes_done = await self._run_folder_job(partial(self._list_folder, running))
+        complete, bytes_done = await self._run_directory_job(partial(self._list_directory, running))
         latest = self._latest
         if latest is not None and latest.state is SnapshotState.FAILED:
             return [*complete, latest]
@@ -149,9 +149,9 @@ class SnapshotService:
         """
         path = self._path(name)
         try:
-            await self._run_folder_job(path.unlink)
+            await self._run_directory_job(path.unlink)
         except FileNotFoundError:
-            raise UsageError(f"snapshot {name!r} does not exist in {self._folder}") from None
+            raise UsageError(f"snapshot {name!r} does not exist in {self._directory}") from None
         except OSError as error:
             raise StorageError(f"snapshot {path} cannot be deleted: {error.strerror}") from error
 
@@ -172,16 +172,16 @@ class SnapshotService:
         task.cancel()
         await self.wait()
 
-    async def _run_folder_job(self, job: Callable[[], T]) -> T:
-        """Run a job that accesses the snapshot folder on a detached thread; return its result."""
-        self._folder_jobs = [future for future in self._folder_jobs if not future.done()]
-        if len(self._folder_jobs) >= _FOLDER_JOBS_MAX:
+    async def _run_directory_job(self, job: Callable[[], T]) -> T:
+        """Run a job that accesses the snapshot directory on its own thread; return its result."""
+        self._directory_jobs = [future for future in self._directory_jobs if not future.done()]
+        if len(self._directory_jobs) >= _DIRECTORY_JOBS_MAX:
             raise StorageError(
-                f"snapshot folder {self._folder} is not responding: {len(self._folder_jobs)} "
-                "earlier requests are still waiting for it"
+                f"snapshot directory {self._directory} is not responding: "
+                f"{len(self._directory_jobs)} earlier requests are still waiting for it"
             )
         future = run_detached(job)
-        self._folder_jobs.append(future)
+        self._directory_jobs.append(future)
         return await asyncio.wrap_future(future)
 
     def _path(self, name: str) -> Path:
@@ -191,28 +191,28 @@ class SnapshotService:
                 f"{limits.storage.SNAPSHOT_NAME_BYTES_MAX} letters, digits, '.', '_' or '-', and "
                 "start with a letter or digit"
             )
-        return self._folder / f"{name}{SUFFIX}"
+        return self._directory / f"{name}{SUFFIX}"
 
     def _prepare(self, target: Path, estimate: int) -> None:
-        """Create the folder, delete leftovers, and check that about `estimate` bytes are free."""
+        """Create the snapshot directory, delete unfinished files, and check for free space."""
         try:
-            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            for leftover in self._folder.glob(f"*{UNFINISHED_SUFFIX}*"):
+            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            for leftover in self._directory.glob(f"*{UNFINISHED_SUFFIX}*"):
                 # A complete snapshot may have ".unfinished" in its name.
                 if leftover.suffix != SUFFIX:
                     leftover.unlink(missing_ok=True)
             exists = target.exists()
-            free, total_bytes = free_bytes(self._folder)
+            free, total_bytes = free_bytes(self._directory)
         except OSError as error:
             raise StorageError(
-                f"snapshot folder {self._folder} cannot be written: {error.strerror}"
+                f"snapshot directory {self._directory} cannot be written: {error.strerror}"
             ) from error
         if exists:
             raise UsageError(f"snapshot {target.name.removesuffix(SUFFIX)!r} already exists")
         available = free - self._options.reserve(total_bytes)
         if estimate > available:
             raise RefusedError(
-                f"not enough free space for a snapshot in {self._folder}: it needs about "
+                f"not enough free space for a snapshot in {self._directory}: it needs about "
                 f"{estimate:,} bytes, and {max(available, 0):,} are free above the reserve"
             )
 
@@ -236,18 +236,18 @@ class SnapshotService:
                 error=failure,
             )
 
-    def _list_folder(self, running: SnapshotStatus | None) -> tuple[list[SnapshotStatus], int]:
+    def _list_directory(self, running: SnapshotStatus | None) -> tuple[list[SnapshotStatus], int]:
         """Return the complete snapshots, and the current size in bytes of the one in progress."""
         try:
             bytes_done = (
                 0 if running is None else file_size(unfinished_path(self._path(running.name)))
             )
-            paths = sorted(self._folder.glob(f"*{SUFFIX}"), key=lambda p: (p.stat().st_mtime, p))
+            paths = sorted(self._directory.glob(f"*{SUFFIX}"), key=lambda p: (p.stat().st_mtime, p))
             newest = paths[-limits.storage.SNAPSHOTS_LISTED_MAX :]
             return [_read_status(path) for path in newest], bytes_done
         except OSError as error:
             raise StorageError(
-                f"snapshot folder {self._folder} cannot be read: {error.strerror}"
+                f"snapshot directory {self._directory} cannot be read: {error.strerror}"
             ) from error
 
 

@@ -13,8 +13,8 @@ While the read transaction is open, SQLite cannot reuse its WAL, which grows wit
 the WAL grows by more than `SnapshotOptions.wal_bytes_max`, or the free disk space approaches the
 reserve, the snapshot is aborted and the node continues.
 
-The snapshot folder may be on a network mount that hangs. Only the snapshot's thread and its monitor
-thread access the folder, and the writer thread pauses for at most
+The snapshot directory may be on a network mount that hangs. Only the snapshot's thread and its
+monitor thread access the directory, and the writer thread pauses for at most
 `SnapshotOptions.writer_pause_ms_max`.
 """
 
@@ -54,9 +54,7 @@ class SnapshotSource(Protocol):
         """Flush all committed rows, run `job` on the writer thread, then call `callback`."""
 
     def set_long_read(self, *, running: bool) -> None:
-        """Tell the database that a snapshot's long read starts or ends, so checkpoints need not
-        wait.
-        """
+        """Report the start or end of a snapshot's long read, so checkpoints do not wait for it."""
 
 
 class SnapshotOptions(Struct, frozen=True):
@@ -77,7 +75,7 @@ class SnapshotWriter:
     """The creation of one snapshot. Construct it in the store's event loop."""
 
     def __init__(self, source: SnapshotSource, target: Path, options: SnapshotOptions) -> None:
-        """Prepare to write a snapshot to `target`, whose folder must exist."""
+        """Prepare to write a snapshot to `target`, whose directory must exist."""
         self._source = source
         self._loop = asyncio.get_running_loop()
         self._target = target
@@ -93,7 +91,7 @@ class SnapshotWriter:
     def run(self) -> int:
         """Write, verify and publish the snapshot. Return its size in bytes. Raises StorageError."""
         try:
-            # If the folder hangs, let it hang here, before the writer thread is paused.
+            # If the directory hangs, let it hang here, before the writer thread is paused.
             self._unfinished.touch()
             run_detached(self._monitor)
             with self._interruptible(connect_reader(self._source.database)) as source:
@@ -166,7 +164,7 @@ class SnapshotWriter:
             raise StorageError("the node's database has failed")
 
     def _monitor(self) -> None:
-        """Watch WAL growth and free disk space, and abort the snapshot if either reaches its limit."""
+        """Watch WAL growth and free disk space, and abort the snapshot if either hits its limit."""
         wal = Path(f"{self._source.database}-wal")
         base_bytes = file_size(wal)
         while not self._ended.wait(self._options.check_interval_ms / 1000):
@@ -176,7 +174,7 @@ class SnapshotWriter:
 
     def _check_limits(self, wal_growth_bytes: int) -> str:
         """Return the reason to abort the snapshot, or "" if it is within its limits."""
-        options, folder = self._options, self._target.parent
+        options, directory = self._options, self._target.parent
         if wal_growth_bytes > options.wal_bytes_max:
             return (
                 f"aborted: the write-ahead log grew by {wal_growth_bytes:,} bytes during the "
@@ -184,14 +182,14 @@ class SnapshotWriter:
                 "load is lower"
             )
         try:
-            free, total_bytes = free_bytes(folder)
+            free, total_bytes = free_bytes(directory)
         except OSError as error:
-            return f"aborted: snapshot folder {folder} cannot be read: {error.strerror}"
+            return f"aborted: snapshot directory {directory} cannot be read: {error.strerror}"
         # The database will grow by about as much when the WAL is checkpointed after the snapshot.
         if free - wal_growth_bytes >= options.reserve(total_bytes):
             return ""
         return (
-            f"aborted: the disk of {folder} is almost full; {options.reserve(total_bytes):,} of "
+            f"aborted: the disk of {directory} is almost full; {options.reserve(total_bytes):,} of "
             f"its {total_bytes:,} bytes must stay free"
         )
 

@@ -135,13 +135,13 @@ def test_an_unfinished_file_is_not_listed_and_is_deleted_by_the_next_snapshot(
 ) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
-        folder = tmp_path / "snapshots"
-        folder.mkdir()
-        (folder / "old.db.unfinished").write_bytes(b"half")
+        directory = tmp_path / "snapshots"
+        directory.mkdir()
+        (directory / "old.db.unfinished").write_bytes(b"half")
         assert await snapshots.list_snapshots() == []
         snapshots.begin("new")
         await wait_for_snapshot(snapshots)
-        assert [path.name for path in folder.iterdir()] == ["new.db"]
+        assert [path.name for path in directory.iterdir()] == ["new.db"]
 
     with_store(tmp_path, scenario)
 
@@ -193,13 +193,13 @@ def test_a_snapshot_is_refused_without_enough_free_space(tmp_path: Path) -> None
     with_store(tmp_path, scenario)
 
 
-def test_a_hanging_folder_blocks_no_commits_and_its_errors_are_reported_later(
+def test_a_hanging_directory_blocks_no_commits_and_its_errors_are_reported_later(
     tmp_path: Path,
 ) -> None:
     async def scenario(store: Store) -> None:
         Mount.responsive.set()
-        folder = Mount(tmp_path / "mount")
-        snapshots = SnapshotService(store, folder)
+        directory = Mount(tmp_path / "mount")
+        snapshots = SnapshotService(store, directory)
         snapshots.begin("a")
         await wait_for_snapshot(snapshots)
         Mount.responsive.clear()
@@ -218,7 +218,7 @@ def test_a_hanging_folder_blocks_no_commits_and_its_errors_are_reported_later(
     with_store(tmp_path / "d", scenario)
 
 
-def test_the_service_stops_even_if_the_folder_hangs(tmp_path: Path) -> None:
+def test_the_service_stops_even_if_the_directory_hangs(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         Mount.responsive.clear()
         snapshots = SnapshotService(store, Mount(tmp_path), SnapshotOptions(stop_timeout_ms=20))

@@ -20,7 +20,7 @@ from tests.storage.test_store import put, puts, with_store
 
 
 class HangingSource:
-    """A store whose snapshot folder starts to hang as soon as the writer thread is paused."""
+    """A store whose snapshot directory starts to hang as soon as the writer thread is paused."""
 
     def __init__(self, store: Store) -> None:
         self.database = store.database
@@ -45,8 +45,8 @@ class HangingSource:
 class EndlessSource:
     """A store whose table of records is infinite, so that verifying its snapshot never ends."""
 
-    def __init__(self, folder: Path) -> None:
-        self.database = folder / "endless.db"
+    def __init__(self, directory: Path) -> None:
+        self.database = directory / "endless.db"
         schema.create_database(self.database, "n1", 1, b"")
         connection = sqlite3.connect(self.database)
         connection.execute("DROP TABLE records")
@@ -118,7 +118,7 @@ def test_a_snapshot_is_aborted_if_the_wal_grows_too_much_and_the_store_continues
     with_store(tmp_path, scenario)
 
 
-def test_the_writer_resumes_if_the_folder_hangs(tmp_path: Path) -> None:
+def test_the_writer_resumes_if_the_directory_hangs(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         Mount.responsive.set()
         source = HangingSource(store)

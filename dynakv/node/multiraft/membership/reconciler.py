@@ -31,12 +31,12 @@ _Replicas = tuple[NodeId, ...]
 
 
 class MembershipReconciler:
-    """Removes Raft members whose node is no longer a replica, in the groups that this node leads."""
+    """Removes Raft members whose node is no longer a replica, in groups that this node leads."""
 
     def __init__(
         self, runtime: Runtime, topology: Topology, config: NodeConfig, host: RaftHost
     ) -> None:
-        """Start to check periodically for Raft members to remove, more often during a ring change."""
+        """Start to check periodically for Raft members to remove, more often in a ring change."""
         self._runtime = runtime
         self._topology = topology
         self._config = config
@@ -49,7 +49,7 @@ class MembershipReconciler:
         self._on_layout_change()
 
     def reconciled_groups(self) -> list[GroupId]:
-        """Return the Raft groups that this node leads and whose voters are their assigned replicas."""
+        """Return the Raft groups led by this node whose voters are their assigned replicas."""
         return [
             group.id
             for group, placement in self._led_groups()

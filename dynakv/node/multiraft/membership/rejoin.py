@@ -122,8 +122,7 @@ class MemberRejoin:
             )
 
     def _send_join_requests(self) -> None:
-        """Send join requests for a bounded number of Raft groups, and stop tracking completed
-        joins.
+        """Send join requests for a bounded number of Raft groups, and stop tracking finished joins.
 
         A group of which this node is no longer a replica is skipped until its rows are deleted or
         it is assigned here again.
@@ -185,8 +184,7 @@ class MemberRejoin:
     def _reset_group(
         self, group_id: GroupId, attempt: _JoinAttempt, replacements: tuple[ReplacementMember, ...]
     ) -> None:
-        """Persist this node's new Raft member ID, delete the group's old rows, and start the
-        member.
+        """Persist this node's new Raft member ID, delete the old rows, and start the member.
 
         Once the new ID is on disk, the node can never vote under the old one again.
         """
@@ -215,8 +213,7 @@ class MemberRejoin:
     def handle_join_request(
         self, sender: str, message: RaftJoinRequest, respond: Callable[[PeerResponse], None]
     ) -> None:
-        """Serve a node's request to join Raft groups, or its query whether it was removed from
-        them.
+        """Serve a request to join Raft groups, or its query whether it was removed from them.
 
         For each group that this node leads, a join request causes the next configuration change:
         adding the sender as a learner, or promoting it.

@@ -55,7 +55,7 @@ class MemberRemoval:
     """Detects that this node has been removed from Raft groups, and then deletes their rows."""
 
     def __init__(self, ctx: Context, host: RaftHost, rejoin: MemberRejoin) -> None:
-        """Load the list of Raft groups that moved away before a restart and still have rows here."""
+        """Load the Raft groups that moved away before a restart and still have rows here."""
         self._ctx = ctx
         self._host = host
         self._rejoin = rejoin
@@ -190,16 +190,16 @@ class MemberRemoval:
             group.update_members((*group.state.replacements, *replacements))
 
     def _handle_removal(self, group_id: GroupId, member: MemberId) -> None:
-        """Handle a confirmed removal from a Raft group: delete its rows, or rejoin if still a
-        replica.
-        """
+        """Handle removal from a Raft group: delete its rows, or rejoin if still a replica."""
         group = self._host.groups.get(group_id)
         if group is None or group.raft.member.id != member or group_id in self._deleting:
             return
         if group_id in self.former_groups:
             self._delete_group(group_id)
         else:
-            self._host.stop_stale_members([(*group_id, member)], "it was removed from the group")
+            self._host.stop_stale_members(
+                [(*group_id, member)], "this replica was removed from the Raft group"
+            )
 
     def _delete_group(self, group_id: GroupId) -> None:
         """Delete all local rows of a group. If the node restarts in the middle, it starts over."""
@@ -247,7 +247,7 @@ class MemberRemoval:
 
 
 def _has_applied_own_removal(group: RaftGroup) -> bool:
-    """Return True if the local Raft member is missing from the configuration that it has applied."""
+    """Return True if the local Raft member is missing from its own applied configuration."""
     return group.raft.member.id not in members_of(group.state.membership)
 
 

@@ -178,7 +178,7 @@ def test_a_member_that_lost_its_state_stays_stopped_even_if_it_is_never_admitted
     assert not is_voter(nodes, "n3")
     own = nodes.nodes["n3"].raft.host
     assert not own.groups
-    assert set(own.stopped.values()) == {"it had not caught up yet when its node stopped"}
+    assert set(own.stopped.values()) == {"this replica had not caught up yet when the node stopped"}
 
 
 def test_a_stopped_member_keeps_the_generation_of_its_rows_in_its_state() -> None:
