@@ -45,7 +45,7 @@ from dynakv.sim.linearizability.models import APPEND, CAS_REGISTER
 from dynakv.v1 import raft_pb2
 from tests.process.raft_nodes import KEYSPACE, configure_raft_keyspace, proxy_network
 from tests.sim.mutants.raft import MUTANTS
-from tests.support.processes import Clients, Cluster, NodeProcess, unstarted_cluster
+from tests.support.processes import Clients, Cluster, NodeProcess, unstarted_cluster, wait_until
 
 GROUPS: Final = 2
 REGISTERS, TEXTS = 4, 2  # The number of keys of each type in one history.
@@ -55,6 +55,7 @@ HISTORY_S: Final = 5.0
 TIMEOUT_S: Final = 2.5
 # Short, so that a reader also sends requests while its node is paused.
 READER_TIMEOUT_S: Final = 0.5
+WARMUP_RESPONSES: Final = 50  # The fault is injected only after this many responses.
 READER_PAUSE_S: Final = 0.004
 FAULTS: Final = ("kill", "stop", "cut", "cut one way")
 HISTORIES_PER_CLUSTER: Final = 20
@@ -189,6 +190,8 @@ class HistoryRecorder:
             for client in self._clients(number):
                 await stack.enter_async_context(client.kv)
                 load.append(asyncio.create_task(history.load(client)))
+            # On a busy machine, the clients can need seconds to connect and find the leaders.
+            await wait_until(lambda: history.responses > WARMUP_RESPONSES, "the clients are served")
             fault = await self._inject_fault()
             history.finished = True
             await asyncio.gather(*load)
