@@ -70,7 +70,7 @@ def test_messages_from_correct_members_pass_validation() -> None:
         (replace(APPEND, kind=MessageType.SNAPSHOT), "type SNAPSHOT without a snapshot"),
         (replace(SNAPSHOT, kind=MessageType.APPEND), "type APPEND with a snapshot"),
         (replace(SNAPSHOT, snapshot=Snapshot(0, 1, ConfState((ONE,)))), "snapshot at index 0"),
-        (replace(SNAPSHOT, snapshot=Snapshot(9, 6, ConfState((ONE,)))), "of term 6 in term 5"),
+        (replace(SNAPSHOT, snapshot=Snapshot(9, 6, ConfState((ONE,)))), "and the term 1 to 5"),
         (
             replace(SNAPSHOT, snapshot=Snapshot(9, 2, ConfState((ONE,), (), (MemberId(1),)))),
             "an invalid configuration",
