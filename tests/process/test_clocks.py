@@ -5,9 +5,6 @@ working as a replica. No stamp with the wrong time may enter the cluster, becaus
 would hide later writes.
 """
 
-import asyncio
-import subprocess
-import sys
 import time
 from collections.abc import Iterable
 from pathlib import Path
@@ -34,6 +31,7 @@ from tests.support.processes import (
     format_error,
     retry_advice,
     unstarted_cluster,
+    wait_for_status,
     wait_until,
 )
 
@@ -82,19 +80,12 @@ async def assert_refuses_to_coordinate(clients: Clients) -> None:
     assert "the clock of node n3 is out of sync" in (error.details() or "")
 
 
-def assert_status_reports_the_clock(cluster: Cluster) -> None:
+async def assert_status_reports_the_clock(cluster: Cluster) -> None:
     """Assert that `dynakv-admin status` reports which node rejects requests, and the reason."""
-    endpoints = ",".join(cluster[index].client for index in OTHERS)
-    done = subprocess.run(
-        [sys.executable, "-m", "dynakv.cli.admin", "status", "-e", endpoints],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=30,
-    )
-    assert done.returncode == DEGRADED, done.stdout + done.stderr
-    assert done.stdout.startswith("DEGRADED"), done.stdout
-    assert "n3 rejects requests because its clock is out of sync" in done.stdout, done.stdout
+    reason = "n3 rejects requests because its clock is out of sync"
+    code, output = await wait_for_status(cluster, reason)
+    assert code == DEGRADED, output
+    assert output.startswith("DEGRADED"), output
 
 
 def assert_stamps_have_the_real_time(history: Iterable[Operation], started_ms: int) -> None:
@@ -128,7 +119,7 @@ async def test_a_node_stops_coordinating_after_a_clock_jump_and_writes_no_wrong_
                 )
                 for _ in range(20):
                     await assert_refuses_to_coordinate(clients)
-                await asyncio.to_thread(assert_status_reports_the_clock, cluster)
+                await assert_status_reports_the_clock(cluster)
                 await load.wait_for_writes(200)
             # The node still works as a replica, based on the last wall time that was in sync. Only
             # a few calls are made, because libfaketime disturbs gRPC's timed waits and slows the

@@ -21,8 +21,8 @@ from tests.support.processes import (
     eventually,
     expect_error,
     format_error,
-    run_admin,
     unstarted_cluster,
+    wait_for_status,
     wait_until,
 )
 
@@ -98,8 +98,8 @@ async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after
             assert f"the maximum downtime is {DOWNTIME_MS_MAX}" in entry["reason"]
             assert "dynakv-admin accept-data-loss --node n3" in entry["what_to_do"]
             assert await count_recovering_groups(clients) == GROUPS
-            code, output = await run_admin("status", cluster=cluster)
-            assert f"n3 is recovering {GROUPS} shard groups and serves no reads" in output
+            warning = f"n3 is recovering {GROUPS} shard groups and serves no reads"
+            code, _ = await wait_for_status(cluster, warning)
             assert code != 0
             await clients.wait_readable([RETURNING], QUORUM)
             for index in range(3):

@@ -292,6 +292,19 @@ async def run_admin(*arguments: str, cluster: Cluster) -> tuple[int, str]:
     return process.returncode, output.decode()
 
 
+async def wait_for_status(cluster: Cluster, text: str) -> tuple[int, str]:
+    """Run `dynakv-admin status` until it prints `text`. Return its exit code and output.
+
+    One run is not enough, because on a busy machine a node can miss the command's short timeout.
+    """
+    end = time.monotonic() + START_TIMEOUT_S
+    while True:
+        code, output = await run_admin("status", cluster=cluster)
+        if text in output:
+            return code, output
+        assert time.monotonic() < end, f"the status does not contain {text!r}: {output}"
+
+
 # --- clients ---------------------------------------------------------------------------------
 
 
