@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from dynakv.sim.__main__ import main
 from dynakv.sim.env.params import FAULTS, draw, draw_raft
 from dynakv.sim.scenarios.leaderless import LeaderlessSimulation, simulate
 from dynakv.sim.scenarios.raft import RaftSimulation
+from tests.sim.mutants import scenarios
 
 # The default test run uses the first seed. The slow tier uses the other ten.
 SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 12))]
@@ -82,8 +84,8 @@ def test_rare_events_happen_within_forty_runs() -> None:
     missing = dict.fromkeys(RARE)
     outages = [replace(draw(seed, 60), **OUTAGES) for seed in (139, 108, 131)]
     seeds = dict.fromkeys([113, 130, *LONG_SEEDS])  # the first two reach most events
-    for params in (*outages, *(draw(seed, 60) for seed in seeds)):
-        result = simulate(params)
+    runs = map(simulate, (*outages, *(draw(seed, 60) for seed in seeds)))
+    for result in chain([scenarios.LATE_WRITES.run(1)], runs):
         for name in list(missing):
             if any(
                 counts.get(name) for counts in (result.counts, result.faults, result.log_events)
