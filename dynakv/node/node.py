@@ -166,7 +166,16 @@ class Node:
         self.tombstone_gc = TombstoneGC(ctx, self._gc_fence, self.anti_entropy.repair_group)
         self.raft = MultiRaft(ctx, self.gossip_states)
 
-        # Layout changes.
+        self._start_topology(ctx)
+
+        # Client requests.
+        self._unknown_keyspaces = UnknownKeyspaceResolver(ctx, self._serve, self._reject)
+        self._batcher = RequestBatcher(
+            ctx, self._replica, self._hints.record_missed_write, self._timestamps
+        )
+
+    def _start_topology(self, ctx: Context) -> None:
+        """Create and start the subsystems that decide and carry out layout changes."""
         self._layout_sync = LayoutSync(
             ctx,
             self._hints.remove_keyspace,
@@ -181,12 +190,6 @@ class Node:
         self._handoff.start()
         self._rebalancer = Rebalancer(ctx, self._layout_changes, self.anti_entropy, self.raft)
         self._topology_handler = TopologyHandler(self._layout_changes, self._rebalancer)
-
-        # Client requests.
-        self._unknown_keyspaces = UnknownKeyspaceResolver(ctx, self._serve, self._reject)
-        self._batcher = RequestBatcher(
-            ctx, self._replica, self._hints.record_missed_write, self._timestamps
-        )
 
     @property
     def context(self) -> Context:

@@ -83,23 +83,7 @@ def _recover_first_survivor(data_dir: Path, lost: str, *, accept_loss: bool) -> 
     plan = plan_unsafe_recovery(stored.layout, names, cluster_id, meta_id, lost_state)
     if isinstance(plan, PlanRejected):
         raise UsageError(plan.reason)
-    terminal.print_stderr(
-        f"Node {stored.node_id} has layout epoch {stored.layout.epoch} of cluster"
-        f" {stored.layout.cluster_id:016x}. Lost nodes: {', '.join(plan.lost)}. Survivors:"
-        f" {', '.join(member.node_id for member in plan.layout.members)}."
-    )
-    for line in map(format_data_loss, assess_data_loss(stored.layout, plan.lost)):
-        terminal.print_stderr(line)
-    given_up = _count_groups_given_up(stored, plan)
-    if given_up:
-        terminal.print_stderr(
-            f"Node {stored.node_id} has lost its Raft state in {given_up:,} shard groups, so "
-            "another survivor's copy of those groups will be used. First run this command on "
-            "that survivor without --accept-loss. If it has lost its state too, start the "
-            "recovery on the node whose copy you can afford to discard."
-        )
-    if stored.layout.change is not None or stored.layout.staged:
-        terminal.print_stderr("The staged or unfinished ring change is discarded by this recovery.")
+    _print_plan(stored, plan)
     if not accept_loss:
         terminal.print_stderr("This was a dry run; nothing was changed. Before you continue:")
         terminal.print_stderr(
@@ -120,6 +104,27 @@ def _recover_first_survivor(data_dir: Path, lost: str, *, accept_loss: bool) -> 
         raise
     _print_result(recovered, plan)
     _print_next_steps(stored.node_id, plan, file)
+
+
+def _print_plan(stored: unsafe_recovery.DirectoryState, plan: UnsafeRecovery) -> None:
+    """Print which nodes the recovery gives up, and which data may be lost with them."""
+    terminal.print_stderr(
+        f"Node {stored.node_id} has layout epoch {stored.layout.epoch} of cluster"
+        f" {stored.layout.cluster_id:016x}. Lost nodes: {', '.join(plan.lost)}. Survivors:"
+        f" {', '.join(member.node_id for member in plan.layout.members)}."
+    )
+    for line in map(format_data_loss, assess_data_loss(stored.layout, plan.lost)):
+        terminal.print_stderr(line)
+    given_up = _count_groups_given_up(stored, plan)
+    if given_up:
+        terminal.print_stderr(
+            f"Node {stored.node_id} has lost its Raft state in {given_up:,} shard groups, so "
+            "another survivor's copy of those groups will be used. First run this command on "
+            "that survivor without --accept-loss. If it has lost its state too, start the "
+            "recovery on the node whose copy you can afford to discard."
+        )
+    if stored.layout.change is not None or stored.layout.staged:
+        terminal.print_stderr("The staged or unfinished ring change is discarded by this recovery.")
 
 
 def _count_groups_given_up(stored: unsafe_recovery.DirectoryState, plan: UnsafeRecovery) -> int:

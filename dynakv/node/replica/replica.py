@@ -202,21 +202,15 @@ class Replica:
     ) -> None:
         ctx = self._ctx
         keyspace, keys = placement.keyspace_id, request.keys
-        value_bytes_max = (
-            ctx.config.digest_threshold_bytes
-            if request.digests
-            else limits.coordinator.READ_RESPONSE_BYTES_MAX
-        )
+        value_bytes_max = limits.coordinator.READ_RESPONSE_BYTES_MAX
+        if request.digests:
+            value_bytes_max = ctx.config.digest_threshold_bytes
         cache = self._no_cache if request.for_repair else ctx.store.cache
         cached, missed = cache.get_all(keyspace, keys)
         if not missed:
             records = cast("list[Record | None]", cached)
-            watermarks = adjust_for_absent_rows(
-                placement,
-                keys,
-                records,
-                watermarks_for_keys(ctx.store, ctx.node_id, placement, keys),
-            )
+            watermarks = watermarks_for_keys(ctx.store, ctx.node_id, placement, keys)
+            watermarks = adjust_for_absent_rows(placement, keys, records, watermarks)
             response = ReplicaReadResponse(None, records, watermarks)
             respond(response if local else limit_response_size(response, value_bytes_max))
             return
@@ -224,11 +218,7 @@ class Replica:
         rows: list[Row] = [None if row is MISS else row for row in cached]
         missing_keys = [keys[i] for i in missing]
         groups = placement.groups_of(missing_keys)
-        if not all(
-            placement.is_leaderless_replica[group]
-            or (request.for_repair and ctx.store.former_groups.can_serve(placement, group))
-            for group in groups
-        ):
+        if not self._serves_groups(placement, groups, for_repair=request.for_repair):
             respond(ReplicaReadResponse([KeyStatus.NOT_REPLICA] * len(keys), [None] * len(keys)))
             return
         watermarks = watermarks_for_keys(ctx.store, ctx.node_id, placement, keys)
@@ -260,6 +250,18 @@ class Replica:
         )
         if not request.for_repair:
             ctx.runtime.latency.start_request(ctx.node_id, call_id, ctx.runtime.now.mono_ms)
+
+    def _serves_groups(self, placement: Placement, groups: list[int], *, for_repair: bool) -> bool:
+        """Return True if this node may be read for all these shard groups.
+
+        A repair may also read a group that this node no longer replicates but still has rows of.
+        """
+        former_groups = self._ctx.store.former_groups
+        return all(
+            placement.is_leaderless_replica[group]
+            or (for_repair and former_groups.can_serve(placement, group))
+            for group in groups
+        )
 
     def _readable_positions(self, placement: Placement, keys: list[bytes]) -> list[int]:
         """Return the indices of the keys whose shard groups are not recovering from data loss."""
