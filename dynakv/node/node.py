@@ -364,7 +364,7 @@ class Node:
         return build_raft_status(self._ctx.topology, self.raft.host)
 
     def member_views(self) -> dict[str, MemberView]:
-        """Return by node ID whether each cluster member is up, with its address and clock offset."""
+        """Return the liveness, client address and clock offset of every node, by node ID."""
         ctx = self._ctx
         return build_member_views(ctx.peers, ctx.clock, ctx.config, self.gossip_states())
 

@@ -133,7 +133,7 @@ class ExpireBatch:
         )
 
     def _make_change(self, i: int, key: bytes) -> Record:
-        """Return the record that sets the expiry of key `i`, or a tombstone if that is in the past."""
+        """Return the record that sets the expiry of key `i`, or a tombstone if it has passed."""
         time, writer = self._first_timestamp + i, self._ctx.clock.writer
         expiry_ms = self._request.expiries_ms[i] if self._request.expiries_ms else 0
         ttl_ms = self._request.ttls_ms[i] if self._request.ttls_ms else 0

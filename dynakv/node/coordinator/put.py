@@ -204,7 +204,7 @@ class PutBatch:
     # --- records and responses ---------------------------------------------------------------
 
     def _make_records(self) -> list[Record]:
-        """Return the records for all keys of the batch, whose timestamps must be assigned already."""
+        """Return the records for all keys of the batch, after timestamps have been assigned."""
         times = self._times
         assert times is not None
         default_ttl_ms = self._placement.keyspace.settings.default_ttl_ms

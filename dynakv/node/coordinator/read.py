@@ -229,7 +229,7 @@ class QuorumRead:
         self._record_failure([i for i, status in statuses if status is not KeyStatus.RETRY])
 
     def _needs_response(self, i: int) -> bool:
-        """Return True if key `i` has no result yet, or if more responses can repair a corrupt row."""
+        """Return True if key `i` has no result yet, or has a corrupt row that needs repair."""
         return not self._resolver.reported[i] or self._read_repair.is_corrupt(i)
 
     def _merge(
@@ -354,7 +354,7 @@ class QuorumRead:
             winners[i] = record if known is None else merge(known, record)
 
     def _observe_watermark(self, i: int, watermark: int) -> None:
-        """Record up to when a replica may purge tombstones, so that this node can catch up with it."""
+        """Record up to when a replica may purge tombstones, so that this node can do so too."""
         group = self._placement.groups_of([self._resolver.keys[i]])[0]
         self._ctx.store.gc_watermarks.observe_peer_watermark(
             self._placement.keyspace_id, group, watermark

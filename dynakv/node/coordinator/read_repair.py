@@ -130,7 +130,7 @@ class ReadRepair:
         self._responses.append((replica, entries, records, watermarks))
 
     def record_corruption(self, replica: NodeId, i: int, status: KeyStatus) -> None:
-        """Record it if a replica's status for key `i` says that its row is corrupt or repairable."""
+        """Record whether a replica's row for key `i` is corrupt, and may be overwritten yet."""
         if status in {KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE}:
             self._corrupt.setdefault(i, []).append(replica)
         if status is KeyStatus.CORRUPT_REPAIRABLE:

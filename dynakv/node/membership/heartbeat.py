@@ -211,7 +211,9 @@ class Heartbeat:
             self._mark_incompatible(peer, f"{reason}. Run the same DynaKV version on all nodes.")
 
     def _mark_incompatible(
-        self, peer: str, reason: str = "its members or keyspaces differ"
+        self,
+        peer: str,
+        reason: str = "its cluster ID, members or keyspaces differ from this node's",
     ) -> None:
         """Stop using a peer for requests, and log the reason once."""
         if self._ctx.peers.mark_incompatible(peer, reason):

@@ -11,7 +11,7 @@ from dynakv.core.store.disk_space import DiskUsage
 
 
 class PeerHeartbeatRequest(Struct, frozen=True, gc=False):
-    """A heartbeat to a peer, with the sender's cluster ID, cluster layout version and wall clock."""
+    """A heartbeat to a peer, with the sender's cluster ID, metadata version and wall clock."""
 
     cluster_id: int
     layout_digest: int
@@ -28,7 +28,7 @@ class PeerHeartbeatRequest(Struct, frozen=True, gc=False):
 
 
 class PeerHeartbeatResponse(Struct, frozen=True, gc=False):
-    """The response to a heartbeat, with the responder's cluster ID, layout version and wall clock."""
+    """A heartbeat response, with the responder's cluster ID, metadata version and wall clock."""
 
     cluster_id: int
     layout_digest: int

@@ -20,7 +20,7 @@ class ProposeLayoutRequest(Struct, frozen=True, gc=False):
 
 
 class ProposeLayoutResponse(Struct, frozen=True, gc=False):
-    """The result of a `ProposeLayoutRequest`: the new layout version and keyspace ID, or a failure."""
+    """The result of a `ProposeLayoutRequest`: the new version and keyspace ID, or a failure."""
 
     epoch: int
     keyspace_id: int

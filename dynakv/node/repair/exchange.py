@@ -67,7 +67,7 @@ class Exchange:
         self._started_ms: dict[int, int] = {}  # By keyspace.
 
     def start(self) -> None:
-        """Send the peer the Merkle roots of the next shard groups, as many as fit in one request."""
+        """Send the peer the Merkle roots of the next shard groups to compare."""
         ctx = self._ctx
         batch, roots = self._take_batch()
         if not batch:

@@ -38,7 +38,7 @@ class Purger:
     """
 
     def __init__(self, ctx: Context) -> None:
-        """Create the purger, and resume the purges that were unfinished when the node last stopped."""
+        """Resume the tombstone purges that were unfinished when the node last stopped."""
         self._ctx = ctx
         self._queue: dict[tuple[int, int], None] = dict.fromkeys(
             ctx.store.gc_watermarks.groups_to_purge()

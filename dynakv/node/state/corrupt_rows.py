@@ -28,8 +28,9 @@ def format_corruption_advice(nodes: Iterable[str]) -> str:
     if not names:
         return ""
     return (
-        f"; corrupt on {', '.join(names)}: it will be repaired from other replicas (if too few of"
-        f" them will ever answer, run `dynakv-admin accept-data-loss --node {names[0]}`)"
+        f"; the data is corrupt on {', '.join(names)}: it will be repaired from other replicas (if"
+        " too few of them will ever answer, run"
+        f" `dynakv-admin accept-data-loss --node {names[0]}`)"
     )
 
 

@@ -105,7 +105,7 @@ class GCWatermarks:
         return self._states.get((keyspace, group), _INITIAL_STATE).fence
 
     def watermark(self, keyspace: int, group: int) -> int:
-        """Return the timestamp up to which a shard group's tombstones may be purged, or 0 if none."""
+        """Return the timestamp up to which a shard group's tombstones may be purged, or 0."""
         return self.watermarks.get((keyspace, group), 0)
 
     def fences_for(
@@ -181,7 +181,7 @@ class GCWatermarks:
             self.peer_watermarks[group_id] = max(watermark, self.peer_watermarks.get(group_id, 0))
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Set the function to call when a peer reports a higher GC watermark and none was waiting."""
+        """Set the function to call when peers' reports of higher GC watermarks begin to queue."""
         self._on_peer_watermark = listener
 
     def take_peer_watermarks(self, count_max: int) -> Iterator[tuple[GroupId, int]]:
@@ -242,7 +242,7 @@ class GCWatermarks:
         )
 
     def groups_to_purge(self) -> list[GroupId]:
-        """Return the sorted shard groups that may still have tombstones below their GC watermark."""
+        """Return the shard groups that may still have purgeable tombstones on disk, sorted."""
         return [
             group_id
             for group_id, state in sorted(self._states.items())

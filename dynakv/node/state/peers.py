@@ -152,7 +152,7 @@ class Peers:
         return is_new
 
     def clear_rollback_suspicion(self, peer: str) -> None:
-        """Count a peer's reads in quorums again, as it is no longer suspected of having lost data."""
+        """Count a peer's reads in quorums again, as it is no longer suspected of data loss."""
         self._states[peer].suspected_rollback = False
 
     # --- layout epochs -----------------------------------------------------------------------

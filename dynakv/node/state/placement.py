@@ -133,11 +133,11 @@ class Placement:
         return other
 
     def replicates(self, group: int) -> bool:
-        """Return whether this node replicates a shard group. It is always False in a Raft keyspace."""
+        """Return whether this node replicates a shard group. It is False in a Raft keyspace."""
         return 0 <= group < len(self.is_leaderless_replica) and self.is_leaderless_replica[group]
 
     def is_replicated_elsewhere(self, group: int) -> bool:
-        """Return whether only other nodes replicate a shard group. It is False in a Raft keyspace."""
+        """Return whether the keyspace is leaderless and only other nodes replicate this group."""
         return not (self.raft or self.is_leaderless_replica[group])
 
     def is_joining(self, group: int, node: NodeId) -> bool:
@@ -158,7 +158,7 @@ class Placement:
         return transition is not None and not transition.previous_replicas
 
     def has_shrunk_to_two(self, group: int) -> bool:
-        """Return whether a shard group has exactly two replicas while its replica set is changing."""
+        """Return whether a shard group's replica set is changing and now has just two nodes."""
         return group in self.transitions and len(self.replicas[group]) == 2
 
     def groups_of(self, keys: list[bytes]) -> list[int]:

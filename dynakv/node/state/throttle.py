@@ -39,7 +39,7 @@ class BackgroundThrottle:
         self.requests += 1
 
     def begin(self, now_ms: int) -> WorkUnit:
-        """Start timing one page of background work. Pass the result to `pause_ms` when it is done."""
+        """Start timing one page of background work. Pass the result to `pause_ms` afterwards."""
         return now_ms, self.requests
 
     def pause_ms(self, unit: WorkUnit, now_ms: int) -> int:

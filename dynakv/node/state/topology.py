@@ -54,7 +54,7 @@ class Topology:
         ]
 
     def is_meta(self, keyspace_id: int) -> bool:
-        """Return whether a keyspace is the internal Raft keyspace that stores the cluster layout."""
+        """Return whether a keyspace is the internal one that stores the cluster's metadata."""
         return keyspace_id == self.layout.meta.keyspace_id
 
     def oldest_accepted_epoch(self, placement: Placement) -> int:

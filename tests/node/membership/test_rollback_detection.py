@@ -13,7 +13,7 @@ def cluster_with_keys() -> Cluster:
     cluster = warm_cluster(config=CONFIG)
     for i in range(40):
         put_response_of(cluster.put(b"%d" % i, b"v"))
-    cluster.pass_ms(1_500)  # The claims about peers are now on disk.
+    cluster.pass_ms(1_500)  # The last seen commits are now on disk.
     return cluster
 
 
@@ -67,7 +67,7 @@ def test_a_rolled_back_directory_recovers() -> None:
     assert recovering(cluster, "n2") == 0  # The loss has already been handled.
 
 
-def test_claims_survive_a_restart_of_the_peers() -> None:
+def test_last_seen_commits_survive_a_restart_of_the_peers() -> None:
     cluster = cluster_with_keys()
     cluster.disks["n2"] = Disk()
     for node in ("n1", "n3", "n2"):
@@ -76,7 +76,7 @@ def test_claims_survive_a_restart_of_the_peers() -> None:
     assert recovering(cluster, "n2") == 64
 
 
-def test_responses_of_a_new_run_count_only_after_it_accepted_the_claim() -> None:
+def test_responses_of_a_new_run_count_only_after_it_confirmed_the_last_commit() -> None:
     cluster = cluster_with_keys()
     cluster.hold_disk("n2")  # n2 cannot record the loss yet.
     cluster.disks["n2"] = Disk()
@@ -95,7 +95,7 @@ def test_responses_of_a_new_run_count_only_after_it_accepted_the_claim() -> None
     assert not isinstance(responses[0], ReplicaReadResponse)
 
 
-def test_claims_cost_one_small_write_per_second() -> None:
+def test_last_seen_commits_cost_one_small_write_per_second() -> None:
     cluster = cluster_with_keys()
     cluster.sent.clear()
     cluster.pass_ms(3_000)
@@ -134,9 +134,9 @@ def restart_all(cluster: Cluster, *nodes: str) -> None:
         cluster.pass_ms(50)
 
 
-def test_claims_about_evicted_runs_cause_no_recovery() -> None:
+def test_reports_about_evicted_runs_cause_no_recovery() -> None:
     cluster = cluster_with_keys()
-    # The runs are too short for any node to persist its claims.
+    # The runs are too short for any node to persist its last seen commits.
     restart_all(cluster, "n1", "n2", "n3")
     cluster.pass_ms(3_000)
     assert [recovering(cluster, node) for node in cluster.nodes] == [0, 0, 0]
@@ -162,8 +162,8 @@ def test_a_rolled_back_directory_recovers_even_after_many_restarts() -> None:
     assert recovering(cluster, "n2") == 64
 
 
-def send_claims(cluster: Cluster, sender: str, *sequences: int) -> None:
-    """Send n2 claims about another run of n2, then wait for the duplicate evidence gap."""
+def send_reports(cluster: Cluster, sender: str, *sequences: int) -> None:
+    """Send n2 reports about another run of n2, then wait for the duplicate evidence gap."""
     context = cluster.nodes[sender].context
     layout, now = context.topology.layout, cluster.now
     for sequence in sequences:
@@ -177,33 +177,33 @@ def send_claims(cluster: Cluster, sender: str, *sequences: int) -> None:
 
 def test_progress_of_another_run_halts_this_process() -> None:
     cluster = cluster_with_keys()
-    send_claims(cluster, "n1", 10_000)
+    send_reports(cluster, "n1", 10_000)
     cluster.pass_ms(10_000)
     assert recovering(cluster, "n2") == 0  # n2 has recovered, as it would if that run had ended.
     for sequence in (20_000, 30_000):
-        send_claims(cluster, "n1", sequence)
+        send_reports(cluster, "n1", sequence)
         assert not cluster.halted
-    send_claims(cluster, "n1", 40_000)
+    send_reports(cluster, "n1", 40_000)
     assert list(cluster.halted) == ["n2"]
     assert "another process runs as node n2, according to n1" in cluster.halted["n2"]
 
 
 def test_a_duplicate_process_is_detected_even_after_many_restarts() -> None:
-    """On an empty directory, its commit numbers are below the start of the oldest listed run."""
+    """On an empty directory, its commits are numbered below the start of the oldest listed run."""
     cluster = cluster_with_keys()
     restart_all(cluster, "n2")
     for sequence in (1, 2, 3):
-        send_claims(cluster, "n1", sequence)
+        send_reports(cluster, "n1", sequence)
         assert not cluster.halted
-    send_claims(cluster, "n1", 4)
+    send_reports(cluster, "n1", 4)
     assert list(cluster.halted) == ["n2"]
 
 
-def test_claims_about_an_ended_run_do_not_halt_the_node() -> None:
+def test_reports_about_an_ended_run_do_not_halt_the_node() -> None:
     cluster = cluster_with_keys()
     for _ in range(3):
         for sender, sequence in (("n1", 10_000), ("n3", 20_000)):
-            send_claims(cluster, sender, sequence)
-    send_claims(cluster, "n1", *range(10_001, 10_020))  # Delayed frames arrive all at once.
-    send_claims(cluster, "n1", 10_019)
+            send_reports(cluster, sender, sequence)
+    send_reports(cluster, "n1", *range(10_001, 10_020))  # Delayed frames arrive all at once.
+    send_reports(cluster, "n1", 10_019)
     assert not cluster.halted
