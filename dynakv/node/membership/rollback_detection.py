@@ -154,9 +154,7 @@ class RollbackDetector:
             self._ctx.peers.clear_rollback_suspicion(peer)
 
     def _persist_last_seen(self) -> None:
-        """Write the last seen commit of each peer to disk if it has changed, and repeat
-        periodically.
-        """
+        """Periodically write the last seen commit of each peer to disk, if it has changed."""
         ctx = self._ctx
         ctx.runtime.call_at(
             ctx.runtime.now.mono_ms + limits.membership.PEER_STATE_PERSIST_MS,

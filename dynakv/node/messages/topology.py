@@ -57,11 +57,10 @@ class RebalanceStatusRequest(Struct, frozen=True, gc=False):
 
 
 class RebalanceStatusResponse(Struct, frozen=True, gc=False):
-    """A node's progress in receiving and handing off shard groups (token ranges) after a ring
-    change.
+    """A node's progress in receiving and handing off token ranges after a ring change.
 
     `epoch` is the version of the cluster layout that the report refers to. Each `*_keyspaces` list
-    holds keyspace IDs and is parallel to the `*_groups` list after it.
+    holds keyspace IDs and is parallel to the list of shard groups (token ranges) after it.
     """
 
     # The epoch is 0 while the node's clock is out of sync or some of its groups are recovering. The

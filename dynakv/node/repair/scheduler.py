@@ -205,9 +205,7 @@ class RepairScheduler:
             )
 
     def _schedule_retry(self, entry: tuple[int, int, NodeId]) -> None:
-        """Queue a failed repair of a shard group again after a delay, unless that is planned
-        already.
-        """
+        """Retry the failed repair of a shard group after a delay, unless a retry is planned."""
         if entry in self._retries:
             return
         ctx = self._ctx

@@ -59,8 +59,9 @@ class RepairFunction(Protocol):
 
 
 class TombstoneGC:
-    """Coordinates tombstone GC for the shard groups whose replica with the smallest ID is this
-    node.
+    """Periodically establishes which old tombstones all replicas may purge.
+
+    A node coordinates this for each shard group in which it is the replica with the smallest ID.
     """
 
     def __init__(

@@ -37,9 +37,7 @@ class ResponseRouter:
         self.count += count
 
     def call_index(self, entry: int) -> int:
-        """Return which request, counted from 0, the combined operation's key number `entry` is
-        from.
-        """
+        """Return the index of the client request that contributed key number `entry`."""
         return bisect_right(self._first_entries, entry) - 1
 
     def respond(

@@ -54,12 +54,11 @@ class Context:
         self.metrics = Metrics()
 
     def apply_layout(self, layout: Layout) -> None:
-        """Switch all shared state to a newer cluster layout (members, keyspaces, replica
-        placement).
+        """Switch all shared state to a newer layout of the cluster's members and keyspaces.
 
-        The layout must already be durable. Operations in progress continue with the placement that
-        they started with. The in-memory state of dropped keyspaces is released. Finally, the
-        callbacks that were registered with `Topology.subscribe` are called.
+        The layout must already be durable. Operations in progress continue with the replica
+        placement that they started with. The in-memory state of dropped keyspaces is released.
+        Finally, the callbacks that were registered with `Topology.subscribe` are called.
         """
         old_placements = self.topology.by_id
         self.topology.set_layout(layout)

@@ -158,8 +158,7 @@ class Peers:
     # --- layout epochs -----------------------------------------------------------------------
 
     def record_epoch(self, peer: str, incarnation: int, epoch: int) -> bool:
-        """Record the version (epoch) of the cluster layout that a peer has. Return True if it is
-        new.
+        """Record the version (epoch) of a peer's cluster layout. Return True if it changed.
 
         `incarnation` is the ID of the peer's data directory. A lower epoch from the same directory
         is ignored, because it comes from a message that a newer one has overtaken. A peer with a

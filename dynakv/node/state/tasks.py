@@ -152,10 +152,9 @@ class Tasks:
         self.last_exchanges: dict[tuple[int, str], LastExchange] = {}  # By keyspace ID and peer.
 
     def begin(self, kind: TaskKind, subject: str, total: int, now_ms: int) -> Task:
-        """Start reporting a background task that has `total` items to process, such as shard
-        groups.
+        """Start reporting the progress of a background task that has `total` items to process.
 
-        The task's ID is unique until the node restarts.
+        The items are usually shard groups. The task's ID is unique until the node restarts.
         """
         self._last_id += 1
         task = Task(self._last_id, kind, subject, total, now_ms)

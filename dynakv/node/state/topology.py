@@ -76,8 +76,7 @@ class Topology:
         self.newest_epoch = max(self.newest_epoch, epoch)
 
     def reset_newest_epoch(self, newest_peer_epoch: int) -> None:
-        """Recompute the highest known layout version after a peer's conflicting layout was
-        rejected.
+        """Recompute the highest known layout version after a peer's layout was rejected.
 
         `newest_peer_epoch` is the highest version among the remaining peers.
         """
