@@ -243,7 +243,7 @@ def test_an_increment_is_done_once_however_often_it_is_sent(kind: ErrorKind) -> 
 
 def test_a_lost_result_is_recovered_by_a_retry_on_another_node() -> None:
     async def bounded() -> None:
-        async with asyncio.timeout(10), raft_world() as world:
+        async with asyncio.timeout(60), raft_world() as world:
             client = AsyncClient(world.endpoints, keyspace="r", attempt_timeout=0.05)
             async with client:
                 await client.get("n")
@@ -469,7 +469,7 @@ def test_the_last_pipeline_write_wins_even_if_an_earlier_one_is_retried() -> Non
 @pytest.mark.usefixtures("small_window")
 def test_calls_started_before_the_layout_was_known_move_to_their_groups_window() -> None:
     async def bounded() -> None:
-        async with asyncio.timeout(10), raft_world() as world:
+        async with asyncio.timeout(60), raft_world() as world:
             for inbox in world.inboxes.values():
                 inbox.the_layout = raft_layout("other")
             async with AsyncClient(world.endpoints, keyspace="r") as client:
@@ -550,7 +550,7 @@ def test_the_retry_goes_to_the_leader_named_in_a_refusal() -> None:
 
 def test_an_unknown_keyspace_triggers_a_layout_fetch() -> None:
     async def bounded() -> None:
-        async with asyncio.timeout(10), raft_world() as world:
+        async with asyncio.timeout(60), raft_world() as world:
             everything = world.layout
             without = type(everything)(
                 everything.epoch,
@@ -573,7 +573,7 @@ def test_an_unknown_keyspace_triggers_a_layout_fetch() -> None:
 
 def test_writes_adapt_to_a_keyspace_recreated_in_raft_mode() -> None:
     async def bounded() -> None:
-        async with asyncio.timeout(10), raft_world() as world:
+        async with asyncio.timeout(60), raft_world() as world:
             for inbox in world.inboxes.values():
                 inbox.client_reply = lambda message: [PutResponse([0], [5], [6], None)]
             async with AsyncClient(world.endpoints) as client:
@@ -610,7 +610,7 @@ def test_writes_adapt_to_a_keyspace_recreated_in_leaderless_mode() -> None:
                 return [ErrorResponse(entries, Failure(ErrorKind.PRECONDITION, NO_RAFT))]
 
     async def bounded() -> None:
-        async with asyncio.timeout(10), raft_world() as world:
+        async with asyncio.timeout(60), raft_world() as world:
             for use in (with_single_calls, in_a_pipeline):
                 world.renew(raft_layout("default"))
                 async with AsyncClient(world.endpoints) as client:

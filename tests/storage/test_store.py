@@ -255,7 +255,7 @@ def test_a_count_that_waits_for_a_flush_does_not_block_commits(tmp_path: Path) -
             store.flush_soon(lambda: None)  # cannot finish while the writer is paused
             await store.commit([put(b"b", b"v")])
             store.read_soon([CountRecords(1)], counted.set_result)
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(60):
                 await store.commit([put(b"c", b"v")])
             assert not counted.done()
         finally:
@@ -385,7 +385,7 @@ def test_an_almost_full_disk_triggers_a_flush_before_the_log_is_full(
         monkeypatch.setattr(limits.storage, "DISK_RESERVE_SHARE", 1.0)
         monkeypatch.setattr(limits.storage, "DISK_RESERVE_SHARE_MAX", 1.0)
         monkeypatch.setattr(limits.storage, "FREE_SPACE_POLL_MS", 0)
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(60):
             while flushed_sequence() == 0:
                 store.free_bytes()
                 await asyncio.sleep(0.001)

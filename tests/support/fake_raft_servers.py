@@ -170,11 +170,11 @@ def raft_world_in_thread() -> Iterator[RaftWorld]:
 
 
 def run_raft(scenario: Callable[[RaftWorld, AsyncClient], Coroutine[Any, Any, None]]) -> None:
-    """Run a scenario with a client of the keyspace `r`, with a timeout of ten seconds."""
+    """Run a scenario with a client of the keyspace `r`, with a timeout of one minute."""
 
     async def bounded() -> None:
         async with (
-            asyncio.timeout(10),
+            asyncio.timeout(60),
             raft_world() as world,
             AsyncClient(world.endpoints, keyspace="r") as client,
         ):

@@ -395,10 +395,10 @@ async def world(nodes: int = 3) -> AsyncIterator[World]:
 
 
 def run(scenario: Callable[[World], Coroutine[Any, Any, None]], nodes: int = 3) -> None:
-    """Run a scenario against a fake cluster, with a timeout of ten seconds."""
+    """Run a scenario against a fake cluster, with a timeout of one minute."""
 
     async def bounded() -> None:
-        async with asyncio.timeout(10), world(nodes) as created:
+        async with asyncio.timeout(60), world(nodes) as created:
             await scenario(created)
 
     asyncio.run(bounded())

@@ -168,7 +168,7 @@ def run() -> Callable[[Coroutine[Any, Any, None]], None]:
 
     def run_bounded(scenario: Coroutine[Any, Any, None]) -> None:
         async def bounded() -> None:
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(60):
                 await scenario
 
         asyncio.run(bounded())

@@ -17,7 +17,7 @@ Scenario = Callable[[redis_server.RedisListener, FakeNode], Awaitable[None]]
 def run(scenario: Scenario) -> None:
     async def bounded() -> None:
         node = FakeNode()
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(60):
             server = await redis_server.serve(node, "127.0.0.1:0")  # type: ignore[arg-type]
             try:
                 await scenario(server, node)

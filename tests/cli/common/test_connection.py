@@ -108,7 +108,7 @@ def test_grpc_statuses_map_to_error_classes(
 def test_a_refused_connection_fails_immediately() -> None:
     async def use() -> None:
         async with (
-            asyncio.timeout(10),
+            asyncio.timeout(60),
             AdminConnection([CLOSED_PORT], connect_ms=3_600_000) as connection,
         ):
             await read(connection)

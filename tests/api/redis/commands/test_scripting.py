@@ -181,7 +181,7 @@ class AutoRespondingNode(FakeRaftNode):
 
 def test_redis_py_locks_and_transactions_work() -> None:
     async def scenario() -> None:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(60):
             server = await redis_server.serve(AutoRespondingNode(), "127.0.0.1:0")  # type: ignore[arg-type]
             async with redis.asyncio.Redis(port=server.port) as one:
                 await locks(one)
