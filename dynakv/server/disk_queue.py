@@ -36,16 +36,16 @@ class Disk(Protocol):
     def commit_soon(
         self,
         operations: list[WriteOperation],
-        done: Callable[[list[WriteOperationResult] | StorageError], None],
+        callback: Callable[[list[WriteOperationResult] | StorageError], None],
     ) -> None:
-        """Apply the operations in one durable transaction, then pass their results to `done`."""
+        """Apply the operations in one durable transaction; pass their results to `callback`."""
 
     def read_soon(
         self,
         requests: list[ReadOperation],
-        done: Callable[[list[ReadOperationResult] | StorageError], None],
+        callback: Callable[[list[ReadOperationResult] | StorageError], None],
     ) -> None:
-        """Read committed rows, then pass one result per request to `done`."""
+        """Read committed rows, then pass one result per request to `callback`."""
 
     @property
     def commit_sequence(self) -> int:

@@ -66,11 +66,11 @@ class FakeDisk:
         self.commit_sequence = 0
         self.space = (1 << 40, 1 << 40)  # Free and total bytes.
 
-    def commit_soon(self, operations: list[Any], done: Callable[[Any], None]) -> None:
-        self.commits.append((operations, done))
+    def commit_soon(self, operations: list[Any], callback: Callable[[Any], None]) -> None:
+        self.commits.append((operations, callback))
 
-    def read_soon(self, requests: list[Any], done: Callable[[Any], None]) -> None:
-        self.reads.append((requests, done))
+    def read_soon(self, requests: list[Any], callback: Callable[[Any], None]) -> None:
+        self.reads.append((requests, callback))
 
     def free_bytes(self) -> tuple[int, int]:
         return self.space
