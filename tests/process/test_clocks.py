@@ -60,6 +60,8 @@ class FakeClock:
             "FAKETIME_CACHE_DURATION": "1",
             "DONT_FAKE_MONOTONIC": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            # Otherwise timed waits on condition variables return at once, and the node spins.
+            "FAKETIME_FORCE_MONOTONIC_FIX": "0",
         }
 
     def set(self, offset_s: int) -> None:
@@ -121,9 +123,7 @@ async def test_a_node_stops_coordinating_after_a_clock_jump_and_writes_no_wrong_
                     await assert_refuses_to_coordinate(clients)
                 await assert_status_reports_the_clock(cluster)
                 await load.wait_for_writes(200)
-            # The node still works as a replica, based on the last wall time that was in sync. Only
-            # a few calls are made, because libfaketime disturbs gRPC's timed waits and slows the
-            # process.
+            # The node still works as a replica, based on the last wall time that was in sync.
             await clients.wait_readable(OTHERS)
             for number in range(10):
                 key, node = b"key-%03d" % number, OTHERS[number % 2]
