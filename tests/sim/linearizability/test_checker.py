@@ -178,7 +178,7 @@ def test_verdict_names_the_operation_that_no_order_explains() -> None:
 
 
 def append(f: str, value: object, result: object, started: int, ended: int | None) -> Operation:
-    return Operation(started, f, "k", value, started, ended, result)  # type: ignore[arg-type]
+    return Operation(started, f, "k", value, started, ended, result)
 
 
 @pytest.mark.parametrize(
@@ -346,9 +346,7 @@ def tiny(draw: st.DrawFn, append_only: bool) -> list[Operation]:
             mismatch = ended is not None and draw(st.booleans())
         else:
             value = draw(values)
-        made.append(
-            Operation(order, f, "k", value, started, ended, result, mismatch, order)  # type: ignore[arg-type]
-        )
+        made.append(Operation(order, f, "k", value, started, ended, result, mismatch, order))
     return made
 
 
