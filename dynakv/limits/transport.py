@@ -3,7 +3,7 @@
 A node has three connections, or *lanes*, to each peer: control, data and bulk. A *frame* is one
 transmission on a lane, and holds any number of requests or responses, its *parts*.
 
-The clients use the same reconnect and keepalive times.
+The Python client derives its reconnect and keepalive times from these.
 """
 
 from typing import Final

@@ -169,7 +169,9 @@ class Writer(Connection):
         self._wal_index_path = Path(f"{database}-shm")
         self._wal_index = -1
         self._frames_at_checkpoint = 0  # size of the WAL in pages after the last checkpoint
-        self._flush_failed = False  # set once a job has failed; nothing is written after that
+        # True while a flush runs, and permanently after one has failed. Nothing is written after a
+        # failure.
+        self._flush_incomplete = False
         # A long read pins the WAL, so a checkpoint must not wait for it.
         self.long_read_running = False
         self._loop = asyncio.get_running_loop()
@@ -197,9 +199,9 @@ class Writer(Connection):
         self._tx.put_nowait((cast("asyncio.Future[None]", callback), job))
 
     def _flush(self, memtable: Memtable) -> None:
-        if self._flush_failed:
+        if self._flush_incomplete:
             return
-        self._flush_failed = True  # stays set if anything below raises
+        self._flush_incomplete = True  # stays set if anything below raises
         succeeded = False
         try:
             if memtable.last_batch is not None:
@@ -214,7 +216,7 @@ class Writer(Connection):
             if not succeeded:
                 self._memtables.fail()
         self._memtables.finish_flush()
-        self._flush_failed = False
+        self._flush_incomplete = False
         if vacuum.is_needed(self._conn, disk_almost_full=self.disk_almost_full):
             self._loop.call_soon_threadsafe(self._schedule_vacuum)
 
@@ -227,7 +229,7 @@ class Writer(Connection):
         Raises:
             StorageError: An earlier flush failed, so the database is incomplete.
         """
-        if self._flush_failed:
+        if self._flush_incomplete:
             raise StorageError(
                 "the database is incomplete because an earlier memtable flush failed"
             )
@@ -259,7 +261,7 @@ class Writer(Connection):
 
         Runs on the writer thread.
         """
-        if self._flush_failed or self.long_read_running:
+        if self._flush_incomplete or self.long_read_running:
             return self.long_read_running  # retry later: moved pages would accumulate in the WAL
         more = vacuum.run_step(self._conn, disk_almost_full=self.disk_almost_full)
         if not more or self._is_checkpoint_due():
@@ -312,7 +314,7 @@ class Writer(Connection):
         if self._vacuum_timer is not None:
             self._vacuum_timer.cancel()
         try:
-            if checkpoint and not self._flush_failed:
+            if checkpoint and not self._flush_incomplete:
                 await self.run(partial(flush.set_log_in_use, in_use=False))
                 await self.run(_truncate_wal)
         finally:

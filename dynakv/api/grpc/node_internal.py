@@ -246,7 +246,7 @@ class ResponseQueue:
             self._wake()
 
     def _schedule_delayed_flush(self) -> None:
-        """Delay the acknowledgement of Raft messages, to send it along with later responses."""
+        """Delay the receipt for a batch of Raft messages, to send it with later responses."""
         if self._flush_timer is None:
             self._flush_timer = self._loop.call_later(
                 limits.transport.ACK_DELAY_MS / 1000, self._wake

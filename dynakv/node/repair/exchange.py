@@ -175,14 +175,13 @@ class Exchange:
             self._ctx.runtime.now.mono_ms + self._ctx.config.repair_recheck_ms, self.start
         )
 
-    def _record_equal(self, keyspace: int, counted: int = 1) -> None:
+    def _record_equal(self, keyspace: int) -> None:
         """Count a shard group as equal on both nodes, either already or after its repair.
 
         After a keyspace's last group, this records when the keyspace was last fully compared with
-        the peer. `counted` is 0 if the metrics already include the group.
+        the peer. The caller updates the metric `groups_compared`.
         """
         now_ms = self._ctx.runtime.now.mono_ms
-        self._ctx.metrics.groups_compared += counted
         self._task.done += 1
         self._remaining[keyspace] -= 1
         if (

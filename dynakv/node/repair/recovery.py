@@ -68,7 +68,11 @@ class ReplicaRecovery:
             self._start_polling()
 
     def mark_recovering(self, groups: list[tuple[int, int]], reason: str) -> None:
-        """Durably mark groups, given as (keyspace ID, group), as recovering from data loss."""
+        """Mark shard groups, given as (keyspace ID, group), as recovering from data loss.
+
+        The mark takes effect at once. Its write to disk is queued, and this method does not wait
+        for it.
+        """
         ctx = self._ctx
         known = ctx.store.recovering.keys() - self._finishing.keys()
         marked = [group_id for group_id in groups if group_id not in known]

@@ -262,7 +262,7 @@ class _GCAttempt:
         self._send_to_all(placement, fence, partial(self._repair, 0))
 
     def _repair(self, sessions_done: int) -> None:
-        """Step 2: repair with the next replica. After two rounds, let all replicas purge (step 3).
+        """Step 2: repair with the next replica. After two passes, let all replicas purge (step 3).
 
         `sessions_done` is the number of repair sessions that this attempt has completed.
         """

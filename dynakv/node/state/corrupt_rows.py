@@ -8,7 +8,7 @@ those writes finished.
 
 This state is kept in memory only. A restart merely starts the delay again.
 
-If too few other replicas will ever answer, an operator can accept the possible loss.
+If too many other replicas are permanently lost, an operator can accept the possible data loss.
 `node/repair/corruption.py` performs the repairs.
 """
 

@@ -25,9 +25,11 @@ _SAMPLES_MIN: Final = 100  # With fewer samples than this, the 99th percentile i
 
 
 class PeerLatency:
-    """Tracks how fast each node responds, to order replicas and to time and limit hedged reads.
+    """Decides when a read is hedged, and which peers are too slow to be contacted first.
 
-    A hedged read is one that is also sent to further replicas because the first ones are slow. All
+    A hedged read is one that is also sent to further replicas because the first ones are slow. The
+    hedge delay comes from one latency histogram for all nodes together. Replicas are not ranked by
+    latency: a peer is merely flagged as slow while it leaves a request unanswered for too long. All
     times are monotonic milliseconds.
     """
 

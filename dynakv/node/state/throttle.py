@@ -3,8 +3,8 @@
 Anti-entropy, streaming and handoff process one page of rows at a time. Such a page is a unit of
 work. If client requests arrive during a unit, `BackgroundThrottle` follows it with a pause that is
 proportional to its duration. Background work therefore gets a fixed share of the time, however busy
-the machines are: whatever slows down the requests also slows down the background work. An idle node
-does not pause.
+the machines are: whatever slows down the requests also slows down the background work. A node with
+few requests does not pause, and a single pause has an upper limit.
 
 `SerialQueue` runs expensive jobs one at a time.
 """

@@ -2,8 +2,9 @@
 
 Flags override environment variables (`DYNAKV__SECTION__KEY`), which override the file, which
 overrides the defaults. An unknown key is an error, and the message suggests the closest known key.
-Each error names the field, its value, its source and the violated limit. All errors are reported
-together. This module opens no socket and no data directory.
+Each error names the field, its value, its source and the violated limit. All invalid values are
+reported together. Conflicts between settings are checked only when every value is valid. This
+module opens no socket and no data directory.
 """
 
 import os

@@ -3,7 +3,7 @@
 When a node removes a hint from its disk, the target must have the hinted record or a newer one, or
 the node must have queued the shard group for repair. Writes at or below the target's GC fence (the
 timestamp up to which it rejects writes as too old) need not be delivered. A target is exempt if it
-is recovering, has a corrupt row for the key, or is not an established replica of the key.
+is recovering, has a corrupt row for the key, or is still joining or has left the key's group.
 
 After all faults have ended, no hints may remain.
 """

@@ -252,7 +252,10 @@ class SnapshotService:
 
 
 def _read_status(path: Path) -> SnapshotStatus:
-    """Return the status of a snapshot file, which is FAILED if it is corrupt. Raises OSError."""
+    """Return the status of a snapshot file, which is FAILED if its header or state is unreadable.
+
+    The records are not verified here. Raises OSError.
+    """
     stat = path.stat()
     sequence, error = 0, ""
     try:

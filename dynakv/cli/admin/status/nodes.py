@@ -89,7 +89,7 @@ class NodeReport(Struct, frozen=True):
         """
         notes = []
         if corrupt_rows := self.counters.get("corrupt_rows", 0):
-            notes.append(f"has detected corrupt rows since it started: {corrupt_rows:,}")
+            notes.append(f"has detected {corrupt_rows:,} corrupt row(s) since it started")
         if dropped_hints := self.counters.get("hints_dropped_for_space", 0):
             notes.append(
                 f"has dropped hints for lack of space since it started: {dropped_hints:,}"

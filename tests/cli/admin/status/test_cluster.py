@@ -98,7 +98,7 @@ def test_past_corruption_is_a_note_and_not_a_problem() -> None:
     )
     assert (result.health, result.problems) == (Health.HEALTHY, [])
     assert format_table(result, color=False).endswith(
-        "- n2 has detected corrupt rows since it started: 7"
+        "- n2 has detected 7 corrupt row(s) since it started"
     )
 
 
