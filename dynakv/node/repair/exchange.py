@@ -123,6 +123,7 @@ class Exchange:
         differing: dict[tuple[int, int], list[int]] = {}
         for group_id, comparison in zip(batch, response.comparisons, strict=True):
             if comparison is TreeComparison.EQUAL:
+                self._ctx.metrics.groups_compared += 1
                 self._record_equal(group_id[0])
             elif comparison is TreeComparison.DIFFERS:
                 start = len(differing) * LEAVES
@@ -161,6 +162,7 @@ class Exchange:
             callback = partial(self._on_session_end, keyspace)
             self._anti_entropy.repair_group(keyspace, group, self.peer, callback, leaves)
         else:
+            self._ctx.metrics.groups_compared += 1
             self._record_equal(keyspace)
             self._finish_group()
 
@@ -196,7 +198,7 @@ class Exchange:
         self._task.bytes += result.bytes_in + result.bytes_out
         if result.outcome is RepairOutcome.DONE:
             # `AntiEntropy` has already counted the session.
-            self._record_equal(keyspace, counted=0)
+            self._record_equal(keyspace)
         elif result.outcome is RepairOutcome.NOT_READY:
             self._not_ready += 1
         else:
