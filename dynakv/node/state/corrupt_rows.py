@@ -29,7 +29,7 @@ def format_corruption_advice(nodes: Iterable[str]) -> str:
         return ""
     return (
         f"; the data is corrupt on {', '.join(names)}: it will be repaired from other replicas (if"
-        " too few of them will ever answer, run"
+        " too many of them are permanently lost, run"
         f" `dynakv-admin accept-data-loss --node {names[0]}`)"
     )
 
