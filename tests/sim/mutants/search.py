@@ -91,15 +91,15 @@ SEARCHES = {
     # Recovery from data loss
     "recovering_replica_serves_reads": Search(scenarios.DISK_ROLLBACK, 1, "L7"),
     "rollback_not_detected": Search(scenarios.DISK_ROLLBACK, 2, "L7"),
-    "recovery_from_too_few_replicas": Search(scenarios.DISK_ROLLBACK, 2, "L7"),
+    "recovery_from_too_few_replicas": Search(scenarios.DISK_ROLLBACK, 1, "L7"),
     "recovering_mark_not_durable": Search(scenarios.DISK_ROLLBACK_WITH_RESTARTS, 1, "L7"),
     # Keyspace changes
-    "keyspace_id_reused": Search(scenarios.KEYSPACE_CHANGES, 2, "K1"),
+    "keyspace_id_reused": Search(scenarios.KEYSPACE_CHANGES, 1, "K1"),
     "layout_not_persisted": Search(scenarios.KEYSPACE_CHANGES_WITH_RESTARTS, 1, "K2"),
-    "change_acked_by_meta_leader_alone": Search(scenarios.SLOW_KEYSPACE_CHANGES, 1, "K1"),
+    "change_acked_by_meta_leader_alone": Search(scenarios.SLOW_KEYSPACE_CHANGES, 2, "K1"),
     "dropped_keyspace_not_cleaned_up": Search(scenarios.KEYSPACE_CHANGES, 1, "L12"),
     # Ring changes
-    "epoch_not_compared": Search(scenarios.RING_DELAYED_WRITES, 3, "L7"),
+    "epoch_not_compared": Search(scenarios.RING_DELAYED_WRITES, 2, "L7"),
     "read_repair_to_former_replicas": Search(scenarios.RING_READ_REPAIR, 1, "L7"),
     "quorum_off_by_one": Search(scenarios.RING_CHANGES, 1, "L7"),
     "caught_up_before_streaming": Search(scenarios.RING_SLOW_STREAMING, 1, "L7"),
@@ -108,7 +108,7 @@ SEARCHES = {
     "revert_skips_a_group": Search(scenarios.RING_REVERTS, 1, "L11"),
     "new_replica_without_gc_fence": Search(scenarios.RING_LATE_WRITES, 1, "L3"),
     "rejoin_before_handoff": Search(scenarios.RING_WEIGHT_CHANGES, 1, "L4"),
-    "handoff_bypasses_gc_fence": Search(scenarios.RING_OLD_DIRECTORIES, 1, "L3"),
+    "handoff_bypasses_gc_fence": Search(scenarios.RING_OLD_DIRECTORIES, 2, "L3"),
     "handoff_skipped": Search(scenarios.RING_PARTIAL_WRITES, 1, "L11"),
     # Raft keyspaces
     "responds_before_durable": Search(scenarios.RAFT_HEALTHY, 1, "raft persisted before sent"),
@@ -129,7 +129,7 @@ SEARCHES = {
     "read_without_quorum": Search(scenarios.RAFT_ISOLATED_LEADER, 1, "raft linearizability"),
     "leads_without_quorum": Search(scenarios.RAFT_ISOLATED_LEADER, 1, "raft linearizability"),
     "stale_read_ignores_max_age": Search(scenarios.RAFT_ISOLATED_LEADER, 1, "raft staleness"),
-    "new_replica_bootstraps_group": Search(scenarios.RAFT_RING_CHANGES, 3, "raft monotonic term"),
+    "new_replica_bootstraps_group": Search(scenarios.RAFT_RING_CHANGES, 2, "raft monotonic term"),
 }
 
 # The simulator has not found these mutants. Unit tests of the replica's epoch check find the first
