@@ -2,6 +2,7 @@
 
 import faulthandler
 import os
+import signal
 import tempfile
 from pathlib import Path
 
@@ -23,8 +24,11 @@ STDERR = pytest.StashKey[int]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Keep a descriptor of the real stderr, which pytest redirects while a test runs."""
+    # Keep a descriptor of the real stderr, which pytest redirects while a test runs.
     config.stash[STDERR] = os.dup(2)
+    # A shell starts background jobs with SIGINT ignored, and their children inherit that. Tests
+    # of Ctrl-C need the normal behavior.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -72,7 +72,7 @@ def test_the_only_copy_of_a_key_is_discarded_when_an_operator_accepts_the_loss()
     cluster = Cluster(1, config=CONFIG)
     cluster.put(b"k", b"v")
     cluster.corrupt_row("n1", b"k")
-    advice = "corrupt on n1: it will be repaired from other replicas (if too few of them will"
+    advice = "corrupt on n1: it will be repaired from other replicas (if too many of them are"
     for _ in range(2):
         for parts in (
             cluster.request(GetRequest("default", [b"k"])),
