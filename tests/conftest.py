@@ -26,8 +26,9 @@ STDERR = pytest.StashKey[int]()
 def pytest_configure(config: pytest.Config) -> None:
     # Keep a descriptor of the real stderr, which pytest redirects while a test runs.
     config.stash[STDERR] = os.dup(2)
-    # A shell starts background jobs with SIGINT ignored, and their children inherit that. Tests
-    # of Ctrl-C need the normal behavior.
+    # A shell starts background jobs with SIGINT ignored, and nohup ignores SIGHUP. Child processes
+    # inherit that, but the tests that send these signals need the normal behavior.
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
