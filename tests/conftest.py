@@ -1,6 +1,7 @@
 """Settings for the whole test suite: timeouts by tier, and reproducible property tests."""
 
 import faulthandler
+import gc
 import os
 import signal
 import tempfile
@@ -38,6 +39,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         tier = next((tier for tier in TIMEOUTS_S if item.get_closest_marker(tier)), None)
         if tier is not None:
             item.add_marker(pytest.mark.timeout(TIMEOUTS_S[tier]))
+
+
+def pytest_collection_finish() -> None:
+    """Exempt the collected tests and modules from garbage collection, which would rescan them."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -258,6 +258,7 @@ def test_a_lost_result_is_recovered_by_a_retry_on_another_node() -> None:
 
 
 @pytest.mark.parametrize(("count", "size"), [(40, VALUE_BYTES_MAX), (10, VALUE_BYTES_HARD_MAX)])
+@pytest.mark.slow
 def test_concurrent_deletes_return_all_of_their_large_values(count: int, size: int) -> None:
     """The values exceed both one response and the results that a group stores for retries."""
 

@@ -48,6 +48,7 @@ def _fuzz(cluster: FuzzedCluster, seed: int) -> None:
 
 
 @pytest.mark.parametrize(("run", "seeds"), [(raft, 30), (leaderless, 25)])
+@pytest.mark.slow
 def test_no_fuzzed_frame_crashes_a_node(run: Callable[[int], FuzzedCluster], seeds: int) -> None:
     clusters = [run(seed) for seed in range(seeds)]
     assert sum(cluster.mutations for cluster in clusters) > 15 * seeds

@@ -9,6 +9,8 @@ end the faults stop, and the replicas must converge.
 from collections.abc import Callable
 from random import Random
 
+import pytest
+
 from dynakv.core.record import Record, covers
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
@@ -318,13 +320,16 @@ def test_guarantees_hold_when_messages_are_lost_delayed_and_reordered() -> None:
     run_seeds(0, SEEDS, corruption=False, crashes=False)
 
 
+@pytest.mark.slow
 def test_guarantees_hold_when_rows_become_corrupt() -> None:
     run_seeds(1_000, SEEDS, corruption=True, crashes=False)
 
 
+@pytest.mark.slow
 def test_guarantees_hold_when_nodes_restart_and_clocks_jump() -> None:
     run_seeds(2_000, SEEDS, corruption=False, crashes=True)
 
 
+@pytest.mark.slow
 def test_guarantees_hold_under_all_faults_together() -> None:
     run_seeds(3_000, SEEDS, corruption=True, crashes=True)

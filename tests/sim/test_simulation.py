@@ -111,6 +111,7 @@ def test_clusters_of_any_size_serve_requests_without_faults(nodes: int) -> None:
     assert failed <= {"failed invalid", "failed unavailable"}
 
 
+@pytest.mark.slow
 def test_trace_does_not_depend_on_the_python_hash_seed() -> None:
     command = [sys.executable, "-m", "dynakv.sim", "--seed", "4", "--minutes", "0.05", "--quiet"]
     hashes = []
@@ -153,6 +154,7 @@ def test_nodes_gossip_and_have_a_meta_group_as_in_production(raft: bool) -> None
             assert len(process.node.gossip_states()) >= 2  # the gossip states of the peers
 
 
+@pytest.mark.slow
 def test_run_with_too_little_load_fails() -> None:
     idle = replace(draw(3, 30), calls_per_s=1, keys_per_call_max=1, script_share=0.0)
     result = simulate(idle)

@@ -121,6 +121,7 @@ async def scan_all(store: Store, groups: list[int], rows_max: int, *, keys_only:
 
 
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.slow
 def test_reads_scans_and_counts_see_unflushed_rows(tmp_path: Path, seed: int) -> None:
     rng, model, clock = random.Random(seed), Model(), iter(range(1 << 40, 1 << 41))
 
@@ -288,6 +289,7 @@ def test_large_values_are_not_deferred(tmp_path: Path) -> None:
     with_store(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_deleting_large_rows_does_not_load_them_all_into_memory(tmp_path: Path) -> None:
     size, count = 1 << 20, 50
     keys = [b"%d" % i for i in range(3 * count)]

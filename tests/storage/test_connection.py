@@ -85,6 +85,7 @@ def test_the_wal_is_reused_after_checkpoints_and_stays_small(tmp_path: Path) -> 
     with_store(tmp_path, scenario, log_bytes_max=1 << 20)
 
 
+@pytest.mark.slow
 def test_a_wal_that_grew_during_a_long_read_is_truncated_afterwards(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([put(b"k", b"v")])

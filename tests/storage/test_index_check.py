@@ -67,6 +67,7 @@ def detects_corruption(read: Callable[[], list[Row]], expected: list[Row]) -> bo
     return False
 
 
+@pytest.mark.slow
 def test_a_read_finds_its_key_or_detects_the_corruption() -> None:
     for connection in corrupt_databases():
         reads = [(partial(rows.fetch, connection, [row_key]), row) for row_key, row in ROWS.items()]
@@ -74,6 +75,7 @@ def test_a_read_finds_its_key_or_detects_the_corruption() -> None:
 
 
 @pytest.mark.parametrize(("groups", "start"), [(GROUPS, b""), ([3], b""), ([2, 4], b"4")])
+@pytest.mark.slow
 def test_a_scan_is_complete_or_detects_the_corruption(groups: list[int], start: bytes) -> None:
     expected = strip_values(
         row for (_, g, key), row in ROWS.items() if g in groups and start < key < b"8"

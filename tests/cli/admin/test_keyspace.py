@@ -180,6 +180,7 @@ def test_list_and_show_as_tables_and_as_json(capsys: pytest.CaptureFixture[str])
         )
 
 
+@pytest.mark.slow
 def test_list_reports_nodes_with_an_outdated_layout(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -85,6 +85,7 @@ def run(*args: str) -> int:
     return terminal.exit_code("dynakv-admin", app, EXIT_CODES, ["raft", *args])
 
 
+@pytest.mark.slow
 def test_status_queries_every_node(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(3) as nodes:
         nodes[0].raft_groups = [group_led_by_n1(0)]
@@ -133,6 +134,7 @@ def test_transfer_leader_exits_with_1_if_only_the_target_is_down(
     assert "127.0.0.1" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_rebalance_is_sent_to_every_node(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(3) as nodes:
         nodes[0].groups_to_hand_off = 1

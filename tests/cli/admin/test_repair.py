@@ -91,6 +91,7 @@ def test_a_timeout_is_reported_with_the_last_error(capsys: pytest.CaptureFixture
     assert "did not finish within 100ms on n1 (n1 with n2: n2 is down)" in stderr
 
 
+@pytest.mark.slow
 def test_a_node_that_stops_responding_does_not_count_as_finished(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -52,6 +52,7 @@ def test_json_includes_tasks_and_errors() -> None:
     assert (task_json["done"], task_json["total"], task_json["remaining_ms"]) == (64, 256, 12_000)
 
 
+@pytest.mark.slow
 def test_the_command_queries_every_node_even_if_one_hangs(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -68,6 +68,7 @@ def test_calls_use_learned_endpoints_after_the_configured_node_stops() -> None:
     run(scenario)
 
 
+@pytest.mark.slow
 def test_a_node_of_another_cluster_at_a_reused_address_rejects_requests() -> None:
     async def scenario(world: World) -> None:
         advertise_addresses(world)

@@ -19,6 +19,7 @@ def run(seed: int) -> Cluster:
     return cluster
 
 
+@pytest.mark.slow
 def test_random_faults_violate_no_invariant() -> None:
     total: Counter[str] = Counter()
     for seed in range(48):

@@ -274,6 +274,7 @@ def test_a_rebuild_skips_a_scanned_corrupt_row_and_aborts_if_that_row_changes() 
     st.booleans(),
 )
 @settings(max_examples=400)
+@pytest.mark.slow
 def test_a_rebuild_with_concurrent_writes_equals_a_scan(
     stored: list[Record], steps: list[tuple[str, Record]], size: int, empty: bool
 ) -> None:

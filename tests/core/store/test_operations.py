@@ -1,5 +1,6 @@
 """Tests of the storage operations, against a simple model that handles one record at a time."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -189,6 +190,7 @@ def test_apply_matches_the_model(batch: list[WriteOperation], table: Rows) -> No
 
 
 @given(operations, tables(), st.data())
+@pytest.mark.slow
 def test_a_batch_may_be_split_anywhere(
     batch: list[WriteOperation], table: Rows, data: st.DataObject
 ) -> None:
@@ -199,6 +201,7 @@ def test_a_batch_may_be_split_anywhere(
 
 
 @given(operations, tables())
+@pytest.mark.slow
 def test_only_changed_rows_are_written_and_never_with_an_older_record(
     batch: list[WriteOperation], table: Rows
 ) -> None:
@@ -214,6 +217,7 @@ def test_only_changed_rows_are_written_and_never_with_an_older_record(
 
 
 @given(operations, tables())
+@pytest.mark.slow
 def test_before_and_after_are_the_same_object_if_nothing_changed(
     batch: list[WriteOperation], table: Rows
 ) -> None:

@@ -90,6 +90,7 @@ def test_the_replicas_of_a_group_are_spread_over_the_zones_as_evenly_as_possible
 
 
 @given(rings())
+@pytest.mark.slow
 def test_the_order_of_the_candidates_does_not_matter(
     ring: tuple[list[NodeCapacity], int, int],
 ) -> None:

@@ -272,6 +272,7 @@ def test_bars_share_a_baseline_and_larger_values_are_taller() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_smallest_comparison_runs_every_section(
     tmp_path: Path,
 ) -> None:

@@ -99,6 +99,7 @@ def test_closed_loop_times_out_on_a_silent_connection() -> None:
     assert result.done
 
 
+@pytest.mark.slow
 def test_open_loop_sends_the_scheduled_number_in_each_second() -> None:
     client = FakeClient(lambda kind, key: "")
     started_seconds: list[int] = []
@@ -135,6 +136,7 @@ def test_completion_rate_counts_responses_when_they_arrive() -> None:
     asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_open_loop_counts_failed_and_unanswered_requests() -> None:
     class AnswersEveryOther(FakeClient):
         def _answer(self, requests: Requests, tag: Any) -> None:

@@ -407,6 +407,7 @@ def test_an_unfinished_get_releases_its_value_at_the_deadline() -> None:
     assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
+@pytest.mark.slow
 def test_reads_avoid_a_stalled_local_disk_until_it_recovers() -> None:
     cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"v", w=3)

@@ -1,5 +1,7 @@
 """Tests that a node that restarts without its acknowledged data is detected and recovers."""
 
+import pytest
+
 from dynakv import limits
 from dynakv.core.store.operations import PutMetadata
 from dynakv.node.messages.membership import PeerHeartbeatRequest
@@ -134,6 +136,7 @@ def restart_all(cluster: Cluster, *nodes: str) -> None:
         cluster.pass_ms(50)
 
 
+@pytest.mark.slow
 def test_reports_about_evicted_runs_cause_no_recovery() -> None:
     cluster = cluster_with_keys()
     # The runs are too short for any node to persist its last seen commits.

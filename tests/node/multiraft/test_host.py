@@ -1,5 +1,7 @@
 """Tests for `RaftHost`: shared writes and messages, quiescence, and stopped members."""
 
+import pytest
+
 from dynakv import limits
 from dynakv.core.statemachine.write_batch import RaftWrite
 from dynakv.core.store.disk_space import DiskUsage
@@ -110,6 +112,7 @@ def test_leaders_of_a_new_keyspace_are_balanced_from_the_start() -> None:
     assert sorted(led) == [21, 21, 22]
 
 
+@pytest.mark.slow
 def test_leadership_returns_to_the_preferred_leader() -> None:
     nodes = RaftNodes(config={"raft_balance_ms": 500})
     leader = nodes.leader(b"k")

@@ -101,6 +101,7 @@ def test_a_node_does_not_reclaim_a_manual_leadership_that_it_lost() -> None:
 
 
 @pytest.mark.parametrize("manual", [False, True])
+@pytest.mark.slow
 def test_a_node_with_a_full_disk_leads_nothing_until_it_has_space(manual: bool) -> None:
     nodes = balanced_cluster()
     leader, other = nodes.leader(KEY), nodes.followers(KEY)[0]

@@ -175,6 +175,7 @@ def test_a_pushed_record_carries_the_watermark_under_which_it_was_read() -> None
     assert save.watermarks == [0]
 
 
+@pytest.mark.slow
 def test_many_pages_are_compared_to_the_last_key() -> None:
     cluster = pair()
     keys = keys_of(cluster, 3 * limits.repair.PAGE_ROWS_MAX + 20)

@@ -2,6 +2,7 @@
 
 from typing import Any, cast
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -60,6 +61,7 @@ def test_a_request_without_affected_entries_gets_no_response() -> None:
         )
     )
 )
+@pytest.mark.slow
 def test_every_entry_is_answered_once_to_its_request_for_any_partition(
     drawn: tuple[list[int], list[int]],
 ) -> None:

@@ -131,6 +131,7 @@ def test_a_node_removed_while_it_was_down_learns_of_it_when_it_returns() -> None
 
 
 @pytest.mark.parametrize("killed", [False, True])
+@pytest.mark.slow
 def test_a_returning_node_does_not_confuse_new_members_with_old_ones_of_the_same_name(
     killed: bool,
 ) -> None:
@@ -172,6 +173,7 @@ def test_a_returning_node_does_not_confuse_new_members_with_old_ones_of_the_same
     assert not any(entry.event == "data_loss_detected" for entry in cluster.events)
 
 
+@pytest.mark.slow
 def test_a_node_that_returns_with_its_old_directory_resurrects_no_deleted_keys() -> None:
     """The node was removed while it was down, and its name has joined again when it starts."""
     gc_config = {"gc_interval_ms": 500, "gc_pause_ms": 0, "gc_grace_ms": 2_000}

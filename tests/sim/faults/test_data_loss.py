@@ -29,5 +29,6 @@ def test_wiped_members_are_replaced_without_a_violation() -> None:
             assert group.state.replacements
 
 
+@pytest.mark.slow
 def test_no_node_is_wiped_before_all_incarnations_are_known() -> None:
     assert "wipe" not in run(3).faults.counts

@@ -281,6 +281,7 @@ def run_of_a_register(random: Random, clients: int, count: int) -> list[Operatio
 
 
 @pytest.mark.parametrize("seed", range(10))
+@pytest.mark.slow
 def test_ten_clients_of_a_key_need_few_steps(seed: int) -> None:
     made = run_of_a_register(Random(seed), 10, 200)
     (verdict,) = check(made, CAS_REGISTER)
@@ -352,6 +353,7 @@ def tiny(draw: st.DrawFn, append_only: bool) -> list[Operation]:
 
 @settings(max_examples=400, deadline=None)
 @given(tiny(append_only=False))
+@pytest.mark.slow
 def test_register_verdicts_match_the_brute_force_search(made: list[Operation]) -> None:
     expected = any(explained(order, CAS_REGISTER) for order in orders(made))
     assert passes(check(made, CAS_REGISTER)) == expected

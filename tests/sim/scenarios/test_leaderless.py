@@ -49,6 +49,7 @@ def test_ring_changes_complete_without_faults() -> None:
     assert result.counts["machines switched off"] >= 1
 
 
+@pytest.mark.slow
 def test_same_seed_gives_the_same_trace() -> None:
     first, second = (simulate_ring(draw_ring(3, 3)).trace_hash for _ in range(2))
     assert first == second

@@ -28,12 +28,14 @@ def test_no_invariant_breaks_in_half_a_minute(seed: int) -> None:
     assert explain(seed, 30) == ""
 
 
+@pytest.mark.slow
 def test_same_seed_gives_the_same_trace() -> None:
     first, second = (simulate_raft(draw_raft(3, 4)) for _ in range(2))
     assert first.trace_hash == second.trace_hash
     assert first.counts == second.counts
 
 
+@pytest.mark.slow
 def test_checker_sees_elections_states_and_messages() -> None:
     result = simulate_raft(draw_raft(4, 6))
     assert result.violation == ""
@@ -42,6 +44,7 @@ def test_checker_sees_elections_states_and_messages() -> None:
     assert result.counts["messages checked"] > 100
 
 
+@pytest.mark.slow
 def test_the_command_line_runs_raft_mode(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--raft", "--seed", "4", "--minutes", "0.05", "--quiet"]) == 0
     assert capsys.readouterr().out.startswith("seed 4: ok, ")

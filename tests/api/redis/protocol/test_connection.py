@@ -223,6 +223,7 @@ def raise_inflight_limit(harness: Harness, client: Client) -> None:
         assert client.replies() == [b"PONG"]
 
 
+@pytest.mark.slow
 def test_large_replies_reduce_the_number_of_gets_in_flight(
     harness: Harness, client: Client
 ) -> None:

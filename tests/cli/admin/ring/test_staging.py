@@ -117,6 +117,7 @@ def test_a_staged_change_can_be_planned_applied_and_reverted(
         assert "discarded the staged changes" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_apply_wait_ignores_nodes_with_an_outdated_layout(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -175,6 +176,7 @@ def test_apply_wait_fails_if_the_change_is_reverted(
     assert "the change was reverted: layout epoch 6" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_apply_wait_polls_other_nodes_if_its_endpoint_leaves(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

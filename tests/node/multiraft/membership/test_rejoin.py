@@ -59,6 +59,7 @@ def wait_until_voter(nodes: RaftNodes, node_id: str) -> None:
     raise AssertionError(f"{node_id} is not a voter again after {REJOIN_TIMEOUT_MS} ms")
 
 
+@pytest.mark.slow
 def test_a_node_that_lost_its_directory_becomes_a_voter_again_under_a_new_id() -> None:
     nodes = RaftNodes()
     nodes.put(KEY, b"v")
@@ -100,6 +101,7 @@ def test_a_member_with_a_corrupt_row_rejoins_and_keeps_its_new_id_after_a_restar
     assert nodes.value(KEY, at=follower) == b"w"
 
 
+@pytest.mark.slow
 def test_without_a_majority_no_member_is_admitted_and_no_rows_are_deleted() -> None:
     nodes = RaftNodes()
     nodes.put(KEY, b"v")
@@ -117,6 +119,7 @@ def test_without_a_majority_no_member_is_admitted_and_no_rows_are_deleted() -> N
     wait_until_voter(nodes, rest[0])
 
 
+@pytest.mark.slow
 def test_a_node_that_restarts_while_rejoining_uses_a_new_id_and_leaves_no_learner() -> None:
     nodes = RaftNodes()
     nodes.put(KEY, b"v")
@@ -145,6 +148,7 @@ def test_a_node_that_restarts_while_rejoining_uses_a_new_id_and_leaves_no_learne
     assert len(members.voters) == 3
 
 
+@pytest.mark.slow
 def test_a_learner_that_restarts_keeps_its_id() -> None:
     nodes = RaftNodes()
     nodes.put(KEY, b"v")
@@ -297,6 +301,7 @@ def test_a_member_that_loses_its_state_right_after_a_snapshot_gets_another_one()
     assert is_voter(nodes, other)
 
 
+@pytest.mark.slow
 def test_groups_that_cannot_rejoin_do_not_block_the_others() -> None:
     nodes = RaftNodes(groups=64)
     nodes.pass_ms(3_000)

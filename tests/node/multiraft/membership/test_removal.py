@@ -3,6 +3,8 @@
 from collections import deque
 from copy import deepcopy
 
+import pytest
+
 from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.store import metadata
@@ -215,6 +217,7 @@ def rows_of(cluster: RaftNodes, disk: Disk, group: int) -> list[bytes]:
     ]
 
 
+@pytest.mark.slow
 def test_a_rolled_back_node_deletes_no_rows_before_it_is_readmitted() -> None:
     cluster, node, disk, where = group_that_moved_back()
     kept = rows_of(cluster, disk, where[1])
@@ -237,6 +240,7 @@ def test_a_rolled_back_node_deletes_no_rows_before_it_is_readmitted() -> None:
     assert_members_are_replicas(cluster)
 
 
+@pytest.mark.slow
 def test_a_group_that_moves_back_during_deletion_starts_only_afterwards() -> None:
     cluster, node, disk, where = group_that_moved_back()
     cluster.disks[node] = disk
