@@ -55,13 +55,13 @@ class BulkRequest(NamedTuple):
     def _next_chunk(self, dispatcher: Dispatcher, begin: int) -> range:
         """Return the indexes of the next keys, from `begin` on, that may be sent concurrently.
 
-        Raft keyspaces apply writes in order of arrival, not by timestamp. To let the later value of
-        a repeated key win, a chunk of puts in a Raft keyspace ends before the first repeated key.
+        Writes without a client timestamp, such as those in Raft keyspaces, take effect in order of
+        arrival. To let the later value of a repeated key win, a chunk of such puts ends before the
+        first repeated key.
         """
         end = min(begin + settings.BULK_CHUNK_KEYS, len(self.keys))
-        if self.kind is OperationKind.PUT and dispatcher.cluster.router.is_raft(
-            self.options.keyspace
-        ):
+        is_raft = dispatcher.cluster.router.is_raft(self.options.keyspace)
+        if self.kind is OperationKind.PUT and (is_raft or dispatcher.coordinator_stamps):
             seen: set[bytes] = set()
             for i in range(begin, end):
                 if self.keys[i] in seen:

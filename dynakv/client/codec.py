@@ -316,6 +316,9 @@ def encode_pipeline(steps: Sequence[Sequence[Operation]], writer: int) -> pb.Pip
 
 def _encode_step(ops: Sequence[Operation], writer: int, *, previous: bool) -> pb.Step:
     keys = [op.key for op in ops]
+    # Without timestamps, the coordinator assigns them.
+    times = [op.timestamp for op in ops] if ops[0].timestamp else []
+    writers = (writer,) if times else ()
     match ops[0].kind:
         case OperationKind.GET:
             return pb.Step(get=pb.GetStep(keys=keys))
@@ -328,14 +331,13 @@ def _encode_step(ops: Sequence[Operation], writer: int, *, previous: bool) -> pb
                     expires_at_ms=_omit_if_all_zero([op.expires_at_ms for op in ops]),
                     keep_ttl=ops[0].keep_ttl,
                     previous=previous,
-                    times=[op.timestamp for op in ops],
-                    writers=(writer,),
+                    times=times,
+                    writers=writers,
                 )
             )
         case OperationKind.DELETE:
-            times = [op.timestamp for op in ops]
             return pb.Step(
-                delete=pb.DeleteStep(keys=keys, previous=previous, times=times, writers=(writer,))
+                delete=pb.DeleteStep(keys=keys, previous=previous, times=times, writers=writers)
             )
         case OperationKind.EXPIRE:
             return pb.Step(

@@ -187,6 +187,10 @@ class Dispatcher:
         self._router = self.cluster.router
         self._random = random
         self._keys_max = settings.BATCH_KEYS_MAX if client_settings.coalesce else 1
+        # A `fail_fast` client is short-lived, so its clock may rest on the handshake of a single
+        # node. If that node's clock were slow, a write would silently lose to an earlier one. The
+        # coordinator assigns the timestamp instead, and refuses if its own clock is out of sync.
+        self.coordinator_stamps = client_settings.fail_fast
         self._request_ids = RequestIds(random)
         self._queues: dict[BatchKey, BatchQueue] = {}
         # Indexed by `BatchKey.reads`.
@@ -272,7 +276,7 @@ class Dispatcher:
             raise
 
     def stamp(self, op: Operation) -> None:
-        """Assign a new HLC timestamp to a put or a delete.
+        """Assign a new HLC timestamp to a put or a delete, unless the client is `fail_fast`.
 
         The keyspace may have been recreated in another mode since the last attempt. In a Raft
         keyspace the write gets no timestamp and is converted to an atomic batch (EXECUTE) instead.
@@ -286,7 +290,7 @@ class Dispatcher:
             codec.to_raft_batch(op)
             return
         codec.from_raft_batch(op)
-        if op.kind not in STAMPED_KINDS:
+        if op.kind not in STAMPED_KINDS or self.coordinator_stamps:
             return
         time = self.cluster.clock.issue(mono_ms())
         if time is None:

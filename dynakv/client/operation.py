@@ -54,7 +54,8 @@ class Operation:
 
     * In a leaderless keyspace, a put or a delete gets its HLC `timestamp` before the first attempt.
       The timestamp changes only while `may_be_applied` is false, so that one write is never stored
-      under two different versions.
+      under two different versions. A `fail_fast` client assigns no timestamp, and does not retry a
+      write that may have been applied.
     * In a Raft keyspace, every write is an EXECUTE (an atomic batch). The `sequence` number of its
       request ID is set before the first attempt and never changes, so that the Raft group
       recognizes a retry.

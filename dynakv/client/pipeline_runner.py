@@ -8,7 +8,8 @@ Two kinds of operation fail instead of being retried once a later write of their
 
 * A read, because the retry would see that later write.
 * A write in a Raft keyspace, because the retry would overwrite the later write. Resending the
-  later write does not help, since the Raft group would treat it as a duplicate.
+  later write does not help, since the Raft group would treat it as a duplicate. The same goes
+  for the writes of a `fail_fast` client, which get their timestamps from the coordinator.
 
 If a response exceeds the message size limit, the node has still executed the whole request. The
 reads are then repeated in smaller requests.
@@ -187,8 +188,8 @@ def _last_writes(
 ) -> tuple[dict[bytes, int], dict[bytes, int]]:
     """Return two maps from a key to the index of its last write in the pipeline.
 
-    The first covers Raft writes that were applied. The second covers all writes that were or may
-    have been applied.
+    The first covers applied writes without a client timestamp, such as Raft writes. The second
+    covers all writes that were or may have been applied.
     """
     last_applied: dict[bytes, int] = {}
     last_possibly_applied: dict[bytes, int] = {}
@@ -197,7 +198,8 @@ def _last_writes(
             continue
         if not isinstance(outcome, AttemptFailure):
             last_possibly_applied[op.key] = index
-            if op.kind is OperationKind.EXECUTE:
+            is_unstamped = op.kind in STAMPED_KINDS and not op.timestamp
+            if op.kind is OperationKind.EXECUTE or is_unstamped:
                 last_applied[op.key] = index
         elif outcome.cause.is_outcome_unknown:
             last_possibly_applied[op.key] = index

@@ -48,7 +48,8 @@ class Client:
             coalesce: Batch concurrent calls into shared requests.
             learn_endpoints: Also use the addresses that the nodes advertise.
             fail_fast: Try only the given endpoints, in order and once each, instead of retrying
-                until `timeout`. This suits command-line tools.
+                until `timeout`. This suits command-line tools. The node then timestamps leaderless
+                writes, so one with an unknown outcome is not retried.
 
         Raises:
             UsageError: An argument is invalid.

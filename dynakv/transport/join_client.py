@@ -44,7 +44,7 @@ async def request_join(
         address: The peer address of that member.
         member: The node that wants to join.
         admit: Add the node immediately, without an operator's approval.
-        within_s: Timeout of the call.
+        timeout_s: Timeout of the call.
 
     Returns:
         The member's response, or the error message of a failure that is worth retrying.
@@ -115,7 +115,7 @@ async def request_ring_change(
     Args:
         addresses: Client addresses of members; at least one.
         change: The change to apply.
-        within_s: Timeout of each call. No new pass over the addresses starts after this time.
+        timeout_s: Timeout of each call. No new pass over the addresses starts after this time.
 
     Returns:
         An empty string if the change was applied, otherwise the last error.

@@ -259,8 +259,11 @@ class FakeNode(ClientPortServicer):
 
     def _write(self, step: Any, values: list[Any], ttls: list[int] | None) -> pb.StepResult:
         stored = pb.PutResults()
-        for i, (key, value, when) in enumerate(zip(step.keys, values, step.times, strict=True)):
-            writer = step.writers[0]
+        # Like a real coordinator, the fake assigns the timestamps if the client has not.
+        latest = max((record[0] for record in self.world.values.values()), default=0)
+        times = step.times or range(latest + 1, latest + 1 + len(values))
+        writer = step.writers[0] if step.writers else 1
+        for i, (key, value, when) in enumerate(zip(step.keys, values, times, strict=True)):
             before = self.world.values.get(key, (0, 0, None, 0))
             ttl = ttls[i] if ttls else 0
             after = (when, writer, value, (when >> 16) + ttl if ttl else 0)

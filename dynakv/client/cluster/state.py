@@ -44,6 +44,11 @@ class ClusterState:
         self.channels = Channels(
             grace_ms=settings.FAIL_FAST_GRACE_MS if fail_fast else settings.GRACE_MS
         )
+        self._handshake_timeout_ms = settings.CONNECT_MS
+        if fail_fast:  # A slow node gets few chances, so each is as long as an attempt of a call.
+            self._handshake_timeout_ms = max(
+                settings.CONNECT_MS, client_settings.attempt_timeout_ms
+            )
         self.clock = ClientClock(random.getrandbits(64))
         self.router = Router(
             client_settings.endpoints,
@@ -141,7 +146,7 @@ class ClusterState:
 
     async def _fetch_layout(self) -> None:
         endpoint = self.router.choose_any((), mono_ms())
-        ring = await self.channels.ring(endpoint, settings.CONNECT_MS)
+        ring = await self.channels.ring(endpoint, self._handshake_timeout_ms)
         if not isinstance(ring, AttemptFailure):
             self.update_layout(ring)
 
@@ -194,7 +199,7 @@ class ClusterState:
         have been reassigned.
         """
         sent_ms, was_open = mono_ms(), self.is_open
-        response = await self.channels.handshake(endpoint, settings.CONNECT_MS)
+        response = await self.channels.handshake(endpoint, self._handshake_timeout_ms)
         if isinstance(response, AttemptFailure):
             self._last_failure = response.text
             if not response.cause.is_node_down:
@@ -212,7 +217,7 @@ class ClusterState:
         self.clock.record_handshake(endpoint, response.wall_ms, response.hlc, sent_ms, mono_ms())
         self.router.identify(endpoint, response.node_id)
         if response.epoch > self.router.epoch:
-            ring = await self.channels.ring(endpoint, settings.CONNECT_MS)
+            ring = await self.channels.ring(endpoint, self._handshake_timeout_ms)
             if not isinstance(ring, AttemptFailure):  # Without a layout, requests go to any node.
                 self.update_layout(ring)
         self.router.mark_up(endpoint)

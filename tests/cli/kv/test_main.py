@@ -2,6 +2,7 @@ import io
 import os
 import subprocess
 import sys
+import time
 from typing import Any
 
 import grpc
@@ -10,6 +11,7 @@ import pytest
 from dynakv.cli.common import terminal
 from dynakv.cli.common.terminal import EXIT_CODES
 from dynakv.cli.kv.main import app
+from dynakv.client.settings import CONNECT_MS
 from dynakv.v1 import ring_pb2
 from tests.support.cli_store import FakeStore, serving
 
@@ -47,22 +49,32 @@ def test_level_replicas_keyspace_and_ttl_reach_the_node(store: FakeStore) -> Non
     assert (get.keyspace, get.r, get.level) == ("ks", 0, ring_pb2.LEVEL_ALL)
 
 
-def test_a_lost_write_is_retried_on_the_next_endpoint_with_the_same_stamp(store: FakeStore) -> None:
+def test_the_node_timestamps_a_write(store: FakeStore) -> None:
+    """A timestamp from one handshake with a slow clock would make the write lose to older ones."""
+    assert run("put", "k", "v") == run("delete", "k") == 0
+    put, delete = (request.steps[0] for request in store.requests)
+    assert [*put.put.times, *put.put.writers, *delete.delete.times, *delete.delete.writers] == []
+
+
+@pytest.mark.parametrize("command", [("put", "k", "v"), ("delete", "k"), ("expire", "k", "5s")])
+def test_a_lost_write_is_not_retried(store: FakeStore, command: tuple[str, ...]) -> None:
     first = FakeStore()
     first.failure = (grpc.StatusCode.UNAVAILABLE, None)
     with serving(first) as endpoint:
-        assert run("put", "k", "v", "-e", f"{endpoint},{store.endpoint}") == 0
-    ((lost,), (retried,)) = first.requests, store.requests
-    assert lost.steps[0].put.times
-    assert lost.steps == retried.steps
-
-
-def test_a_lost_expire_is_not_retried(store: FakeStore) -> None:
-    first = FakeStore()
-    first.failure = (grpc.StatusCode.UNAVAILABLE, None)
-    with serving(first) as endpoint:
-        assert run("expire", "k", "5s", "-e", f"{endpoint},{store.endpoint}") == 3
+        assert run(*command, "-e", f"{endpoint},{store.endpoint}") == 3
     assert (len(first.requests), store.requests) == (1, [])
+
+
+class SlowHandshakeStore(FakeStore):
+    def Handshake(self, request: Any, context: Any) -> Any:
+        time.sleep(1.5 * CONNECT_MS / 1000)
+        return super().Handshake(request, context)
+
+
+@pytest.mark.slow
+def test_the_timeout_also_applies_to_the_handshake() -> None:
+    with serving(SlowHandshakeStore()) as endpoint:
+        assert run("put", "k", "v", "--timeout", "30s", "-e", endpoint) == 0
 
 
 def test_a_refused_write_is_sent_to_each_endpoint_once(
