@@ -139,6 +139,7 @@ def start_in_thread(call: Callable[[], object]) -> tuple[threading.Thread, list[
 
 
 @pytest.mark.parametrize("name", ["get", "get_many", "list", "pipeline"])
+@pytest.mark.slow
 def test_closing_ends_the_calls_of_other_threads(world: World, name: str) -> None:
     def pipeline(client: Client) -> object:
         with client.pipeline() as pipe:

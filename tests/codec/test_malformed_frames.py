@@ -69,6 +69,7 @@ def test_no_fuzzed_frame_crashes_a_node(run: Callable[[int], FuzzedCluster], see
         ),
     ],
 )
+@pytest.mark.slow
 def test_the_fuzzer_finds_a_removed_check(
     run: Callable[[int], FuzzedCluster],
     owner: object,

@@ -129,6 +129,7 @@ messages = (
 
 
 @given(st.lists(st.tuples(uint64s, st.integers(0, 4095), messages), max_size=4), st.booleans())
+@pytest.mark.slow
 def test_a_batch_for_many_groups_round_trips(
     rows: list[tuple[int, int, Message]], quiesced: bool
 ) -> None:

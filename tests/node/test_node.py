@@ -29,6 +29,7 @@ def test_an_iteration_without_messages_has_no_effects() -> None:
     assert node.take_effects() == []
 
 
+@pytest.mark.slow
 def test_every_entry_is_answered_exactly_once_for_any_set_of_stalled_nodes() -> None:
     keys = [b"key%d" % i for i in range(24)]
     for stalled_mask in range(32):
@@ -85,6 +86,7 @@ def test_the_header_carries_the_commit_sequence_and_the_clock() -> None:
 
 
 @pytest.mark.parametrize("make", [Cluster, RaftNodes])
+@pytest.mark.slow
 def test_finished_operations_leave_no_reference_cycles(make: type[Cluster]) -> None:
     """This matters because each run of the collector pauses a node for tens of milliseconds."""
     cluster = make()

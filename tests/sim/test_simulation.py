@@ -97,6 +97,7 @@ def test_rare_events_happen_within_forty_runs() -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3, pytest.param(5, marks=pytest.mark.slow)])
+@pytest.mark.slow
 def test_clusters_of_any_size_serve_requests_without_faults(nodes: int) -> None:
     params = replace(draw(1, 5, nodes), faults=(), loss_share=0.0, response_loss_share=0.0)
     params = replace(
@@ -169,6 +170,7 @@ def test_iteration_delay_batches_client_requests() -> None:
     assert [counts["iterations with several clients"] > 20 for counts in met] == [False, True]
 
 
+@pytest.mark.slow
 def test_command_prints_a_summary_and_exits_with_0(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "3", "--minutes", "0.05", "--nodes", "3"]) == 0
     printed = capsys.readouterr().out

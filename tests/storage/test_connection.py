@@ -72,6 +72,7 @@ def test_the_writer_syncs_commits_and_readers_cannot_write(tmp_path: Path) -> No
 # --- The size of the WAL ---------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_the_wal_is_reused_after_checkpoints_and_stays_small(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         for i in range(60):  # 60 MB in total

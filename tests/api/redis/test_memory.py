@@ -46,6 +46,7 @@ def test_reads_of_one_hot_key_do_not_accumulate_batches(harness: Harness, client
 
 @pytest.mark.parametrize("answered", [False, True])
 @pytest.mark.parametrize("last", ["SET b 1", "DBSIZE"])
+@pytest.mark.slow
 def test_a_closed_connection_is_freed_with_its_pending_commands(
     harness: Harness, last: str, answered: bool
 ) -> None:

@@ -289,6 +289,7 @@ def test_a_read_returns_the_record_and_its_condition_guards_the_batch() -> None:
 
 
 @given(st.lists(st.lists(OPERATIONS, min_size=1, max_size=3), max_size=12))
+@pytest.mark.slow
 def test_group_time_increases_and_written_rows_have_valid_checksums(
     batches: list[list[Operation]],
 ) -> None:

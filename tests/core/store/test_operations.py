@@ -185,6 +185,7 @@ def without_fenced(r: Record, fence: int) -> Record | None:
 
 
 @given(operations, tables())
+@pytest.mark.slow
 def test_apply_matches_the_model(batch: list[WriteOperation], table: Rows) -> None:
     assert run(batch, table) == model(batch, table)
 

@@ -61,6 +61,7 @@ def assert_spread(candidates: list[NodeCapacity], placement: Placement, n: int) 
 
 
 @given(rings())
+@pytest.mark.slow
 def test_every_group_gets_n_distinct_nodes_with_weight(
     ring: tuple[list[NodeCapacity], int, int],
 ) -> None:
@@ -73,6 +74,7 @@ def test_every_group_gets_n_distinct_nodes_with_weight(
 
 
 @given(rings())
+@pytest.mark.slow
 def test_no_node_is_above_its_cap(ring: tuple[list[NodeCapacity], int, int]) -> None:
     candidates, groups, n = ring
     caps = caps_of(candidates, groups, n)
@@ -204,6 +206,7 @@ def test_a_join_and_a_leave_move_at_most_1_3_times_the_ideal_share(count: int, z
 
 @given(rings(), rings())
 @settings(max_examples=30)
+@pytest.mark.slow
 def test_a_change_keeps_every_rule_of_a_first_placement(
     ring: tuple[list[NodeCapacity], int, int], other: tuple[list[NodeCapacity], int, int]
 ) -> None:

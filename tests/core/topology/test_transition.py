@@ -435,6 +435,7 @@ def play(scenario: str, seed: int) -> Cluster:
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.slow
 def test_reads_never_go_backwards_despite_delays(scenario: str) -> None:
     for seed in range(25):
         assert play(scenario, seed).newest.change is None

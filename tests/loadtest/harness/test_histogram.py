@@ -19,6 +19,7 @@ def histogram_of(microseconds: list[int]) -> LatencyHistogram:
 
 
 @given(times_us, st.sampled_from([0.1, 50.0, 90.0, 99.0, 99.9, 100.0]))
+@pytest.mark.slow
 def test_percentiles_match_a_sorted_list_to_three_digits(
     microseconds: list[int], percentile: float
 ) -> None:
@@ -31,6 +32,7 @@ def test_percentiles_match_a_sorted_list_to_three_digits(
 
 @settings(max_examples=20)
 @given(times_us, times_us)
+@pytest.mark.slow
 def test_merged_histogram_equals_histogram_of_all_samples(one: list[int], other: list[int]) -> None:
     total = histogram_of(one)
     total.merge(histogram_of(other))

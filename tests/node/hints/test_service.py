@@ -274,6 +274,7 @@ def test_a_hint_blocked_by_a_corrupt_one_is_replaced_by_anti_entropy() -> None:
 # --- restarts --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_existing_hints_are_counted_after_a_restart() -> None:
     cluster = cluster_failing_writes_to("n3")
     put_response_of(cluster.put(b"k", b"v"))

@@ -1,5 +1,6 @@
 """Tests that Raft logs are limited separately and together, and the largest shrink first."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -48,6 +49,7 @@ def test_entries_that_a_follower_needs_are_kept_longer() -> None:
     assert log.applied - log.offset == 20
 
 
+@pytest.mark.slow
 def test_the_largest_log_is_compacted_even_if_idle_when_all_logs_are_too_large() -> None:
     nodes = RaftNodes(groups=2, config=NO_PER_LOG_LIMIT)
     other = next(

@@ -117,6 +117,7 @@ def test_scanning_speeds_up_when_many_records_have_expired() -> None:
     assert not any(nodes.rows(key) for key in keys)
 
 
+@pytest.mark.slow
 def test_expired_records_are_removed_while_a_follower_with_a_full_disk_awaits_a_snapshot() -> None:
     config = {"raft_log_entries_max": 32, "raft_log_entries_kept": 8, "raft_expiry_interval_ms": 20}
     nodes = RaftNodes(groups=1, config=config)

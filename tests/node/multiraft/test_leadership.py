@@ -119,6 +119,7 @@ def test_a_node_with_a_full_disk_leads_nothing_until_it_has_space(manual: bool) 
     assert any(group.is_leader for group in groups_of(node))
 
 
+@pytest.mark.slow
 def test_a_full_leader_transfers_to_an_almost_full_node_if_the_emptiest_is_down() -> None:
     nodes = balanced_cluster()
     leader, (down, other) = nodes.leader(KEY), nodes.followers(KEY)

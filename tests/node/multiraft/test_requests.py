@@ -2,6 +2,8 @@
 
 from typing import cast
 
+import pytest
+
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.statemachine import commands
@@ -127,6 +129,7 @@ def test_deleted_values_that_do_not_fit_in_one_response_are_fetched_by_a_retry()
     assert removed == {i: b"%d" % i for i in range(len(keys))}
 
 
+@pytest.mark.slow
 def test_commands_that_read_too_much_for_one_transaction_are_applied_in_several() -> None:
     nodes = RaftNodes()
     size = limits.defaults.VALUE_BYTES_MAX

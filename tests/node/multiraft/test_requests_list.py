@@ -1,5 +1,7 @@
 """Tests for listing a Raft keyspace in key order across all of its groups."""
 
+import pytest
+
 from dynakv.node.messages.client import ErrorResponse, ListRequest, ListResponse, PutRequest
 from tests.support.raft_cluster import RaftNodes
 
@@ -26,6 +28,7 @@ def test_the_pages_contain_all_keys_in_order() -> None:
     assert all(len(page) <= 7 for page in found)
 
 
+@pytest.mark.slow
 def test_large_values_from_many_groups_are_split_across_pages() -> None:
     nodes = RaftNodes()
     keys = list({nodes.group_of(key): key for key in KEYS}.values())

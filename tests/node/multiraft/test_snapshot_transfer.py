@@ -2,6 +2,8 @@
 
 from collections import deque
 
+import pytest
+
 from dynakv import limits
 from dynakv.core.raft.messages import Message, MessageType, Snapshot
 from dynakv.core.record import Record, make_record
@@ -160,6 +162,7 @@ def test_a_member_that_crashes_while_receiving_keeps_its_old_state() -> None:
     assert values(nodes, follower) == values(nodes, leader)
 
 
+@pytest.mark.slow
 def test_a_snapshot_of_many_chunks_is_consistent_under_concurrent_writes() -> None:
     nodes, leader, follower = lagging_follower()
     group = nodes.group_of(b"k")
@@ -282,6 +285,7 @@ def test_a_snapshot_finishes_on_a_slow_disk_under_concurrent_writes() -> None:
     raise AssertionError
 
 
+@pytest.mark.slow
 def test_a_full_disk_accepts_neither_entries_nor_snapshots_until_it_has_space() -> None:
     nodes, leader, follower = lagging_follower()
     term = nodes.member(leader, b"k").raft.member.term

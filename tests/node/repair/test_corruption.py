@@ -211,6 +211,7 @@ def test_corruption_found_after_the_handoff_is_repaired() -> None:
         assert values(cluster, key) == dict.fromkeys(("n1", "n2"), b"later")
 
 
+@pytest.mark.slow
 def test_a_row_that_was_also_corrupt_on_the_former_replica_needs_an_operator() -> None:
     cluster, keys = cluster_after_handoff(corrupt_on=("n1", "n3"))
     for key in keys:

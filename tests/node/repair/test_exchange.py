@@ -1,5 +1,7 @@
 """Tests that an exchange succeeds only if every group was compared and is equal."""
 
+import pytest
+
 from dynakv import limits
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import KeyDigestsRequest, MerkleCompareRequest
@@ -58,6 +60,7 @@ def last_exchange(cluster: Cluster) -> ExchangeStatus | None:
     return exchanges[0] if exchanges else None
 
 
+@pytest.mark.slow
 def test_a_complete_exchange_is_reported_with_its_age_and_duration() -> None:
     cluster = pair()
     assert last_exchange(cluster) is None

@@ -57,6 +57,7 @@ def test_a_large_group_is_read_in_pages_with_pauses() -> None:
     assert [(t.done, t.total, t.state) for t in running] == [(64, 64, "done")]
 
 
+@pytest.mark.slow
 def test_a_rebuild_during_writes_matches_the_disk() -> None:
     cluster, keys = crashed(2 * limits.repair.PAGE_ROWS_MAX + 10)
     for i in range(200):

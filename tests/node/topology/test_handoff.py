@@ -2,6 +2,8 @@
 
 from collections import deque
 
+import pytest
+
 from dynakv import limits
 from dynakv.core.record import CORRUPT, Record, make_record
 from dynakv.core.store import metadata
@@ -80,6 +82,7 @@ def test_a_row_that_only_the_leaving_node_has_is_handed_off() -> None:
     assert found.value == b"only on n3"
 
 
+@pytest.mark.slow
 def test_large_rows_are_handed_off_in_several_messages() -> None:
     cluster = blocked_handoff()
     key = next(where for where in cluster.disks["n3"].rows)[2]

@@ -220,6 +220,7 @@ def test_only_one_of_two_concurrent_conditional_changes_succeeds() -> None:
     assert len(cluster.nodes["n3"].layout.staged) == 1
 
 
+@pytest.mark.slow
 def test_the_meta_group_follows_ring_changes() -> None:
     cluster = cluster_of()
     joins = [Join(Member(NodeId(f"n{i}"), f"127.0.0.1:{i}")) for i in (4, 5)]

@@ -87,6 +87,7 @@ def test_rebootstrap_waits_for_a_member_that_may_have_a_newer_layout() -> None:
     create_keyspace(cluster, "y", "n3")
 
 
+@pytest.mark.slow
 def test_a_keyspace_that_only_a_node_outside_the_meta_group_knows_is_kept() -> None:
     """There are four nodes, and n1, n2 and n3 form the meta group."""
     cluster = cluster_of(4)

@@ -92,6 +92,7 @@ def test_a_leaving_node_hands_off_its_rows_first() -> None:
     assert_all_keys_placed(cluster, "n3")
 
 
+@pytest.mark.slow
 def test_each_change_starts_immediately_even_under_client_load() -> None:
     cluster = filled_cluster(5)
     for gone in ("n5", "n4"):
@@ -198,6 +199,7 @@ def test_a_node_that_returns_with_its_old_directory_resurrects_no_deleted_keys()
     assert_all_keys_placed(cluster, "n4", KEYS[1::2])
 
 
+@pytest.mark.slow
 def test_a_dead_node_is_replaced_while_the_others_serve() -> None:
     cluster = filled_cluster()
     cluster.unreachable.add("n3")

@@ -70,6 +70,7 @@ def test_new_rows_are_corrupted_while_other_disks_are_slow() -> None:
     )
 
 
+@pytest.mark.slow
 def test_restart_all_restarts_every_process_together() -> None:
     simulation = LeaderlessSimulation(replace(params_of(5, 3, "restart_all"), faults_per_s=0.3))
     for process in simulation.processes:

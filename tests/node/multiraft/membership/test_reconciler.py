@@ -136,6 +136,7 @@ def test_a_change_is_reverted_half_way() -> None:
     assert_members_are_replicas(cluster)
 
 
+@pytest.mark.slow
 def test_a_join_can_be_reverted_if_the_new_node_dies_before_it_votes() -> None:
     cluster = filled_cluster()
     apply(cluster, Join(new_member("n4")))
@@ -196,6 +197,7 @@ def test_reverting_a_join_at_any_moment_leaves_every_group_with_a_leader(
         assert cluster.value(key) == b"v" + key
 
 
+@pytest.mark.slow
 def test_a_node_that_died_while_rejoining_can_be_replaced() -> None:
     cluster = filled_cluster()
     cluster.nodes.pop("n3")

@@ -317,6 +317,7 @@ def test_groups_that_cannot_rejoin_do_not_block_the_others() -> None:
 
 
 @pytest.mark.parametrize("manual", [False, True])
+@pytest.mark.slow
 def test_an_aborted_transfer_does_not_leave_an_idle_group_in_joint_consensus(
     manual: bool,
 ) -> None:

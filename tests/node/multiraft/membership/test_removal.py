@@ -111,6 +111,7 @@ def test_a_member_that_misses_its_removal_queries_the_others_and_deletes_its_row
     assert_members_are_replicas(cluster)
 
 
+@pytest.mark.slow
 def test_deleting_former_groups_resumes_after_a_restart() -> None:
     cluster = cluster_after_join()
     apply(cluster, Leave(NodeId("n2")))
