@@ -7,6 +7,7 @@ and replies are JSON objects, one per line.
 """
 
 import asyncio
+import contextlib
 import os
 import socket
 import stat
@@ -168,6 +169,9 @@ class DemoSession:
 
     def close(self) -> None:
         """Close the connection. The demo keeps running."""
+        # The file keeps the socket open. Closing it flushes, which fails if the demo has ended.
+        with contextlib.suppress(OSError):
+            self._file.close()
         self._socket.close()
 
     def _read_line(self) -> bytes:
