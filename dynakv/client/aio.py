@@ -4,6 +4,7 @@ Each method validates its arguments and passes operations to `client/dispatcher.
 concurrent calls and retries failed attempts whenever that is safe.
 """
 
+import builtins
 import secrets
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -500,7 +501,7 @@ class AsyncClient:
         max_age: Timeout | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> list[bytes | None]:
+    ) -> builtins.list[bytes | None]:
         """Read many keys. Each key is read independently, so the result is not a snapshot.
 
         Args:
@@ -537,7 +538,7 @@ class AsyncClient:
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> list[WriteResult]:
+    ) -> builtins.list[WriteResult]:
         """Write many keys. Each write is independent, so some may fail while others succeed.
 
         Args:
@@ -572,7 +573,7 @@ class AsyncClient:
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> list[WriteResult]:
+    ) -> builtins.list[WriteResult]:
         """Delete many keys. Each delete is independent, so some may fail while others succeed.
 
         Args:

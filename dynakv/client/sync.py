@@ -4,6 +4,7 @@ Each method passes its call to an `AsyncClient` that runs in a background thread
 (`client/loop_thread.py`), and waits for the result.
 """
 
+import builtins
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Self
@@ -483,7 +484,7 @@ class Client:
         max_age: Timeout | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> list[bytes | None]:
+    ) -> builtins.list[bytes | None]:
         """Read many keys. Each key is read independently, so the result is not a snapshot.
 
         Args:
@@ -521,7 +522,7 @@ class Client:
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> list[WriteResult]:
+    ) -> builtins.list[WriteResult]:
         """Write many keys. Each write is independent, so some may fail while others succeed.
 
         Args:
@@ -562,7 +563,7 @@ class Client:
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> list[WriteResult]:
+    ) -> builtins.list[WriteResult]:
         """Delete many keys. Each delete is independent, so some may fail while others succeed.
 
         Args:

@@ -438,8 +438,8 @@ def test_fail_fast_tries_each_endpoint_once_and_in_order() -> None:
 
 def test_fail_fast_does_not_wait_for_an_unreachable_cluster() -> None:
     async def scenario() -> None:
-        client = AsyncClient("127.0.0.1:1", timeout=600, fail_fast=True)
-        async with asyncio.timeout(60), client:
+        client = AsyncClient("127.0.0.1:1", timeout=60, fail_fast=True)
+        async with asyncio.timeout(30), client:
             for _ in range(2):
                 with pytest.raises(UnreachableError):
                     await client.get("k")

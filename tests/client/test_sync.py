@@ -364,4 +364,6 @@ def test_sync_and_async_methods_have_the_same_documented_arguments(
         assert parameters == inspect.signature(async_methods[name]).parameters
         labels = [*list(parameters)[1:], "Returns", "Raises"]
         for method in (sync_methods[name], async_methods[name]):
-            assert all(f" {label}:" in str(method.__doc__) for label in labels), name
+            lines = [line.strip() for line in str(method.__doc__).splitlines()]
+            documented = {line.partition(":")[0] for line in lines if ":" in line}
+            assert documented >= set(labels), name

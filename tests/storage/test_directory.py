@@ -153,7 +153,9 @@ def test_a_read_only_directory_is_rejected(tmp_path: Path) -> None:
         if parent.name.startswith(("pytest-", "test_")):
             parent.chmod(0o755)
     command = [sys.executable, "-c", READ_ONLY, str(path)]
-    child = subprocess.run(command, capture_output=True, text=True, timeout=30, check=True)
+    # The child gives up root, and then could not write its coverage data.
+    env = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE")}
+    child = subprocess.run(command, env=env, capture_output=True, text=True, timeout=30, check=True)
     assert child.stderr == ""
     expected = f"data directory {path} cannot be read and written: Permission denied\n"
     assert child.stdout == expected

@@ -21,6 +21,8 @@ ROWS = {(KEYSPACE, GROUPS[n % 3], k): make_record(k, b"v", 0, 9, 1) for n, k in 
 
 def filled_database() -> sqlite3.Connection:
     connection = sqlite3.connect(":memory:", isolation_level=None)
+    # Without this, some builds of SQLite leave stale copies of keys in the unused parts of pages.
+    connection.execute("PRAGMA secure_delete = ON")
     connection.execute(schema.TABLES["records"])
     connection.execute(schema.TABLES["records_by_key"])
     rows.store(connection, ROWS)
