@@ -14,8 +14,40 @@ from collections import deque
 from struct import Struct as Layout
 from typing import Final
 
+from ngh2 import (
+    Configuration,
+    Connection,
+    ConnectionClosed,
+    DataReceived,
+    ErrorCode,
+    GoAwayReceived,
+    NGH2Error,
+    ResponseReceived,
+    Role,
+    Setting,
+    StreamClosed,
+    StreamReset,
+    TrailersReceived,
+)
+
 from dynakv import limits
 from dynakv.errors import PeerError
+
+__all__ = [
+    "Configuration",
+    "Connection",
+    "ConnectionClosed",
+    "DataReceived",
+    "ErrorCode",
+    "GoAwayReceived",
+    "NGH2Error",
+    "ResponseReceived",
+    "Role",
+    "Setting",
+    "StreamClosed",
+    "StreamReset",
+    "TrailersReceived",
+]
 
 _HEAD: Final = Layout(">IBI")  # length << 8 | type; flags; stream
 _MESSAGE: Final = Layout(">BI")  # The gRPC message prefix: compression flag, length.
