@@ -199,7 +199,7 @@ class KeyValueUser(User):
 
     def put(self, key: bytes, value: bytes) -> None:
         """Write one key."""
-        request = pb.PutRequest(key=key, value=value, level=self.target.level)
+        request = pb.PutRequest(key=key, value=value, level=self.target.level, skip_old_value=True)
         self._call("put", request, len(value))
 
     def get(self, key: bytes) -> None:
@@ -219,7 +219,7 @@ class KeyValueUser(User):
             else:
                 response = stub.Get(request, timeout=CALL_TIMEOUT_S)
                 length = len(response.value)
-                if self.target.preload and not response.found:
+                if self.target.preload and not response.exists:
                     failure = FailedError("lost: a key that was written was not found")
         except grpc.RpcError as error:
             failure = FailedError(failures.classify_rpc_error(error, is_write=operation == "put"))

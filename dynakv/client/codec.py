@@ -190,7 +190,7 @@ def decode_cas(key: bytes, result: Result) -> CasResult:
 
 def decode_value(result: Result) -> bytes | None:
     """Decode the value that the key had before the operation, or None if it was absent."""
-    return result.previous.value if result.previous.found else None
+    return result.previous.value if result.previous.exists else None
 
 
 def decode_check(_: Result) -> None:
@@ -200,7 +200,7 @@ def decode_check(_: Result) -> None:
 def decode_entry(key: bytes, result: Result) -> Entry:
     """Decode the value, version and expiry that the key had before the operation."""
     previous_value = result.previous
-    if not previous_value.found:
+    if not previous_value.exists:
         return Entry(key, None, None)
     stamp = Stamp(previous_value.stamp.time, previous_value.stamp.writer)
     return Entry(key, previous_value.value, stamp, previous_value.expires_at_ms)
@@ -463,14 +463,15 @@ def leader_hints(result: pb.StepResult) -> Iterator[tuple[int, str]]:
 
 
 def _decode_values(ops: Sequence[Operation], columns: pb.GetResults) -> list[Any] | None:
-    if not len(ops) == len(columns.found) == len(columns.values):
+    if not len(ops) == len(columns.exists) == len(columns.values):
         return None
     if any(op.wants_entry for op in ops):
         return _decode_entries(ops, columns)
-    if all(columns.found):
+    if all(columns.exists):
         return columns.values[:]
     return [
-        value if found else None for found, value in zip(columns.found, columns.values, strict=True)
+        value if found else None
+        for found, value in zip(columns.exists, columns.values, strict=True)
     ]
 
 
@@ -483,7 +484,7 @@ def _decode_entries(ops: Sequence[Operation], columns: pb.GetResults) -> list[An
         if op.wants_entry
         else (value if found else None)
         for op, found, value, time, writer, expires_ms in zip(
-            *(ops, columns.found, columns.values, columns.times, columns.writers, expiries),
+            *(ops, columns.exists, columns.values, columns.times, columns.writers, expiries),
             strict=True,
         )
     ]
@@ -505,7 +506,7 @@ def _decode_writes(ops: Sequence[Operation], columns: pb.PutResults) -> list[Wri
 
 def _decode_previous(key: bytes, previous_value: pb.PreviousValue) -> Entry:
     """Decode the value, version and expiry that a key had before a write."""
-    if not previous_value.found:
+    if not previous_value.exists:
         return Entry(key, None, None)
     return Entry(
         key, previous_value.value, _decode_stamp(previous_value.stamp), previous_value.expires_at_ms

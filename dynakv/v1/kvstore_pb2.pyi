@@ -43,16 +43,16 @@ class Stamp(_message.Message):
     def __init__(self, time: _Optional[int] = ..., writer: _Optional[int] = ...) -> None: ...
 
 class PreviousValue(_message.Message):
-    __slots__ = ("found", "value", "stamp", "expires_at_ms")
-    FOUND_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("exists", "value", "stamp", "expires_at_ms")
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
-    found: bool
+    exists: bool
     value: bytes
     stamp: Stamp
     expires_at_ms: int
-    def __init__(self, found: bool = ..., value: _Optional[bytes] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., expires_at_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, exists: bool = ..., value: _Optional[bytes] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., expires_at_ms: _Optional[int] = ...) -> None: ...
 
 class Condition(_message.Message):
     __slots__ = ("present", "value", "stamp")
@@ -79,130 +79,144 @@ class RequestId(_message.Message):
     def __init__(self, client: _Optional[int] = ..., sequence: _Optional[int] = ..., settled_below: _Optional[int] = ..., issued_ms: _Optional[int] = ..., first_attempt: bool = ...) -> None: ...
 
 class PutRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "value", "ttl_ms", "expires_at_ms", "keep_ttl", "level", "w", "previous", "stamp", "condition", "request_id")
-    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("key", "value", "skip_old_value", "keyspace", "ttl_ms", "expires_at_ms", "keep_ttl", "level", "w", "stamp", "condition", "request_id")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
+    SKIP_OLD_VALUE_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
     KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     W_FIELD_NUMBER: _ClassVar[int]
-    PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
-    keyspace: str
     key: bytes
     value: bytes
+    skip_old_value: bool
+    keyspace: str
     ttl_ms: int
     expires_at_ms: int
     keep_ttl: bool
     level: _ring_pb2.ConsistencyLevel
     w: int
-    previous: bool
     stamp: Stamp
     condition: Condition
     request_id: RequestId
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., keep_ttl: bool = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., previous: bool = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., skip_old_value: bool = ..., keyspace: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., keep_ttl: bool = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
 
 class PutResponse(_message.Message):
-    __slots__ = ("hlc", "stamp", "previous", "condition_failed", "leader")
-    HLC_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("old_value", "had_old_value", "stamp", "hlc", "leader", "condition_failed", "old_stamp", "old_expires_at_ms")
+    OLD_VALUE_FIELD_NUMBER: _ClassVar[int]
+    HAD_OLD_VALUE_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
-    PREVIOUS_FIELD_NUMBER: _ClassVar[int]
-    CONDITION_FAILED_FIELD_NUMBER: _ClassVar[int]
+    HLC_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
-    hlc: int
+    CONDITION_FAILED_FIELD_NUMBER: _ClassVar[int]
+    OLD_STAMP_FIELD_NUMBER: _ClassVar[int]
+    OLD_EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    old_value: bytes
+    had_old_value: bool
     stamp: Stamp
-    previous: PreviousValue
-    condition_failed: bool
+    hlc: int
     leader: str
-    def __init__(self, hlc: _Optional[int] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., previous: _Optional[_Union[PreviousValue, _Mapping]] = ..., condition_failed: bool = ..., leader: _Optional[str] = ...) -> None: ...
+    condition_failed: bool
+    old_stamp: Stamp
+    old_expires_at_ms: int
+    def __init__(self, old_value: _Optional[bytes] = ..., had_old_value: bool = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., hlc: _Optional[int] = ..., leader: _Optional[str] = ..., condition_failed: bool = ..., old_stamp: _Optional[_Union[Stamp, _Mapping]] = ..., old_expires_at_ms: _Optional[int] = ...) -> None: ...
 
 class GetRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "level", "r", "max_age_ms")
-    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("key", "keyspace", "level", "r", "max_age_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     R_FIELD_NUMBER: _ClassVar[int]
     MAX_AGE_MS_FIELD_NUMBER: _ClassVar[int]
-    keyspace: str
     key: bytes
+    keyspace: str
     level: _ring_pb2.ConsistencyLevel
     r: int
     max_age_ms: int
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., r: _Optional[int] = ..., max_age_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., r: _Optional[int] = ..., max_age_ms: _Optional[int] = ...) -> None: ...
 
 class GetResponse(_message.Message):
-    __slots__ = ("hlc", "found", "value", "stamp", "expires_at_ms", "leader")
-    HLC_FIELD_NUMBER: _ClassVar[int]
-    FOUND_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("value", "timestamp", "exists", "writer", "expires_at_ms", "hlc", "leader")
     VALUE_FIELD_NUMBER: _ClassVar[int]
-    STAMP_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
+    WRITER_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    HLC_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
-    hlc: int
-    found: bool
     value: bytes
-    stamp: Stamp
+    timestamp: int
+    exists: bool
+    writer: int
     expires_at_ms: int
+    hlc: int
     leader: str
-    def __init__(self, hlc: _Optional[int] = ..., found: bool = ..., value: _Optional[bytes] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., expires_at_ms: _Optional[int] = ..., leader: _Optional[str] = ...) -> None: ...
+    def __init__(self, value: _Optional[bytes] = ..., timestamp: _Optional[int] = ..., exists: bool = ..., writer: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., hlc: _Optional[int] = ..., leader: _Optional[str] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "level", "w", "previous", "stamp", "condition", "request_id")
-    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("key", "skip_old_value", "keyspace", "level", "w", "stamp", "condition", "request_id")
     KEY_FIELD_NUMBER: _ClassVar[int]
+    SKIP_OLD_VALUE_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     W_FIELD_NUMBER: _ClassVar[int]
-    PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
-    keyspace: str
     key: bytes
+    skip_old_value: bool
+    keyspace: str
     level: _ring_pb2.ConsistencyLevel
     w: int
-    previous: bool
     stamp: Stamp
     condition: Condition
     request_id: RequestId
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., previous: bool = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., skip_old_value: bool = ..., keyspace: _Optional[str] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
 
 class DeleteResponse(_message.Message):
-    __slots__ = ("hlc", "stamp", "previous", "condition_failed", "leader")
-    HLC_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("old_value", "had_old_value", "stamp", "hlc", "leader", "condition_failed", "old_stamp", "old_expires_at_ms")
+    OLD_VALUE_FIELD_NUMBER: _ClassVar[int]
+    HAD_OLD_VALUE_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
-    PREVIOUS_FIELD_NUMBER: _ClassVar[int]
-    CONDITION_FAILED_FIELD_NUMBER: _ClassVar[int]
+    HLC_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
-    hlc: int
+    CONDITION_FAILED_FIELD_NUMBER: _ClassVar[int]
+    OLD_STAMP_FIELD_NUMBER: _ClassVar[int]
+    OLD_EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    old_value: bytes
+    had_old_value: bool
     stamp: Stamp
-    previous: PreviousValue
-    condition_failed: bool
+    hlc: int
     leader: str
-    def __init__(self, hlc: _Optional[int] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., previous: _Optional[_Union[PreviousValue, _Mapping]] = ..., condition_failed: bool = ..., leader: _Optional[str] = ...) -> None: ...
+    condition_failed: bool
+    old_stamp: Stamp
+    old_expires_at_ms: int
+    def __init__(self, old_value: _Optional[bytes] = ..., had_old_value: bool = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., hlc: _Optional[int] = ..., leader: _Optional[str] = ..., condition_failed: bool = ..., old_stamp: _Optional[_Union[Stamp, _Mapping]] = ..., old_expires_at_ms: _Optional[int] = ...) -> None: ...
 
 class ExpireRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "ttl_ms", "expires_at_ms", "level", "w", "request_id", "when")
-    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("key", "keyspace", "ttl_ms", "expires_at_ms", "level", "w", "request_id", "when")
     KEY_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     W_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     WHEN_FIELD_NUMBER: _ClassVar[int]
-    keyspace: str
     key: bytes
+    keyspace: str
     ttl_ms: int
     expires_at_ms: int
     level: _ring_pb2.ConsistencyLevel
     w: int
     request_id: RequestId
     when: ExpireCondition
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ..., when: _Optional[_Union[ExpireCondition, str]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ..., when: _Optional[_Union[ExpireCondition, str]] = ...) -> None: ...
 
 class ExpireResponse(_message.Message):
     __slots__ = ("hlc", "applied", "leader")
@@ -215,18 +229,18 @@ class ExpireResponse(_message.Message):
     def __init__(self, hlc: _Optional[int] = ..., applied: bool = ..., leader: _Optional[str] = ...) -> None: ...
 
 class PersistRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "level", "w", "request_id")
-    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("key", "keyspace", "level", "w", "request_id")
     KEY_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     W_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
-    keyspace: str
     key: bytes
+    keyspace: str
     level: _ring_pb2.ConsistencyLevel
     w: int
     request_id: RequestId
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
 
 class PersistResponse(_message.Message):
     __slots__ = ("hlc", "applied", "leader")
@@ -239,16 +253,16 @@ class PersistResponse(_message.Message):
     def __init__(self, hlc: _Optional[int] = ..., applied: bool = ..., leader: _Optional[str] = ...) -> None: ...
 
 class AppendRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "suffix", "request_id")
-    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("key", "keyspace", "suffix", "request_id")
     KEY_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     SUFFIX_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
-    keyspace: str
     key: bytes
+    keyspace: str
     suffix: bytes
     request_id: RequestId
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., suffix: _Optional[bytes] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., suffix: _Optional[bytes] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
 
 class AppendResponse(_message.Message):
     __slots__ = ("hlc", "stamp", "length", "leader")
@@ -263,16 +277,16 @@ class AppendResponse(_message.Message):
     def __init__(self, hlc: _Optional[int] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., length: _Optional[int] = ..., leader: _Optional[str] = ...) -> None: ...
 
 class IncrementRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "amount", "request_id")
-    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("key", "keyspace", "amount", "request_id")
     KEY_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     AMOUNT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
-    keyspace: str
     key: bytes
+    keyspace: str
     amount: int
     request_id: RequestId
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., amount: _Optional[int] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., amount: _Optional[int] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
 
 class IncrementResponse(_message.Message):
     __slots__ = ("hlc", "stamp", "number", "leader")
@@ -583,18 +597,18 @@ class PutResults(_message.Message):
     def __init__(self, times: _Optional[_Iterable[int]] = ..., writers: _Optional[_Iterable[int]] = ..., previous: _Optional[_Iterable[_Union[PreviousValue, _Mapping]]] = ...) -> None: ...
 
 class GetResults(_message.Message):
-    __slots__ = ("found", "values", "times", "writers", "expires_at_ms")
-    FOUND_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("exists", "values", "times", "writers", "expires_at_ms")
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
     VALUES_FIELD_NUMBER: _ClassVar[int]
     TIMES_FIELD_NUMBER: _ClassVar[int]
     WRITERS_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
-    found: _containers.RepeatedScalarFieldContainer[bool]
+    exists: _containers.RepeatedScalarFieldContainer[bool]
     values: _containers.RepeatedScalarFieldContainer[bytes]
     times: _containers.RepeatedScalarFieldContainer[int]
     writers: _containers.RepeatedScalarFieldContainer[int]
     expires_at_ms: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, found: _Optional[_Iterable[bool]] = ..., values: _Optional[_Iterable[bytes]] = ..., times: _Optional[_Iterable[int]] = ..., writers: _Optional[_Iterable[int]] = ..., expires_at_ms: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, exists: _Optional[_Iterable[bool]] = ..., values: _Optional[_Iterable[bytes]] = ..., times: _Optional[_Iterable[int]] = ..., writers: _Optional[_Iterable[int]] = ..., expires_at_ms: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ExpireResults(_message.Message):
     __slots__ = ("applied",)

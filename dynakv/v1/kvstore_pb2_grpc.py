@@ -110,7 +110,7 @@ class KVStoreServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
-        """Reads one key. A missing key is not an error: the response has `found` set to false.
+        """Reads one key. A missing key is not an error: the response has `exists` set to false.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

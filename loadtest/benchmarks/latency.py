@@ -117,7 +117,9 @@ def _prepare_operations(
     value = os.urandom(options.value_bytes)
     for i in range(options.keys):
         stub.Put(
-            pb.PutRequest(key=key_name(i), value=value), timeout=CALL_TIMEOUT_S, wait_for_ready=True
+            pb.PutRequest(key=key_name(i), value=value, skip_old_value=True),
+            timeout=CALL_TIMEOUT_S,
+            wait_for_ready=True,
         )
     count = iter(range(sys.maxsize))
 
@@ -128,7 +130,9 @@ def _prepare_operations(
         "handshake": lambda: stub.Handshake(pb.HandshakeRequest(), timeout=CALL_TIMEOUT_S),
         "get": lambda: stub.Get(pb.GetRequest(key=key()), timeout=CALL_TIMEOUT_S),
         "fsync": fsync,
-        "put": lambda: stub.Put(pb.PutRequest(key=key(), value=value), timeout=CALL_TIMEOUT_S),
+        "put": lambda: stub.Put(
+            pb.PutRequest(key=key(), value=value, skip_old_value=True), timeout=CALL_TIMEOUT_S
+        ),
     }
     return {kind: requests[kind] for kind in OPERATIONS}
 

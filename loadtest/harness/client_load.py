@@ -212,7 +212,8 @@ class LoadGenerator:
             if kind == "get":
                 return stub.Get, pb.GetRequest(key=self._keys.next(), level=level)  # type: ignore[arg-type]
             value = self._values.next()
-            return stub.Put, pb.PutRequest(key=self._keys.next(), value=value, level=level)  # type: ignore[arg-type]
+            key = self._keys.next()
+            return stub.Put, pb.PutRequest(key=key, value=value, skip_old_value=True, level=level)  # type: ignore[arg-type]
         keys = [self._keys.next() for _ in range(batch)]
         if kind == "get":
             step = pb.Step(get=pb.GetStep(keys=keys))
@@ -223,7 +224,7 @@ class LoadGenerator:
     def _count_entries(self, kind: str, response: Any, *, in_window: bool) -> int:
         """Record the failed and the missing keys of a response, and return how many keys failed."""
         if self.load.batch == 1:
-            if in_window and kind == "get" and not response.found:
+            if in_window and kind == "get" and not response.exists:
                 self.result.missing += 1
             return 0
         failed = 0
@@ -237,7 +238,7 @@ class LoadGenerator:
                     )
             failed += step_failed
             if in_window and kind == "get":
-                found = step_result.get.found
+                found = step_result.get.exists
                 self.result.missing += len(found) - sum(found) - step_failed
         return failed
 

@@ -54,7 +54,7 @@ def test_a_pipeline_retry_includes_the_later_operations_on_the_same_key() -> Non
     async def put_fails(node: FakeNode, request: pb.PipelineRequest, _: Any) -> Any:
         response = node.apply(request)
         del node.world.values[b"a"]
-        response.results[1].get.found[0] = False
+        response.results[1].get.exists[0] = False
         response.results[1].get.values[0] = b""
         response.results[0].errors.add(entries=[0], code=14, retry=pb.RETRY_SAFE)
         return response

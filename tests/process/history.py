@@ -174,23 +174,27 @@ async def perform(
     stub = clients[node]
     try:
         if kind == "put":
-            request: Any = pb.PutRequest(key=key, value=value, level=level, ttl_ms=ttl_ms)
+            request: Any = pb.PutRequest(
+                key=key, value=value, level=level, ttl_ms=ttl_ms, skip_old_value=True
+            )
             response = await stub.Put(request, timeout=CALL_TIMEOUT_S)
         elif kind == "delete":
             response = await stub.Delete(
-                pb.DeleteRequest(key=key, level=level), timeout=CALL_TIMEOUT_S
+                pb.DeleteRequest(key=key, level=level, skip_old_value=True), timeout=CALL_TIMEOUT_S
             )
         else:
             response = await stub.Get(pb.GetRequest(key=key, level=level), timeout=CALL_TIMEOUT_S)
-            operation.value = response.value if response.found else None
+            operation.value = response.value if response.exists else None
     except grpc.aio.AioRpcError as error:
         operation.error = format_error(error)
         certain = kind == "get" or retry_advice(error) in ("safe", "never")
         operation.outcome = Outcome.FAILED if certain else Outcome.UNKNOWN
     else:
         operation.outcome = Outcome.OK
-        if response.HasField("stamp"):
+        if kind != "get":
             operation.stamp = (response.stamp.time, response.stamp.writer)
+        elif response.timestamp:
+            operation.stamp = (response.timestamp, response.writer)
     operation.ended = time.monotonic()
     return operation
 

@@ -14,7 +14,15 @@ import pytest
 
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.process.bad_input import assert_unchanged, cluster_with_records, contents
-from tests.support.processes import ALL, Clients, Cluster, expect_error, format_error, retry_advice
+from tests.support.processes import (
+    ALL,
+    Clients,
+    Cluster,
+    expect_error,
+    format_error,
+    retry_advice,
+    stamp_of,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -267,8 +275,8 @@ def test_maximal_and_binary_keys_and_values_are_stored_unchanged(
             written = await clients[0].Put(pb.PutRequest(key=key, value=value, level=ALL))
             for index in range(len(clients)):
                 found = await clients[index].Get(pb.GetRequest(key=key, level=ALL))
-                assert (found.found, found.value) == (True, value)
-                assert found.stamp == written.stamp
+                assert (found.exists, found.value) == (True, value)
+                assert stamp_of(found) == written.stamp
                 page = await clients[index].List(pb.ListRequest(prefix=key))
                 assert [(e.key, e.value) for e in page.entries][:1] == [(key, value)]
             await clients[0].Delete(pb.DeleteRequest(key=key, level=ALL))
@@ -297,11 +305,11 @@ def test_zero_means_unset_and_an_expiry_in_the_past_deletes_the_key(cluster: Clu
                 await clients[0].Put(pb.PutRequest(key=key, value=V))
                 deleted = await clients[2].Put(pb.PutRequest(key=key, value=V, expires_at_ms=past))
                 found = await clients[1].Get(pb.GetRequest(key=key))
-                assert (found.found, found.value, found.stamp) == (False, b"", deleted.stamp)
+                assert (found.exists, found.value, stamp_of(found)) == (False, b"", deleted.stamp)
             await clients[0].Put(pb.PutRequest(key=key, value=V))
             applied = await clients[1].Expire(pb.ExpireRequest(key=key, expires_at_ms=1))
             assert applied.applied
-            assert not (await clients[2].Get(pb.GetRequest(key=key))).found
+            assert not (await clients[2].Get(pb.GetRequest(key=key))).exists
             late = await clients[2].Expire(pb.ExpireRequest(key=key, ttl_ms=1000))
             assert not late.applied
 

@@ -212,7 +212,7 @@ def test_a_failed_step_does_not_prevent_the_other_steps(cluster: Cluster) -> Non
         response = await clients[1].Pipeline(pb.PipelineRequest(steps=steps), timeout=10)
         assert [len(result.errors) for result in response.results] == [0, 1, 0, 0]
         assert list(response.results[2].get.values) == [b"v"]
-        assert not (await clients[2].Get(pb.GetRequest(key=b"good"))).found
+        assert not (await clients[2].Get(pb.GetRequest(key=b"good"))).exists
 
     run(cluster, scenario)
 
@@ -251,7 +251,7 @@ def test_a_pipeline_may_have_1000_keys_and_16_mib(cluster: Cluster) -> None:
         many = keys(1000)
         await clients[0].Pipeline(pb.PipelineRequest(steps=[put(*many)]), timeout=20)
         found = await clients[1].Pipeline(pb.PipelineRequest(steps=[get(*many)]), timeout=20)
-        assert all(found.results[0].get.found)
+        assert all(found.results[0].get.exists)
         await clients[2].Pipeline(pb.PipelineRequest(steps=[delete(*many)], level=ALL), timeout=20)
         large = keys(16)
         step = put(*large, values=[bytes(MIB)] * 16)

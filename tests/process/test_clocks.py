@@ -72,7 +72,7 @@ class FakeClock:
 
 
 async def assert_refuses_to_coordinate(clients: Clients) -> None:
-    put = pb.PutRequest(key=b"wrong hour", value=b"x")
+    put = pb.PutRequest(key=b"wrong hour", value=b"x", skip_old_value=True)
     error = await expect_error(clients[VICTIM].Put(put, timeout=10))
     assert error.code().name == "UNAVAILABLE", format_error(error)
     assert "the clock of node n3 is out of sync" in (error.details() or "")
@@ -141,7 +141,7 @@ async def test_a_node_stops_coordinating_after_a_clock_jump_and_writes_no_wrong_
             await read_everything(clients, history, ALL)
             assert violations(history) == []
             assert_stamps_have_the_real_time(history, started_ms)
-            assert not (await clients[0].Get(pb.GetRequest(key=b"wrong hour", level=ALL))).found
+            assert not (await clients[0].Get(pb.GetRequest(key=b"wrong hour", level=ALL))).exists
 
 
 @pytest.mark.parametrize(

@@ -69,9 +69,9 @@ async def test_filling_the_disk_with_values_and_tombstones_does_not_crash_the_no
 
 
 def put(number: int) -> pb.PutRequest:
-    return pb.PutRequest(key=b"%d" % number, value=b"%d" % number * (1 << 16))
+    return pb.PutRequest(key=b"%d" % number, value=b"%d" % number * (1 << 16), skip_old_value=True)
 
 
 def delete_absent_key(number: int) -> pb.DeleteRequest:
     """Return a delete of an absent key that is so long that it needs its own index page."""
-    return pb.DeleteRequest(key=b"%01010d" % number)
+    return pb.DeleteRequest(key=b"%01010d" % number, skip_old_value=True)

@@ -168,7 +168,7 @@ async def test_keyspaces_survive_restarts_and_dropped_keyspaces_leave_no_rows(
         assert "keyspace 'k' does not exist; there are: default, stays" in format_error(error)
         again = await clients[0].CreateKeyspace(create, timeout=CALL_TIMEOUT_S)
         assert again.keyspace_id != dropped.keyspace_id
-        assert not (await clients[1].Get(pb.GetRequest(keyspace="k", key=b"k0"), timeout=5)).found
+        assert not (await clients[1].Get(pb.GetRequest(keyspace="k", key=b"k0"), timeout=5)).exists
         await assert_keyspace_works(clients, "k")
         await clients[2].DropKeyspace(drop, timeout=CALL_TIMEOUT_S)
         expected_ids = {k.keyspace_id for k in (await keyspaces(clients, 0)).keyspaces}

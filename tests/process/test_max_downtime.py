@@ -132,5 +132,5 @@ async def assert_latest_values(clients: Clients, index: int, keys: list[bytes]) 
     for number, key in enumerate(keys):
         get = pb.GetRequest(key=key, level=QUORUM)
         response = await eventually(lambda get=get: clients[index].Get(get, timeout=2))  # type: ignore[misc]
-        assert response.found == (number < 20), key
-        assert not response.found or response.value == b"new", key
+        assert response.exists == (number < 20), key
+        assert not response.exists or response.value == b"new", key

@@ -102,7 +102,7 @@ async def test_a_partitioned_leader_refuses_within_the_deadline_and_the_majority
 
 async def assert_refuses_requests(clients: Clients, index: int) -> None:
     """Assert that a node refuses a write and a linearizable read before the client's deadline."""
-    put = pb.PutRequest(keyspace=KEYSPACE, key=b"refused", value=b"x")
+    put = pb.PutRequest(keyspace=KEYSPACE, key=b"refused", value=b"x", skip_old_value=True)
     for call in (
         clients[index].Put(put, timeout=DEADLINE_S),
         clients[index].Get(GET, timeout=DEADLINE_S),

@@ -118,7 +118,7 @@ async def test_restoring_a_snapshot_taken_under_load_loses_no_write_and_undoes_n
         for key in deleted_keys:
             for index in range(3):
                 response = await clients[index].Get(pb.GetRequest(key=key, level=ALL))
-                assert not response.found, f"{key!r} is back"
+                assert not response.exists, f"{key!r} is back"
 
 
 @async_test

@@ -29,6 +29,7 @@ from tests.support.processes import (
     format_error,
     retry_advice,
     running_cluster,
+    stamp_of,
     wait_until,
 )
 
@@ -40,12 +41,12 @@ KEY, VALUE = b"in flight", b"value"
 async def start_blocked_put(cluster: Cluster, clients: Clients) -> "asyncio.Task[Any]":
     """Pause node 2, and return a put at level `all` through node 0 that is waiting for it."""
     cluster[2].send(signal.SIGSTOP)
-    request = pb.PutRequest(key=KEY, value=VALUE, level=ALL)
+    request = pb.PutRequest(key=KEY, value=VALUE, level=ALL, skip_old_value=True)
     put: asyncio.Task[Any] = asyncio.ensure_future(clients[0].Put(request, timeout=20))
     # When another replica has the value, the coordinator must have received the put.
     local = pb.GetRequest(key=KEY, level=ring_pb2.LEVEL_ONE)
     found = None
-    while found is None or not found.found:
+    while found is None or not found.exists:
         found = await clients[1].Get(local, timeout=5)
     assert not put.done()
     return put
@@ -65,19 +66,23 @@ async def test_sigterm_stops_a_node_after_its_calls_finish_and_the_node_can_rest
         assert await cluster[0].wait_for_exit() == 0
         assert cluster[0].events()[-1] == "stopped"
         assert not (cluster[0].data_dir / "dynakv.db-wal").exists()
-        late = await expect_error(clients[0].Put(pb.PutRequest(key=b"late", value=b"x"), timeout=5))
+        late = await expect_error(
+            clients[0].Put(pb.PutRequest(key=b"late", value=b"x", skip_old_value=True), timeout=5)
+        )
         assert late.code().name == "UNAVAILABLE"
         cluster[0].start()
         await clients.wait_readable()
         found = await clients[0].Get(pb.GetRequest(key=KEY, level=ALL), timeout=5)
-        assert (found.value, found.stamp) == (VALUE, stamp)
-        assert not (await clients[1].Get(pb.GetRequest(key=b"late", level=ALL), timeout=5)).found
+        assert (found.value, stamp_of(found)) == (VALUE, stamp)
+        assert not (await clients[1].Get(pb.GetRequest(key=b"late", level=ALL), timeout=5)).exists
 
 
 @async_test
 async def test_a_second_sigterm_does_not_wait_for_calls_in_flight(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as (cluster, clients):
-        known = await clients[0].Put(pb.PutRequest(key=b"known", value=b"x", level=ALL), timeout=5)
+        known = await clients[0].Put(
+            pb.PutRequest(key=b"known", value=b"x", level=ALL, skip_old_value=True), timeout=5
+        )
         put = await start_blocked_put(cluster, clients)
         cluster[0].send(signal.SIGTERM)
         await wait_until(lambda: "draining" in cluster[0].events(), "the node drains")
@@ -91,7 +96,7 @@ async def test_a_second_sigterm_does_not_wait_for_calls_in_flight(tmp_path: Path
         cluster[0].start()
         await clients.wait_readable()
         found = await clients[0].Get(pb.GetRequest(key=b"known", level=ALL), timeout=5)
-        assert found.stamp == known.stamp
+        assert stamp_of(found) == known.stamp
 
 
 @async_test
@@ -141,7 +146,7 @@ async def test_a_paused_node_fails_no_quorum_request_on_other_nodes(tmp_path: Pa
                 "the other nodes see that the paused node is down",
             )
             await load.wait_for_writes(200)
-            needs_all = pb.PutRequest(key=b"all", value=b"x", level=ALL)
+            needs_all = pb.PutRequest(key=b"all", value=b"x", level=ALL, skip_old_value=True)
             error = await expect_error(clients[0].Put(needs_all, timeout=5))
             assert retry_advice(error) == "safe", format_error(error)
             cluster[victim].send(signal.SIGCONT)
@@ -153,4 +158,4 @@ async def test_a_paused_node_fails_no_quorum_request_on_other_nodes(tmp_path: Pa
         await read_everything(clients, load.history, ALL)
         assert violations(load.history) == []
         refused_one = pb.GetRequest(key=b"all", level=ALL)
-        assert not (await eventually(lambda: clients[victim].Get(refused_one, timeout=5))).found
+        assert not (await eventually(lambda: clients[victim].Get(refused_one, timeout=5))).exists

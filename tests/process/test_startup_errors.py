@@ -22,6 +22,7 @@ from tests.support.processes import (
     format_error,
     retry_advice,
     running_cluster,
+    stamp_of,
     unstarted_cluster,
     wait_until,
 )
@@ -73,7 +74,7 @@ async def test_a_data_directory_cannot_be_used_by_a_second_process_or_another_no
 ) -> None:
     async with running_cluster(tmp_path, 2) as (cluster, clients):
         first, second = cluster.nodes
-        put = pb.PutRequest(key=b"k", value=b"v", level=ALL)
+        put = pb.PutRequest(key=b"k", value=b"v", level=ALL, skip_old_value=True)
         stamp = (await clients[0].Put(put, timeout=10)).stamp
         data_dir = re.escape(str(first.data_dir))
         twin = NodeProcess(first.node_id, tmp_path / "twin")
@@ -97,14 +98,14 @@ async def test_a_data_directory_cannot_be_used_by_a_second_process_or_another_no
         await cluster.start()
         await clients.wait_readable()
         found = await clients[0].Get(pb.GetRequest(key=b"k", level=ALL), timeout=10)
-        assert found.stamp == stamp
+        assert stamp_of(found) == stamp
 
 
 @async_test
 async def test_a_database_in_a_newer_format_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 1) as (cluster, clients):
         node = cluster[0]
-        await clients[0].Put(pb.PutRequest(key=b"k", value=b"v"), timeout=10)
+        await clients[0].Put(pb.PutRequest(key=b"k", value=b"v", skip_old_value=True), timeout=10)
         node.kill()
         database = node.data_dir / "dynakv.db"
         set_format(database, 99)
@@ -156,7 +157,7 @@ async def test_a_data_directory_without_permissions_is_rejected(tmp_path: Path, 
 @async_test
 async def test_the_member_list_only_initializes_a_new_data_directory(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as (cluster, clients):
-        put = pb.PutRequest(key=b"k", value=b"v", level=ALL)
+        put = pb.PutRequest(key=b"k", value=b"v", level=ALL, skip_old_value=True)
         await clients[0].Put(put, timeout=10)
         node = cluster[0]
         members = cluster.members()
@@ -208,9 +209,11 @@ async def test_nodes_with_different_member_lists_reject_each_other(tmp_path: Pat
             await clients.wait_readable([0, 1], level=QUORUM)
             for number in range(30):
                 key = b"k%d" % number
-                await clients[number % 2].Put(pb.PutRequest(key=key, value=key), timeout=10)
+                await clients[number % 2].Put(
+                    pb.PutRequest(key=key, value=key, skip_old_value=True), timeout=10
+                )
             for index, level in ((2, QUORUM), (0, ALL), (1, ALL)):
-                put = pb.PutRequest(key=b"refused", value=b"x", level=level)
+                put = pb.PutRequest(key=b"refused", value=b"x", level=level, skip_old_value=True)
                 error = await expect_error(clients[index].Put(put, timeout=10))
                 assert error.code().name == "UNAVAILABLE", format_error(error)
                 assert retry_advice(error) == "safe"
@@ -220,7 +223,7 @@ async def test_nodes_with_different_member_lists_reject_each_other(tmp_path: Pat
                     error
                 )
             found = await clients[0].Get(pb.GetRequest(key=b"refused"), timeout=10)
-            assert not found.found
+            assert not found.exists
         cluster.kill()
         assert stamps_on_disk(misconfigured.data_dir, tmp_path / "copy") == {}
 

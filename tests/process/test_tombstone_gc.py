@@ -104,7 +104,7 @@ async def test_deleted_and_expired_keys_are_purged_from_every_disk_and_never_rea
                 for i in range(KEYS):
                     request = pb.GetRequest(key=key(i), level=ALL)
                     response = await clients[index].Get(request, timeout=5)
-                    assert response.found == (i in LIVE), key(i)
+                    assert response.exists == (i in LIVE), key(i)
             cluster.kill()
         for node in cluster.nodes:
             rows = rows_on_disk(node.data_dir, tmp_path / f"copy-{node.node_id}")

@@ -118,7 +118,7 @@ async def assert_surviving_data_is_readable(
             elif survivors:
                 assert int(found.value or 0) >= max(int(rows.get(key, 0)) for rows in counter_rows)
             else:
-                assert not found.found
+                assert not found.exists
     assert intact_reads
 
 

@@ -130,7 +130,7 @@ class FakeStore(ClientPortServicer):
 
     def _read(self, key: bytes, result: pb.StepResult) -> None:
         exists = key in self.values
-        result.get.found.append(exists)
+        result.get.exists.append(exists)
         result.get.values.append(self.values.get(key, b""))
         result.get.times.append(STAMP.time if exists else 0)
         result.get.writers.append(STAMP.writer if exists else 0)

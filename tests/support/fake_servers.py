@@ -239,7 +239,7 @@ class FakeNode(ClientPortServicer):
                 found = [values.get(key, (0, 0, None, 0)) for key in step.get.keys]
                 return pb.StepResult(
                     get=pb.GetResults(
-                        found=[value is not None for _, _, value, _ in found],
+                        exists=[value is not None for _, _, value, _ in found],
                         values=[value or b"" for _, _, value, _ in found],
                         times=[when for when, _, _, _ in found],
                         writers=[writer for _, writer, _, _ in found],
@@ -272,7 +272,7 @@ class FakeNode(ClientPortServicer):
             stored.writers.append(writer)
             if step.previous:
                 stored.previous.append(
-                    pb.PreviousValue(found=before[2] is not None, value=before[2] or b"")
+                    pb.PreviousValue(exists=before[2] is not None, value=before[2] or b"")
                 )
         return pb.StepResult(put=stored)
 

@@ -357,7 +357,7 @@ class Clients:
 
     async def wait_writable(self) -> None:
         """Wait until every node accepts writes at level `all`, and so sees all its peers as up."""
-        delete = pb.DeleteRequest(key=b"harness:probe", level=ALL)
+        delete = pb.DeleteRequest(key=b"harness:probe", level=ALL, skip_old_value=True)
         for index in range(len(self)):
             await eventually(functools.partial(self[index].Delete, delete, timeout=2))
 
@@ -404,3 +404,8 @@ def retry_advice(error: grpc.aio.AioRpcError) -> str | None:
                 if detail.Unpack(info):
                     return str(info.metadata["retry"])
     return None
+
+
+def stamp_of(response: pb.GetResponse) -> pb.Stamp:
+    """Return the stamp of the value or delete that a Get returned."""
+    return pb.Stamp(time=response.timestamp, writer=response.writer)

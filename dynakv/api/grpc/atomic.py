@@ -9,7 +9,6 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from dynakv.api.grpc import convert
-from dynakv.api.grpc.convert import encode_previous
 from dynakv.api.grpc.handler import (
     QUEUE_FULL,
     Context,
@@ -166,7 +165,8 @@ class AtomicMethods:
         context: Context,
         response_type: Callable[..., _WriteResponse],
     ) -> _WriteResponse | ErrorResult:
-        outcome = await self._run_operation(request, operation, context, previous=request.previous)
+        wants_old_value = not request.skip_old_value
+        outcome = await self._run_operation(request, operation, context, previous=wants_old_value)
         if isinstance(outcome, ErrorResult):
             return outcome
         result, leader = outcome
@@ -178,8 +178,8 @@ class AtomicMethods:
             response.stamp.time = result.time
             response.stamp.writer = result.writer
             previous = result.previous
-        if request.previous:
-            response.previous.CopyFrom(encode_previous(previous))
+        if wants_old_value:
+            convert.set_old_value(response, previous)
         return response
 
     async def _run_expiry_change(

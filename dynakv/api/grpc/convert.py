@@ -110,11 +110,22 @@ def encode_previous(record: Record | None) -> pb.PreviousValue:
     if record is None or record.value is None:
         return pb.PreviousValue()
     return pb.PreviousValue(
-        found=True,
+        exists=True,
         value=record.value,
         stamp=pb.Stamp(time=record.value_time, writer=record.value_writer),
         expires_at_ms=effective_expiry_ms(record),
     )
+
+
+def set_old_value(response: pb.PutResponse | pb.DeleteResponse, record: Record | None) -> None:
+    """Fill in the fields of a response that describe the value that a key had before the write."""
+    if record is None or record.value is None:
+        return
+    response.old_value = record.value
+    response.had_old_value = True
+    response.old_stamp.time = record.value_time
+    response.old_stamp.writer = record.value_writer
+    response.old_expires_at_ms = effective_expiry_ms(record)
 
 
 # Larger offsets are clamped to this. It exceeds any value size, so the group still rejects them.

@@ -17,7 +17,7 @@ from dynakv.api.grpc.convert import (
     decode_range,
     effective_expiry_ms,
     encode_cursor,
-    encode_previous,
+    set_old_value,
 )
 from dynakv.api.grpc.handler import (
     QUEUE_FULL,
@@ -120,21 +120,21 @@ class KVStore:
                 [request.stamp.writer] if has_stamp else None,
                 decode_level(request.level),
                 request.w,
-                request.previous,
+                not request.skip_old_value,
                 timeout_ms(context),
             )
         )
         if isinstance(part, ErrorResult):
             return part
         assert isinstance(part, PutResponse)
-        return pb.PutResponse(
-            hlc=self._hlc(),
-            stamp=pb.Stamp(time=part.times[0], writer=part.writers[0]),
-            previous=_encode_previous(part),
-        )
+        stamp = pb.Stamp(time=part.times[0], writer=part.writers[0])
+        response = pb.PutResponse(hlc=self._hlc(), stamp=stamp)
+        if part.previous is not None:
+            set_old_value(response, part.previous[0])
+        return response
 
     async def get(self, request: pb.GetRequest, context: Context) -> pb.GetResponse | ErrorResult:
-        """Read one key and return its value, version (`stamp`) and expiry."""
+        """Read one key and return its value, stamp and expiry."""
         part = await self._submit(
             GetRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
@@ -166,18 +166,18 @@ class KVStore:
                 writers=[request.stamp.writer] if has_stamp else None,
                 level=decode_level(request.level),
                 w=request.w,
-                previous=request.previous,
+                previous=not request.skip_old_value,
                 timeout_ms=timeout_ms(context),
             )
         )
         if isinstance(part, ErrorResult):
             return part
         assert isinstance(part, PutResponse)
-        return pb.DeleteResponse(
-            hlc=self._hlc(),
-            stamp=pb.Stamp(time=part.times[0], writer=part.writers[0]),
-            previous=_encode_previous(part),
-        )
+        stamp = pb.Stamp(time=part.times[0], writer=part.writers[0])
+        response = pb.DeleteResponse(hlc=self._hlc(), stamp=stamp)
+        if part.previous is not None:
+            set_old_value(response, part.previous[0])
+        return response
 
     async def expire(
         self, request: pb.ExpireRequest, context: Context
@@ -306,21 +306,16 @@ def _check_expiry(ttl_ms: int, expires_at_ms: int, *, keep: bool) -> None:
         raise UsageError("at most one of ttl_ms, expires_at_ms and keep_ttl may be given")
 
 
-def _encode_previous(part: PutResponse) -> pb.PreviousValue | None:
-    return None if part.previous is None else encode_previous(part.previous[0])
-
-
 def _encode_get_response(hlc: int, record: Record | None, leader: str) -> pb.GetResponse:
     if record is None:
         return pb.GetResponse(hlc=hlc, leader=leader)
-    stamp = pb.Stamp(time=record.value_time, writer=record.value_writer)
-    if record.value is None:
-        return pb.GetResponse(hlc=hlc, stamp=stamp, leader=leader)
+    exists = record.value is not None
     return pb.GetResponse(
-        hlc=hlc,
-        found=True,
         value=record.value,
-        stamp=stamp,
-        expires_at_ms=effective_expiry_ms(record),
+        timestamp=record.value_time,
+        exists=exists,
+        writer=record.value_writer,
+        expires_at_ms=effective_expiry_ms(record) if exists else 0,
+        hlc=hlc,
         leader=leader,
     )

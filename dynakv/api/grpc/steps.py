@@ -311,7 +311,7 @@ def _fill_get_results(out: pb.GetResults, parts: Iterable[GetResponse], count: i
                 values[entry] = record.value
                 if record.expiry_ms:
                     expiries_ms[entry] = effective_expiry_ms(record)
-    out.found.extend(found)
+    out.exists.extend(found)
     out.values.extend(values)
     out.times.extend(times)
     out.writers.extend(writers)

@@ -167,7 +167,7 @@ class LoadGenerator:
                 await target.stub.Get(kvstore_pb2.GetRequest(key=key), timeout=REQUEST_TIMEOUT_S)
             else:
                 value = self._random.randbytes(VALUE_BYTES)
-                request = kvstore_pb2.PutRequest(key=key, value=value)
+                request = kvstore_pb2.PutRequest(key=key, value=value, skip_old_value=True)
                 await target.stub.Put(request, timeout=REQUEST_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
             self._stats.failed[error.code().name] += 1

@@ -60,29 +60,28 @@ def test_a_conditional_write_is_applied_only_if_its_condition_holds(
 ) -> None:
     async def scenario() -> None:
         async with serving(node) as stub:
-            put = pb.PutRequest(keyspace="r", key=b"k", value=b"1", condition=ABSENT, previous=True)
+            put = pb.PutRequest(keyspace="r", key=b"k", value=b"1", condition=ABSENT)
             first = await stub.Put(put)
-            assert (first.condition_failed, first.leader, first.previous.found) == (
+            assert (first.condition_failed, first.leader, first.had_old_value) == (
                 False,
                 "n2",
                 False,
             )
             second = await stub.Put(put)
             assert (second.condition_failed, second.HasField("stamp")) == (True, False)
-            assert (second.previous.value, second.previous.stamp) == (b"1", first.stamp)
+            assert (second.old_value, second.old_stamp) == (b"1", first.stamp)
             put.condition.stamp.CopyFrom(first.stamp)
             put.value = b"2"
             third = await stub.Put(put)
-            assert (third.condition_failed, third.previous.value) == (False, b"1")
+            assert (third.condition_failed, third.old_value) == (False, b"1")
             swap = pb.Condition(value=b"1")
-            assert (
-                await stub.Delete(pb.DeleteRequest(keyspace="r", key=b"k", condition=swap))
-            ).condition_failed
-            swap = pb.Condition(value=b"2")
-            done = await stub.Delete(
-                pb.DeleteRequest(keyspace="r", key=b"k", condition=swap, previous=True)
+            failed = await stub.Delete(
+                pb.DeleteRequest(keyspace="r", key=b"k", condition=swap, skip_old_value=True)
             )
-            assert (done.condition_failed, done.previous.value) == (False, b"2")
+            assert (failed.condition_failed, failed.had_old_value) == (True, False)
+            swap = pb.Condition(value=b"2")
+            done = await stub.Delete(pb.DeleteRequest(keyspace="r", key=b"k", condition=swap))
+            assert (done.condition_failed, done.old_value) == (False, b"2")
             assert not groups.rows
 
     run(scenario())
@@ -237,7 +236,7 @@ def test_a_stale_read_passes_its_maximum_age_to_the_node(
     async def scenario() -> None:
         async with serving(node) as stub:
             response = await stub.Get(pb.GetRequest(keyspace="r", key=b"a", max_age_ms=0))
-            assert (response.found, response.leader) == (False, "n2")
+            assert (response.exists, response.leader) == (False, "n2")
             await stub.Get(pb.GetRequest(keyspace="r", key=b"a"))
             step = pb.Step(get=pb.GetStep(keys=[b"a"]))
             await stub.Pipeline(pb.PipelineRequest(keyspace="r", steps=[step], max_age_ms=70))

@@ -145,7 +145,7 @@ def test_each_operation_result_is_encoded() -> None:
         Skipped(),
         SessionExpired(),
     )
-    seen = pb.PreviousValue(found=True, value=b"old", stamp=pb.Stamp(time=7, writer=8))
+    seen = pb.PreviousValue(exists=True, value=b"old", stamp=pb.Stamp(time=7, writer=8))
     stamp = pb.Stamp(time=5, writer=6)
     found = convert.encode_batch_result(results, previous=True).results
     assert list(found) == [
@@ -208,5 +208,5 @@ def test_a_tombstone_is_not_a_previous_value() -> None:
     assert convert.encode_previous(None) == pb.PreviousValue()
     assert convert.encode_previous(make_record(b"k", None, 0, 1, 2)) == pb.PreviousValue()
     assert convert.encode_previous(make_value_record(b"k", b"", 1, 2)) == pb.PreviousValue(
-        found=True, stamp=pb.Stamp(time=1, writer=2)
+        exists=True, stamp=pb.Stamp(time=1, writer=2)
     )

@@ -47,12 +47,9 @@ async def serving(node: Any) -> AsyncIterator[tuple[Any, grpc.aio.Channel]]:
     await server.stop()
 
 
-def put_response(message: ClientRequest) -> list[ClientResponse]:
-    return [
-        PutResponse(
-            [0], [5], [6], [None] if isinstance(message, PutRequest) and message.previous else None
-        )
-    ]
+def put_response(message: ClientRequest, old: Record | None = None) -> list[ClientResponse]:
+    assert isinstance(message, PutRequest)
+    return [PutResponse([0], [5], [6], [old] if message.previous else None)]
 
 
 def error_info(error: grpc.aio.AioRpcError) -> ErrorInfo:
@@ -87,13 +84,10 @@ def test_put_passes_all_its_options_to_the_node(node: Any, run: Run) -> None:
                 ttl_ms=7,
                 level=ring_pb2.LEVEL_ALL,
                 w=3,
-                previous=True,
                 stamp=stamp,
             )
             reply = await stub.Put(request)
-        assert reply == pb.PutResponse(
-            hlc=HLC, stamp=pb.Stamp(time=5, writer=6), previous=pb.PreviousValue()
-        )
+        assert reply == pb.PutResponse(hlc=HLC, stamp=pb.Stamp(time=5, writer=6))
 
     run(scenario())
     assert node.requests == [
@@ -108,10 +102,36 @@ def test_a_plain_put_uses_the_defaults_of_the_node(node: Any, run: Run) -> None:
         node.client_reply = put_response
         async with serving(node) as (stub, _):
             reply = await stub.Put(pb.PutRequest(key=b"k", value=b"v"))
-        assert not reply.HasField("previous")
+        assert not reply.had_old_value
 
     run(scenario())
-    assert node.requests == [PutRequest("default", [b"k"], [b"v"])]
+    assert node.requests == [PutRequest("default", [b"k"], [b"v"], previous=True)]
+
+
+@pytest.mark.parametrize("method", ["Put", "Delete"])
+def test_a_write_returns_the_old_value_unless_the_request_skips_it(
+    node: Any, run: Run, method: str
+) -> None:
+    request_type, response_type = (getattr(pb, method + kind) for kind in ("Request", "Response"))
+    stamp = pb.Stamp(time=5, writer=6)
+
+    async def scenario() -> None:
+        old = make_record(b"k", b"old", 50, 9 << 16, 2)
+        node.client_reply = lambda message: put_response(message, old)
+        async with serving(node) as (stub, _):
+            assert await getattr(stub, method)(request_type(key=b"k")) == response_type(
+                old_value=b"old",
+                had_old_value=True,
+                old_stamp=pb.Stamp(time=9 << 16, writer=2),
+                old_expires_at_ms=50,
+                stamp=stamp,
+                hlc=HLC,
+            )
+            skipped = await getattr(stub, method)(request_type(key=b"k", skip_old_value=True))
+            assert skipped == response_type(stamp=stamp, hlc=HLC)
+
+    run(scenario())
+    assert [request.previous for request in node.requests] == [True, False]
 
 
 def test_the_largest_numbers_reach_the_node_unchanged(node: Any, run: Run) -> None:
@@ -121,7 +141,9 @@ def test_the_largest_numbers_reach_the_node_unchanged(node: Any, run: Run) -> No
             await stub.Put(pb.PutRequest(key=b"k", ttl_ms=(1 << 63) - 1, w=(1 << 32) - 1))
 
     run(scenario())
-    assert node.requests == [PutRequest("default", [b"k"], [b""], [(1 << 63) - 1], w=(1 << 32) - 1)]
+    assert node.requests == [
+        PutRequest("default", [b"k"], [b""], [(1 << 63) - 1], w=(1 << 32) - 1, previous=True)
+    ]
 
 
 def test_keep_ttl_becomes_keep_expiry(node: Any, run: Run) -> None:
@@ -142,29 +164,29 @@ def test_delete_is_a_put_of_no_value(node: Any, run: Run) -> None:
         assert reply == pb.DeleteResponse(hlc=HLC, stamp=pb.Stamp(time=5, writer=6))
 
     run(scenario())
-    assert node.requests == [PutRequest("default", [b"k"], [None], w=2)]
+    assert node.requests == [PutRequest("default", [b"k"], [None], w=2, previous=True)]
 
 
-STAMP = pb.Stamp(time=9 << 16, writer=2)
+STAMP: dict[str, Any] = {"timestamp": 9 << 16, "writer": 2}
 
 
 @pytest.mark.parametrize(
     ("record", "response"),
     [
         (None, pb.GetResponse(hlc=HLC)),
-        (make_record(b"k", None, 0, 9 << 16, 2), pb.GetResponse(hlc=HLC, stamp=STAMP)),
+        (make_record(b"k", None, 0, 9 << 16, 2), pb.GetResponse(hlc=HLC, **STAMP)),
         (
             make_record(b"k", b"v", 50, 9 << 16, 2),
-            pb.GetResponse(hlc=HLC, found=True, value=b"v", stamp=STAMP, expires_at_ms=50),
+            pb.GetResponse(hlc=HLC, exists=True, value=b"v", expires_at_ms=50, **STAMP),
         ),
         (
             make_value_record(b"k", b"", 9 << 16, 2),
-            pb.GetResponse(hlc=HLC, found=True, stamp=STAMP),
+            pb.GetResponse(hlc=HLC, exists=True, **STAMP),
         ),
         # The value was written after the stored expiry, so that expiry does not apply.
         (
             make_record(b"k", b"v", 8, 9 << 16, 2),
-            pb.GetResponse(hlc=HLC, found=True, value=b"v", stamp=STAMP),
+            pb.GetResponse(hlc=HLC, exists=True, value=b"v", **STAMP),
         ),
     ],
 )
@@ -206,7 +228,8 @@ def test_list_continues_at_its_cursor(node: Any, run: Run) -> None:
             first = await stub.List(request)
             request.cursor = first.next_cursor
             last = await stub.List(request)
-        entry = pb.ListedEntry(key=b"b", value=b"v", stamp=STAMP, expires_at_ms=50)
+        stamp = pb.Stamp(time=9 << 16, writer=2)
+        entry = pb.ListedEntry(key=b"b", value=b"v", stamp=stamp, expires_at_ms=50)
         assert list(first.entries) == [entry]
         assert first.next_cursor
         assert last == pb.ListResponse(hlc=HLC, entries=[entry])

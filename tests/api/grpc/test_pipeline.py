@@ -163,7 +163,7 @@ def test_get_results_are_in_key_order(node: Any, run: Run) -> None:
         async with serving(node) as stub:
             reply = await stub.Pipeline(request(step(get=pb.GetStep(keys=K))))
         assert reply.results[0].get == pb.GetResults(
-            found=[False, True, False],
+            exists=[False, True, False],
             values=[b"", b"", b""],
             times=[0, 1, 3],
             writers=[0, 2, 4],
@@ -206,7 +206,7 @@ def test_previous_values_are_returned_on_request(node: Any, run: Run) -> None:
             put = pb.PutStep(keys=[b"a", b"c"], values=[b"1", b"2"], previous=True)
             reply = await stub.Pipeline(request(step(put=put)))
         assert list(reply.results[0].put.previous) == [
-            pb.PreviousValue(found=True, value=b"old", stamp=pb.Stamp(time=1, writer=2)),
+            pb.PreviousValue(exists=True, value=b"old", stamp=pb.Stamp(time=1, writer=2)),
             pb.PreviousValue(),
         ]
 

@@ -67,7 +67,7 @@ class FakeStub:
         return reply
 
     async def Get(self, request: pb.GetRequest, **_: object) -> pb.GetResponse:
-        return await self._answer(request, pb.GetResponse(found=True))
+        return await self._answer(request, pb.GetResponse(exists=True))
 
     async def Put(self, request: pb.PutRequest, **_: object) -> pb.PutResponse:
         return await self._answer(request, pb.PutResponse())
@@ -77,7 +77,7 @@ class FakeStub:
         result = pb.StepResult()
         if step.HasField("get"):  # the first key fails, and the second is not found
             count = len(step.get.keys)
-            result.get.CopyFrom(pb.GetResults(found=[False, False] + [True] * (count - 2)))
+            result.get.CopyFrom(pb.GetResults(exists=[False, False] + [True] * (count - 2)))
             result.errors.append(pb.EntryErrors(entries=[0], code=14, retry=pb.RETRY_SAFE))
         reply = pb.PipelineResponse(results=[result])
         return await self._answer(request, reply)
@@ -177,7 +177,7 @@ class RefusingStub(FakeStub):
     async def Pipeline(self, request: pb.PipelineRequest, **_: object) -> pb.PipelineResponse:
         entries = range(len(request.steps[0].get.keys))
         errors = pb.EntryErrors(entries=entries, code=14, retry=pb.RETRY_SAFE)
-        result = pb.StepResult(get=pb.GetResults(found=[False] * 10), errors=[errors])
+        result = pb.StepResult(get=pb.GetResults(exists=[False] * 10), errors=[errors])
         return await self._answer(request, pb.PipelineResponse(results=[result]))
 
 
