@@ -6,6 +6,9 @@
 
 `server/driver.py` implements the first two and `server/admin.py` implements `NodeAdmin`. The tests
 use fakes. All methods and callbacks run in the driver's event loop, and none of them blocks.
+
+An exception in a response callback is logged and does not stop the node. The caller of the API
+would then wait forever, so a callback that can fail must end its request (`faults.isolate`).
 """
 
 from collections.abc import Callable, Collection

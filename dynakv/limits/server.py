@@ -60,6 +60,9 @@ PEER_KEYS_MAX: Final = 50_000
 # When this many bytes are waiting to be written, the replica rejects further writes.
 DISK_WAITING_BYTES_MAX: Final = 64 << 20
 
+# An unexpected exception from one source line is logged at most once in this time.
+FAULT_LOG_INTERVAL_MS: Final = 10_000
+
 # A node that is shutting down rejects requests with an error for this long before it closes its
 # listeners.
 SHUTDOWN_REJECT_MS: Final = 200

@@ -2,6 +2,9 @@
 
 Each queue limits how much unanswered work it accepts, holds requests until the driver (the node's
 event loop) passes them to the node, and routes each response to the callback of its request.
+
+The callbacks belong to the API layers, so an exception in one of them is logged and does not halt
+the node. A queue finishes its own accounting before it runs a callback.
 """
 
 from collections import deque
@@ -11,6 +14,7 @@ from typing import cast
 from msgspec.structs import replace
 
 from dynakv import limits
+from dynakv.faults import log_fault
 from dynakv.node.coordinator.put import put_bytes
 from dynakv.node.messages.client import (
     ClientRequest,
@@ -143,7 +147,10 @@ class ClientQueue:
             self._unanswered -= pending.size_in_keys
             batcher.admission.release(count + pending.admission_size_in_keys)
         batcher.record_response(pending.batch_number, count, pending.dispatched_s, now_s)
-        pending.on_response(response)
+        try:
+            pending.on_response(response)
+        except Exception as error:  # noqa: BLE001
+            log_fault("delivering a response to a client", error)
         return True
 
 
@@ -213,7 +220,10 @@ class PeerQueue:
         """Pass the response to the callback of a peer's request, and stop counting the request."""
         on_response, writes, count = self._pending.pop(call_id)
         self._keys[writes] -= count
-        on_response(response)
+        try:
+            on_response(response)
+        except Exception as error:  # noqa: BLE001
+            log_fault("delivering a response to a peer", error)
 
 
 def _count_keys(message: PeerRequest) -> int:

@@ -1,5 +1,6 @@
 """Log output of the server process. `docs/events.md` lists the events."""
 
+import json
 import logging
 import os
 import sys
@@ -68,4 +69,9 @@ def _render_json(logger: object, name: str, event: "structlog.typing.EventDict")
     """
     del logger, name
     head = {key: event.pop(key, None) for key in ("timestamp", "level", "event")}
-    return orjson.dumps({**head, **event}, default=repr).decode()
+    fields = {**head, **event}
+    try:
+        return orjson.dumps(fields, default=repr).decode()
+    except orjson.JSONEncodeError:
+        # orjson rejects integers beyond 64 bits and invalid Unicode, which a request may contain.
+        return json.dumps(fields, default=repr, separators=(",", ":"), skipkeys=True)

@@ -39,6 +39,7 @@ from dynakv.core.address import format_address, parse_address
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import EXIT_SOFTWARE, RefusedError, StorageError, UsageError
+from dynakv.faults import handle_loop_exception
 from dynakv.node.messages.topology import PushLayoutRequest
 from dynakv.node.node import Node, NodeConfig
 from dynakv.server import join, systemd
@@ -83,6 +84,7 @@ def run_node(config: ServerConfig, *, until_stdin_closes: bool = False) -> int:
     gc.freeze()  # Modules are never freed, so the collector does not need to scan them again.
     gc.set_threshold(*GC_THRESHOLDS)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+        runner.get_loop().set_exception_handler(handle_loop_exception)
         return runner.run(serve(config, until_stdin_closes=until_stdin_closes))
 
 

@@ -615,17 +615,18 @@ def test_disk_usage_includes_writes_since_the_last_measurement() -> None:
 # --- errors and draining ---------------------------------------------------------------------
 
 
-def test_an_exception_in_an_iteration_halts_the_node() -> None:
+def test_an_exception_in_the_node_halts_the_node() -> None:
     async def test() -> None:
         harness = DriverHarness()
         errors: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, what: errors.append(what))
 
-        def broken(_: object) -> None:
-            raise KeyError("error in a response callback")
+        def broken(*_: object) -> None:
+            raise KeyError("a broken invariant")
 
-        harness.driver.submit(get(), broken)
-        await harness.emit(SendResponse(1, GetResponse([0], [])))
+        harness.fake.handle_request = broken  # type: ignore[method-assign, assignment]
+        harness.driver.submit(get(), ignore)
+        await run_iterations()
         assert harness.driver.halted.done()
         assert errors
 

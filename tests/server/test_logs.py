@@ -1,3 +1,4 @@
+import json
 import os
 import subprocess
 import sys
@@ -24,6 +25,14 @@ def test_logs_are_json_lines_that_start_with_timestamp_level_and_event() -> None
     assert list(ours) == ["timestamp", "level", "event", "peer", "odd"]
     assert (ours["level"], ours["event"], ours["odd"]) == ("info", "peer_up", "{1}")
     assert (theirs["level"], theirs["event"]) == ("warning", "a warning")
+
+
+def test_huge_integers_and_invalid_unicode_can_be_logged() -> None:
+    script = SCRIPT.replace("{1, }", r"[1 << 64, '\udc80']")
+    done = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, timeout=30, check=True
+    )
+    assert json.loads(done.stderr.splitlines()[0])["odd"] == [1 << 64, "\udc80"]
 
 
 UNWRITABLE_SCRIPT = """

@@ -103,7 +103,7 @@ def run_plan(
         else:
             conn.set_reply(slot, plan_reply(conn, plan, results))
 
-    node_requests.execute(batches, operations, on_results, previous=plan.previous)
+    node_requests.execute(conn, batches, operations, on_results, previous=plan.previous)
 
 
 def plan_reply(conn: ClientState, plan: CommandPlan, results: Sequence[OperationResult]) -> bytes:

@@ -97,7 +97,7 @@ class _Flush:
         message = ListRequest(
             batches.keyspace, after=after, limit=limits.storage.PAGE_ROWS_MAX, keys_only=True
         )
-        node_requests.list_page(self._conn.scheduler, message, on_page, self._tries)
+        node_requests.list_page(self._conn, message, on_page, self._tries)
         self._tries = node_requests.SUBMIT_TRIES
 
     def _delete(
@@ -119,7 +119,7 @@ class _Flush:
         defaults: list[object] = [None] * len(old)
         send = partial(
             node_requests.send_write,
-            self._conn.scheduler,
+            self._conn,
             message,
             defaults,
             on_deleted,
@@ -129,7 +129,7 @@ class _Flush:
         if isinstance(message, PutRequest) and message.times:
             ahead_ms = wall_ms_of(max(message.times)) - self._conn.server.wall_ms()
         if ahead_ms > 0:  # wait, because nodes with slower clocks would reject these timestamps
-            self._conn.scheduler.call_later(min(ahead_ms, self._clock_spread_ms) / 1000, send)
+            node_requests.call_later(self._conn, min(ahead_ms, self._clock_spread_ms) / 1000, send)
         else:
             send()
 

@@ -63,9 +63,7 @@ def delete(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
         conn.set_reply(slot, _count_reply(result))
 
     tombstones: list[bytes | None] = [None] * len(keys)
-    node_requests.write(
-        conn.scheduler, batches, keys, tombstones, on_written, report_existence=True
-    )
+    node_requests.write(conn, batches, keys, tombstones, on_written, report_existence=True)
 
 
 def exists(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
@@ -74,7 +72,7 @@ def exists(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
     def on_read(result: node_requests.Records | Failure) -> None:
         conn.set_reply(slot, _count_reply(result))
 
-    node_requests.read(conn.scheduler, batches, list(map(check_key, request[1:])), on_read)
+    node_requests.read(conn, batches, list(map(check_key, request[1:])), on_read)
 
 
 def _count_reply(result: node_requests.Records | Failure) -> bytes:
@@ -120,7 +118,7 @@ def persist(conn: ClientState, batches: KeyspaceBatches, request: Request, slot:
         else:
             _change_expiry(conn, batches, key, slot, 0, 0)
 
-    node_requests.read(conn.scheduler, batches, [key], on_read)
+    node_requests.read(conn, batches, [key], on_read)
 
 
 def _change_expiry(
@@ -137,7 +135,7 @@ def _change_expiry(
         else:
             conn.set_reply(slot, ONE if result[0] else ZERO)
 
-    node_requests.expire(conn.scheduler, batches, key, ttl_ms, expiry_ms, on_changed)
+    node_requests.expire(conn, batches, key, ttl_ms, expiry_ms, on_changed)
 
 
 # --- information about a key -----------------------------------------------------------------
@@ -161,7 +159,7 @@ def _key_info_handler(format_reply: key_info.KeyInfoReply, key_index: int = 1) -
             has_value = record is not None and record.value is not None
             conn.set_reply(slot, format_reply(conn, record if has_value else None))
 
-        node_requests.read(conn.scheduler, batches, [check_key(request[key_index])], on_read)
+        node_requests.read(conn, batches, [check_key(request[key_index])], on_read)
 
     return start
 
@@ -295,7 +293,7 @@ class _Move:
     def read(self) -> None:
         """Read the source key, which starts one attempt of the rename or copy."""
         self._attempts += 1
-        node_requests.read(self._conn.scheduler, self._batches, [self._source], self._handle_read)
+        node_requests.read(self._conn, self._batches, [self._source], self._handle_read)
 
     def _handle_read(self, result: node_requests.Records | Failure) -> None:
         if isinstance(result, Failure):
@@ -308,7 +306,7 @@ class _Move:
             self._finish(self._success_reply if self._replaces else ZERO)
         else:
             batch = _MoveBatch(self._batches, self._conn.scheduler, previous=False)
-            batch.add(self._operations(record, record.value), self._handle_write)
+            batch.add(self._operations(record, record.value), self._handle_write, self._conn.abort)
 
     def _operations(self, record: Record, value: bytes) -> Sequence[Operation]:
         source_unchanged = Read(record.key, if_unchanged(record))

@@ -85,7 +85,7 @@ class KeyPager:
         limit: int = limits.storage.PAGE_ROWS_MAX,
     ) -> None:
         """Prepare a listing with at most `limit` keys per page."""
-        self._scheduler = conn.scheduler
+        self._conn = conn
         self._budget = TimeBudget(conn)
         self._keyspace = keyspace
         self._on_page = on_page
@@ -105,7 +105,7 @@ class KeyPager:
             keys_only=True,
             groups=key_range.groups,
         )
-        node_requests.list_page(self._scheduler, message, self._handle_page, tries)
+        node_requests.list_page(self._conn, message, self._handle_page, tries)
 
     def _handle_page(self, page: ListResponse | Failure) -> None:
         if isinstance(page, Failure):
@@ -173,7 +173,7 @@ def dbsize(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
                 on_done(failure)
             else:
                 node_requests.count_keys(
-                    conn.scheduler,
+                    conn,
                     CountRequest(batches.keyspace, response.next),
                     on_counted,
                     node_requests.SUBMIT_TRIES,
@@ -195,7 +195,7 @@ def dbsize(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
             slot, replies.integer(count) if failure is None else replies.failure(failure)
         )
 
-    node_requests.count_keys(conn.scheduler, CountRequest(batches.keyspace), on_counted)
+    node_requests.count_keys(conn, CountRequest(batches.keyspace), on_counted)
 
 
 def randomkey(

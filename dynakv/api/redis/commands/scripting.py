@@ -149,7 +149,7 @@ def _extend(
                     ExpireCondition.IF_HAS_EXPIRY,
                 )
             )
-        node_requests.execute(batches, operations, on_written)
+        node_requests.execute(conn, batches, operations, on_written)
 
     def on_written(results: Sequence[OperationResult] | Failure) -> None:
         if isinstance(results, Failure):
@@ -163,7 +163,7 @@ def _extend(
             reply = replies.error(replies.CHANGED_TOO_OFTEN)
         conn.set_reply(slot, reply)
 
-    node_requests.read(conn.scheduler, batches, [key], on_read)
+    node_requests.read(conn, batches, [key], on_read)
 
 
 def _expect_arguments(count: int, arguments: list[bytes]) -> list[bytes]:

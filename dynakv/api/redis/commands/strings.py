@@ -100,7 +100,7 @@ def getex(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
         if times_ms is None or isinstance(result, Failure) or reply == conn.null:
             conn.set_reply(slot, reply)
         else:
-            node_requests.expire(conn.scheduler, batches, key, *times_ms, reply_after_expire(reply))
+            node_requests.expire(conn, batches, key, *times_ms, reply_after_expire(reply))
 
     def reply_after_expire(reply: bytes) -> node_requests.ExpireCallback:
         def on_changed(result: list[bool] | Failure) -> None:
@@ -108,7 +108,7 @@ def getex(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
 
         return on_changed
 
-    node_requests.read(conn.scheduler, batches, [key], on_read)
+    node_requests.read(conn, batches, [key], on_read)
 
 
 def mget(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
@@ -129,7 +129,7 @@ def mget(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: Re
             ),
         )
 
-    node_requests.read(conn.scheduler, batches, list(map(check_key, request[1:])), on_read)
+    node_requests.read(conn, batches, list(map(check_key, request[1:])), on_read)
 
 
 def mset(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
@@ -142,7 +142,7 @@ def mset(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: Re
     def on_written(result: node_requests.Records | Failure) -> None:
         conn.set_reply(slot, replies.failure(result) if isinstance(result, Failure) else OK)
 
-    node_requests.write(conn.scheduler, batches, keys, values, on_written)
+    node_requests.write(conn, batches, keys, values, on_written)
 
 
 def strlen(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
@@ -156,7 +156,7 @@ def strlen(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
             value = None if record is None else record.value
             conn.set_reply(slot, replies.integer(len(value)) if value else ZERO)
 
-    node_requests.read(conn.scheduler, batches, [check_key(request[1])], on_read)
+    node_requests.read(conn, batches, [check_key(request[1])], on_read)
 
 
 def getrange(
@@ -173,7 +173,7 @@ def getrange(
         value = (record.value if record is not None else None) or b""
         conn.set_reply(slot, replies.bulk(slice_value(value, start, end)))
 
-    node_requests.read(conn.scheduler, batches, [key], on_read)
+    node_requests.read(conn, batches, [key], on_read)
 
 
 def _value_reply(conn: ClientState, result: node_requests.Records | Failure) -> bytes:

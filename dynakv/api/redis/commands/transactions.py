@@ -81,7 +81,7 @@ def watch(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
             watched.add(batches.keyspace, keys, result)
             conn.set_reply(slot, OK)
 
-    node_requests.read(conn.scheduler, batches, keys, on_read)
+    node_requests.read(conn, batches, keys, on_read)
 
 
 def begin(conn: ClientState, queued: QueuedCommands) -> None:
@@ -187,7 +187,7 @@ class _RunningTransaction:
             # them or a condition may fail on them.
             needs_previous = any(plan.previous or _has_condition(plan) for plan in self._current)
             node_requests.execute(
-                self._batches, operations, self._handle_results, previous=needs_previous
+                self._conn, self._batches, operations, self._handle_results, previous=needs_previous
             )
         else:
             self._finish(

@@ -8,6 +8,9 @@ reply slots, and each affected connection is flushed once.
 
 Atomic commands in Raft keyspaces are batched too (`ExecuteBatch`). All other commands send their
 own messages through `node_requests.py`.
+
+An unexpected exception closes the connections that can no longer get their replies, and no others
+(`dynakv/faults.py`). An error reply would be wrong, because a command may be partly executed.
 """
 
 from collections import deque
@@ -22,6 +25,7 @@ from dynakv.api.redis.protocol.replies import OK, ONE, ZERO
 from dynakv.core.statemachine.commands import Operation, OperationResult, SessionExpired
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
+from dynakv.faults import isolate, log_fault
 from dynakv.interfaces import ClientHandler
 from dynakv.node.messages.client import (
     SESSION_EXPIRED,
@@ -56,6 +60,9 @@ class ReplyReceiver(Protocol):
 
     def flush(self) -> None:
         """Send the replies that are ready, in order."""
+
+    def abort(self) -> None:
+        """Close the socket immediately, discarding unsent replies."""
 
 
 class ReplySlot(Struct, gc=False):
@@ -96,8 +103,17 @@ class Batch:
         self.owner.remove(self)
         if not self.keys:
             return  # The node must never get a request without keys.
-        if not self.scheduler.submit(self.build_request(), self.handle_response):
+        isolate("submitting Redis commands", self._send, self.abort)()
+
+    def _send(self) -> None:
+        if not self.scheduler.submit(self.build_request(), self.handle_response, self.abort):
             self.handle_response(ErrorResponse(list(range(len(self.keys))), OVERLOADED))
+
+    def abort(self) -> None:
+        """Close the connections that still wait for a reply from this batch."""
+        for slot in self.slots:
+            if slot.reply is None:
+                slot.connection.abort()
 
     def build_request(self) -> ClientRequest:
         """Build the one request to the node that contains all commands of this batch."""
@@ -270,7 +286,14 @@ class ExecuteBatch(Batch):
     lists are independent of each other.
     """
 
-    __slots__ = ("_bytes", "_callbacks", "_operation_count", "_operation_lists", "_previous")
+    __slots__ = (
+        "_aborts",
+        "_bytes",
+        "_callbacks",
+        "_operation_count",
+        "_operation_lists",
+        "_previous",
+    )
 
     def __init__(
         self, owner: "KeyspaceBatches", scheduler: "BatchScheduler", *, previous: bool
@@ -280,6 +303,7 @@ class ExecuteBatch(Batch):
         self._previous = previous
         self._operation_lists: list[tuple[Operation, ...]] = []
         self._callbacks: list[ExecuteCallback] = []
+        self._aborts: list[Callable[[], None]] = []
         self._operation_count = 0  # in all entries together
         self._bytes = 0
 
@@ -290,13 +314,24 @@ class ExecuteBatch(Batch):
             and self._bytes + batches_bytes([tuple(operations)]) <= limits.redis.BATCH_BYTES_MAX
         )
 
-    def add(self, operations: Sequence[Operation], callback: ExecuteCallback) -> None:
-        """Add a list of validated operations. `callback` receives their results."""
+    def add(
+        self, operations: Sequence[Operation], callback: ExecuteCallback, abort: Callable[[], None]
+    ) -> None:
+        """Add a list of validated operations.
+
+        `callback` receives their results, and `abort` closes the connection that sent them.
+        """
         self.keys.append(operations[0].key)
         self._operation_lists.append(tuple(operations))
         self._callbacks.append(callback)
+        self._aborts.append(abort)
         self._operation_count += len(operations)
         self._bytes += batches_bytes([tuple(operations)])
+
+    def abort(self) -> None:
+        """Close the connections that have a command in this batch."""
+        for abort in self._aborts:
+            abort()
 
     def build_request(self) -> ExecuteRequest:
         """Build the one request that executes all commands and transactions of this batch."""
@@ -315,15 +350,20 @@ class ExecuteBatch(Batch):
             for i in response.entries:
                 if retry_separately:
                     single = ExecuteBatch(self.owner, self.scheduler, previous=self._previous)
-                    single.add(self._operation_lists[i], self._callbacks[i])
+                    single.add(self._operation_lists[i], self._callbacks[i], self._aborts[i])
                 else:
-                    self._callbacks[i](response.failure)
+                    self._deliver(i, response.failure)
             return
         assert isinstance(response, ExecuteResponse)
         for i, results in zip(response.entries, response.results, strict=True):
-            self._callbacks[i](
-                SESSION_EXPIRED if isinstance(results[0], SessionExpired) else results
-            )
+            self._deliver(i, SESSION_EXPIRED if isinstance(results[0], SessionExpired) else results)
+
+    def _deliver(self, index: int, results: Sequence[OperationResult] | Failure) -> None:
+        try:
+            self._callbacks[index](results)
+        except Exception as error:  # noqa: BLE001
+            log_fault("replying to a Redis command", error)
+            self._aborts[index]()
 
 
 class KeyspaceBatches:
@@ -442,9 +482,19 @@ class BatchScheduler:
             self._submit_scheduled = True
             self._call_soon(self._submit)
 
-    def submit(self, message: ClientRequest, on_response: Callable[[ClientResponse], None]) -> bool:
-        """Send a request to the node. Return False if the node rejects it due to overload."""
-        return self._node.submit(message, on_response)
+    def submit(
+        self,
+        message: ClientRequest,
+        on_response: Callable[[ClientResponse], None],
+        abort: Callable[[], None],
+    ) -> bool:
+        """Send a request to the node. Return False if the node rejects it due to overload.
+
+        If `on_response` raises an exception, `abort` must close the connections that wait for it.
+        """
+        return self._node.submit(
+            message, isolate("replying to a Redis command", on_response, abort)
+        )
 
     def schedule_flush(self, connection: ReplyReceiver) -> None:
         """Arrange for a connection's ready replies to be sent after this event loop iteration."""
@@ -466,4 +516,9 @@ class BatchScheduler:
         dirty = self._dirty
         # Connections that are added during this loop are flushed in the next iteration.
         for _ in range(len(dirty)):
-            dirty.popleft().flush()
+            connection = dirty.popleft()
+            try:
+                connection.flush()
+            except Exception as error:  # noqa: BLE001
+                log_fault("sending Redis replies", error)
+                connection.abort()

@@ -13,13 +13,14 @@ from typing import Final, Generic, TypeVar, cast
 from dynakv import limits
 from dynakv.api.redis.protocol.batching import (
     OVERLOADED,
-    BatchScheduler,
     ExecuteCallback,
     KeyspaceBatches,
 )
+from dynakv.api.redis.protocol.command import ClientState
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Operation, SessionExpired
 from dynakv.errors import ErrorKind, Failure
+from dynakv.faults import isolate
 from dynakv.node.messages.client import (
     SESSION_EXPIRED,
     ClientRequest,
@@ -51,7 +52,7 @@ _OVERLOADED_MIDWAY: Final = Failure(
 
 
 def read(
-    scheduler: BatchScheduler,
+    conn: ClientState,
     batches: KeyspaceBatches,
     keys: Sequence[bytes],
     callback: Callable[[Records | Failure], None],
@@ -63,12 +64,12 @@ def read(
 
     defaults: Records = [None] * len(keys)
     _ChunkedRequest(
-        scheduler, _split_into_chunks([len(key) for key in keys]), message, defaults, callback
+        conn, _split_into_chunks([len(key) for key in keys]), message, defaults, callback
     ).send_next()
 
 
 def write(
-    scheduler: BatchScheduler,
+    conn: ClientState,
     batches: KeyspaceBatches,
     keys: Sequence[bytes],
     values: Sequence[bytes | None],
@@ -94,11 +95,11 @@ def write(
 
     sizes = [len(key) + len(value or b"") for key, value in zip(keys, values, strict=True)]
     defaults: Records = [None] * len(keys)
-    _ChunkedRequest(scheduler, _split_into_chunks(sizes), message, defaults, callback).send_next()
+    _ChunkedRequest(conn, _split_into_chunks(sizes), message, defaults, callback).send_next()
 
 
 def expire(
-    scheduler: BatchScheduler,
+    conn: ClientState,
     batches: KeyspaceBatches,
     key: bytes,
     ttl_ms: int,
@@ -116,11 +117,11 @@ def expire(
         [expiry_ms] if expiry_ms else None,
         batches.level,
     )
-    send_write(scheduler, message, [False], callback)
+    send_write(conn, message, [False], callback)
 
 
 def send_write(
-    scheduler: BatchScheduler,
+    conn: ClientState,
     message: PutRequest | ExpireRequest | ExecuteRequest,
     defaults: list[T],
     callback: Callable[[list[T] | Failure], None],
@@ -133,11 +134,12 @@ def send_write(
     times.
     """
     _ChunkedRequest(
-        scheduler, [(0, len(defaults))], lambda _, __: message, defaults, callback
+        conn, [(0, len(defaults))], lambda _, __: message, defaults, callback
     ).send_next(tries)
 
 
 def execute(
+    conn: ClientState,
     batches: KeyspaceBatches,
     operations: Sequence[Operation],
     callback: ExecuteCallback,
@@ -153,11 +155,11 @@ def execute(
     if not batch.fits(operations):
         batch.close()
         batch = batches.execute_batch(previous=previous)
-    batch.add(operations, callback)
+    batch.add(operations, callback, conn.abort)
 
 
 def list_page(
-    scheduler: BatchScheduler,
+    conn: ClientState,
     message: ListRequest,
     callback: Callable[[ListResponse | Failure], None],
     tries: int = 1,
@@ -171,11 +173,11 @@ def list_page(
             assert isinstance(response, ListResponse)
             callback(response)
 
-    _submit(scheduler, message, on_response, lambda: callback(OVERLOADED), tries)
+    _submit(conn, message, on_response, lambda: callback(OVERLOADED), tries)
 
 
 def count_keys(
-    scheduler: BatchScheduler,
+    conn: ClientState,
     message: CountRequest,
     callback: Callable[[CountResponse | Failure], None],
     tries: int = 1,
@@ -189,11 +191,16 @@ def count_keys(
             assert isinstance(response, CountResponse)
             callback(response)
 
-    _submit(scheduler, message, on_response, lambda: callback(OVERLOADED), tries)
+    _submit(conn, message, on_response, lambda: callback(OVERLOADED), tries)
+
+
+def call_later(conn: ClientState, delay_s: float, callback: Callable[[], None]) -> None:
+    """Continue a command after a pause, and close its connection if `callback` raises an error."""
+    conn.scheduler.call_later(delay_s, isolate("continuing a Redis command", callback, conn.abort))
 
 
 def _submit(
-    scheduler: BatchScheduler,
+    conn: ClientState,
     message: ClientRequest,
     on_response: Callable[[ClientResponse], None],
     on_overload: Callable[[], None],
@@ -205,13 +212,13 @@ def _submit(
     immediately. Later requests of the command are retried after a pause. Every one of them must be
     accepted, and giving up would waste the work that is already done.
     """
-    if scheduler.submit(message, on_response):
+    if conn.scheduler.submit(message, on_response, conn.abort):
         return
     if tries == 1:
         on_overload()
     else:
-        retry = partial(_submit, scheduler, message, on_response, on_overload, tries - 1)
-        scheduler.call_later(limits.redis.OVERLOAD_RETRY_MS / 1000, retry)
+        retry = partial(_submit, conn, message, on_response, on_overload, tries - 1)
+        call_later(conn, limits.redis.OVERLOAD_RETRY_MS / 1000, retry)
 
 
 class _ChunkedRequest(Generic[T]):
@@ -226,19 +233,19 @@ class _ChunkedRequest(Generic[T]):
         "_build_request",
         "_callback",
         "_chunks",
+        "_conn",
         "_failed",
         "_failure",
         "_is_write",
         "_missing",
         "_next",
         "_results",
-        "_scheduler",
         "_start",
     )
 
     def __init__(
         self,
-        scheduler: BatchScheduler,
+        conn: ClientState,
         chunks: Sequence[tuple[int, int]],
         build_request: Callable[
             [int, int], GetRequest | PutRequest | ExpireRequest | ExecuteRequest
@@ -252,7 +259,7 @@ class _ChunkedRequest(Generic[T]):
         such a range into a message. `defaults` has the initial result for each key.
         """
         assert defaults
-        self._scheduler = scheduler
+        self._conn = conn
         self._chunks = chunks
         self._next = 0  # index of the next chunk
         self._build_request = build_request
@@ -272,7 +279,7 @@ class _ChunkedRequest(Generic[T]):
         self._missing = end - start
         message = self._build_request(start, end)
         self._is_write = isinstance(message, PutRequest | ExecuteRequest)
-        _submit(self._scheduler, message, self._handle_response, self._handle_overload, tries)
+        _submit(self._conn, message, self._handle_response, self._handle_overload, tries)
 
     def _handle_overload(self) -> None:
         failure = _OVERLOADED_MIDWAY if self._start else OVERLOADED
