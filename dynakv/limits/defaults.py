@@ -12,6 +12,12 @@ from dynakv.limits.api import DEADLINE_MS_MAX
 # The largest value that a client may write.
 VALUE_BYTES_MAX: Final = 1 << 20
 
+# Client connections on all listeners of a node together.
+CONNECTIONS_MAX: Final = 10_000
+
+# The memory budget of these connections, for unanswered requests and unsent responses.
+MEMORY_BYTES_MAX: Final = 96 << 20
+
 # Size of the row cache.
 CACHE_BYTES_MAX: Final = 64 << 20
 

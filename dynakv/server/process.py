@@ -49,12 +49,11 @@ from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.server.logs import configure_logs
 from dynakv.server.membership import LayoutWatcher, check_no_duplicate, peer_addresses
-from dynakv.server.ports import probe_port
 from dynakv.storage.directory import check_usable, is_new
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
 from dynakv.storage.store import Store
-from dynakv.transport.listener import listen_error
+from dynakv.transport.listener import ListenerResources, Purpose, check_address
 from dynakv.transport.peers import PeerTransport
 from dynakv.version import __version__
 
@@ -168,14 +167,13 @@ def _startup_errors(config: ServerConfig) -> Iterator[None]:
 
 def _check_ports(config: ServerConfig) -> None:
     """Raise RefusedError if the node cannot listen on one of its addresses."""
-    redis = config.listen.redis
-    for address, purpose in ((config.peer_address, "peers"), (config.listen.client, "clients")):
-        if probe_port(*parse_address(address)) is not None:
-            raise RefusedError(str(listen_error(address, purpose)))
-    if redis is not None:
-        error = probe_port(*parse_address(redis))
-        if error is not None:
-            raise RefusedError(str(redis_server.listen_error(redis, error)))
+    try:
+        check_address(config.peer_address, Purpose.PEERS)
+        check_address(config.listen.client, Purpose.CLIENTS)
+        if config.listen.redis is not None:
+            check_address(config.listen.redis, Purpose.REDIS)
+    except UsageError as error:
+        raise RefusedError(str(error)) from None
 
 
 async def _serve_with(
@@ -188,6 +186,7 @@ async def _serve_with(
     random = Random(secrets.randbits(64))  # noqa: S311 - not used for secrets
     node = Node(store.persisted, _node_config(config), random, read_clocks())
     driver = Driver(node, store)
+    resources = ListenerResources()
     admin = AdminService(node, store, driver)
     snapshots = SnapshotService(
         store,
@@ -225,7 +224,9 @@ async def _serve_with(
         # Cleanup runs in reverse order, so clients are drained while the peers are still connected.
         cleanup.push_async_callback(client_listener.stop, limits.server.SHUTDOWN_DRAIN_MS / 1000)
         if config.listen.redis is not None:
-            redis_listener = await _open_listener(_serve_redis(driver, config, config.listen.redis))
+            redis_listener = await _open_listener(
+                _serve_redis(driver, config, config.listen.redis, resources)
+            )
             cleanup.push_async_callback(redis_listener.stop, limits.server.SHUTDOWN_DRAIN_MS / 1000)
         _log_ready(config, store, driver, client_listener.port)
         systemd.notify_ready()
@@ -266,11 +267,12 @@ def _exit_if_halted(driver: Driver) -> None:
 
 
 def _serve_redis(
-    driver: Driver, config: ServerConfig, address: str
+    driver: Driver, config: ServerConfig, address: str, resources: ListenerResources
 ) -> Awaitable[redis_server.RedisListener]:
     return redis_server.serve(
         driver,
         address,
+        resources=resources,
         value_bytes_max=config.limits.value_bytes_max,
         clock_offset_ms_max=config.timing.clock_offset_ms_max,
     )

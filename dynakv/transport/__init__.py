@@ -6,7 +6,8 @@ side is in `api/grpc/node_internal.py`.
 * `connection.py` runs one Exchange stream (the gRPC stream that carries a node's requests) on a
   socket.
 * `http2.py` implements the small part of HTTP/2 and gRPC that such a stream needs.
-* `listener.py` accepts connections on the peer port.
+* `listener.py` binds the addresses of all listeners, and limits their connections.
+* `memory.py` has the memory budget that these connections share.
 * `resolver.py` resolves host names.
 * `join_client.py` makes the calls of a node that is joining a cluster or has changed its address.
 

@@ -61,7 +61,7 @@ async def test_a_port_in_use_is_reported_with_its_purpose(tmp_path: Path) -> Non
         for flag, purpose in (("--listen-client", "clients"), ("--listen-peer", "peers")):
             pattern = (
                 rf"dynakv: cannot listen on {re.escape(first.client)} for {purpose}: another "
-                rf"process uses the port, or the address does not belong to this machine. "
+                rf"process uses the port. "
                 rf".* with {flag}"
             )
             await assert_start_fails(second, FAILED, pattern, flag, first.client)

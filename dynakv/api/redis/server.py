@@ -22,8 +22,8 @@ from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
     ConsistencyLevel,
 )
-from dynakv.errors import UsageError
 from dynakv.interfaces import ClientHandler
+from dynakv.transport.listener import ConnectionSlot, Listener, ListenerResources, Purpose, listen
 
 
 class RedisServer:
@@ -90,10 +90,10 @@ class RedisServer:
         """Look up a command by its name, ignoring case. Return None if it is unknown."""
         return self.commands.get(name) or self.commands.get(name.upper())
 
-    def create_connection(self) -> Connection:
+    def create_connection(self, lease: ConnectionSlot | None = None) -> Connection:
         """Create the asyncio protocol object for a new client."""
         self._last_client_id += 1
-        return Connection(self, self._last_client_id)
+        return Connection(self, self._last_client_id, lease)
 
     @property
     def databases(self) -> dict[int, str]:
@@ -174,7 +174,7 @@ class RedisServer:
 class RedisListener:
     """A listening socket together with the `RedisServer` that serves its clients."""
 
-    def __init__(self, server: RedisServer, listener: asyncio.Server) -> None:
+    def __init__(self, server: RedisServer, listener: Listener) -> None:
         """Wrap the socket that `serve` has opened."""
         self.server = server
         self._listener = listener
@@ -190,6 +190,7 @@ async def serve(
     node: ClientHandler,
     address: str,
     *,
+    resources: ListenerResources | None = None,
     value_bytes_max: int = limits.defaults.VALUE_BYTES_MAX,
     clock_offset_ms_max: int = limits.defaults.CLOCK_OFFSET_MS_MAX,
 ) -> RedisListener:
@@ -198,29 +199,23 @@ async def serve(
     Args:
         node: The node that executes the requests.
         address: The `host:port` to listen on. Port 0 selects any free port.
+        resources: The node's connection limits and memory budgets. Default: new ones.
         value_bytes_max: Size of the largest value that a client may write.
         clock_offset_ms_max: The cluster's maximum clock offset.
 
     Raises:
         UsageError: The address cannot be bound.
     """
-    host, port = parse_address(address)
     server = RedisServer(
         node, value_bytes_max=value_bytes_max, clock_offset_ms_max=clock_offset_ms_max
     )
-    loop = asyncio.get_running_loop()
-    try:
-        listener = await loop.create_server(server.create_connection, host, port, backlog=1_024)
-    except OSError as error:
-        raise listen_error(address, error) from error
-    server.port = listener.sockets[0].getsockname()[1]
-    server.address = format_address(host, server.port)
-    return RedisListener(server, listener)
-
-
-def listen_error(address: str, error: OSError) -> UsageError:
-    """Return the error that reports that the Redis address cannot be bound."""
-    return UsageError(
-        f"cannot listen on {address} for Redis clients: {error.strerror or error}. Choose"
-        " another address with --listen-redis"
+    listener = await listen(
+        address,
+        Purpose.REDIS,
+        server.create_connection,
+        resources or ListenerResources(),
+        handshake_timeout_ms=None,
     )
+    server.port = listener.port
+    server.address = format_address(parse_address(address)[0], server.port)
+    return RedisListener(server, listener)

@@ -41,6 +41,7 @@ from dynakv.api.redis.protocol.command import (
 from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommand, WaitingCommands
 from dynakv.api.redis.protocol.parser import Request, RequestReader
 from dynakv.api.redis.protocol.replies import CommandError
+from dynakv.transport.listener import ConnectionSlot
 
 _GET: Final = (b"GET", b"get")
 _SET: Final = (b"SET", b"set")
@@ -51,9 +52,10 @@ _SENT: Final = b""
 class Connection(asyncio.Protocol):
     """The asyncio protocol that parses and runs the commands of one Redis client."""
 
-    def __init__(self, server: ServerState, client_id: int) -> None:
+    def __init__(self, server: ServerState, client_id: int, lease: ConnectionSlot | None) -> None:
         """Create a connection of `server`. `client_id` is the number that CLIENT ID returns."""
         self.server = server
+        self._lease = lease
         self.scheduler = server.scheduler
         self.client_id = client_id
         self.batches = server.batches_for()
@@ -119,11 +121,15 @@ class Connection(asyncio.Protocol):
         self._backlog.clear()
         self._barrier = self._barrier_command = self._untracked = None
         self.server.unregister(self)
+        if self._lease is not None:
+            self._lease.release()
 
     def data_received(self, data: bytes) -> None:
         """Parse the data and run the requests that are now complete."""
         if self.closing:
             return
+        if self._lease is not None:
+            self._lease.finish_handshake()
         reader, slots, backlog = self._reader, self._slots, self._backlog
         self._read_ahead_bytes = len(data) + (self._read_ahead_bytes if backlog else 0)
         requests = reader.feed(data)
