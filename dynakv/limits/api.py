@@ -42,8 +42,39 @@ DEADLINE_BUCKET_MS: Final = 50
 # reason for the failure.
 RESPONSE_MARGIN_MS: Final = 2 * DEADLINE_BUCKET_MS
 
-# Unfinished client calls on one node's gRPC listener.
+# Total size of the values at which an API submits its batch of single-key writes, so that the batch
+# fits into one storage transaction.
+BATCH_BYTES_MAX: Final = 4 << 20
+
+# Unfinished calls on one gRPC listener.
 CONCURRENT_CALLS_MAX: Final = 10_000
+
+# Unfinished calls on one connection. gRPC clients queue further calls themselves.
+CONNECTION_CALLS_MAX: Final = 1_024
+
+# A connection may have this many calls even if other connections use up `CONCURRENT_CALLS_MAX`.
+CONNECTION_CALLS_GUARANTEED: Final = 4
+
+# A connection that cancels more calls per second is closed. A call that reaches its deadline counts
+# as cancelled, so an overloaded client must stay well below this.
+CANCELLATIONS_PER_S_MAX: Final = 20_000
+
+# The headers and metadata of one gRPC request. This is also grpcio's limit.
+METADATA_BYTES_MAX: Final = 16 << 10
+
+# A longer error message is shortened. It is sent twice, once percent-encoded and once in base64,
+# and clients may reject more than 8 KiB of trailers.
+STATUS_BYTES_MAX: Final = 1_536
+
+# A response up to this size is sent even if the memory budget is used up, because the error would
+# be about as large.
+SMALL_RESPONSE_BYTES_MAX: Final = 512
+
+# A streaming call stops producing responses while this much of its output is unsent.
+STREAM_OUTPUT_BYTES_MAX: Final = 64 << 10
+
+# A gRPC server that is closing a connection waits this long for each reaction of the client.
+CLOSE_WAIT_MS: Final = 1_000
 
 # The server pings idle client connections at this interval, so that it can free the calls of a
 # client that has vanished.

@@ -61,9 +61,6 @@ QUEUED_BYTES_MAX: Final = 16 << 20
 # command fails because of contention.
 ATOMIC_ATTEMPTS_MAX: Final = 8
 
-# Total size of the values in one batch, so that it fits into one storage transaction.
-BATCH_BYTES_MAX: Final = 4 << 20
-
 # SCAN cursors that a node stores. Each holds one key.
 CURSORS_MAX: Final = 10_000
 

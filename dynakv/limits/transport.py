@@ -14,6 +14,19 @@ FRAME_BYTES_MAX: Final = 256 << 10
 # The largest gRPC message. It holds a full request with all its fields, and leaves a margin.
 MESSAGE_BYTES_MAX: Final = 32 << 20
 
+# The HTTP/2 flow-control window of one stream: the bytes that may arrive after the receiver has
+# stopped reading. It allows 40 MB/s on a link with a round-trip time of 100 ms.
+STREAM_WINDOW_BYTES: Final = 4 << 20
+
+# The window of a whole connection. It is large, because the memory budget is the real limit.
+CONNECTION_WINDOW_BYTES: Final = 1 << 30
+
+# An HTTP/2 connection passes its output to the socket in pieces of this size.
+WRITE_BYTES_MAX: Final = 256 << 10
+
+# After one read of this size, an HTTP/2 connection lets the other connections take their turn.
+READ_YIELD_BYTES: Final = 64 << 10
+
 # The largest request or response inside a frame. It leaves space for the frame header.
 PART_BYTES_MAX: Final = MESSAGE_BYTES_MAX - 4096
 

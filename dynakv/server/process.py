@@ -208,7 +208,7 @@ async def _serve_with(
         watcher.start(peers)
         join_requests = JoinRequests(driver)
         peer_listener = await _open_listener(
-            server.serve_peers(driver, config.peer_address, join_requests)
+            server.serve_peers(driver, config.peer_address, join_requests, resources)
         )
         cleanup.push_async_callback(peer_listener.stop)
         cleanup.push_async_callback(driver.flush)
@@ -217,6 +217,8 @@ async def _serve_with(
                 driver,
                 admin,
                 config.listen.client,
+                engine=config.listen.grpc_engine,
+                resources=resources,
                 snapshots=snapshots,
                 join_requests=join_requests,
             )

@@ -1,11 +1,11 @@
 """The network connections between nodes.
 
 Start with `peers.py`, which sends the node's requests and delivers the responses. The receiving
-side is in `api/grpc/node_internal.py`.
+side is in `api/grpc/exchange.py`.
 
 * `connection.py` runs one Exchange stream (the gRPC stream that carries a node's requests) on a
   socket.
-* `http2.py` implements the small part of HTTP/2 and gRPC that such a stream needs.
+* `http2.py` connects libnghttp2 to asyncio, for these streams and for the gRPC server.
 * `listener.py` binds the addresses of all listeners, and limits their connections.
 * `memory.py` has the memory budget that these connections share.
 * `resolver.py` resolves host names.

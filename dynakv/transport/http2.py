@@ -1,18 +1,16 @@
-"""The subset of HTTP/2 (RFC 9113) and gRPC that a connection with a single stream needs.
+"""HTTP/2 connections on asyncio, and the framing of gRPC messages on their streams.
 
-With the gRPC library, a frame passes through four threads, and a request with its response costs
-about 100 us of CPU, which is more than processing a hundred keys. An open gRPC stream is only a
-sequence of messages with a 14-byte prefix each ("gRPC over HTTP2" in grpc/doc), so nodes read and
-write it themselves. The calling side works with any gRPC server. The serving side understands only
-callers that start with `CLIENT_OPENING`, and `transport/listener.py` passes all others to the
-library.
+HTTP/2 itself (RFC 9113) is implemented by libnghttp2, through its Python bindings `ngh2`. This is
+the only module that imports `ngh2`, so it re-exports the names that other modules need.
 
-Headers are never decoded, because only the end of the stream matters. This module does no I/O.
+`Http2Protocol` is the base class of both ends of a connection. The gRPC server
+(`api/grpc/engine`) and the links to other nodes (`transport/connection.py`) build on it. The
+message framing follows "gRPC over HTTP2" (doc/PROTOCOL-HTTP2.md in the gRPC repository).
 """
 
-from collections import deque
-from struct import Struct as Layout
-from typing import Final
+import asyncio
+from struct import Struct
+from typing import Final, NamedTuple, cast
 
 from ngh2 import (
     Configuration,
@@ -20,257 +18,266 @@ from ngh2 import (
     ConnectionClosed,
     DataReceived,
     ErrorCode,
+    Event,
     GoAwayReceived,
+    Header,
     NGH2Error,
+    PingAcknowledged,
+    RequestReceived,
     ResponseReceived,
     Role,
     Setting,
+    SettingsReceived,
     StreamClosed,
     StreamReset,
     TrailersReceived,
 )
 
 from dynakv import limits
-from dynakv.errors import PeerError
 
 __all__ = [
+    "CONTENT_TYPE",
+    "MESSAGE_PREFIX",
     "Configuration",
     "Connection",
     "ConnectionClosed",
     "DataReceived",
     "ErrorCode",
+    "Event",
     "GoAwayReceived",
+    "Header",
+    "Http2Protocol",
+    "Keepalive",
+    "MessageTooLargeError",
     "NGH2Error",
+    "PingAcknowledged",
+    "RequestReceived",
     "ResponseReceived",
     "Role",
     "Setting",
+    "SettingsReceived",
     "StreamClosed",
     "StreamReset",
     "TrailersReceived",
+    "frame_message",
+    "take_message",
 ]
 
-_HEAD: Final = Layout(">IBI")  # length << 8 | type; flags; stream
-_MESSAGE: Final = Layout(">BI")  # The gRPC message prefix: compression flag, length.
-_BOTH: Final = Layout(">IBIBI")  # Both prefixes, for a message that fits in one frame.
-_SETTING: Final = Layout(">HI")
-_DATA, _HEADERS, _RESET, _SETTINGS, _PING, _WINDOW = 0, 1, 3, 4, 6, 8
-_END, _ACK, _PADDED, _END_HEADERS = 1, 1, 8, 4
-_STREAM: Final = 1  # The ID of the only stream.
-_INITIAL_WINDOW, _FRAME_MAX, _SIGNATURE = 4, 5, 0xDB17  # Setting IDs. HTTP/2 ignores unknown ones.
-
-WINDOW_BYTES: Final = (1 << 31) - 1  # The maximum, which leaves flow control to TCP.
-DEFAULT_WINDOW_BYTES: Final = 65_535
-DEFAULT_FRAME_BYTES: Final = 16_384
-FRAME_BYTES: Final = 1 << 20  # The largest HTTP/2 frame that this side accepts.
+CONTENT_TYPE: Final = b"application/grpc"
+MESSAGE_PREFIX: Final = Struct(">BI")  # The compression flag and the length of a gRPC message.
 
 
-def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    return _HEAD.pack(len(payload) << 8 | kind, flags, stream) + payload
+class MessageTooLargeError(Exception):
+    """A gRPC message is larger than `limits.transport.MESSAGE_BYTES_MAX`."""
 
 
-def _text(text: bytes) -> bytes:
-    """Encode a short string as an HPACK literal without Huffman coding (RFC 7541, section 5.2)."""
-    assert len(text) < 0x7F
-    return bytes([len(text)]) + text
+def frame_message(message: bytes) -> bytes:
+    """Return an uncompressed gRPC message with its prefix, as it is sent on a stream."""
+    return MESSAGE_PREFIX.pack(0, len(message)) + message
 
 
-# The initial settings and window of both sides. The nonstandard setting `_SIGNATURE` distinguishes
-# `CLIENT_OPENING` from the first bytes of a gRPC library.
-_SETUP: Final = _frame(
-    _SETTINGS,
-    0,
-    0,
-    _SETTING.pack(_SIGNATURE, 1)
-    + _SETTING.pack(_INITIAL_WINDOW, WINDOW_BYTES)
-    + _SETTING.pack(_FRAME_MAX, FRAME_BYTES),
-) + _frame(_WINDOW, 0, 0, (WINDOW_BYTES - DEFAULT_WINDOW_BYTES).to_bytes(4, "big"))
-_CONTENT_TYPE: Final = b"\x0f\x10" + _text(b"application/grpc")
+def take_message(buffer: bytearray) -> tuple[int, bytes] | None:
+    """Remove the first gRPC message from the bytes that a stream has received.
 
-PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-CLIENT_OPENING: Final = (
-    PREFACE
-    + _SETUP
-    + _frame(
-        _HEADERS,
-        _END_HEADERS,
-        _STREAM,
-        b"\x83\x86\x04"  # POST, http, the path
-        + _text(b"/dynakv.v1.NodeInternal/Exchange")
-        + b"\x01"
-        + _text(b"dynakv")  # the authority
-        + _CONTENT_TYPE
-        + b"\x00"
-        + _text(b"te")
-        + _text(b"trailers"),
-    )
-)
-"""The first bytes that the calling side sends: the preface, settings and request headers."""
+    Returns:
+        The compression flag and the message, or None if the message is not complete yet.
 
-SERVER_OPENING: Final = _SETUP + _frame(_HEADERS, _END_HEADERS, _STREAM, b"\x88" + _CONTENT_TYPE)
-"""The first bytes that the serving side sends: its settings and a status 200 header."""
+    Raises:
+        MessageTooLargeError: The prefix announces a message above the size limit.
+    """
+    if len(buffer) < MESSAGE_PREFIX.size:
+        return None
+    compressed, length = MESSAGE_PREFIX.unpack_from(buffer)
+    if length > limits.transport.MESSAGE_BYTES_MAX:
+        raise MessageTooLargeError(
+            f"the message has {length} bytes: at most {limits.transport.MESSAGE_BYTES_MAX} are"
+            " allowed"
+        )
+    end = MESSAGE_PREFIX.size + length
+    if len(buffer) < end:
+        return None
+    message = bytes(memoryview(buffer)[MESSAGE_PREFIX.size : end])
+    del buffer[:end]
+    return compressed, message
 
 
-class Http2Stream:
-    """One side of a gRPC stream. `ended` becomes True when the other side has closed it."""
+class Keepalive(NamedTuple):
+    """The times after which a silent connection is first pinged and then closed."""
 
-    __slots__ = (
-        "_connection_window",
-        "_frame_max",
-        "_in",
-        "_initial_window",
-        "_out",
-        "_partial",
-        "_received",
-        "_stream_window",
-        "_unsent",
-        "ended",
-    )
+    interval_ms: int
+    timeout_ms: int
 
-    def __init__(self) -> None:
-        """Start with the HTTP/2 defaults, which apply until the peer's settings arrive."""
-        self.ended = False
-        self._in = bytearray()  # An incomplete HTTP/2 frame.
-        self._partial = bytearray()  # An incomplete gRPC message.
-        self._received = 0  # Bytes received since the last window update that this side sent.
-        self._out: list[bytes | memoryview] = []
-        self._unsent: deque[memoryview] = deque()  # Data that is waiting for flow-control credit.
-        self._initial_window = self._stream_window = self._connection_window = DEFAULT_WINDOW_BYTES
-        self._frame_max = DEFAULT_FRAME_BYTES
 
-    @property
-    def blocked(self) -> bool:
-        """True if output is waiting for the peer to extend its flow-control window."""
-        return bool(self._unsent)
+class Http2Protocol(asyncio.Protocol):
+    """One end of an HTTP/2 connection. It moves bytes between libnghttp2 and the socket.
 
-    @property
-    def receiving(self) -> bool:
-        """True if a frame or a message has been received only in part."""
-        return bool(self._in or self._partial)
+    A subclass implements `handle_events`, queues its frames on `session`, and then calls `flush` or
+    `schedule_flush`. Output leaves the library only as fast as the socket accepts it.
 
-    def write(self, message: bytes) -> None:
-        """Append a gRPC message to the output."""
-        size = len(message) + _MESSAGE.size
-        if not self._unsent and size <= min(
-            self._frame_max, self._stream_window, self._connection_window
-        ):
-            self._stream_window -= size
-            self._connection_window -= size
-            self._out.append(_BOTH.pack(size << 8 | _DATA, 0, _STREAM, 0, len(message)))
-            self._out.append(message)
-            return
-        self._unsent += map(memoryview, filter(None, (_MESSAGE.pack(0, len(message)), message)))
-        self._send()
+    Attributes:
+        session: The library's state of this connection.
+        transport: The socket, or None before it is connected and once it is closing.
+        write_paused: True while the socket does not accept more output.
+    """
 
-    def ping(self) -> None:
-        """Append an HTTP/2 PING frame to the output."""
-        self._out.append(_frame(_PING, 0, 0, bytes(8)))
+    def __init__(self, session: Connection, keepalive: Keepalive) -> None:
+        """Create an unconnected protocol for a session that has not been initiated yet."""
+        self.session = session
+        self.loop = asyncio.get_running_loop()
+        self.transport: asyncio.Transport | None = None
+        self.write_paused = False
+        self._keepalive = keepalive
+        self._keepalive_timer: asyncio.TimerHandle | None = None
+        self._received_data = True  # Reset by every keepalive check.
+        self._ping_unanswered = False
+        self._read_pauses = 0
+        self._flushing = False
+        self._flush_scheduled = False
+        session.initiate_connection(
+            {
+                Setting.MAX_CONCURRENT_STREAMS: limits.api.CONNECTION_CALLS_MAX,
+                Setting.INITIAL_WINDOW_SIZE: limits.transport.STREAM_WINDOW_BYTES,
+                Setting.MAX_HEADER_LIST_SIZE: limits.api.METADATA_BYTES_MAX,
+            }
+        )
+        session.set_local_window_size(limits.transport.CONNECTION_WINDOW_BYTES)
 
-    def take_output(self) -> bytes:
-        """Remove and return the bytes that are ready to be written to the socket."""
-        if not self._out:
-            return b""
-        out, self._out = self._out, []
-        return b"".join(out)
+    def handle_events(self, events: list[Event]) -> None:
+        """Process what the library has received or completed."""
+        raise NotImplementedError
 
-    def receive(self, chunk: bytes) -> list[bytes]:
-        """Consume received bytes and return the messages they complete, or raise `PeerError`."""
-        messages: list[bytes] = []
-        if self._in:
-            self._in += chunk
-            del self._in[: self._frames(memoryview(self._in), messages)]
-        else:
-            self._in += chunk[self._frames(memoryview(chunk), messages) :]
-        return messages
+    def handle_flushed(self) -> bool:
+        """React to output having left the library. Return True if more output was queued."""
+        return False
 
-    def _frames(self, chunk: memoryview, messages: list[bytes]) -> int:
-        """Process the complete frames in a chunk without copying. Return the bytes consumed."""
-        start, size = 0, len(chunk)
-        while size - start >= _HEAD.size:
-            head, flags, stream = _HEAD.unpack_from(chunk, start)
-            length, kind = head >> 8, head & 0xFF
-            if length > FRAME_BYTES:
-                raise PeerError(f"a peer sent an oversize HTTP/2 frame of {length} bytes")
-            end = start + _HEAD.size + length
-            if end > size:
-                break
-            payload = chunk[start + _HEAD.size : end]
-            if kind == _DATA:
-                self._data(payload, flags, messages)
-            else:
-                self._control(kind, flags, stream, bytes(payload))
-            start = end
-        return start
+    def is_receiving(self) -> bool:
+        """Return True if a message has been received only in part."""
+        return False
 
-    def _data(self, payload: memoryview, flags: int, messages: list[bytes]) -> None:
-        self._received += len(payload)
-        if self._received > WINDOW_BYTES // 2:
-            credit = self._received.to_bytes(4, "big")
-            self._out += [_frame(_WINDOW, 0, 0, credit), _frame(_WINDOW, 0, _STREAM, credit)]
-            self._received = 0
-        if flags & _PADDED:
-            payload = payload[1 : len(payload) - payload[0]]
-        self.ended = self.ended or bool(flags & _END)
-        at_message_start = not self._partial and len(payload) >= _MESSAGE.size
-        if at_message_start and _length(payload) == len(payload) - _MESSAGE.size:
-            messages.append(bytes(payload[_MESSAGE.size :]))  # The common case: one whole message.
-            return
-        partial = self._partial
-        partial += payload
-        start = 0
-        while len(partial) - start >= _MESSAGE.size:
-            end = start + _MESSAGE.size + _length(partial, start)
-            if end > len(partial):
-                break
-            messages.append(bytes(memoryview(partial)[start + _MESSAGE.size : end]))
-            start = end
-        del partial[:start]
+    def schedule_flush(self) -> None:
+        """Flush in the next event loop iteration, together with the other output of this one."""
+        if not self._flush_scheduled and not self._flushing:
+            self._flush_scheduled = True
+            self.loop.call_soon(self._scheduled_flush)
 
-    def _control(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        """Process a frame other than DATA. HTTP/2 requires unknown frame types to be ignored."""
-        if kind == _SETTINGS and not flags & _ACK:
-            if len(payload) % _SETTING.size:
-                raise PeerError(f"a peer sent malformed HTTP/2 settings of {len(payload)} bytes")
-            for setting, value in _SETTING.iter_unpack(payload):
-                if setting == _INITIAL_WINDOW:
-                    self._stream_window += value - self._initial_window
-                    self._initial_window = value
-                elif setting == _FRAME_MAX:
-                    self._frame_max = value
-            self._out.append(_frame(_SETTINGS, _ACK, 0))
-            self._send()
-        elif kind == _WINDOW:
-            more = int.from_bytes(payload, "big")
-            if stream:
-                self._stream_window += more
-            else:
-                self._connection_window += more
-            self._send()
-        elif kind == _PING and not flags & _ACK:
-            self._out.append(_frame(_PING, _ACK, 0, payload))
-        elif kind == _RESET or (kind == _HEADERS and flags & _END):
-            self.ended = True
+    def _scheduled_flush(self) -> None:
+        self._flush_scheduled = False
+        self.flush()
 
-    def _send(self) -> None:
-        """Move as much waiting data to the output as the flow-control windows allow."""
-        unsent = self._unsent
-        while unsent:
-            rest = unsent[0]
-            size = min(len(rest), self._frame_max, self._stream_window, self._connection_window)
-            if size <= 0:
+    def flush(self) -> None:
+        """Process pending events, and write as much output as the socket accepts."""
+        if self._flushing:
+            return  # A callback of the loop below is calling, and the loop will send its output.
+        self._flushing = True
+        completed = False
+        try:
+            self._pump()
+            completed = True
+        finally:
+            self._flushing = False
+            if not completed:  # The connection's state is unknown after an unexpected exception.
+                self.abort()
+
+    def _pump(self) -> None:
+        session = self.session
+        events = session.events()
+        while self.transport is not None:
+            if events:
+                self.handle_events(events)
+            output = b""
+            if self.transport is not None and not self.write_paused:
+                output = session.data_to_send(limits.transport.WRITE_BYTES_MAX)
+                if output:
+                    self.transport.write(output)
+            events = session.events()  # Sending produces events too, such as closed streams.
+            if not (events or output or self.transport is None or self.handle_flushed()):
                 return
-            self._stream_window -= size
-            self._connection_window -= size
-            self._out.append(_HEAD.pack(size << 8 | _DATA, 0, _STREAM))
-            self._out.append(rest[:size])
-            if size == len(rest):
-                unsent.popleft()
-            else:
-                unsent[0] = rest[size:]
 
+    def abort(self) -> None:
+        """Close the connection immediately and discard unsent data."""
+        transport, self.transport = self.transport, None
+        if transport is not None:
+            transport.abort()
 
-def _length(data: memoryview | bytearray, start: int = 0) -> int:
-    """Return the length of the gRPC message whose prefix is at `start`, or raise `PeerError`."""
-    compressed, length = _MESSAGE.unpack_from(data, start)
-    if compressed or length > limits.transport.MESSAGE_BYTES_MAX:
-        raise PeerError(f"a peer sent a compressed or oversize gRPC message of {length} bytes")
-    return int(length)
+    def pause_reading(self) -> None:
+        """Stop reading from the socket until `resume_reading` has been called equally often."""
+        self._read_pauses += 1
+        if self._read_pauses == 1 and self.transport and not self.transport.is_closing():
+            self.transport.pause_reading()
+
+    def resume_reading(self) -> None:
+        """Undo one call of `pause_reading`."""
+        self._read_pauses -= 1
+        if self._read_pauses == 0 and self.transport and not self.transport.is_closing():
+            self.transport.resume_reading()
+
+    def set_keepalive(self, keepalive: Keepalive) -> None:
+        """Change the keepalive times, starting now."""
+        self._keepalive = keepalive
+        self._schedule_keepalive_check(keepalive.interval_ms)
+
+    def check_keepalive(self) -> None:
+        """Ping a peer that has been silent, and close the connection if the ping gets no answer.
+
+        A peer that is in the middle of sending a large message is pinged too. Its own pings are
+        queued behind that message, so it would otherwise receive nothing and close the connection.
+        """
+        if self.transport is None:
+            return
+        silent = not self._received_data and not self._read_pauses
+        if silent and self._ping_unanswered:
+            self.abort()
+            return
+        self._ping_unanswered, self._received_data = silent, False
+        interval_ms, timeout_ms = self._keepalive
+        self._schedule_keepalive_check(timeout_ms if silent else interval_ms)
+        if silent or self.is_receiving():
+            self.session.ping()
+            self.flush()
+
+    def _schedule_keepalive_check(self, delay_ms: int) -> None:
+        if self._keepalive_timer is not None:
+            self._keepalive_timer.cancel()
+        self._keepalive_timer = self.loop.call_later(delay_ms / 1000, self.check_keepalive)
+
+    # --- asyncio.Protocol --------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Send the initial settings and start the keepalive timer."""
+        self.transport = cast("asyncio.Transport", transport)
+        # Unsent output stays in the library, where control frames can overtake it.
+        self.transport.set_write_buffer_limits(0)
+        self._schedule_keepalive_check(self._keepalive.interval_ms)
+        self.flush()
+
+    def data_received(self, data: bytes) -> None:
+        """Pass received bytes to the library. Input that it rejects closes the connection."""
+        if self.transport is None:
+            return
+        self._received_data = True
+        try:
+            self.session.receive_data(data)
+        except NGH2Error:
+            self.abort()
+            return
+        if len(data) >= limits.transport.READ_YIELD_BYTES:
+            # uvloop would read up to 32 times from this socket before it serves any other.
+            self.pause_reading()
+            self.loop.call_soon(self.resume_reading)
+        self.flush()
+
+    def pause_writing(self) -> None:
+        """Record that the socket's send buffer is full."""
+        self.write_paused = True
+
+    def resume_writing(self) -> None:
+        """Continue sending, because the socket's send buffer has drained."""
+        self.write_paused = False
+        self.schedule_flush()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Stop the keepalive timer."""
+        del exc
+        self.transport = None
+        if self._keepalive_timer is not None:
+            self._keepalive_timer.cancel()

@@ -35,7 +35,6 @@ from dynakv.node.messages.peer import (
 )
 from dynakv.node.messages.raft import RaftBatchRequest
 from dynakv.transport.connection import PeerConnection, start_task
-from dynakv.transport.http2 import CLIENT_OPENING
 from dynakv.transport.resolver import Resolver
 
 
@@ -286,7 +285,7 @@ class _Lane:
         # The requests that have no response yet and their sizes, by call ID on the wire.
         self.outstanding: dict[int, tuple[SendRequest, int]] = {}
         self.is_open = False
-        self._connection = PeerConnection(self, CLIENT_OPENING)
+        self._connection = PeerConnection(self)
         self._task = start_task(self._run())
 
     def append(self, call_id: int, part: bytes, request: SendRequest, size: int) -> None:
@@ -369,7 +368,7 @@ class _Lane:
         """Connect to the peer's first reachable address, or raise `OSError` if there is none."""
         addresses = await self._link.resolver.addresses()
         for address in addresses:
-            self._connection = connection = PeerConnection(self, CLIENT_OPENING)
+            self._connection = connection = PeerConnection(self)
             try:
                 async with asyncio.timeout(limits.transport.CONNECT_TIMEOUT_MS / 1000):
                     await self._loop.create_connection(

@@ -19,6 +19,8 @@ from dynakv.node.messages.peer import (
     PeerResponse,
 )
 
+Run = Callable[[Coroutine[Any, Any, None]], None]
+
 
 class FakeNodeHandle:
     """A fake node that records requests. Tests set `client_reply` and `peer_reply` to respond."""
@@ -162,15 +164,16 @@ def peer_node() -> FakeNodeHandle:
     return FakeNodeHandle("n2")
 
 
+def run_bounded(scenario: Coroutine[Any, Any, None]) -> None:
+    """Run a coroutine in a new event loop, with a timeout of 60 s."""
+
+    async def bounded() -> None:
+        async with asyncio.timeout(60):
+            await scenario
+
+    asyncio.run(bounded())
+
+
 @pytest.fixture
-def run() -> Callable[[Coroutine[Any, Any, None]], None]:
-    """Return a function that runs a coroutine in a new event loop, with a timeout of 10 s."""
-
-    def run_bounded(scenario: Coroutine[Any, Any, None]) -> None:
-        async def bounded() -> None:
-            async with asyncio.timeout(60):
-                await scenario
-
-        asyncio.run(bounded())
-
+def run() -> Run:
     return run_bounded

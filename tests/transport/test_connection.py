@@ -7,10 +7,9 @@ from typing import Any
 import grpc
 import pytest
 
-from dynakv import limits
 from dynakv.errors import PeerError
-from dynakv.transport.connection import SILENCE_MS_MAX, PeerConnection, start_task
-from dynakv.transport.http2 import CLIENT_OPENING, SERVER_OPENING, Http2Stream
+from dynakv.transport import http2
+from dynakv.transport.connection import PeerConnection, start_task
 
 
 def test_a_task_exception_is_reported_immediately_and_a_cancellation_is_not() -> None:
@@ -70,6 +69,37 @@ class FakeTransport(asyncio.Transport):
     def abort(self) -> None:
         self.aborted = True
 
+    def is_closing(self) -> bool:
+        return self.aborted
+
+    def pause_reading(self) -> None:
+        pass
+
+
+class Link:
+    """A `PeerConnection` on a fake transport, with a bare HTTP/2 server session at the far end."""
+
+    def __init__(self) -> None:
+        self.handler, self.transport = RecordingHandler(), FakeTransport()
+        self.connection = PeerConnection(self.handler)
+        self.server = http2.Connection(http2.Role.SERVER)
+        self.server.initiate_connection()
+        self.connection.connection_made(self.transport)
+        self.receive()
+        self.server.send_response(1, [(b":status", b"200")])
+
+    def receive(self) -> list[str]:
+        """Pass the connection's output to the server, and return the names of the events."""
+        self.server.receive_data(b"".join(self.transport.written))
+        self.transport.written.clear()
+        return [type(event).__name__ for event in self.server.events()]
+
+    def send(self, data: bytes = b"") -> None:
+        """Pass the server's pending frames to the connection, with `data` on the stream."""
+        if data:
+            self.server.send_data(1, data)
+        self.connection.data_received(self.server.data_to_send())
+
 
 def test_a_connection_works_with_a_grpc_library_server(run: Run) -> None:
     async def echo(messages: Any, context: Any) -> None:
@@ -85,7 +115,7 @@ def test_a_connection_works_with_a_grpc_library_server(run: Run) -> None:
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
         receiver = RecordingHandler()
-        connection = PeerConnection(receiver, CLIENT_OPENING)
+        connection = PeerConnection(receiver)
         await asyncio.get_running_loop().create_connection(lambda: connection, "127.0.0.1", port)
         # The large one exceeds the initial windows.
         sent = [b"small", bytes(5 << 20), b"", b"last"]
@@ -102,87 +132,107 @@ def test_a_connection_works_with_a_grpc_library_server(run: Run) -> None:
 
 def test_the_handler_is_notified_when_the_connection_has_drained(run: Run) -> None:
     async def scenario() -> None:
-        receiver, transport = RecordingHandler(), FakeTransport()
-        connection = PeerConnection(receiver, CLIENT_OPENING)
-        assert connection.full
-        connection.connection_made(transport)
-        assert (receiver.writable_calls, connection.full) == (1, False)
+        link = Link()
+        connection = link.connection
+        assert not connection.full
         connection.pause_writing()
         assert connection.full
         connection.resume_writing()
-        assert receiver.writable_calls == 2
+        await asyncio.sleep(0)
+        assert link.handler.writable_calls == 1
         connection.write(bytes(70_000))  # More than the default HTTP/2 window.
         assert connection.full
-        connection.data_received(SERVER_OPENING)
-        assert (receiver.writable_calls, connection.full) == (3, False)
-        connection.connection_lost(None)
+        link.receive()
+        link.send()
+        assert (link.handler.writable_calls, connection.full) == (2, False)
 
     run(scenario())
 
 
-def test_a_protocol_violation_closes_the_connection_with_its_error(run: Run) -> None:
+@pytest.mark.parametrize("step", [1, 4, 7, 1000])
+def test_messages_arrive_however_their_bytes_are_split(run: Run, step: int) -> None:
     async def scenario() -> None:
-        receiver, transport = RecordingHandler(), FakeTransport()
-        receiver.rejects = True
-        connection = PeerConnection(receiver, CLIENT_OPENING)
-        connection.connection_made(transport)
-        other = Http2Stream()
-        other.write(b"message")
-        connection.data_received(other.take_output())
-        assert transport.aborted
-        connection.connection_lost(None)
-        assert isinstance(await connection.ended, PeerError)
+        link = Link()
+        messages = [bytes([i]) * (i * 10) for i in range(10)]
+        data = b"".join(map(http2.frame_message, messages))
+        for start in range(0, len(data), step):
+            link.send(data[start : start + step])
+        assert link.handler.messages == messages
 
     run(scenario())
 
 
-@pytest.mark.parametrize("receives_data", [True, False])
-def test_a_silent_peer_is_pinged_and_then_disconnected(run: Run, receives_data: bool) -> None:
+@pytest.mark.parametrize(
+    ("data", "reason"),
+    [(b"\0\0\0\0\1x", "no"), (b"\1\0\0\0\1x", "compressed"), (b"\0\xff\xff\xff\xff", "oversize")],
+)
+def test_a_protocol_violation_closes_the_connection_with_its_error(
+    run: Run, data: bytes, reason: str
+) -> None:
     async def scenario() -> None:
-        transport = FakeTransport()
-        connection = PeerConnection(RecordingHandler(), CLIENT_OPENING)
-        connection.connection_made(transport)
-        for _ in range(SILENCE_MS_MAX // limits.transport.KEEPALIVE_MS):
-            if receives_data:
-                connection.data_received(b"")
-            assert not transport.aborted
-            connection.check_keepalive()
-        assert transport.aborted is not receives_data
-        assert len(transport.written) == (1 if receives_data else 3)  # the opening, and pings
-        connection.connection_lost(None)
+        link = Link()
+        link.handler.rejects = True
+        link.send(data)
+        assert link.transport.aborted
+        link.connection.connection_lost(None)
+        assert reason in str(await link.connection.ended)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        lambda server: server.end_stream(1),
+        lambda server: server.send_trailers(1, [(b"grpc-status", b"0")]),
+        lambda server: server.reset_stream(1),
+    ],
+    ids=["data", "trailers", "reset"],
+)
+def test_the_connection_closes_when_the_stream_ends(run: Run, end: Any) -> None:
+    async def scenario() -> None:
+        link = Link()
+        link.send()
+        assert not link.transport.aborted
+        end(link.server)
+        link.send()
+        assert link.transport.aborted
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("answers", [True, False])
+def test_a_silent_peer_is_pinged_and_then_disconnected(run: Run, answers: bool) -> None:
+    async def scenario() -> None:
+        link = Link()
+        link.connection.check_keepalive()
+        assert link.receive() == []
+        link.connection.check_keepalive()
+        assert link.receive() == ["PingReceived"]
+        if answers:
+            link.send()
+        link.connection.check_keepalive()
+        assert link.transport.aborted is not answers
 
     run(scenario())
 
 
 def test_the_sender_of_a_long_message_is_pinged_meanwhile(run: Run) -> None:
     async def scenario() -> None:
-        connection, transport, sender = (
-            PeerConnection(RecordingHandler(), SERVER_OPENING),
-            FakeTransport(),
-            Http2Stream(),
-        )
-        connection.connection_made(transport)
-        sender.write(bytes(50_000))
-        connection.data_received(sender.take_output()[:20_000])
-        transport.written.clear()
-        connection.check_keepalive()
-        assert transport.written
-        connection.connection_lost(None)
+        link = Link()
+        link.send(http2.frame_message(bytes(50_000))[:20_000])
+        link.connection.check_keepalive()
+        assert "PingReceived" in link.receive()
 
     run(scenario())
 
 
 def test_a_connection_with_reading_paused_does_not_time_out(run: Run) -> None:
     async def scenario() -> None:
-        transport = FakeTransport()
-        transport.pause_reading = lambda: None  # type: ignore[method-assign]
-        transport.is_closing = lambda: False  # type: ignore[method-assign]
-        connection = PeerConnection(RecordingHandler(), CLIENT_OPENING)
-        connection.connection_made(transport)
-        connection.set_reading(on=False)
+        link = Link()
+        link.connection.pause_reading()
         for _ in range(10):
-            connection.check_keepalive()
-        assert not transport.aborted
-        connection.connection_lost(None)
+            link.connection.check_keepalive()
+        assert not link.transport.aborted
 
     run(scenario())

@@ -6,12 +6,13 @@ messages, so that the node applies the same rules to gRPC and Redis requests.
 
 Start with `server.py`, then read `kv.py`.
 
-* `server.py` starts and stops the two gRPC servers.
+* `server.py` starts and stops the two gRPC servers, and `engine` is the server that they run on.
 * `handler.py` and `status.py` provide the request handling and the error format of all methods.
-* `kv.py` is the KVStore service. It uses `atomic.py` for the methods of Raft keyspaces and
-  `convert.py` for shared fields.
+* `kv.py` is the KVStore service. It uses `batching.py` for Put, Get and Delete, `atomic.py` for the
+  methods of Raft keyspaces, and `convert.py` for shared fields.
 * `pipeline.py` runs the Pipeline method, with the help of `steps.py` and `overflow.py`.
 * `cluster.py`, `maintenance.py` and `node_internal.py` are the other three services.
+* `exchange.py` serves the stream on which other nodes send their requests.
 * `ring_state.py` serves GetRingState and `join.py` serves AddNode.
 
 This package reaches the node only through `dynakv.interfaces`. It may also import

@@ -11,7 +11,7 @@ from typing import TypeVar
 from dynakv.api.grpc import convert
 from dynakv.api.grpc.handler import (
     QUEUE_FULL,
-    Context,
+    Deadline,
     ErrorResult,
     Method,
     submit,
@@ -64,7 +64,7 @@ class AtomicMethods:
             "Execute": unary(self.execute, pb.ExecuteRequest),
         }
 
-    async def put(self, request: pb.PutRequest, context: Context) -> pb.PutResponse | ErrorResult:
+    async def put(self, request: pb.PutRequest, context: Deadline) -> pb.PutResponse | ErrorResult:
         """Run a Put that has a condition or a request ID."""
         _reject_leaderless_options("put", request)
         operation = convert.decode_put(
@@ -79,7 +79,7 @@ class AtomicMethods:
         return await self._run_write(request, operation, context, pb.PutResponse)
 
     async def delete(
-        self, request: pb.DeleteRequest, context: Context
+        self, request: pb.DeleteRequest, context: Deadline
     ) -> pb.DeleteResponse | ErrorResult:
         """Run a Delete that has a condition or a request ID."""
         _reject_leaderless_options("delete", request)
@@ -87,7 +87,7 @@ class AtomicMethods:
         return await self._run_write(request, operation, context, pb.DeleteResponse)
 
     async def expire(
-        self, request: pb.ExpireRequest, context: Context
+        self, request: pb.ExpireRequest, context: Deadline
     ) -> pb.ExpireResponse | ErrorResult:
         """Run an Expire that has a request ID or a condition on the current expiry (`when`)."""
         _reject_leaderless_options("expire", request)
@@ -96,7 +96,7 @@ class AtomicMethods:
         return await self._run_expiry_change(request, operation, context, pb.ExpireResponse)
 
     async def persist(
-        self, request: pb.PersistRequest, context: Context
+        self, request: pb.PersistRequest, context: Deadline
     ) -> pb.PersistResponse | ErrorResult:
         """Run a Persist that has a request ID."""
         _reject_leaderless_options("persist", request)
@@ -105,7 +105,7 @@ class AtomicMethods:
         )
 
     async def append(
-        self, request: pb.AppendRequest, context: Context
+        self, request: pb.AppendRequest, context: Deadline
     ) -> pb.AppendResponse | ErrorResult:
         """Append bytes to a value and return its new length."""
         operation = Append(request.key, request.suffix, self._default_ttl_ms(request))
@@ -118,7 +118,7 @@ class AtomicMethods:
         return pb.AppendResponse(hlc=self._hlc(), stamp=stamp, length=result.number, leader=leader)
 
     async def increment(
-        self, request: pb.IncrementRequest, context: Context
+        self, request: pb.IncrementRequest, context: Deadline
     ) -> pb.IncrementResponse | ErrorResult:
         """Add an amount to a decimal integer value and return the result."""
         operation = Increment(request.key, request.amount, self._default_ttl_ms(request))
@@ -138,7 +138,7 @@ class AtomicMethods:
         return convert.default_ttl_ms(self._node, request.keyspace or DEFAULT_KEYSPACE)
 
     async def execute(
-        self, request: pb.ExecuteRequest, context: Context
+        self, request: pb.ExecuteRequest, context: Deadline
     ) -> pb.ExecuteResponse | ErrorResult:
         """Run a batch of operations atomically and return one result per operation."""
         message = convert.decode_execute(
@@ -162,7 +162,7 @@ class AtomicMethods:
         self,
         request: pb.PutRequest | pb.DeleteRequest,
         operation: Operation,
-        context: Context,
+        context: Deadline,
         response_type: Callable[..., _WriteResponse],
     ) -> _WriteResponse | ErrorResult:
         wants_old_value = not request.skip_old_value
@@ -186,7 +186,7 @@ class AtomicMethods:
         self,
         request: pb.ExpireRequest | pb.PersistRequest,
         operation: Operation,
-        context: Context,
+        context: Deadline,
         response_type: Callable[..., _ExpiryResponse],
     ) -> _ExpiryResponse | ErrorResult:
         outcome = await self._run_operation(request, operation, context)
@@ -205,7 +205,7 @@ class AtomicMethods:
         | pb.AppendRequest
         | pb.IncrementRequest,
         operation: Operation,
-        context: Context,
+        context: Deadline,
         *,
         previous: bool = False,
     ) -> tuple[Applied | ConditionFailed, str] | ErrorResult:

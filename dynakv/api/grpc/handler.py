@@ -2,22 +2,25 @@
 
 A method returns its protobuf response, a `Failure` or the node's `ErrorResponse`. It may also raise
 `UsageError` for an invalid client request, or `PeerError` for an invalid peer request. `unary`
-turns each of these errors into a gRPC status.
+turns each of these errors into a gRPC status. The most frequent methods use `callback_unary`
+instead, which avoids the cost of a task for each call.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar, cast
 
 from google.protobuf.message import DecodeError, Message
 from grpc import RpcMethodHandler, unary_unary_rpc_method_handler
 from grpc.aio import ServicerContext
 
 from dynakv import limits
-from dynakv.api.grpc.status import abort
+from dynakv.api.grpc.status import HANDLER_FAULT, status_of
 from dynakv.errors import ErrorKind, Failure, PeerError, RefusedError, UsageError
+from dynakv.faults import log_fault
 from dynakv.interfaces import ClientHandler
 from dynakv.node.messages.client import ClientRequest, ClientResponse, ErrorResponse
+from dynakv.transport.connection import start_task
 
 Context = ServicerContext[Any, Any]
 Method: TypeAlias = "RpcMethodHandler[Any, Any]"  # It is generic only in the type stubs.
@@ -28,6 +31,23 @@ Serve = Callable[[Request, Context], Awaitable[Message | ErrorResult]]
 QUEUE_FULL = Failure(
     ErrorKind.EXHAUSTED, "this node has too many unfinished requests. Retry later."
 )
+
+
+class Deadline(Protocol):
+    """The deadline of a call. Both a `Context` and a `UnaryCall` provide it."""
+
+    def time_remaining(self) -> float | None:
+        """Return the seconds until the deadline, or None if the call has no deadline."""
+
+
+class UnaryCall(Deadline, Protocol):
+    """A call that waits for one answer. It ignores later answers and those after a cancel."""
+
+    def respond(self, message: bytes, *, read_only: bool = False) -> None:
+        """Answer with a serialized response. `read_only` means that the call changed nothing."""
+
+    def fail(self, failure: Failure, leader: str = "") -> None:
+        """Answer with an error. `leader` is the Raft leader to which a retry should go."""
 
 
 class ResponseCollector:
@@ -76,32 +96,129 @@ def submit(
 
 
 def unary(method: Serve[Request], request_type: type[Request]) -> Method:
-    """Wrap an async method as a unary gRPC handler that reports errors as gRPC statuses.
+    """Wrap an async method as a unary gRPC handler that reports errors as gRPC statuses."""
 
-    The handler parses the request itself. gRPC would report unparsable bytes as UNKNOWN, which
-    tells a client that its write may have been applied.
-    """
+    async def run(raw: bytes, context: Context) -> Message | ErrorResult:
+        return await method(_parse(raw, request_type), context)
 
     async def serve(raw: bytes, context: Context) -> bytes:
-        try:
-            request = request_type.FromString(raw)
-        except DecodeError:
-            name = request_type.DESCRIPTOR.full_name
-            reason = f"the {len(raw)} bytes of the request are not a valid {name}"
-            await abort(context, Failure(ErrorKind.INVALID, reason))
-        try:
-            response = await method(request, context)
-        except (UsageError, PeerError) as error:
-            response = Failure(ErrorKind.INVALID, str(error))
-        except RefusedError as error:
-            response = Failure(ErrorKind.UNAVAILABLE, str(error))
-        if isinstance(response, ErrorResponse):
-            await abort(context, response.failure, response.leader)
-        if isinstance(response, Failure):
-            await abort(context, response)
-        return response.SerializeToString()
+        return await _send_result(context, await _result_of(run(raw, context)))
 
     return unary_unary_rpc_method_handler(serve)
+
+
+class CallbackHandler(Generic[Request]):
+    """A unary gRPC handler for a method that answers its `UnaryCall` later, from a callback.
+
+    The `nghttp2` engine calls `start`, so that a call needs no task or future. grpcio uses the
+    other attributes, which are those of `grpc.RpcMethodHandler`.
+    """
+
+    request_streaming = response_streaming = False
+    request_deserializer = response_serializer = None
+    unary_stream = stream_unary = stream_stream = None
+
+    def __init__(
+        self, method: Callable[[Request, UnaryCall], None], request_type: type[Request]
+    ) -> None:
+        """Wrap a method, which may raise the same exceptions as one that is given to `unary`."""
+        self._method = method
+        self._request_type = request_type
+
+    def start(self, raw: bytes, call: UnaryCall) -> None:
+        """Parse a request and pass it to the method."""
+        try:
+            self._method(_parse(raw, self._request_type), call)
+        except Exception as error:  # noqa: BLE001
+            call.fail(_failure_of(error))
+
+    async def unary_unary(self, raw: bytes, context: Context) -> bytes:
+        """Serve a call through grpcio."""
+        call = _FutureCall(context)
+        self.start(raw, call)
+        return await _send_result(context, await call.result)
+
+
+def callback_unary(
+    method: Callable[[Request, UnaryCall], None], request_type: type[Request]
+) -> Method:
+    """Wrap a method that answers its call from a callback as a unary gRPC handler."""
+    return cast("Method", CallbackHandler(method, request_type))
+
+
+def answer_later(call: UnaryCall, work: Awaitable[Message | ErrorResult]) -> None:
+    """Run an async method in a task, and answer a call with its result."""
+
+    async def answer() -> None:
+        result = await _result_of(work)
+        if isinstance(result, bytes):
+            call.respond(result)
+        else:
+            call.fail(result.failure, result.leader)
+
+    start_task(answer())
+
+
+class _FutureCall:
+    """A `UnaryCall` whose answer completes the future `result`."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.result: asyncio.Future[bytes | ErrorResponse] = (
+            asyncio.get_running_loop().create_future()
+        )
+
+    def time_remaining(self) -> float | None:
+        return self._context.time_remaining()
+
+    def respond(self, message: bytes, *, read_only: bool = False) -> None:
+        del read_only
+        if not self.result.done():
+            self.result.set_result(message)
+
+    def fail(self, failure: Failure, leader: str = "") -> None:
+        if not self.result.done():
+            self.result.set_result(ErrorResponse([], failure, leader))
+
+
+def _parse(raw: bytes, request_type: type[Request]) -> Request:
+    """Parse a request, or raise `UsageError`.
+
+    grpcio would report unparsable bytes as UNKNOWN, which tells a client that its write may have
+    been applied.
+    """
+    try:
+        return request_type.FromString(raw)
+    except DecodeError:
+        name = request_type.DESCRIPTOR.full_name
+        raise UsageError(f"the {len(raw)} bytes of the request are not a valid {name}") from None
+
+
+def _failure_of(error: Exception) -> Failure:
+    """Return the failure that reports an exception of a method. An unexpected one is logged."""
+    if isinstance(error, UsageError | PeerError):
+        return Failure(ErrorKind.INVALID, str(error))
+    if isinstance(error, RefusedError):
+        return Failure(ErrorKind.UNAVAILABLE, str(error))
+    log_fault("serving a gRPC call", error)
+    return HANDLER_FAULT
+
+
+async def _result_of(work: Awaitable[Message | ErrorResult]) -> bytes | ErrorResponse:
+    """Wait for a method, and return its serialized response or its error."""
+    try:
+        result = await work
+    except Exception as error:  # noqa: BLE001
+        result = _failure_of(error)
+    if isinstance(result, Failure):
+        return ErrorResponse([], result)
+    return result if isinstance(result, ErrorResponse) else result.SerializeToString()
+
+
+async def _send_result(context: Context, result: bytes | ErrorResponse) -> bytes:
+    if isinstance(result, ErrorResponse):
+        await context.abort(*status_of(result.failure, result.leader))
+    return result
 
 
 def require_cluster(node: ClientHandler, method: Serve[Request]) -> Serve[Request]:
@@ -130,7 +247,7 @@ def _wrong_cluster(node: ClientHandler, requested: int) -> Failure:
     )
 
 
-def timeout_ms(context: Context) -> int:
+def timeout_ms(context: Deadline) -> int:
     """Return the node's time budget for a call in milliseconds, or 0 if the call has no deadline.
 
     The budget is at most `DEADLINE_MS_MAX` and slightly shorter than the caller's remaining time.
@@ -138,7 +255,7 @@ def timeout_ms(context: Context) -> int:
     instead of a bare gRPC timeout. The margin also covers gRPC's rounding up of deadlines by up to
     1%.
     """
-    remaining_s = cast("float | None", context.time_remaining())  # The type stubs omit None.
+    remaining_s = context.time_remaining()
     if remaining_s is None:
         return 0
     remaining_ms = int(remaining_s * 1000)

@@ -11,19 +11,22 @@ from typing import Final
 
 from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.atomic import AtomicMethods
+from dynakv.api.grpc.batching import CallBatcher, batch_timeout_ms
 from dynakv.api.grpc.convert import (
     check_times,
     decode_cursor,
     decode_range,
     effective_expiry_ms,
     encode_cursor,
-    set_old_value,
 )
 from dynakv.api.grpc.handler import (
     QUEUE_FULL,
     Context,
     ErrorResult,
     Method,
+    UnaryCall,
+    answer_later,
+    callback_unary,
     require_cluster,
     submit,
     timeout_ms,
@@ -33,7 +36,6 @@ from dynakv.api.grpc.join import JoinRequests
 from dynakv.api.grpc.overflow import OverflowCache
 from dynakv.api.grpc.ring_state import RingState
 from dynakv.codec.layout import decode_level
-from dynakv.core.record import Record
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
 from dynakv.interfaces import ClientHandler
@@ -45,11 +47,9 @@ from dynakv.node.messages.client import (
     ExecuteResponse,
     ExpireRequest,
     ExpireResponse,
-    GetRequest,
     GetResponse,
     ListRequest,
     ListResponse,
-    PutRequest,
     PutResponse,
 )
 from dynakv.v1 import kvstore_pb2 as pb
@@ -81,6 +81,7 @@ class KVStore:
         self._node = node
         self._wall_ms = wall_ms
         self._ring_state = RingState(node, join_requests)
+        self._batcher = CallBatcher(node)
         self._overflow = OverflowCache()
         self._atomic = AtomicMethods(node, self._hlc)
 
@@ -88,9 +89,9 @@ class KVStore:
         """Return the gRPC handler of each method, by method name."""
         ring_state = require_cluster(self._node, self._ring_state.get)
         return {
-            "Put": unary(self.put, pb.PutRequest),
-            "Get": unary(self.get, pb.GetRequest),
-            "Delete": unary(self.delete, pb.DeleteRequest),
+            "Put": callback_unary(self.put, pb.PutRequest),
+            "Get": callback_unary(self.get, pb.GetRequest),
+            "Delete": callback_unary(self.delete, pb.DeleteRequest),
             "Expire": unary(self.expire, pb.ExpireRequest),
             "Persist": unary(self.persist, pb.PersistRequest),
             "List": unary(require_cluster(self._node, self.list), pb.ListRequest),
@@ -100,84 +101,54 @@ class KVStore:
             **self._atomic.handlers(),
         }
 
-    async def put(self, request: pb.PutRequest, context: Context) -> pb.PutResponse | ErrorResult:
+    def put(self, request: pb.PutRequest, call: UnaryCall) -> None:
         """Write one key. A write with a condition or a request ID runs as a Raft command."""
         if request.HasField("condition") or request.HasField("request_id"):
-            return await self._atomic.put(request, context)
-        expiry_ms = request.expires_at_ms
-        if request.ttl_ms or expiry_ms or request.keep_ttl:
-            _check_expiry(request.ttl_ms, expiry_ms, keep=request.keep_ttl)
+            answer_later(call, self._atomic.put(request, call))
+            return
+        ttl_ms, expiry_ms = request.ttl_ms, request.expires_at_ms
+        if ttl_ms or expiry_ms or request.keep_ttl:
+            _check_expiry(ttl_ms, expiry_ms, keep=request.keep_ttl)
             expiry_ms = KEEP_EXPIRY if request.keep_ttl else expiry_ms
-        has_stamp = request.HasField("stamp")
-        part = await self._submit(
-            PutRequest(
-                request.keyspace or DEFAULT_KEYSPACE,
-                [request.key],
-                [request.value],
-                [request.ttl_ms] if request.ttl_ms else None,
-                [expiry_ms] if expiry_ms else None,
-                [request.stamp.time] if has_stamp else None,
-                [request.stamp.writer] if has_stamp else None,
-                decode_level(request.level),
-                request.w,
-                not request.skip_old_value,
-                timeout_ms(context),
-            )
-        )
-        if isinstance(part, ErrorResult):
-            return part
-        assert isinstance(part, PutResponse)
-        stamp = pb.Stamp(time=part.times[0], writer=part.writers[0])
-        response = pb.PutResponse(hlc=self._hlc(), stamp=stamp)
-        if part.previous is not None:
-            set_old_value(response, part.previous[0])
-        return response
+        self._write(request, request.value, ttl_ms, expiry_ms, call)
 
-    async def get(self, request: pb.GetRequest, context: Context) -> pb.GetResponse | ErrorResult:
-        """Read one key and return its value, stamp and expiry."""
-        part = await self._submit(
-            GetRequest(
-                request.keyspace or DEFAULT_KEYSPACE,
-                [request.key],
-                decode_level(request.level),
-                request.r,
-                timeout_ms(context),
-                request.max_age_ms if request.HasField("max_age_ms") else None,
-            )
+    def get(self, request: pb.GetRequest, call: UnaryCall) -> None:
+        """Read one key, and respond with its value, stamp and expiry."""
+        options = (
+            request.keyspace or DEFAULT_KEYSPACE,
+            decode_level(request.level),
+            request.r,
+            batch_timeout_ms(call),
+            request.max_age_ms if request.HasField("max_age_ms") else None,
         )
-        if isinstance(part, ErrorResult):
-            return part
-        assert isinstance(part, GetResponse)
-        return _encode_get_response(self._hlc(), part.records[0], part.leader)
+        self._batcher.add_read(options, request.key, call)
 
-    async def delete(
-        self, request: pb.DeleteRequest, context: Context
-    ) -> pb.DeleteResponse | ErrorResult:
+    def delete(self, request: pb.DeleteRequest, call: UnaryCall) -> None:
         """Delete one key. A delete with a condition or a request ID runs as a Raft command."""
         if request.HasField("condition") or request.HasField("request_id"):
-            return await self._atomic.delete(request, context)
+            answer_later(call, self._atomic.delete(request, call))
+        else:
+            self._write(request, None, 0, 0, call)
+
+    def _write(
+        self,
+        request: pb.PutRequest | pb.DeleteRequest,
+        value: bytes | None,
+        ttl_ms: int,
+        expiry_ms: int,
+        call: UnaryCall,
+    ) -> None:
         has_stamp = request.HasField("stamp")
-        part = await self._submit(
-            PutRequest(
-                request.keyspace or DEFAULT_KEYSPACE,
-                [request.key],
-                [None],
-                times=[request.stamp.time] if has_stamp else None,
-                writers=[request.stamp.writer] if has_stamp else None,
-                level=decode_level(request.level),
-                w=request.w,
-                previous=not request.skip_old_value,
-                timeout_ms=timeout_ms(context),
-            )
+        options = (
+            request.keyspace or DEFAULT_KEYSPACE,
+            decode_level(request.level),
+            request.w,
+            batch_timeout_ms(call),
+            not request.skip_old_value,
+            has_stamp,
         )
-        if isinstance(part, ErrorResult):
-            return part
-        assert isinstance(part, PutResponse)
-        stamp = pb.Stamp(time=part.times[0], writer=part.writers[0])
-        response = pb.DeleteResponse(hlc=self._hlc(), stamp=stamp)
-        if part.previous is not None:
-            set_old_value(response, part.previous[0])
-        return response
+        stamp = (request.stamp.time, request.stamp.writer) if has_stamp else (0, 0)
+        self._batcher.add_write(options, (request.key, value, ttl_ms, expiry_ms, *stamp), call)
 
     async def expire(
         self, request: pb.ExpireRequest, context: Context
@@ -304,18 +275,3 @@ def _check_expiry(ttl_ms: int, expires_at_ms: int, *, keep: bool) -> None:
     check_times("expires_at_ms", (expires_at_ms,))
     if bool(ttl_ms) + bool(expires_at_ms) + keep > 1:
         raise UsageError("at most one of ttl_ms, expires_at_ms and keep_ttl may be given")
-
-
-def _encode_get_response(hlc: int, record: Record | None, leader: str) -> pb.GetResponse:
-    if record is None:
-        return pb.GetResponse(hlc=hlc, leader=leader)
-    exists = record.value is not None
-    return pb.GetResponse(
-        value=record.value,
-        timestamp=record.value_time,
-        exists=exists,
-        writer=record.value_writer,
-        expires_at_ms=effective_expiry_ms(record) if exists else 0,
-        hlc=hlc,
-        leader=leader,
-    )

@@ -5,14 +5,14 @@ entry in its metadata, so that clients need no table of DynaKV's errors.
 """
 
 from collections.abc import Iterable
-from typing import Final, Never
+from typing import Final
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 from google.rpc.error_details_pb2 import ErrorInfo
 from google.rpc.status_pb2 import Status
 from grpc import StatusCode
-from grpc.aio import ServicerContext
 
+from dynakv import limits
 from dynakv.errors import ErrorKind, Failure
 from dynakv.v1 import kvstore_pb2 as pb
 
@@ -27,6 +27,12 @@ CODES: Final[dict[ErrorKind, StatusCode]] = {
     ErrorKind.TIMEOUT: StatusCode.DEADLINE_EXCEEDED,
     ErrorKind.UNKNOWN: StatusCode.UNKNOWN,
 }
+
+HANDLER_FAULT: Final = Failure(
+    ErrorKind.UNKNOWN,
+    "the outcome is unknown: the node had an unexpected error, which is a bug in DynaKV. The node's"
+    " log has the details.",
+)
 
 _NEVER, _SAFE, _SAME_STAMP = "never", "safe", "same-stamp"
 _RETRIES: Final[dict[ErrorKind, str]] = {
@@ -44,35 +50,28 @@ _RETRY_TO_PROTO: Final = {
 }
 
 
-def encode_status(failure: Failure, leader: str = "") -> bytes:
-    """Return a failure as a serialized google.rpc.Status.
+def status_of(
+    failure: Failure, leader: str = "", *, code: StatusCode | None = None
+) -> tuple[StatusCode, str, tuple[tuple[str, bytes]]]:
+    """Return the status code, the message and the trailing metadata that end a failed call.
 
-    `leader`, if given, is the Raft leader to which the client should send its retry.
+    Args:
+        failure: The error. A very long reason is shortened, because clients limit header sizes.
+        leader: The Raft leader to which the client should send its retry, if any.
+        code: Default: the code for the kind of the failure.
     """
-    info = AnyMessage()
+    code = code or CODES[failure.kind]
+    message = failure.reason
+    if len(encoded := message.encode(errors="replace")) > limits.api.STATUS_BYTES_MAX:
+        half = limits.api.STATUS_BYTES_MAX // 2
+        message = (encoded[:half] + b" ... " + encoded[-half:]).decode(errors="ignore")
     metadata = {"retry": _RETRIES[failure.kind]}
     if leader:
         metadata["leader"] = leader
-    info.Pack(
-        ErrorInfo(
-            reason=failure.kind.name,
-            domain=DOMAIN,
-            metadata=metadata,
-        )
-    )
-    code = _number(CODES[failure.kind])
-    raw: bytes = Status(code=code, message=failure.reason, details=[info]).SerializeToString()
-    return raw
-
-
-async def abort(
-    context: ServicerContext,  # type: ignore[type-arg]
-    failure: Failure,
-    leader: str = "",
-) -> Never:
-    """End a gRPC call with a failure. This always raises gRPC's abort exception."""
-    details = ((DETAILS_KEY, encode_status(failure, leader)),)
-    await context.abort(CODES[failure.kind], failure.reason, details)
+    info = AnyMessage()
+    info.Pack(ErrorInfo(reason=failure.kind.name, domain=DOMAIN, metadata=metadata))
+    details = Status(code=_number(code), message=message, details=[info]).SerializeToString()
+    return code, message, ((DETAILS_KEY, details),)
 
 
 def entry_errors(entries: Iterable[int], failure: Failure, leader: str = "") -> pb.EntryErrors:

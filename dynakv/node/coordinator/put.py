@@ -7,15 +7,19 @@ previous value fits into the response, because an overwritten value cannot be fe
 from collections.abc import Sequence
 from functools import partial
 from itertools import repeat
-from typing import Final
 
-from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import Record, is_live, make_record, make_value_record, merge
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Consistency, as_write_failure, read, write
 from dynakv.node.coordinator.write import MissedWriteCallback
-from dynakv.node.messages.client import KEEP_EXPIRY, PutRequest, PutResponse, ResponseBudget
+from dynakv.node.messages.client import (
+    KEEP_EXPIRY,
+    RESPONSE_FULL,
+    PutRequest,
+    PutResponse,
+    ResponseBudget,
+)
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.response_router import ResponseRouter
 from dynakv.node.request.timestamps import TimestampAllocator
@@ -179,7 +183,7 @@ class PutBatch:
             latest[record.key] = record if old is None else merge(old, record)
             records[i] = record
         if refused:
-            self._callers.fail(refused, _RESPONSE_FULL)
+            self._callers.fail(refused, RESPONSE_FULL)
         entries = list(records)
         write(
             self._ctx,
@@ -241,13 +245,6 @@ class PutBatch:
             )
 
         self._callers.respond(entries, make_response)
-
-
-_RESPONSE_FULL: Final = Failure(
-    ErrorKind.EXHAUSTED,
-    "nothing was written: the previous values of the request's other keys fill the response"
-    f" (at most {limits.api.REQUEST_BYTES_MAX} bytes). Send fewer keys per request.",
-)
 
 
 def put_bytes(put: PutRequest) -> int:

@@ -36,6 +36,13 @@ SESSION_EXPIRED: Final = Failure(
     "the outcome is unknown: the request may have been applied, but its result is no longer stored",
 )
 
+# The error for the keys of a `PutRequest` whose previous values exceed its `ResponseBudget`.
+RESPONSE_FULL: Final = Failure(
+    ErrorKind.EXHAUSTED,
+    "nothing was written: the previous values of the request's other keys fill the response"
+    f" (at most {limits.api.REQUEST_BYTES_MAX} bytes). Send fewer keys per request.",
+)
+
 
 class ResponseBudget(Struct, gc=False):
     """The number of bytes that one response to a client may still spend on previous values.

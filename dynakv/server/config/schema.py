@@ -5,7 +5,7 @@ Each section class is one table of the TOML file, and `ServerConfig` combines th
 """
 
 from pathlib import Path
-from typing import Annotated, Self
+from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 from pydantic_settings import (
@@ -100,6 +100,8 @@ class ListenSection(Section):
     # `peer` is less useful to them (0.0.0.0, loopback, or the IP address behind a listed host
     # name).
     advertise: AddressText | None = None
+    # The server on the `client` address. grpcio's is several times slower.
+    grpc_engine: Literal["nghttp2", "grpcio"] = "nghttp2"
 
 
 class PeersSection(Section):

@@ -35,9 +35,11 @@ def groups(node: FakeNodeHandle) -> RaftGroups:
 @contextlib.asynccontextmanager
 async def serving(node: Any) -> AsyncIterator[Any]:
     server = await serve_clients(node, node, "127.0.0.1:0", wall_ms=lambda: 123)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-        yield kvstore_pb2_grpc.KVStoreStub(channel)
-    await server.stop()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+            yield kvstore_pb2_grpc.KVStoreStub(channel)
+    finally:
+        await server.stop()
 
 
 async def error_of(call: Any) -> tuple[grpc.StatusCode, str, dict[str, str]]:

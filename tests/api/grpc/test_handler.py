@@ -88,4 +88,4 @@ class Caller:
 def test_the_timeout_is_slightly_shorter_than_the_deadline_and_is_bounded(
     left: float | None, expected: int
 ) -> None:
-    assert timeout_ms(Caller(left)) == expected  # type: ignore[arg-type]
+    assert timeout_ms(Caller(left)) == expected

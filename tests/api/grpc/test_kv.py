@@ -42,9 +42,11 @@ HLC = 1_000 << 16
 @contextlib.asynccontextmanager
 async def serving(node: Any) -> AsyncIterator[tuple[Any, grpc.aio.Channel]]:
     server = await serve_clients(node, node, "127.0.0.1:0", wall_ms=lambda: 123)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-        yield client_port_stub(channel), channel
-    await server.stop()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+            yield client_port_stub(channel), channel
+    finally:
+        await server.stop()
 
 
 def put_response(message: ClientRequest, old: Record | None = None) -> list[ClientResponse]:

@@ -79,9 +79,11 @@ class FakeAdmin(FakeNodeHandle):
 @contextlib.asynccontextmanager
 async def serving(node: Any) -> AsyncIterator[Any]:
     server = await serve_clients(node, node, "127.0.0.1:0", wall_ms=lambda: NOW_MS)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-        yield client_port_stub(channel)
-    await server.stop()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+            yield client_port_stub(channel)
+    finally:
+        await server.stop()
 
 
 def status_of(node: FakeAdmin, run: Run) -> pb.GetNodeStatusResponse:

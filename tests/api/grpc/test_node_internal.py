@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
@@ -9,7 +10,6 @@ import grpc
 import pytest
 
 from dynakv.api.grpc import node_internal
-from dynakv.api.grpc.node_internal import ResponseQueue
 from dynakv.api.grpc.server import serve_peers
 from dynakv.codec import frame as codec_frame
 from dynakv.core.record import make_record
@@ -32,6 +32,9 @@ from dynakv.node.messages.replica import (
 from dynakv.node.messages.topology import FetchLayoutRequest, FetchLayoutResponse
 from dynakv.v1 import node_internal_pb2 as pb
 from dynakv.v1 import node_internal_pb2_grpc, ring_pb2
+from tests.support.rpc import run
+
+__all__ = ["run"]  # The peer port has only one engine.
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 HEADER = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
@@ -70,7 +73,9 @@ async def read_responses(exchange: Any, count: int) -> dict[int, PeerResponse]:
 
 def test_every_method_of_the_service_is_served(node: Any) -> None:
     service = node_internal.NodeInternal(node)
-    assert set(service.handlers()) == {method.name for method in node_internal.SERVICE.methods}
+    assert {*service.handlers(), "Exchange"} == {
+        method.name for method in node_internal.SERVICE.methods
+    }
     assert f"/{node_internal.SERVICE.full_name}/Exchange" == METHOD
 
 
@@ -264,19 +269,28 @@ def test_a_peer_that_does_not_read_responses_gets_backpressure(node: Any, run: R
 
 def test_a_response_that_was_queued_too_long_is_dropped(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        queue = ResponseQueue(None, node, lambda: None)  # type: ignore[arg-type]
-        for timeout_ms in (20, 60_000, 0):  # 0 means no timeout.
-            queue.handle_frame(
-                codec_frame.encode_frame(
-                    HEADER, [codec_frame.encode_request(timeout_ms, timeout_ms, READ)]
-                )
-            )
-        await asyncio.sleep(0.02)
-        frame = codec_frame.decode_frame(queue.next_frame())
-        assert [call for call, _ in frame.responses] == [60_000, 0]
-        assert queue.size == 0
+        async with serving(node) as (_, exchange):
+            parts = [codec_frame.encode_request(ms, ms, READ) for ms in (20, 60_000, 0)]
+            await exchange.write(codec_frame.encode_frame(HEADER, parts))  # 0 means no timeout.
+            await node.until(lambda: len(node.peer_callbacks) == 3)
+            for respond in node.peer_callbacks:
+                respond(ReplicaReadResponse(None, [None]))
+            time.sleep(0.02)  # noqa: ASYNC251 - the responses must stay queued meanwhile
+            assert list(await read_responses(exchange, 2)) == [60_000, 0]
 
-    node.peer_reply = lambda _: ReplicaReadResponse(None, [None])
+    run(scenario())
+
+
+def test_a_stream_ends_after_the_response_to_its_last_request(node: Any, run: Run) -> None:
+    async def scenario() -> None:
+        async with serving(node) as (_, exchange):
+            await exchange.write(request_frame(WRITE))
+            await exchange.done_writing()
+            await node.until(lambda: node.peer_callbacks)
+            node.peer_callbacks[0](ReplicaWriteResponse(None, None))
+            assert await read_responses(exchange, 1) == {0: ReplicaWriteResponse(None, None)}
+            assert await exchange.code() == grpc.StatusCode.OK
+
     run(scenario())
 
 

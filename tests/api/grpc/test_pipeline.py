@@ -40,9 +40,11 @@ Run = Callable[[Coroutine[Any, Any, None]], None]
 async def serving(node: Any, answer_bytes_max: int = 4 << 20) -> AsyncIterator[Any]:
     server = await serve_clients(node, node, "127.0.0.1:0")
     options = [("grpc.max_receive_message_length", answer_bytes_max)]
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", options) as channel:
-        yield kvstore_pb2_grpc.KVStoreStub(channel)
-    await server.stop()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", options) as channel:
+            yield kvstore_pb2_grpc.KVStoreStub(channel)
+    finally:
+        await server.stop()
 
 
 def respond_per_entry(message: ClientRequest) -> list[ClientResponse]:

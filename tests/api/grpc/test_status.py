@@ -28,7 +28,9 @@ def test_status_details_and_entry_errors_agree(
     kind: ErrorKind, code: str, word: str, retry: pb.Retry
 ) -> None:
     failure = Failure(kind, "why")
-    details = Status.FromString(status.encode_status(failure))
+    status_code, message, ((key, raw),) = status.status_of(failure)
+    assert (status_code.name, message, key) == (code, "why", "grpc-status-details-bin")
+    details = Status.FromString(raw)
     info = ErrorInfo()
     details.details[0].Unpack(info)
     assert (details.code, details.message) == (Code.Value(code), "why")
@@ -36,3 +38,10 @@ def test_status_details_and_entry_errors_agree(
     assert status.entry_errors([3, 1], failure) == pb.EntryErrors(
         entries=[3, 1], code=Code.Value(code), reason=kind.name, message="why", retry=retry
     )
+
+
+def test_a_long_message_keeps_its_start_and_its_end() -> None:
+    _, message, _ = status.status_of(Failure(ErrorKind.INVALID, f"keyspace {'é' * 50_000} is bad"))
+    assert message.startswith("keyspace é")
+    assert message.endswith("é is bad")
+    assert len(message.encode()) < 2_000

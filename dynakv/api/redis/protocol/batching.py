@@ -190,7 +190,7 @@ class PutBatch(Batch):
         self.values.append(value)
         self.slots.append(slot)
         self._bytes += len(value)
-        if len(keys) == limits.api.REQUEST_KEYS_MAX or self._bytes > limits.redis.BATCH_BYTES_MAX:
+        if len(keys) == limits.api.REQUEST_KEYS_MAX or self._bytes > limits.api.BATCH_BYTES_MAX:
             self.close()
 
     def build_request(self) -> PutRequest:
@@ -311,7 +311,7 @@ class ExecuteBatch(Batch):
         """Return True if the batch can take these operations. An empty batch accepts any list."""
         return not self.keys or (
             self._operation_count + len(operations) <= limits.api.REQUEST_KEYS_MAX
-            and self._bytes + batches_bytes([tuple(operations)]) <= limits.redis.BATCH_BYTES_MAX
+            and self._bytes + batches_bytes([tuple(operations)]) <= limits.api.BATCH_BYTES_MAX
         )
 
     def add(

@@ -351,7 +351,7 @@ def _split_into_chunks(sizes: Sequence[int]) -> list[tuple[int, int]]:
     start = chunk_bytes = 0
     for i, size in enumerate(sizes):
         is_full = (
-            chunk_bytes + size > limits.redis.BATCH_BYTES_MAX
+            chunk_bytes + size > limits.api.BATCH_BYTES_MAX
             or i - start == limits.api.REQUEST_KEYS_MAX
         )
         if is_full and i > start:

@@ -180,7 +180,7 @@ def test_reading_pauses_for_a_pipeline_of_large_writes_of_one_key(
 ) -> None:
     raise_inflight_limit(client)
     sent = send_until_not_read(client, [b"SET", b"a", bytes(MIB)])
-    started = limits.redis.BATCH_BYTES_MAX // MIB + 1
+    started = limits.api.BATCH_BYTES_MAX // MIB + 1
     assert sent <= started + limits.redis.WAITING_BYTES_MAX // MIB + 1
     harness.run()
     assert client.replies() == [b"OK"] * sent
