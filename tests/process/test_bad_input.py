@@ -215,7 +215,7 @@ def test_an_invalid_request_is_rejected_with_its_reason_and_changes_nothing(
     ("method", "raw", "name"),
     [
         ("Put", b"\xff\xff\xff\xff", "PutRequest"),
-        ("Put", b"\x0a\x02\xff\xfe\x12\x01k", "PutRequest"),  # The keyspace is not valid UTF-8.
+        ("Put", b"\x0a\x01k\x22\x02\xff\xfe", "PutRequest"),  # The keyspace is not valid UTF-8.
         ("List", b"\x0a\x02\xff\xfe", "ListRequest"),
         ("Pipeline", b"\x2a\x7f", "PipelineRequest"),  # A truncated step.
     ],
