@@ -96,13 +96,13 @@ def _check_clock(wall_ms: int) -> None:
 # --- Gossip ----------------------------------------------------------------------------------
 
 
-def _fill_probe(out: pb.Ping | pb.Ack, message: Ping | Ack) -> None:
+def _fill_probe(out: pb.GossipPing | pb.Ack, message: Ping | Ack) -> None:
     out.cluster_id = message.cluster_id
     _fill_meta(out.meta, message.meta)
     _fill_rumors(out.rumors, message.rumors)
 
 
-def _decode_ping(wire: pb.Ping) -> Ping:
+def _decode_ping(wire: pb.GossipPing) -> Ping:
     return Ping(wire.cluster_id, _decode_meta(wire.meta), _decode_rumors(wire.rumors))
 
 

@@ -25,6 +25,10 @@ REQUEST_BYTES_MAX: Final = 16 << 20
 # timestamp.
 EXPIRY_MS_MAX: Final = (1 << 47) - 1
 
+# The earliest Unix time (the year 2000) in the HLC timestamp of a Replicate request. A plain Unix
+# time in s, ms or us that is mistaken for an HLC timestamp denotes the year 1970.
+TIMESTAMP_MS_MIN: Final = 946_684_800_000
+
 # A century. A longer TTL is almost certainly given in the wrong unit.
 TTL_MS_MAX: Final = 100 * 366 * 24 * 3600 * 1000
 

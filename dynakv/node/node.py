@@ -33,6 +33,7 @@ from dynakv.node.coordinator.batching import RequestBatcher
 from dynakv.node.coordinator.consistency import Consistency
 from dynakv.node.coordinator.count import QuorumCount
 from dynakv.node.coordinator.expire import ExpireBatch
+from dynakv.node.coordinator.replicate import replicate
 from dynakv.node.coordinator.scan import QuorumScan
 from dynakv.node.hints.service import HintService
 from dynakv.node.membership.gossip import Gossiper
@@ -50,6 +51,7 @@ from dynakv.node.messages.client import (
     GetRequest,
     ListRequest,
     PutRequest,
+    ReplicateRequest,
     count_entries,
 )
 from dynakv.node.messages.effects import Effect, Now
@@ -90,6 +92,7 @@ from dynakv.node.request.unknown_keyspace import UnknownKeyspaceResolver
 from dynakv.node.request.validation import validate_request
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
+from dynakv.node.state.placement import Placement
 from dynakv.node.status import (
     NodeStatus,
     RaftStatus,
@@ -440,7 +443,14 @@ class Node:
         deadline_ms = ctx.runtime.deadline(request.timeout_ms)
         if placement.raft:
             self.raft.serve(call_id, request, placement, deadline_ms)
-            return
+        else:
+            self._coordinate(call_id, request, placement, deadline_ms)
+
+    def _coordinate(
+        self, call_id: int, request: DataRequest, placement: Placement, deadline_ms: int
+    ) -> None:
+        """Serve a validated request to a leaderless keyspace."""
+        ctx = self._ctx
         level = placement.keyspace.settings.default_level
         match request:
             case PutRequest():
@@ -464,6 +474,8 @@ class Node:
                 QuorumScan(ctx, self._replica, call_id, request, deadline_ms).start()
             case CountRequest():
                 QuorumCount(ctx, call_id, request, deadline_ms).start()
+            case ReplicateRequest():
+                replicate(ctx, self._replica, self._timestamps, call_id, request, deadline_ms)
             case ExecuteRequest():
                 raise AssertionError(
                     "validation rejects an ExecuteRequest in a leaderless keyspace"

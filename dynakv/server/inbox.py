@@ -24,6 +24,7 @@ from dynakv.node.messages.client import (
     GetRequest,
     ListRequest,
     PutRequest,
+    ReplicateRequest,
     count_entries,
 )
 from dynakv.node.messages.peer import CONTROL_REQUESTS, PeerRequest, PeerResponse
@@ -171,6 +172,8 @@ def _with_time_left(message: ClientRequest, remaining_s: float) -> ClientRequest
 def _value_bytes(message: ClientRequest) -> int:
     if isinstance(message, PutRequest):
         return put_bytes(message)
+    if isinstance(message, ReplicateRequest):
+        return len(message.value or b"")
     return batches_bytes(message.batches) if isinstance(message, ExecuteRequest) else 0
 
 

@@ -91,16 +91,14 @@ async def fetch_run_id(address: str, node_id: str, cluster_id: int, timeout_s: f
 
     Return None if the node with this node ID and cluster ID does not respond at `address`.
     """
-    # The response has a header with the run ID even if the node rejects this heartbeat.
-    request = pb.HeartbeatRequest(header=pb.Header(version=PROTOCOL_VERSION, node_id=node_id))
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)
         try:
-            header = (await stub.Heartbeat(request, timeout=timeout_s)).header
+            pong = await stub.Heartbeat(pb.Ping(), timeout=timeout_s)
         except grpc.aio.AioRpcError:
             return None
-    same = (header.node_id, header.cluster_id) == (node_id, cluster_id)
-    return int(header.run_id) if same else None
+    same = (pong.node_id, pong.cluster_id) == (node_id, cluster_id)
+    return int(pong.run_id) if same else None
 
 
 async def request_ring_change(

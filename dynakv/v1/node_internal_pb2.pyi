@@ -91,40 +91,48 @@ RAFT_RESULT_CORRUPT: RaftResult
 RAFT_RESULT_RESULT_TOO_LARGE: RaftResult
 
 class ReplicateRequest(_message.Message):
-    __slots__ = ("header", "write")
-    HEADER_FIELD_NUMBER: _ClassVar[int]
-    WRITE_FIELD_NUMBER: _ClassVar[int]
-    header: Header
-    write: ReplicaWriteRequest
-    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., write: _Optional[_Union[ReplicaWriteRequest, _Mapping]] = ...) -> None: ...
+    __slots__ = ("key", "value", "timestamp", "keyspace", "delete", "expires_at_ms")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    value: bytes
+    timestamp: int
+    keyspace: str
+    delete: bool
+    expires_at_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., timestamp: _Optional[int] = ..., keyspace: _Optional[str] = ..., delete: bool = ..., expires_at_ms: _Optional[int] = ...) -> None: ...
 
 class ReplicateResponse(_message.Message):
-    __slots__ = ("header", "write", "failure")
-    HEADER_FIELD_NUMBER: _ClassVar[int]
-    WRITE_FIELD_NUMBER: _ClassVar[int]
-    FAILURE_FIELD_NUMBER: _ClassVar[int]
-    header: Header
-    write: ReplicaWriteResponse
-    failure: PeerFailure
-    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., write: _Optional[_Union[ReplicaWriteResponse, _Mapping]] = ..., failure: _Optional[_Union[PeerFailure, _Mapping]] = ...) -> None: ...
+    __slots__ = ("success", "error", "retryable")
+    SUCCESS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    RETRYABLE_FIELD_NUMBER: _ClassVar[int]
+    success: bool
+    error: str
+    retryable: bool
+    def __init__(self, success: bool = ..., error: _Optional[str] = ..., retryable: bool = ...) -> None: ...
 
-class HeartbeatRequest(_message.Message):
-    __slots__ = ("header", "heartbeat")
-    HEADER_FIELD_NUMBER: _ClassVar[int]
-    HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
-    header: Header
-    heartbeat: PeerHeartbeatRequest
-    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatRequest, _Mapping]] = ...) -> None: ...
+class Ping(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
-class HeartbeatResponse(_message.Message):
-    __slots__ = ("header", "heartbeat", "failure")
-    HEADER_FIELD_NUMBER: _ClassVar[int]
-    HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
-    FAILURE_FIELD_NUMBER: _ClassVar[int]
-    header: Header
-    heartbeat: PeerHeartbeatResponse
-    failure: PeerFailure
-    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatResponse, _Mapping]] = ..., failure: _Optional[_Union[PeerFailure, _Mapping]] = ...) -> None: ...
+class Pong(_message.Message):
+    __slots__ = ("node_id", "cluster_id", "run_id", "epoch", "version")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    cluster_id: int
+    run_id: int
+    epoch: int
+    version: int
+    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[int] = ..., run_id: _Optional[int] = ..., epoch: _Optional[int] = ..., version: _Optional[int] = ...) -> None: ...
 
 class AddNodeRequest(_message.Message):
     __slots__ = ("node_id", "address", "zone", "region", "weight", "admit", "version")
@@ -231,10 +239,10 @@ class PeerRequest(_message.Message):
     forward_scan: ForwardScanRequest
     snapshot_chunk: SnapshotChunkRequest
     raft_join: RaftJoinRequest
-    ping: Ping
+    ping: GossipPing
     ping_req: PingReq
     push_pull: PushPull
-    def __init__(self, call_id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteRequest, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadRequest, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatRequest, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanRequest, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareRequest, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsRequest, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceRequest, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkRequest, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutRequest, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutRequest, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutRequest, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusRequest, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountRequest, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchRequest, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeRequest, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadRequest, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkRequest, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinRequest, _Mapping]] = ..., ping: _Optional[_Union[Ping, _Mapping]] = ..., ping_req: _Optional[_Union[PingReq, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
+    def __init__(self, call_id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteRequest, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadRequest, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatRequest, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanRequest, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareRequest, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsRequest, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceRequest, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkRequest, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutRequest, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutRequest, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutRequest, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusRequest, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountRequest, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchRequest, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeRequest, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadRequest, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkRequest, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinRequest, _Mapping]] = ..., ping: _Optional[_Union[GossipPing, _Mapping]] = ..., ping_req: _Optional[_Union[PingReq, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
 
 class PeerResponse(_message.Message):
     __slots__ = ("call_id", "replica_write", "replica_read", "heartbeat", "failure", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "ping", "ping_req", "push_pull")
@@ -883,7 +891,7 @@ class NodeMeta(_message.Message):
     disk_free_bytes: int
     def __init__(self, sequence: _Optional[int] = ..., version: _Optional[str] = ..., load: _Optional[int] = ..., clock_offset_ms: _Optional[int] = ..., disk_used_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ...) -> None: ...
 
-class Ping(_message.Message):
+class GossipPing(_message.Message):
     __slots__ = ("cluster_id", "meta", "rumors")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     META_FIELD_NUMBER: _ClassVar[int]

@@ -48,8 +48,8 @@ class NodeInternalStub(object):
                 _registered_method=True)
         self.Heartbeat = channel.unary_unary(
                 '/dynakv.v1.NodeInternal/Heartbeat',
-                request_serializer=dynakv_dot_v1_dot_node__internal__pb2.HeartbeatRequest.SerializeToString,
-                response_deserializer=dynakv_dot_v1_dot_node__internal__pb2.HeartbeatResponse.FromString,
+                request_serializer=dynakv_dot_v1_dot_node__internal__pb2.Ping.SerializeToString,
+                response_deserializer=dynakv_dot_v1_dot_node__internal__pb2.Pong.FromString,
                 _registered_method=True)
         self.GetRingState = channel.unary_unary(
                 '/dynakv.v1.NodeInternal/GetRingState',
@@ -68,7 +68,8 @@ class NodeInternalServicer(object):
     """
 
     def Replicate(self, request, context):
-        """Merges records into the receiver's data, and responds once they are durable.
+        """Merges one record into the receiver's replica, and responds once it is durable there. The other
+        replicas get it later through repair. Use KVStore.Put for a write that reaches a quorum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -84,7 +85,8 @@ class NodeInternalServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Heartbeat(self, request, context):
-        """Exchanges one heartbeat with the receiver.
+        """Checks that the receiver is running, and returns its identity. It changes no state. The
+        heartbeats that feed the failure detector travel in Exchange.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -121,8 +123,8 @@ def add_NodeInternalServicer_to_server(servicer, server):
             ),
             'Heartbeat': grpc.unary_unary_rpc_method_handler(
                     servicer.Heartbeat,
-                    request_deserializer=dynakv_dot_v1_dot_node__internal__pb2.HeartbeatRequest.FromString,
-                    response_serializer=dynakv_dot_v1_dot_node__internal__pb2.HeartbeatResponse.SerializeToString,
+                    request_deserializer=dynakv_dot_v1_dot_node__internal__pb2.Ping.FromString,
+                    response_serializer=dynakv_dot_v1_dot_node__internal__pb2.Pong.SerializeToString,
             ),
             'GetRingState': grpc.unary_unary_rpc_method_handler(
                     servicer.GetRingState,
@@ -215,8 +217,8 @@ class NodeInternal(object):
             request,
             target,
             '/dynakv.v1.NodeInternal/Heartbeat',
-            dynakv_dot_v1_dot_node__internal__pb2.HeartbeatRequest.SerializeToString,
-            dynakv_dot_v1_dot_node__internal__pb2.HeartbeatResponse.FromString,
+            dynakv_dot_v1_dot_node__internal__pb2.Ping.SerializeToString,
+            dynakv_dot_v1_dot_node__internal__pb2.Pong.FromString,
             options,
             channel_credentials,
             insecure,

@@ -119,7 +119,7 @@ def test_inconsistent_columns_and_unknown_states_are_rejected() -> None:
         (newer, "unknown gossip state 9"),
     ):
         with pytest.raises(PeerError, match=message):
-            decode_request(ping=pb.Ping(rumors=wrong))
+            decode_request(ping=pb.GossipPing(rumors=wrong))
     with pytest.raises(PeerError, match="1 member states with 0 metadata entries"):
         decode_request(push_pull=pb.PushPull(members=good))
 

@@ -29,7 +29,6 @@ from dynakv.node.messages.client import (
     CountResponse,
     DataRequest,
     ErrorResponse,
-    ExecuteRequest,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -112,7 +111,7 @@ class FakeNode:
             failure = self.failing(message, 0)
             answer(self._count(message) if failure is None else ErrorResponse([0], failure))
             return
-        assert not isinstance(message, ExecuteRequest)
+        assert isinstance(message, PutRequest | GetRequest | ExpireRequest)
         good = []
         for entry in range(len(message.keys)):
             failure = self.failing(message, entry)

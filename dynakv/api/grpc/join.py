@@ -50,7 +50,7 @@ class JoinRequests:
         """
         del context
         version = self._node.header().version
-        if request.version != version:
+        if request.version and request.version != version:
             return _precondition(
                 f"{request.node_id!r} uses peer protocol version {request.version}, but this "
                 f"cluster uses version {version}. Run the same DynaKV version on all nodes."

@@ -3,18 +3,16 @@
 The requests of other nodes arrive on the service's streaming method, Exchange (`exchange.py`).
 """
 
-import asyncio
 from typing import Final
 
-from dynakv.api.grpc.handler import Context, Method, unary
+from dynakv.api.grpc.convert import check_times
+from dynakv.api.grpc.handler import QUEUE_FULL, Context, Method, submit, timeout_ms, unary
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.api.grpc.ring_state import RingState
-from dynakv.codec import frame as codec_frame
-from dynakv.codec import membership, replica
-from dynakv.interfaces import NodeHandle
-from dynakv.node.messages.membership import PeerHeartbeatResponse
-from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerRequest, PeerResponse
-from dynakv.node.messages.replica import ReplicaWriteResponse
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE
+from dynakv.errors import ErrorKind, UsageError
+from dynakv.interfaces import ClientHandler
+from dynakv.node.messages.client import ErrorResponse, ReplicateRequest
 from dynakv.v1 import node_internal_pb2 as pb
 from dynakv.v1 import ring_pb2
 
@@ -24,7 +22,7 @@ SERVICE: Final = pb.DESCRIPTOR.services_by_name["NodeInternal"]
 class NodeInternal:
     """The implementation of the NodeInternal gRPC service for one node."""
 
-    def __init__(self, node: NodeHandle, join_requests: JoinRequests | None = None) -> None:
+    def __init__(self, node: ClientHandler, join_requests: JoinRequests | None = None) -> None:
         """Create the service.
 
         `join_requests` is the list of nodes that wait to join. Pass the KVStore service's list, so
@@ -39,54 +37,50 @@ class NodeInternal:
         return {
             "Replicate": unary(self.replicate, pb.ReplicateRequest),
             "AddNode": unary(self._join_requests.add_node, pb.AddNodeRequest),
-            "Heartbeat": unary(self.heartbeat, pb.HeartbeatRequest),
+            "Heartbeat": unary(self.heartbeat, pb.Ping),
             "GetRingState": unary(self._ring_state.get, ring_pb2.GetRingStateRequest),
         }
 
     async def replicate(
         self, request: pb.ReplicateRequest, context: Context
     ) -> pb.ReplicateResponse:
-        """Merge the request's records into this replica, and respond once they are durable."""
-        del context
-        result = await self._submit(
-            codec_frame.decode_header(request.header), replica.decode_write_request(request.write)
+        """Merge one record into this node's replica, and respond once it is durable there."""
+        try:
+            collector = submit(self._node, _decode_replicate(request, context))
+        except UsageError as error:
+            return pb.ReplicateResponse(error=str(error))
+        failure = QUEUE_FULL
+        if collector is not None:
+            (response,) = await collector.parts()
+            if not isinstance(response, ErrorResponse):
+                return pb.ReplicateResponse(success=True)
+            failure = response.failure
+        permanent = failure.kind in (ErrorKind.INVALID, ErrorKind.PRECONDITION)
+        return pb.ReplicateResponse(error=failure.reason, retryable=not permanent)
+
+    async def heartbeat(self, request: pb.Ping, context: Context) -> pb.Pong:
+        """Return this node's identity. The call does not reach the failure detector."""
+        del request, context
+        header = self._node.header()
+        return pb.Pong(
+            node_id=header.node_id,
+            cluster_id=header.cluster_id,
+            run_id=header.run_id,
+            epoch=header.epoch,
+            version=header.version,
         )
-        response = pb.ReplicateResponse(header=codec_frame.encode_header(self._node.header()))
-        if isinstance(result, PeerFailure):
-            codec_frame.fill_failure(response.failure, result)
-        else:
-            assert isinstance(result, ReplicaWriteResponse)
-            response.write.SetInParent()
-            replica.fill_write_response(response.write, result)
-        return response
 
-    async def heartbeat(
-        self, request: pb.HeartbeatRequest, context: Context
-    ) -> pb.HeartbeatResponse:
-        """Pass one heartbeat to the node and return the node's response."""
-        del context
-        result = await self._submit(
-            codec_frame.decode_header(request.header),
-            membership.decode_heartbeat_request(request.heartbeat),
-        )
-        response = pb.HeartbeatResponse(header=codec_frame.encode_header(self._node.header()))
-        if isinstance(result, PeerFailure):
-            codec_frame.fill_failure(response.failure, result)
-        else:
-            assert isinstance(result, PeerHeartbeatResponse)
-            response.heartbeat.SetInParent()
-            membership.fill_heartbeat_response(response.heartbeat, result)
-        return response
 
-    async def _submit(self, header: Header, request: PeerRequest) -> PeerResponse:
-        if not self._node.handle_header(header):
-            return PeerFailure(FailureReason.CLUSTER_MISMATCH)
-        future: asyncio.Future[PeerResponse] = asyncio.get_running_loop().create_future()
-
-        def respond(response: PeerResponse) -> None:
-            if not future.done():  # It is done already if the call was cancelled.
-                future.set_result(response)
-
-        if not self._node.submit_peer_request(header.node_id, request, respond):
-            return PeerFailure(FailureReason.OVERLOADED)
-        return await future
+def _decode_replicate(request: pb.ReplicateRequest, context: Context) -> ReplicateRequest:
+    """Return the node's form of a request, or raise `UsageError` if it has none."""
+    check_times("expires_at_ms", (request.expires_at_ms,))
+    if request.delete and (request.value or request.expires_at_ms):
+        raise UsageError("delete cannot be combined with value or expires_at_ms")
+    return ReplicateRequest(
+        request.keyspace or DEFAULT_KEYSPACE,
+        request.key,
+        None if request.delete else request.value,
+        request.timestamp,
+        request.expires_at_ms,
+        timeout_ms(context),
+    )

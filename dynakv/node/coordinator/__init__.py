@@ -7,6 +7,7 @@ key and responds once enough of them have responded. Read `write.py` first, then
     put.py, get.py        turn a batch into a quorum write or a quorum read
     expire.py             changes the expiry of existing keys
     scan.py, count.py     list and count the keys of a keyspace
+    replicate.py          writes one record to the local replica only
     consistency.py        turns a consistency level into a number of replicas
     write.py, read.py     the quorum write and the quorum read
     digests.py            resolves the digests that replicas return for large values

@@ -203,7 +203,7 @@ class PutBatch:
         expiry_ms = 0 if self._expiries_ms is None else self._expiries_ms[i]
         ttl_ms = 0 if self._ttls_ms is None else self._ttls_ms[i]
         ttl_ms = ttl_ms or self._placement.keyspace.settings.default_ttl_ms
-        return _record_with_expiry(self._keys[i], self._values[i], time, writer, expiry_ms, ttl_ms)
+        return record_with_expiry(self._keys[i], self._values[i], time, writer, expiry_ms, ttl_ms)
 
     # --- records and responses ---------------------------------------------------------------
 
@@ -252,7 +252,7 @@ def put_bytes(put: PutRequest) -> int:
     return sum(map(len, filter(None, put.values)))
 
 
-def _record_with_expiry(
+def record_with_expiry(
     key: bytes, value: bytes | None, time: int, writer: int, expiry_ms: int, ttl_ms: int
 ) -> Record:
     """Return the record to write for one key. An expiry in the past turns it into a delete."""

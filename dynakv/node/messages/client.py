@@ -2,13 +2,14 @@
 
 The gRPC API and the Redis API both translate their requests into these messages.
 
-    PutRequest      -> PutResponse
-    GetRequest      -> GetResponse
-    ExpireRequest   -> ExpireResponse
-    ListRequest     -> ListResponse
-    CountRequest    -> CountResponse
-    ExecuteRequest  -> ExecuteResponse   (Raft keyspaces only)
-    LayoutChange    -> ChangeResponse    (defined in `core/topology/changes.py`)
+    PutRequest        -> PutResponse
+    GetRequest        -> GetResponse
+    ExpireRequest     -> ExpireResponse
+    ListRequest       -> ListResponse
+    CountRequest      -> CountResponse
+    ExecuteRequest    -> ExecuteResponse   (Raft keyspaces only)
+    ReplicateRequest  -> PutResponse       (leaderless keyspaces only)
+    LayoutChange      -> ChangeResponse    (defined in `core/topology/changes.py`)
 
 A request consists of entries, usually one per key, and is answered by one or more responses. The
 `entries` field of a response lists the indices of the entries that it answers. Every entry is
@@ -181,7 +182,26 @@ class ExecuteRequest(Struct, frozen=True, gc=False):
     copies_values: bool = False
 
 
-DataRequest = PutRequest | GetRequest | ExpireRequest | ListRequest | CountRequest | ExecuteRequest
+class ReplicateRequest(Struct, frozen=True, gc=False):
+    """A request to merge one record into the receiving node's replica, without a quorum."""
+
+    keyspace: str
+    key: bytes
+    value: bytes | None  # None deletes the key.
+    timestamp: int  # The HLC timestamp of the record.
+    expiry_ms: int = 0  # Unix time in ms. 0 selects the keyspace's default TTL.
+    timeout_ms: int = 0
+
+
+DataRequest = (
+    PutRequest
+    | GetRequest
+    | ExpireRequest
+    | ListRequest
+    | CountRequest
+    | ExecuteRequest
+    | ReplicateRequest
+)
 ClientRequest = DataRequest | LayoutChange
 
 

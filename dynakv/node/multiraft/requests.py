@@ -511,6 +511,8 @@ class RaftRequests:
                 self._execute(
                     call_id, message, (placement, deadline_ms, ExecuteRequest, message.previous)
                 )
+            case _:
+                raise AssertionError("validation rejects a ReplicateRequest in a Raft keyspace")
 
     def flush(self) -> None:
         """Send the gets and writes that were queued since the last call to their Raft groups."""

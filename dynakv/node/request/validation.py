@@ -5,17 +5,18 @@ and the limit.
 """
 
 from dynakv import limits
+from dynakv.core.hlc import COUNTER_BITS, make_timestamp, wall_ms_of
 from dynakv.core.topology.layout import Mode, NodeId
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
-    CountRequest,
     DataRequest,
     ExecuteRequest,
     ExpireRequest,
     GetRequest,
     ListRequest,
     PutRequest,
+    ReplicateRequest,
 )
 from dynakv.node.request.batch_validation import check_batches
 from dynakv.node.state.clock import Clock
@@ -35,7 +36,7 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
     if placement is None:
         return _unknown_keyspace_failure(ctx.topology, ctx.clock, ctx.node_id, request.keyspace)
     failure = _check_mode(request, placement)
-    if ctx.topology.restored and isinstance(request, PutRequest | ExpireRequest):
+    if ctx.topology.restored and isinstance(request, PutRequest | ExpireRequest | ReplicateRequest):
         failure = failure or check_restored_without_peers(ctx.topology, ctx.peers, ctx.node_id)
     if failure is not None:
         return failure
@@ -61,8 +62,10 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
             reason = reason or _check_expiries(request)
             if reason is None and isinstance(request, PutRequest):
                 reason = _check_values(ctx.config, request) or _check_stamps(ctx, request)
-        case CountRequest():
-            pass  # Any group number is valid, because a group that does not exist has no keys.
+        case ReplicateRequest():
+            reason = reason or _check_record(ctx, request)
+        case _:
+            pass  # A count accepts any group number, because a missing group has no keys.
     return None if reason is None else _invalid(reason)
 
 
@@ -96,6 +99,14 @@ def _check_mode(request: DataRequest, placement: Placement) -> Failure | None:
         if feature is None:
             return None
         reason = f"{feature} a keyspace in Raft mode, but {name} is {mode.value}"
+        return Failure(ErrorKind.PRECONDITION, reason)
+    return _check_raft_request(request, name)
+
+
+def _check_raft_request(request: DataRequest, name: str) -> Failure | None:
+    """Return a failure if a request to the Raft keyspace `name` needs a leaderless keyspace."""
+    if isinstance(request, ReplicateRequest):
+        reason = f"Replicate needs a leaderless keyspace, but {name} is in Raft mode. Use Put."
         return Failure(ErrorKind.PRECONDITION, reason)
     options: list[str] = []
     if isinstance(request, PutRequest | GetRequest | ExpireRequest) and request.level is not None:
@@ -240,6 +251,31 @@ def _check_stamps(ctx: Context, put: PutRequest) -> str | None:
     if age_ms > config.stamp_age_ms_max:
         return f"stamp is {age_ms} ms old: at most {config.stamp_age_ms_max} ms are allowed"
     return None
+
+
+def _check_record(ctx: Context, request: ReplicateRequest) -> str | None:
+    """Return the reason why a record is invalid, or None. The replica applies the GC fence."""
+    put = PutRequest(request.keyspace, [request.key], [request.value], None, [request.expiry_ms])
+    reason = _check_keys(put.keys) or _check_values(ctx.config, put) or _check_expiries(put)
+    if reason is not None:
+        return reason
+    timestamp, now_ms = request.timestamp, ctx.clock.wall_now_ms()
+    if not ctx.clock.monitor.in_sync:
+        return None  # The timestamp cannot be judged, and the node will reject it as retryable.
+    if timestamp > ctx.clock.hlc.latest_accepted(now_ms):
+        ctx.metrics.rejected_timestamps += 1
+        problem = (
+            f"{wall_ms_of(timestamp) - now_ms} ms ahead of this node's clock: at most"
+            f" {ctx.config.clock_offset_ms_max} ms are allowed"
+        )
+    elif wall_ms_of(timestamp) < limits.api.TIMESTAMP_MS_MIN:
+        problem = "before the year 2000"
+    else:
+        return None
+    return (
+        f"timestamp is {timestamp}, which is {problem}. A timestamp is the Unix time in ms"
+        f" multiplied by {1 << COUNTER_BITS}, so the current one is {make_timestamp(now_ms)}."
+    )
 
 
 def _check_replica_count(name: str, replicas: int, placement: Placement) -> str | None:

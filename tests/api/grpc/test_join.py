@@ -104,3 +104,9 @@ def test_another_protocol_version_is_rejected_with_both_versions(
     assert f"'n9' uses peer protocol version {PROTOCOL_VERSION + 1}" in refused.reason
     assert f"this cluster uses version {PROTOCOL_VERSION}" in refused.reason
     assert join_requests.pending() == []
+
+
+def test_a_tool_need_not_state_a_protocol_version(node: Any) -> None:
+    join_requests = JoinRequests(node)
+    assert not isinstance(add_node(join_requests, version=0), Failure)
+    assert [member.node_id for member in join_requests.pending()] == ["n9"]

@@ -10,10 +10,13 @@ import grpc
 import pytest
 
 from dynakv.api.grpc import node_internal
+from dynakv.api.grpc.handler import QUEUE_FULL
 from dynakv.api.grpc.server import serve_peers
 from dynakv.codec import frame as codec_frame
 from dynakv.core.record import make_record
-from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
+from dynakv.errors import ErrorKind, Failure
+from dynakv.node.messages.client import ErrorResponse, PutResponse, ReplicateRequest
+from dynakv.node.messages.membership import PeerHeartbeatRequest
 from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
     FailureReason,
@@ -23,7 +26,6 @@ from dynakv.node.messages.peer import (
     PeerResponse,
 )
 from dynakv.node.messages.replica import (
-    KeyStatus,
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaWriteRequest,
@@ -250,17 +252,14 @@ def test_an_oversize_response_becomes_a_lost_connection(node: Any, run: Run) -> 
 def test_a_peer_that_does_not_read_responses_gets_backpressure(node: Any, run: Run) -> None:
     async def scenario() -> None:
         big = ReplicaReadResponse(None, [make_record(b"k", bytes(8 << 20), 0, 1, 2)])
-        node.peer_reply = lambda message: (
-            big if isinstance(message, ReplicaReadRequest) else PeerHeartbeatResponse(1, 2, 3)
-        )
+        node.peer_reply = lambda message: big
         async with serving(node) as (stub, exchange):
             for call in range(10):
                 part = codec_frame.encode_request(call, 60_000, READ)
                 await exchange.write(codec_frame.encode_frame(HEADER, [part]))
             await node.until(lambda: len(node.peer_requests) >= 3)
             for _ in range(20):
-                request = pb.HeartbeatRequest(header=codec_frame.encode_header(HEADER))
-                await stub.Heartbeat(request)
+                await stub.Heartbeat(pb.Ping())
             assert len([m for _, m in node.peer_requests if isinstance(m, ReplicaReadRequest)]) < 10
             assert len(await read_responses(exchange, 10)) == 10
 
@@ -294,54 +293,59 @@ def test_a_stream_ends_after_the_response_to_its_last_request(node: Any, run: Ru
     run(scenario())
 
 
-def test_replicate_submits_one_write(node: Any, run: Run) -> None:
+def test_replicate_submits_a_client_request_and_needs_no_header(node: Any, run: Run) -> None:
     async def scenario() -> None:
-        node.peer_reply = lambda message: ReplicaWriteResponse(
-            [KeyStatus.TIMESTAMP_IN_FUTURE], [None]
-        )
-        envelope = pb.Frame.FromString(codec_frame.encode_request(1, 2, WRITE)).requests[0]
-        request = pb.ReplicateRequest(
-            header=codec_frame.encode_header(HEADER), write=envelope.replica_write
-        )
+        node.client_reply = lambda message: [PutResponse([0], [7], [8], None)]
         async with serving(node) as (stub, _):
-            reply = await stub.Replicate(request)
-            assert list(reply.write.statuses) == [pb.KEY_STATUS_TIMESTAMP_IN_FUTURE]
-            assert list(reply.write.previous.absent) == [0]
-            assert reply.header.node_id == "n1"
-            node.known = False
-            assert (
-                await stub.Replicate(request)
-            ).failure.reason == pb.FAILURE_REASON_CLUSTER_MISMATCH
-            node.known, node.full = True, True
-            assert (await stub.Replicate(request)).failure.reason == pb.FAILURE_REASON_OVERLOADED
+            for request in (
+                pb.ReplicateRequest(key=b"k", value=b"v", timestamp=7),
+                pb.ReplicateRequest(key=b"k", timestamp=7, keyspace="ks", expires_at_ms=9),
+                pb.ReplicateRequest(key=b"k", timestamp=7, delete=True),
+            ):
+                assert await stub.Replicate(request) == pb.ReplicateResponse(success=True)
 
     run(scenario())
-    assert node.peer_requests == [("n2", WRITE)]
+    assert node.requests == [
+        ReplicateRequest("default", b"k", b"v", 7),
+        ReplicateRequest("ks", b"k", b"", 7, 9),
+        ReplicateRequest("default", b"k", None, 7),
+    ]
+    assert node.headers == []
 
 
-def test_heartbeat_returns_the_response_of_the_node(node: Any, run: Run) -> None:
-    async def scenario() -> None:
-        node.peer_reply = lambda message: PeerHeartbeatResponse(4, 5, 6, epoch=8)
-        beat = pb.PeerHeartbeatRequest(cluster_id=1, layout_digest=2, wall_ms=3, epoch=7)
-        async with serving(node) as (stub, _):
-            request = pb.HeartbeatRequest(header=codec_frame.encode_header(HEADER), heartbeat=beat)
-            reply = await stub.Heartbeat(request)
-        assert reply.heartbeat == pb.PeerHeartbeatResponse(
-            cluster_id=4, layout_digest=5, wall_ms=6, epoch=8
-        )
-
-    run(scenario())
-    assert node.peer_requests == [("n2", PeerHeartbeatRequest(1, 2, 3, epoch=7))]
-
-
-def test_a_unary_request_without_a_header_is_an_invalid_argument(node: Any, run: Run) -> None:
+def test_replicate_reports_every_rejection_in_its_response(node: Any, run: Run) -> None:
     async def scenario() -> None:
         async with serving(node) as (stub, _):
-            with pytest.raises(grpc.aio.AioRpcError) as caught:
-                await stub.Heartbeat(pb.HeartbeatRequest())
-        assert caught.value.code() == grpc.StatusCode.INVALID_ARGUMENT
+
+            async def rejection(**fields: Any) -> tuple[str, bool]:
+                response = await stub.Replicate(pb.ReplicateRequest(key=b"k", **fields))
+                assert not response.success
+                return response.error, response.retryable
+
+            error, retryable = await rejection(delete=True, value=b"v")
+            assert ("delete" in error, retryable) == (True, False)
+            error, retryable = await rejection(expires_at_ms=-1)
+            assert ("expires_at_ms is -1" in error, retryable) == (True, False)
+            assert node.requests == []
+            node.client_reply = lambda _: [ErrorResponse([0], Failure(ErrorKind.PRECONDITION, "a"))]
+            assert await rejection() == ("a", False)
+            node.client_reply = lambda _: [ErrorResponse([0], Failure(ErrorKind.UNAVAILABLE, "b"))]
+            assert await rejection() == ("b", True)
+            node.full = True
+            assert await rejection() == (QUEUE_FULL.reason, True)
 
     run(scenario())
+
+
+def test_heartbeat_returns_the_identity_and_passes_nothing_to_the_node(node: Any, run: Run) -> None:
+    async def scenario() -> None:
+        async with serving(node) as (stub, _):
+            pong = await stub.Heartbeat(pb.Ping())
+        for field in pb.Pong.DESCRIPTOR.fields:
+            assert getattr(pong, field.name) == getattr(node.header(), field.name)
+
+    run(scenario())
+    assert node.headers == node.peer_requests == node.requests == []
 
 
 def test_the_timeout_of_a_request_reaches_the_node(node: Any, run: Run) -> None:
