@@ -1,7 +1,8 @@
-"""Run the examples of the tutorial, the client guide and the README against a real cluster."""
+"""Run the examples of the tutorial, the client guides and the README against a real cluster."""
 
 import os
 import random
+import shutil
 import sys
 import tempfile
 import time
@@ -21,11 +22,17 @@ pytestmark = pytest.mark.slow
 PAGE_TIMEOUT_S = 540.0
 # These are below the kernel's ephemeral port range.
 BASES = range(18_000, 32_000)
+NEEDS_GRPCURL = pytest.mark.skipif(not shutil.which("grpcurl"), reason="grpcurl is not installed")
 
 
 @pytest.mark.parametrize(
     ("name", "section"),
-    [("docs/tutorial.md", None), ("docs/clients.md", None), ("README.md", "A short tour")],
+    [
+        ("docs/tutorial.md", None),
+        ("docs/clients.md", None),
+        pytest.param("docs/grpc.md", None, marks=NEEDS_GRPCURL),
+        ("README.md", "A short tour"),
+    ],
 )
 def test_the_examples_print_the_documented_output(name: str, section: str | None) -> None:
     base = free_base()
