@@ -129,7 +129,7 @@ async def outcome_of_pending_put(
 
 async def try_put(connection: AdminConnection) -> object:
     try:
-        request = kvstore_pb2.PutRequest(key=b"k", value=b"v")
+        request = kvstore_pb2.PutRequest(key=b"k", value=b"v", skip_old_value=True)
         return await connection.call("Put", request, writes=True)
     except DynaKVError as error:
         return error
