@@ -1,6 +1,6 @@
 r"""A Locust load test that sends puts and gets to a DynaKV cluster over gRPC.
 
-    DYNAKV_ENDPOINTS=127.0.0.1:50051,127.0.0.1:50052,127.0.0.1:50053 \\
+    DYNAKV_ENDPOINTS=127.0.0.1:50051,127.0.0.1:50052,127.0.0.1:50053 \
         locust -f loadtest/locustfile.py --headless -u 20 -r 20 -t 20s --distribution zipfian
 
 Without --headless, Locust serves its web UI on port 8089. `--host host:port,...` overrides
@@ -8,7 +8,7 @@ DYNAKV_ENDPOINTS. All keys are written once before the users start, unless `--no
 get that then finds no value has detected data loss, and counts as a failure.
 
 Locust simulates users and does not measure capacity: one Locust process makes about a thousand
-calls per second. Use `python -m loadtest.benchmarks.throughput` to measure capacity.
+calls per second. Use `python -m loadtest` to measure capacity.
 
 Every operation fires one event named `put` or `get`, so statistics are reported per operation.
 Failures have no response time, and are counted by category: `refused` (nothing was done), `unknown`
@@ -52,6 +52,7 @@ LEVELS: Final = {
     "all": ring_pb2.LEVEL_ALL,
 }
 CALL_TIMEOUT_S: Final = 5.0
+FAILURE_PAUSE_S: Final = 0.01  # without a pause, fast rejections would dominate the counts
 PRELOAD_MESSAGE_BYTES: Final = 1 << 20  # approximate size of one preload message
 PRELOAD_TIMEOUT_S: Final = 10.0  # time limit for one preload message, including retries
 PRELOAD_RETRY_PAUSE_S: Final = 0.1
@@ -234,4 +235,4 @@ class KeyValueUser(User):
             context={},
         )
         if failure:
-            time.sleep(failures.PAUSE_S)
+            time.sleep(FAILURE_PAUSE_S)

@@ -1,5 +1,6 @@
-"""One benchmark per module. Run one with `python -m loadtest.benchmarks.NAME --help`.
+"""One benchmark per module.
 
-Read `throughput.py` first. Benchmarks may import `loadtest.harness`, `loadtest.report` and
-`dynakv`.
+Read `compare.py` first, which `python -m loadtest` runs. Run any other benchmark with
+`python -m loadtest.benchmarks.NAME`. Benchmarks may import `loadtest.harness`, `loadtest.report`
+and `dynakv`.
 """

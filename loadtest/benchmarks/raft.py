@@ -20,7 +20,6 @@ import shutil
 import statistics
 import time
 from collections.abc import Callable, Iterable, Sequence
-from pathlib import Path
 from typing import Any, Final
 
 from dynakv import AsyncClient
@@ -28,11 +27,15 @@ from dynakv.cli.common.connection import AdminConnection
 from dynakv.errors import DynaKVError
 from dynakv.v1 import raft_pb2 as pb
 from loadtest.harness import systems
-from loadtest.harness.systems import ProcessSet, System
+from loadtest.harness.connections import Target
+from loadtest.harness.generator import Workload, write_keys
+from loadtest.harness.systems import DynaKVCluster
+from loadtest.harness.workload import ValueSizes
 
 POLL_INTERVAL_S: Final = 0.02
 WAIT_TIMEOUT_S: Final = 120.0
 WRITERS: Final = 8
+LOG_REPORTS: Final = 8  # The `log` benchmark prints the sizes at most this many times.
 QUIESCE_S: Final = 20.0  # time for idle groups to quiesce
 
 
@@ -40,6 +43,10 @@ def print_json(**fields: object) -> None:
     """Print the fields and the current load average as one line of JSON."""
     fields["load"] = round(os.getloadavg()[0], 1)
     print(json.dumps(fields), flush=True)
+
+
+def _raft_keyspace(groups: int) -> list[dict[str, object]]:
+    return [{"name": "default", "mode": "raft", "groups": groups}]
 
 
 async def list_groups(address: str) -> list[pb.RaftGroup]:
@@ -109,12 +116,12 @@ def count_lost_and_duplicated(counts: Iterable[tuple[int, int]]) -> tuple[int, i
 
 
 async def _measure_failovers(
-    system: System, processes: ProcessSet, groups: int, rounds: int, started: float
+    cluster: DynaKVCluster, groups: int, rounds: int, started: float
 ) -> None:
-    for address in system.grpc_addresses:
+    for address in cluster.grpc.addresses:
         await seconds_until(functools.partial(list_groups, address))
     responding_s = time.monotonic() - started
-    await seconds_until(functools.partial(all_groups_have_leader, system.grpc_addresses, groups))
+    await seconds_until(functools.partial(all_groups_have_leader, cluster.grpc.addresses, groups))
     elected_s = time.monotonic() - started
     print_json(
         measured="first leaders",
@@ -122,7 +129,7 @@ async def _measure_failovers(
         leaders_elected_s=round(elected_s, 2),
     )
     elections, gaps = [], []
-    async with AsyncClient(system.grpc_addresses, timeout=60) as kv:
+    async with AsyncClient(cluster.grpc.addresses, timeout=60) as kv:
         counts: dict[str, list[float]] = {f"counter-{i}": [] for i in range(WRITERS)}
         stop: list[bool] = []
         tasks = [
@@ -132,18 +139,17 @@ async def _measure_failovers(
         for number in range(rounds):
             await asyncio.sleep(3)
             node_index = number % 3
-            others = [a for i, a in enumerate(system.grpc_addresses) if i != node_index]
-            processes.kill(system.pids[node_index])
+            others = [a for i, a in enumerate(cluster.grpc.addresses) if i != node_index]
+            cluster.kill(f"n{node_index}")
             killed = time.monotonic()
             elections.append(
                 await seconds_until(functools.partial(all_groups_have_leader, others, groups))
             )
             await asyncio.sleep(3)
             gaps.append(longest_write_outage_s(counts.values(), killed, time.monotonic()))
-            name, command = f"n{node_index}-{number}", system.commands[node_index]
-            system.pids[node_index] = processes.start(name, command, system.environment)
+            cluster.restart(f"n{node_index}")
             await seconds_until(
-                functools.partial(_is_healthy, system.grpc_addresses[node_index], groups)
+                functools.partial(_is_healthy, cluster.grpc.addresses[node_index], groups)
             )
         stop.append(True)
         await asyncio.gather(*tasks)
@@ -177,8 +183,8 @@ def run_failover(options: argparse.Namespace) -> None:
     """Measure the time to elect leaders, after startup and after each kill."""
     groups = options.groups or 16
     started = time.monotonic()
-    with systems.run_dynakv(3, groups, raft=True, wait=False) as (system, processes):
-        asyncio.run(_measure_failovers(system, processes, groups, options.rounds, started))
+    with systems.run_dynakv(_raft_keyspace(groups), wait=False) as cluster:
+        asyncio.run(_measure_failovers(cluster, groups, options.rounds, started))
 
 
 # --- idle groups ---------------------------------------------------------------------------------
@@ -187,104 +193,89 @@ def run_failover(options: argparse.Namespace) -> None:
 def run_idle(options: argparse.Namespace) -> None:
     """Measure the CPU and memory use of idle nodes, with one Raft group and with many."""
     for groups in (1, options.groups or 1024):
-        with systems.run_dynakv(3, groups, raft=True) as (system, _):
-            have_leaders = functools.partial(all_groups_have_leader, system.grpc_addresses, groups)
+        with systems.run_dynakv(_raft_keyspace(groups)) as cluster:
+            have_leaders = functools.partial(all_groups_have_leader, cluster.grpc.addresses, groups)
             asyncio.run(seconds_until(have_leaders))
             time.sleep(QUIESCE_S)
-            before = [_cpu_s(pid) for pid in system.pids]
+            before = cluster.cpu_s()
             time.sleep(options.seconds)
-            after = [_cpu_s(pid) for pid in system.pids]
+            after = cluster.cpu_s()
             cores = [(b - a) / options.seconds for a, b in zip(before, after, strict=True)]
             awake = [
                 sum(status.active for status in asyncio.run(list_groups(a)))
-                for a in system.grpc_addresses
+                for a in cluster.grpc.addresses
             ]
             print_json(
                 measured="idle",
                 groups=groups,
                 cpu_cores=[round(used, 3) for used in cores],
                 awake=awake,
-                resident_mb=round(systems.resident_mb(system)),
+                resident_mb=cluster.resident_mb(),
             )
-
-
-def _cpu_s(pid: int) -> float:
-    return systems.cpu_ticks(Path(f"/proc/{pid}/stat").read_text()) / systems.TICKS_PER_S
 
 
 # --- log compaction ------------------------------------------------------------------------------
 
 
-async def _write_values(
-    system: System, options: argparse.Namespace, total_bytes: int, *, report_size: bool
-) -> float:
-    """Write `total_bytes` of values and return the elapsed seconds."""
-    value = os.urandom(options.value_bytes)
-    count = total_bytes // options.value_bytes
-    numbers = iter(range(count))
-    started = time.monotonic()
-
-    async with AsyncClient(system.grpc_addresses, timeout=60) as kv:
-
-        async def write() -> None:
-            for i in numbers:
-                await kv.put(f"key-{i % options.keys}", value)
-                if report_size and i % (count // 8) == 0:
-                    await _print_size(system, i * options.value_bytes)
-
-        await asyncio.gather(*(write() for _ in range(WRITERS)))
-    return time.monotonic() - started
+async def _overwrite(target: Target, options: argparse.Namespace, megabytes: float) -> int:
+    """Write all keys repeatedly until at least `megabytes` MiB are written. Return the bytes."""
+    workload = Workload(options.keys, ValueSizes(options.value_bytes, options.value_bytes))
+    written = 0
+    while written < megabytes * (1 << 20):
+        await asyncio.to_thread(write_keys, target, workload, WRITERS)
+        written += options.keys * options.value_bytes
+    return written
 
 
-async def _print_size(system: System, written: int) -> None:
+async def _print_size(cluster: DynaKVCluster, written: int) -> None:
     first_group = [
-        status for status in await list_groups(system.grpc_addresses[0]) if not status.group
+        status for status in await list_groups(cluster.grpc.addresses[0]) if not status.group
     ]
     print_json(
         measured="log",
         written_mb=written >> 20,
-        on_disk_mb=systems.read_usage(system).stored_bytes // len(system.pids) >> 20,
-        resident_mb=round(systems.resident_mb(system)),
+        on_disk_mb=cluster.stored_mb(),
+        resident_mb=cluster.resident_mb(),
         entries_kept=first_group[0].entries if first_group else None,
         log_mb=first_group[0].log_bytes >> 20 if first_group else None,
     )
 
 
-async def _measure_log(system: System, processes: ProcessSet, options: argparse.Namespace) -> None:
-    duration_s = await _write_values(system, options, options.megabytes << 20, report_size=True)
-    await _print_size(system, options.megabytes << 20)
+async def _measure_log(cluster: DynaKVCluster, options: argparse.Namespace) -> None:
+    started, written = time.monotonic(), 0
+    while written < options.megabytes << 20:
+        written += await _overwrite(cluster.grpc, options, options.megabytes / LOG_REPORTS)
+        await _print_size(cluster, written)
     state_mb = options.keys * options.value_bytes >> 20
-    print_json(measured="written", mb=options.megabytes, s=round(duration_s, 1), state_mb=state_mb)
-    node_index = 2
-    processes.kill(system.pids[node_index])
-    assert system.directory is not None
-    shutil.rmtree(system.directory / f"n{node_index}")
+    duration_s = time.monotonic() - started
+    print_json(measured="written", mb=written >> 20, s=round(duration_s, 1), state_mb=state_mb)
+    cluster.kill("n2")
+    shutil.rmtree(cluster.directory / "n2")
+    *others, wiped = cluster.grpc.addresses
+    started = time.monotonic()
     writes = asyncio.create_task(
-        _write_values(system, options, options.more_megabytes << 20, report_size=False)
+        _overwrite(Target("grpc", tuple(others)), options, options.more_megabytes)
     )
-    system.pids[node_index] = processes.start(
-        "n2-again", system.commands[node_index], system.environment
-    )
-    address = system.grpc_addresses[node_index]
-    catch_up_s = await seconds_until(lambda: _has_caught_up(system, address))
-    duration_s = await writes
+    cluster.restart("n2")
+    catch_up_s = await seconds_until(lambda: _has_caught_up(cluster, wiped))
+    written = await writes
     print_json(
         measured="wiped member",
         state_mb=state_mb,
         caught_up_s=round(catch_up_s, 1),
         mb_per_s=round(state_mb / catch_up_s, 1),
-        written_meanwhile_mb=options.more_megabytes,
-        writing_s=round(duration_s, 1),
+        written_meanwhile_mb=written >> 20,
+        total_s=round(time.monotonic() - started, 1),
     )
 
 
-async def _has_caught_up(system: System, address: str) -> bool:
+async def _has_caught_up(cluster: DynaKVCluster, address: str) -> bool:
     """Return True if the node is a voter again and at most 100 log entries behind each leader."""
     statuses = await list_groups(address)
     if not statuses or any(status.reason or not status.leader for status in statuses):
         return False
     applied = {status.group: status.applied for status in statuses}
-    for other in system.grpc_addresses:
+    for other in cluster.grpc.addresses:
         for status in await list_groups(other):
             if status.role == "leader" and status.commit - applied.get(status.group, 0) > 100:
                 return False
@@ -295,8 +286,8 @@ async def _has_caught_up(system: System, address: str) -> bool:
 
 def run_log(options: argparse.Namespace) -> None:
     """Measure disk and memory use under sustained writes, and the recovery of a wiped member."""
-    with systems.run_dynakv(3, options.groups or 1, raft=True) as (system, processes):
-        asyncio.run(_measure_log(system, processes, options))
+    with systems.run_dynakv(_raft_keyspace(options.groups or 1)) as cluster:
+        asyncio.run(_measure_log(cluster, options))
 
 
 # --- the command line ----------------------------------------------------------------------------
@@ -323,13 +314,13 @@ def main(arguments: Sequence[str] | None = None) -> None:
         "--megabytes",
         type=int,
         default=1024,
-        help="log: MiB to write before one node's data is wiped",
+        help="log: minimum MiB to write before one node's data is wiped",
     )
     parser.add_argument(
         "--more-megabytes",
         type=int,
         default=128,
-        help="log: MiB to write while the wiped member catches up",
+        help="log: minimum MiB to write while the wiped member catches up",
     )
     parser.add_argument("--value-bytes", type=int, default=64 << 10, help="log: size of each value")
     parser.add_argument("--keys", type=int, default=1_000, help="log: number of distinct keys")

@@ -1,4 +1,4 @@
-"""Classify failed gRPC requests, so that load generators can count them by category.
+"""Classify failed gRPC requests, so that the Locust test can count them by category.
 
 The categories match `dynakv/errors.py`: `usage` (the request is invalid), `refused` (nothing was
 done) and `unknown` (the write may have happened). The `retry` field of the node's ErrorInfo
@@ -10,19 +10,9 @@ from typing import Any, Final
 
 import grpc
 import grpc.aio
-from google.rpc import code_pb2, error_details_pb2, status_pb2
-
-from dynakv.v1 import kvstore_pb2 as pb
-
-# The pause after a failure. Rejections are fast, so without a pause they would dominate the counts.
-PAUSE_S: Final = 0.01
+from google.rpc import error_details_pb2, status_pb2
 
 _CATEGORY_BY_RETRY_FIELD: Final = {"never": "usage", "safe": "refused", "same-stamp": "unknown"}
-_CATEGORY_BY_ENTRY_RETRY: Final = {
-    pb.RETRY_NEVER: "usage",
-    pb.RETRY_SAFE: "refused",
-    pb.RETRY_SAME_STAMP: "unknown",
-}
 _USAGE_CODES: Final = (
     grpc.StatusCode.INVALID_ARGUMENT,
     grpc.StatusCode.FAILED_PRECONDITION,
@@ -38,12 +28,6 @@ def classify_rpc_error(error: grpc.RpcError, *, is_write: bool) -> str:
         category = "usage" if code in _USAGE_CODES else "unknown" if is_write else "refused"
         return f"{category} {code.name} (transport)"
     return f"{category} {code.name}"
-
-
-def classify_entry_errors(errors: pb.EntryErrors) -> str:
-    """Return the category and status code of the keys that failed in a Pipeline response."""
-    code = code_pb2.Code.Name(errors.code)
-    return f"{_CATEGORY_BY_ENTRY_RETRY.get(errors.retry, 'unknown')} {code}"
 
 
 def _retry_field(error: grpc.RpcError) -> str:

@@ -1,4 +1,4 @@
-"""Statistics, Markdown tables and SVG charts for benchmark results.
+"""Markdown tables and an SVG chart of the main benchmark's results.
 
-Read `results.py` first. This package may import `loadtest.harness`.
+Read `tables.py` first. This package may import `loadtest.harness`.
 """

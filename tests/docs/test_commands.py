@@ -28,12 +28,7 @@ MODULES = {
     "dynakv": ("dynakv",),
     "dynakv.sim": ("python", "-m", "dynakv.sim"),
     "dynakv.sim.linearizability.checker": ("python", "-m", "dynakv.sim.linearizability.checker"),
-    "loadtest.benchmarks.throughput": ("python", "-m", "loadtest.benchmarks.throughput"),
-    "loadtest.benchmarks.client": ("python", "-m", "loadtest.benchmarks.client"),
-    "loadtest.benchmarks.compare": ("python", "-m", "loadtest.benchmarks.compare"),
-    "loadtest.benchmarks.join": ("python", "-m", "loadtest.benchmarks.join"),
-    "loadtest.benchmarks.latency": ("python", "-m", "loadtest.benchmarks.latency"),
-    "loadtest.benchmarks.storage": ("python", "-m", "loadtest.benchmarks.storage"),
+    "loadtest": ("python", "-m", "loadtest"),
 }
 # Locust handles --help before it loads our locustfile, so its parser is called directly.
 LOCUST = (
@@ -74,6 +69,8 @@ def _project_command(words: list[str]) -> list[str] | None:
         words = words[1:]
     name = PurePath(words[0]).name if words else ""
     if re.fullmatch(r"python[\d.]*", name) and words[1:2] == ["-m"]:
+        if words[2].startswith("loadtest."):  # A benchmark that does not exist fails the test.
+            return [f"python -m {words[2]}", *words[3:]]
         return [" ".join(MODULES[words[2]]), *words[3:]] if words[2] in MODULES else None
     return [name, *words[1:]] if name in (*APPS, "locust") else None
 
@@ -163,7 +160,7 @@ def test_commands_are_found_in_fenced_and_indented_blocks() -> None:
     assert {
         *APPS,
         "locust",
-        "python -m loadtest.benchmarks.throughput",
+        "python -m loadtest",
         "python -m dynakv.sim",
     } <= programs
 

@@ -1,51 +1,124 @@
 """Tests of the Locust file. Locust runs in a subprocess, because gevent patches the interpreter."""
 
+import contextlib
 import csv
+import json
 import os
+import shlex
 import subprocess
 import sys
+import time
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from loadtest.harness.systems import demo_cluster
-
-ROOT = Path(__file__).resolve().parents[2]
+from dynakv.server.ports import free_ports
+from tests.docs.pages import ROOT, parse_blocks
 
 pytestmark = pytest.mark.slow
 
+TIMEOUT_S = 90
+HEADLESS = "locust -f loadtest/locustfile.py --headless -u 5 -r 5"
 
-def locust(
-    endpoints: list[str], *args: str, file: str = "loadtest/locustfile.py"
-) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "locust", "-f", file, "--headless"]
-    return subprocess.run(
-        [*command, "-u", "5", "-r", "5", *args],
+
+@pytest.fixture(scope="module")
+def endpoints() -> Iterator[str]:
+    """Run `dynakv demo`, and yield the value of DYNAKV_ENDPOINTS that it prints."""
+    command = [sys.executable, "-u", "-m", "dynakv", "demo", "--base-port", "0"]
+    with subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True
+    ) as demo:
+        try:
+            assert demo.stdout is not None
+            export = next(line for line in demo.stdout if "export DYNAKV_ENDPOINTS=" in line)
+            yield export.partition("=")[2].strip()
+        finally:
+            demo.terminate()
+            demo.communicate(timeout=TIMEOUT_S)
+
+
+def readme_command(containing: str) -> str:
+    blocks = parse_blocks((ROOT / "README.md").read_text())
+    lines = [line for block in blocks for line in block.text.splitlines()]
+    (command,) = (line for line in lines if line.startswith("locust ") and containing in line)
+    return command
+
+
+@contextlib.contextmanager
+def start(endpoints: str, command: str) -> Iterator["subprocess.Popen[str]"]:
+    """Start a command of the virtual environment, from the root of the repository."""
+    program, *args = shlex.split(command)
+    with subprocess.Popen(
+        [Path(sys.prefix, "bin", program), *args],
         cwd=ROOT,
-        env={**os.environ, "DYNAKV_ENDPOINTS": ",".join(endpoints)},
-        capture_output=True,
+        env={**os.environ, "DYNAKV_ENDPOINTS": endpoints},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
         text=True,
-        timeout=90,
-        check=False,
-    )
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
 
 
-def test_puts_and_gets_are_reported_separately(tmp_path: Path) -> None:
-    with demo_cluster() as endpoints:
-        args = ("-t", "3s", "--distribution", "zipfian", "--value-bytes", "1k-4k", "--keys", "50")
-        completed = locust(endpoints, *args, "--read-share", "0.5", "--csv", str(tmp_path / "run"))
-    assert completed.returncode == 0, completed.stderr
-    with (tmp_path / "run_stats.csv").open() as file:
-        rows = {row["Name"]: row for row in csv.DictReader(file)}
+def run(endpoints: str, command: str) -> tuple[int, str]:
+    """Return the exit code and the output of a command."""
+    with start(endpoints, command) as process:
+        output, _ = process.communicate(timeout=TIMEOUT_S)
+    return process.returncode, output
+
+
+def read_stats(prefix: Path) -> dict[str, dict[str, str]]:
+    with Path(f"{prefix}_stats.csv").open() as file:
+        return {row["Name"]: row for row in csv.DictReader(file)}
+
+
+@pytest.mark.parametrize("distribution", ["uniform", "zipfian"])
+def test_the_readme_command_reports_grpc_puts_and_gets(
+    endpoints: str, distribution: str, tmp_path: Path
+) -> None:
+    command = readme_command(f"--distribution {distribution}")
+    code, output = run(endpoints, f"{command} -t 3s --csv {tmp_path}/run")  # The last -t counts.
+    assert code == 0, output
+    rows = read_stats(tmp_path / "run")
     assert set(rows) == {"get", "put", "Aggregated"}
-    for name in ("get", "put"):
-        assert int(rows[name]["Request Count"]) > 20
-        assert int(rows[name]["Failure Count"]) == 0
-        assert float(rows[name]["99%"]) > 0
-        assert 1024 <= float(rows[name]["Average Content Size"]) <= 4096
+    for row in (rows["get"], rows["put"]):
+        assert (row["Type"], row["Failure Count"]) == ("grpc", "0")
+        assert float(row["99%"]) > 0
+        assert float(row["Average Content Size"]) == 1024
 
 
-def test_key_missing_after_preload_is_a_failure(tmp_path: Path) -> None:
+def test_the_web_ui_of_the_readme_runs_a_test_with_the_options_of_its_form(endpoints: str) -> None:
+    (port,) = free_ports(1)
+    deadline = time.monotonic() + TIMEOUT_S
+
+    def call(path: str, **form: object) -> Any:
+        """Call the web UI's API. Retry until the web server has started."""
+        data = urlencode(form).encode() if form else None
+        while time.monotonic() < deadline:
+            time.sleep(0.1)
+            url, opener = f"http://127.0.0.1:{port}/{path}", build_opener(ProxyHandler({}))
+            with contextlib.suppress(OSError), opener.open(url, data, TIMEOUT_S) as response:
+                return json.load(response)
+        raise AssertionError(f"timed out while calling /{path}")
+
+    with start(endpoints, f"{readme_command('--web-host')} --web-port {port}"):
+        form = {"host": "", "distribution": "zipfian", "value_bytes": "77", "keys": 50}
+        assert call("swarm", user_count=5, spawn_rate=5, **form)["success"]
+        rows: dict[str, Any] = {}
+        while not {"get", "put"} <= set(rows):
+            rows = {row["name"]: row for row in call("stats/requests")["stats"]}
+    assert rows["Aggregated"]["num_failures"] == 0
+    assert rows["Aggregated"]["avg_content_length"] == 77
+
+
+def test_key_missing_after_preload_is_a_failure(endpoints: str, tmp_path: Path) -> None:
     script = tmp_path / "deletes.py"
     script.write_text(
         "from loadtest import locustfile\n"
@@ -55,27 +128,22 @@ def test_key_missing_after_preload_is_a_failure(tmp_path: Path) -> None:
         "    stub = locustfile.target_of(environment).stubs[0]\n"
         "    stub.Delete(pb.DeleteRequest(key=key_name(0)))\n"
     )
-    with demo_cluster() as endpoints:
-        args = ("-t", "2s", "--keys", "1", "--read-share", "1", "--csv", str(tmp_path / "run"))
-        completed = locust(endpoints, *args, file=str(script))
-    assert completed.returncode == 1
-    with (tmp_path / "run_stats.csv").open() as file:
-        gets = next(csv.DictReader(file))
+    options = f"-f {script} -t 2s --keys 1 --read-share 1 --csv {tmp_path}/run"
+    code, output = run(endpoints, f"{HEADLESS} {options}")
+    assert code == 1
+    gets = read_stats(tmp_path / "run")["get"]
     assert int(gets["Failure Count"]) == int(gets["Request Count"]) > 0
     assert float(gets["Max Response Time"]) == 0  # failures have no response time
-    assert (
-        "grpc get: lost: a key that was written was not found"
-        in completed.stdout + completed.stderr
-    )
+    assert "grpc get: lost: a key that was written was not found" in output
 
 
-def test_invalid_option_exits_with_an_error_message() -> None:
-    completed = locust(["127.0.0.1:1"], "-t", "60s", "--value-bytes", "9g")
-    assert completed.returncode == 1
-    assert "cannot start the test: value bytes '9g'" in completed.stderr
-
-
-def test_unreachable_cluster_exits_with_an_error_message() -> None:
-    completed = locust(["127.0.0.1:1"], "-t", "60s")
-    assert completed.returncode == 1
-    assert "cannot start the test: the keys could not be written" in completed.stderr
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [("--value-bytes 9g", "value bytes '9g'"), ("", "the keys could not be written")],
+)
+def test_an_invalid_option_or_an_unreachable_cluster_ends_the_test(
+    options: str, message: str
+) -> None:
+    code, output = run("127.0.0.1:1", f"{HEADLESS} -t 60s {options}")
+    assert code == 1
+    assert f"cannot start the test: {message}" in output

@@ -5,10 +5,9 @@ from typing import Any
 import grpc
 import pytest
 from google.protobuf import any_pb2
-from google.rpc import code_pb2, error_details_pb2, status_pb2
+from google.rpc import error_details_pb2, status_pb2
 
-from dynakv.v1 import kvstore_pb2 as pb
-from loadtest.harness.failures import classify_entry_errors, classify_rpc_error
+from loadtest.harness.failures import classify_rpc_error
 
 Code = grpc.StatusCode
 
@@ -45,10 +44,3 @@ def test_category_comes_from_error_info_or_else_from_the_operation(
     code: Code, retry: str | None, writes: bool, expected: str
 ) -> None:
     assert classify_rpc_error(FakeError(code, retry), is_write=writes) == expected
-
-
-def test_pipeline_entries_have_the_same_categories() -> None:
-    safe = pb.EntryErrors(code=code_pb2.UNAVAILABLE, retry=pb.RETRY_SAFE)
-    assert classify_entry_errors(safe) == "refused UNAVAILABLE"
-    unknown = pb.EntryErrors(code=code_pb2.UNKNOWN, retry=pb.RETRY_SAME_STAMP)
-    assert classify_entry_errors(unknown) == "unknown UNKNOWN"

@@ -1,0 +1,9 @@
+"""Run the main benchmark, which compares DynaKV with etcd and redis-server."""
+
+import signal
+
+from loadtest.benchmarks.compare import main
+
+# SIGTERM then stops the servers and removes their data, as Ctrl-C does.
+signal.signal(signal.SIGTERM, signal.default_int_handler)
+main()
