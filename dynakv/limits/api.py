@@ -59,9 +59,10 @@ CONNECTION_CALLS_MAX: Final = 1_024
 # A connection may have this many calls even if other connections use up `CONCURRENT_CALLS_MAX`.
 CONNECTION_CALLS_GUARANTEED: Final = 4
 
-# A connection that cancels more calls per second is closed. A call that reaches its deadline counts
-# as cancelled, so an overloaded client must stay well below this.
-CANCELLATIONS_PER_S_MAX: Final = 20_000
+# A connection may cancel this many calls in a burst, and then this many per second, before it is
+# closed. A call that reaches its deadline counts as cancelled, so the limits allow for overload.
+CANCELLATIONS_BURST_MAX: Final = 10 * CONNECTION_CALLS_MAX
+CANCELLATIONS_PER_S_MAX: Final = 2 * CONNECTION_CALLS_MAX
 
 # The headers and metadata of one gRPC request. This is also grpcio's limit.
 METADATA_BYTES_MAX: Final = 16 << 10

@@ -48,9 +48,10 @@ Write = tuple[bytes, bytes | None, int, int, int, int]
 def batch_timeout_ms(call: UnaryCall) -> int:
     """Return a call's timeout, rounded down so that calls with similar deadlines share a batch."""
     exact_ms = timeout_ms(call)
-    bucket_ms = limits.api.DEADLINE_BUCKET_MS
-    # A short timeout loses at most a tenth.
-    return exact_ms - exact_ms % (bucket_ms if exact_ms >= 10 * bucket_ms else exact_ms // 10 + 1)
+    step_ms = limits.api.DEADLINE_BUCKET_MS
+    if exact_ms < 10 * step_ms:  # A timeout must lose at most a tenth.
+        step_ms = 5 if exact_ms >= 50 else 1
+    return exact_ms - exact_ms % step_ms
 
 
 class _Operation(NamedTuple):

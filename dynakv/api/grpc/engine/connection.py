@@ -11,7 +11,10 @@ from dynakv.transport.listener import ConnectionSlot
 _CONFIGURATION: Final = http2.Configuration(
     # A call that has paused its input withholds flow-control credit.
     auto_window_update=False,
-    stream_reset_rate_limit=(limits.api.CANCELLATIONS_PER_S_MAX,) * 2,
+    stream_reset_rate_limit=(
+        limits.api.CANCELLATIONS_BURST_MAX,
+        limits.api.CANCELLATIONS_PER_S_MAX,
+    ),
     max_inbound_header_list_size=limits.api.METADATA_BYTES_MAX,
 )
 _KEEPALIVE: Final = http2.Keepalive(
