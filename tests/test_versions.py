@@ -51,7 +51,7 @@ def describe(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (3, "12724aa39808bf66"), (Header, PeerRequest, PeerResponse, *LOGGED)),
+        ("PROTOCOL_VERSION", (4, "9a6fbc6d1e5e8849"), (Header, PeerRequest, PeerResponse, *LOGGED)),
         ("FORMAT", (5, "e0bba0a5d6cea0a8"), (*LOGGED, GroupState, ClientSession)),
     ],
 )

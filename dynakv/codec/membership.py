@@ -4,12 +4,14 @@ The gossip messages are defined in `core/gossip/messages.py`. Member states trav
 columns. A liveness value that this node does not know is malformed input, which closes the stream.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
+from dynakv import limits
 from dynakv.codec.message_codec import Converter, MessageCodec
-from dynakv.core.gossip.messages import Ack, NodeMeta, Ping, PingReq, PingReqAck, PushPull
+from dynakv.core.gossip.messages import Ack, Ping, PingReq, PingReqAck, PushPull
 from dynakv.core.gossip.rumors import Rumor
+from dynakv.core.gossip.stats import NodeStats, StatsReport
 from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
@@ -98,16 +100,18 @@ def _check_clock(wall_ms: int) -> None:
 
 def _fill_probe(out: pb.GossipPing | pb.Ack, message: Ping | Ack) -> None:
     out.cluster_id = message.cluster_id
-    _fill_meta(out.meta, message.meta)
+    _fill_reports(out, message.reports)
     _fill_rumors(out.rumors, message.rumors)
 
 
 def _decode_ping(wire: pb.GossipPing) -> Ping:
-    return Ping(wire.cluster_id, _decode_meta(wire.meta), _decode_rumors(wire.rumors))
+    reports = _decode_reports(wire.reports, limits.membership.STATS_REPORTS_MAX)
+    return Ping(wire.cluster_id, _decode_rumors(wire.rumors), reports)
 
 
 def _decode_ack(wire: pb.Ack) -> Ack:
-    return Ack(wire.cluster_id, _decode_meta(wire.meta), _decode_rumors(wire.rumors))
+    reports = _decode_reports(wire.reports, limits.membership.STATS_REPORTS_MAX)
+    return Ack(wire.cluster_id, _decode_rumors(wire.rumors), reports)
 
 
 def _fill_ping_req(out: pb.PingReq, request: PingReq) -> None:
@@ -132,43 +136,60 @@ def _decode_ping_req_ack(wire: pb.PingReqAck) -> PingReqAck:
 
 def _fill_push_pull(out: pb.PushPull, message: PushPull) -> None:
     out.cluster_id = message.cluster_id
-    for node_id, state, meta in message.members:
+    for node_id, state in message.members:
         _append_state(out.members, node_id, state)
-        _fill_meta(out.metas.add(), meta)
+    _fill_reports(out, message.reports)
 
 
 def _decode_push_pull(wire: pb.PushPull) -> PushPull:
     states = _decode_states(wire.members)
-    if len(wire.metas) != len(states):
+    return PushPull(wire.cluster_id, tuple(states), _decode_reports(wire.reports, len(states)))
+
+
+def fill_member_stats(out: ring_pb2.MemberStats, report: StatsReport) -> None:
+    """Write a member's statistics and their age into their protobuf form."""
+    stats = report.stats
+    out.age_ms = report.age_ms
+    out.epoch = stats.epoch
+    out.requests_per_s = stats.requests_per_s
+    out.disk_used_bytes = stats.disk_used_bytes
+    out.disk_free_bytes = stats.disk_free_bytes
+    out.disk_total_bytes = stats.disk_total_bytes
+
+
+def _fill_reports(out: pb.GossipPing | pb.Ack | pb.PushPull, reports: Iterable[StatsReport]) -> None:
+    for report in reports:
+        wire = out.reports.add(node_id=report.node_id, sequence=report.sequence)
+        fill_member_stats(wire.stats, report)
+
+
+def _decode_reports(wire: Sequence[pb.StatsReport], count_max: int) -> tuple[StatsReport, ...]:
+    if len(wire) > count_max:
         raise PeerError(
-            f"a peer sent {len(states)} member states with {len(wire.metas)} metadata entries, "
-            "but the two numbers must be equal"
+            f"a peer sent {len(wire)} statistics reports in a message, but the maximum is "
+            f"{count_max}"
         )
-    pairs = zip(states, wire.metas, strict=True)
-    return PushPull(
-        wire.cluster_id,
-        tuple((node_id, state, _decode_meta(meta)) for (node_id, state), meta in pairs),
+    return tuple(map(_decode_report, wire))
+
+
+def _decode_report(wire: pb.StatsReport) -> StatsReport:
+    stats = wire.stats
+    for field, value, limit in (
+        ("age_ms", stats.age_ms, limits.membership.STATS_AGE_MS_MAX),
+        ("disk_free_bytes", stats.disk_free_bytes, stats.disk_total_bytes),
+    ):
+        if value > limit:
+            raise PeerError(
+                f"a peer sent statistics whose {field} is {value}, but the maximum is {limit}"
+            )
+    decoded = NodeStats(
+        stats.epoch,
+        stats.requests_per_s,
+        stats.disk_used_bytes,
+        stats.disk_free_bytes,
+        stats.disk_total_bytes,
     )
-
-
-def _fill_meta(out: pb.NodeMeta, meta: NodeMeta) -> None:
-    out.sequence = meta.sequence
-    out.version = meta.version
-    out.load = meta.load
-    out.clock_offset_ms = meta.clock_offset_ms
-    out.disk_used_bytes = meta.disk_used_bytes
-    out.disk_free_bytes = meta.disk_free_bytes
-
-
-def _decode_meta(wire: pb.NodeMeta) -> NodeMeta:
-    return NodeMeta(
-        wire.sequence,
-        wire.version,
-        wire.load,
-        wire.clock_offset_ms,
-        wire.disk_used_bytes,
-        wire.disk_free_bytes,
-    )
+    return StatsReport(wire.node_id, wire.sequence, stats.age_ms, decoded)
 
 
 def _fill_rumors(out: pb.GossipEntries, rumors: Iterable[Rumor]) -> None:

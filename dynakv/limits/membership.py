@@ -33,6 +33,13 @@ RUMOR_BYTES_MAX: Final = 512
 # Size of a rumor without its two node IDs.
 RUMOR_OVERHEAD_BYTES: Final = 8
 
+# Members whose statistics one ping or ack carries, including the sender. Each takes about 40 bytes
+# and its node ID.
+STATS_REPORTS_MAX: Final = 8
+
+# Statistics that are older than a year are reported with this age.
+STATS_AGE_MS_MAX: Final = 365 * 24 * 3_600_000
+
 # A rumor is sent this many times for each bit of the number of members.
 RETRANSMIT_MULTIPLIER: Final = 2
 

@@ -24,7 +24,7 @@ from typing import Final, assert_never
 
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.gossip.suspicion import Liveness
-from dynakv.core.store.disk_space import DiskUsage
+from dynakv.core.store.disk_space import DiskSpace, DiskUsage
 from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.layout import Layout
@@ -329,6 +329,10 @@ class Node:
         """Record whether so many writes wait for the disk that the replica must reject new ones."""
         self._ctx.store.set_disk_backlogged(backlogged=backlogged)
 
+    def set_disk_space(self, disk_space: DiskSpace) -> None:
+        """Record the last measurement of the disk, which the node publishes through gossip."""
+        self._ctx.store.disk_space = disk_space
+
     def set_disk_usage(self, disk_usage: DiskUsage) -> None:
         """Record the fill level of the disk. A change is logged and rebalances the Raft leaders."""
         if disk_usage is not self._ctx.store.disk_usage:
@@ -367,9 +371,10 @@ class Node:
         return build_raft_status(self._ctx.topology, self.raft.host)
 
     def member_views(self) -> dict[str, MemberView]:
-        """Return the liveness, client address and clock offset of every node, by node ID."""
+        """Return the liveness, client address, clock offset and statistics of every node, by ID."""
         ctx = self._ctx
-        return build_member_views(ctx.peers, ctx.clock, ctx.config, self.gossip_states())
+        reports = {} if self._gossip is None else self._gossip.reports()
+        return build_member_views(ctx.peers, ctx.clock, ctx.config, self.gossip_states(), reports)
 
     def gossip_states(self) -> dict[str, Liveness]:
         """Return the gossip state of each peer. The result is empty if gossip is disabled."""

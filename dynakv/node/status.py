@@ -11,6 +11,7 @@ from enum import IntEnum
 from msgspec import Struct
 
 from dynakv.core.gossip.reachability import MemberView
+from dynakv.core.gossip.stats import StatsReport
 from dynakv.core.gossip.suspicion import Liveness
 from dynakv.node.hints.store import HintStats
 from dynakv.node.multiraft.group import RaftGroup
@@ -197,19 +198,26 @@ def build_node_status(
 
 
 def build_member_views(
-    peers: Peers, clock: Clock, config: NodeConfig, gossip: Mapping[str, Liveness]
+    peers: Peers,
+    clock: Clock,
+    config: NodeConfig,
+    gossip: Mapping[str, Liveness],
+    reports: Mapping[str, StatsReport],
 ) -> dict[str, MemberView]:
     """Return by node ID whether each cluster member is up, with its address and clock offset.
 
-    The result includes this node. `gossip` holds the state that gossip reports for each peer.
+    The result includes this node. `gossip` holds the state that gossip reports for each peer, and
+    `reports` holds the statistics of the members.
     """
-    views = {str(config.node_id): MemberView(True, config.client_address, 0, Liveness.ALIVE)}
+    own = MemberView(True, config.client_address, 0, Liveness.ALIVE, reports.get(config.node_id))
+    views = {str(config.node_id): own}
     for peer in peers.ids:
         views[peer] = MemberView(
             peers.is_up(peer),
             peers[peer].client_address,
             clock.monitor.peer_offset_ms(peer),
             gossip.get(peer, Liveness.ALIVE),
+            reports.get(peer),
         )
     return views
 

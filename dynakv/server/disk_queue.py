@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from dynakv import limits
-from dynakv.core.store.disk_space import DiskUsage, classify_disk_usage
+from dynakv.core.store.disk_space import DiskSpace, DiskUsage, classify_disk_usage
 from dynakv.core.store.operations import (
     CountLive,
     CountRecords,
@@ -51,10 +51,10 @@ class Disk(Protocol):
     def commit_sequence(self) -> int:
         """The number of transactions committed so far."""
 
-    def free_bytes(self) -> tuple[int, int]:
-        """Return the free and the total size of the disk in bytes.
+    def disk_space(self) -> DiskSpace:
+        """Return the size of the database, and the free and the total size of the disk.
 
-        The same tuple object is returned until the disk is measured again.
+        The same object is returned until the disk is measured again.
         """
 
     async def stats(self) -> StoreStats:
@@ -88,7 +88,7 @@ class DiskQueue:
         self._mono_ms = mono_ms
         self._writes = WriteQueue()
         self._usage = DiskUsage.NORMAL
-        self._space = (0, 0)  # Free and total bytes at the last measurement.
+        self.space = DiskSpace()  # The last measurement of the disk. Reading `usage` updates it.
         self._bytes_since_measurement = 0  # Bytes committed since that measurement.
         # Call ID, operation and deadline (0 for none) of each queued read.
         self._reads: deque[tuple[int, ReadOperation, int]] = deque()
@@ -119,12 +119,11 @@ class DiskQueue:
 
         Queued writes, and commits since the free space was last measured, count as used space.
         """
-        space = self._disk.free_bytes()
-        if space is not self._space:
-            self._space, self._bytes_since_measurement = space, 0
-        free, total = space
-        free -= self._writes.bytes + self._bytes_since_measurement
-        self._usage = classify_disk_usage(free, total, self._usage)
+        space = self._disk.disk_space()
+        if space is not self.space:
+            self.space, self._bytes_since_measurement = space, 0
+        free = space.free_bytes - self._writes.bytes - self._bytes_since_measurement
+        self._usage = classify_disk_usage(free, space.total_bytes, self._usage)
         return self._usage
 
     def pump(self) -> None:

@@ -251,6 +251,7 @@ class Driver:
         node = self._node
         now = self._clocks()
         node.set_disk_usage(self._disk_queue.usage)
+        node.set_disk_space(self._disk_queue.space)
         node.set_disk_backlogged(backlogged=self._disk_queue.backlogged)
         wake_ms = node.wake_at()
         if wake_ms is not None and wake_ms <= now.mono_ms:

@@ -18,6 +18,7 @@ import errno
 import fcntl
 import os
 import sqlite3
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -59,6 +60,14 @@ class Directory:
     def old_identity(self) -> Path:
         """The file in which a restore saves the replaced database's node ID and metadata."""
         return self.path / _OLD_IDENTITY
+
+    def database_bytes(self) -> int:
+        """Return the size of the database and its write-ahead log. A missing file counts as 0."""
+        size = 0
+        for name in (DATABASE, f"{DATABASE}-wal"):
+            with suppress(OSError):
+                size += (self.path / name).stat().st_size
+        return size
 
     def remove_temporary_files(self) -> None:
         """Delete the temporary files of an interrupted first start or restore."""

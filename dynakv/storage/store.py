@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from dynakv import limits
-from dynakv.core.store.disk_space import DiskUsage, classify_disk_usage, reserve_bytes
+from dynakv.core.store.disk_space import DiskSpace, DiskUsage, classify_disk_usage, reserve_bytes
 from dynakv.core.store.operations import (
     CountLive,
     CountRecords,
@@ -80,8 +80,8 @@ class Store:
         self._readers: list[Reader] = []
         self._pending_reads: list[int] = []  # number of pending reads per reader
         self._closed: StorageError | None = None
-        self._free_bytes = (0, 0)
-        self._free_bytes_expiry_s = float("-inf")
+        self._disk_space = DiskSpace()
+        self._disk_space_expiry_s = float("-inf")
 
     @classmethod
     async def open(
@@ -286,9 +286,11 @@ class Store:
             await self._flush()
         elif self._memtables.is_idle:
             self.flush_soon(_no_op)
-        free, total_bytes = self.free_bytes()
+        space = self.disk_space()
         database = self._directory.database
-        job = partial(read_stats, database=database, disk_free_share=free / total_bytes)
+        job = partial(
+            read_stats, database=database, disk_free_share=space.free_bytes / space.total_bytes
+        )
         if self.failure is not None:
             raise self.failure
         try:
@@ -305,29 +307,28 @@ class Store:
         """Record the start or end of a snapshot's long read, so checkpoints do not wait for it."""
         self._writer.long_read_running = running
 
-    def free_bytes(self) -> tuple[int, int]:
-        """Return the free and the total bytes of the disk, cached for `FREE_SPACE_POLL_MS`.
+    def disk_space(self) -> DiskSpace:
+        """Return the sizes of the database and of the disk, cached for `FREE_SPACE_POLL_MS`.
 
-        The same tuple object is returned until the next measurement. If the disk cannot be queried,
-        the store fails and the result is (0, 1). If the disk is almost full, this also starts a
+        The same object is returned until the next measurement. If the disk cannot be queried, the
+        store fails and the result has no free space. If the disk is almost full, this also starts a
         flush and a vacuum, because committed writes take up or release their space in the database
         only then.
         """
         now = time.monotonic()
-        if now >= self._free_bytes_expiry_s:
+        if now >= self._disk_space_expiry_s:
             try:
-                self._free_bytes = directories.free_bytes(self._directory.path)
+                free, total = directories.free_bytes(self._directory.path)
             except OSError as error:
                 self.fail(error)
-                self._free_bytes = (0, 1)
-            self._free_bytes_expiry_s = now + limits.storage.FREE_SPACE_POLL_MS / 1000
-            self._writer.disk_almost_full = (
-                classify_disk_usage(*self._free_bytes) is not DiskUsage.NORMAL
-            )
+                free, total = 0, 1
+            self._disk_space = DiskSpace(self._directory.database_bytes(), free, total)
+            self._disk_space_expiry_s = now + limits.storage.FREE_SPACE_POLL_MS / 1000
+            self._writer.disk_almost_full = classify_disk_usage(free, total) is not DiskUsage.NORMAL
             if self._writer.disk_almost_full:
                 self.flush_soon(_no_op)
                 self._writer.reclaim_space()
-        return self._free_bytes
+        return self._disk_space
 
     def fail(self, error: BaseException) -> StorageError:
         """Stop the store permanently, and return the error that all requests now fail with."""

@@ -875,41 +875,35 @@ class GossipEntries(_message.Message):
     reporters: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, node_ids: _Optional[_Iterable[str]] = ..., states: _Optional[_Iterable[_Union[_ring_pb2.GossipState, str]]] = ..., counters: _Optional[_Iterable[int]] = ..., reporters: _Optional[_Iterable[str]] = ...) -> None: ...
 
-class NodeMeta(_message.Message):
-    __slots__ = ("sequence", "version", "load", "clock_offset_ms", "disk_used_bytes", "disk_free_bytes")
+class StatsReport(_message.Message):
+    __slots__ = ("node_id", "sequence", "stats")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
-    VERSION_FIELD_NUMBER: _ClassVar[int]
-    LOAD_FIELD_NUMBER: _ClassVar[int]
-    CLOCK_OFFSET_MS_FIELD_NUMBER: _ClassVar[int]
-    DISK_USED_BYTES_FIELD_NUMBER: _ClassVar[int]
-    DISK_FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    STATS_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
     sequence: int
-    version: str
-    load: int
-    clock_offset_ms: int
-    disk_used_bytes: int
-    disk_free_bytes: int
-    def __init__(self, sequence: _Optional[int] = ..., version: _Optional[str] = ..., load: _Optional[int] = ..., clock_offset_ms: _Optional[int] = ..., disk_used_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ...) -> None: ...
+    stats: _ring_pb2.MemberStats
+    def __init__(self, node_id: _Optional[str] = ..., sequence: _Optional[int] = ..., stats: _Optional[_Union[_ring_pb2.MemberStats, _Mapping]] = ...) -> None: ...
 
 class GossipPing(_message.Message):
-    __slots__ = ("cluster_id", "meta", "rumors")
+    __slots__ = ("cluster_id", "reports", "rumors")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
-    META_FIELD_NUMBER: _ClassVar[int]
+    REPORTS_FIELD_NUMBER: _ClassVar[int]
     RUMORS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
-    meta: NodeMeta
+    reports: _containers.RepeatedCompositeFieldContainer[StatsReport]
     rumors: GossipEntries
-    def __init__(self, cluster_id: _Optional[int] = ..., meta: _Optional[_Union[NodeMeta, _Mapping]] = ..., rumors: _Optional[_Union[GossipEntries, _Mapping]] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[int] = ..., reports: _Optional[_Iterable[_Union[StatsReport, _Mapping]]] = ..., rumors: _Optional[_Union[GossipEntries, _Mapping]] = ...) -> None: ...
 
 class Ack(_message.Message):
-    __slots__ = ("cluster_id", "meta", "rumors")
+    __slots__ = ("cluster_id", "reports", "rumors")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
-    META_FIELD_NUMBER: _ClassVar[int]
+    REPORTS_FIELD_NUMBER: _ClassVar[int]
     RUMORS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
-    meta: NodeMeta
+    reports: _containers.RepeatedCompositeFieldContainer[StatsReport]
     rumors: GossipEntries
-    def __init__(self, cluster_id: _Optional[int] = ..., meta: _Optional[_Union[NodeMeta, _Mapping]] = ..., rumors: _Optional[_Union[GossipEntries, _Mapping]] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[int] = ..., reports: _Optional[_Iterable[_Union[StatsReport, _Mapping]]] = ..., rumors: _Optional[_Union[GossipEntries, _Mapping]] = ...) -> None: ...
 
 class PingReq(_message.Message):
     __slots__ = ("cluster_id", "target", "rumors")
@@ -932,11 +926,11 @@ class PingReqAck(_message.Message):
     def __init__(self, cluster_id: _Optional[int] = ..., reached: bool = ..., rumors: _Optional[_Union[GossipEntries, _Mapping]] = ...) -> None: ...
 
 class PushPull(_message.Message):
-    __slots__ = ("cluster_id", "members", "metas")
+    __slots__ = ("cluster_id", "members", "reports")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
-    METAS_FIELD_NUMBER: _ClassVar[int]
+    REPORTS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     members: GossipEntries
-    metas: _containers.RepeatedCompositeFieldContainer[NodeMeta]
-    def __init__(self, cluster_id: _Optional[int] = ..., members: _Optional[_Union[GossipEntries, _Mapping]] = ..., metas: _Optional[_Iterable[_Union[NodeMeta, _Mapping]]] = ...) -> None: ...
+    reports: _containers.RepeatedCompositeFieldContainer[StatsReport]
+    def __init__(self, cluster_id: _Optional[int] = ..., members: _Optional[_Union[GossipEntries, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[StatsReport, _Mapping]]] = ...) -> None: ...

@@ -148,7 +148,7 @@ class SetAddress(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ...) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ("node_id", "address", "zone", "region", "weight", "state", "client_address", "gossip")
+    __slots__ = ("node_id", "address", "zone", "region", "weight", "state", "client_address", "gossip", "stats")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
@@ -157,6 +157,7 @@ class Member(_message.Message):
     STATE_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     GOSSIP_FIELD_NUMBER: _ClassVar[int]
+    STATS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     address: str
     zone: str
@@ -165,7 +166,24 @@ class Member(_message.Message):
     state: MemberState
     client_address: str
     gossip: GossipState
-    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., region: _Optional[str] = ..., weight: _Optional[int] = ..., state: _Optional[_Union[MemberState, str]] = ..., client_address: _Optional[str] = ..., gossip: _Optional[_Union[GossipState, str]] = ...) -> None: ...
+    stats: MemberStats
+    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., region: _Optional[str] = ..., weight: _Optional[int] = ..., state: _Optional[_Union[MemberState, str]] = ..., client_address: _Optional[str] = ..., gossip: _Optional[_Union[GossipState, str]] = ..., stats: _Optional[_Union[MemberStats, _Mapping]] = ...) -> None: ...
+
+class MemberStats(_message.Message):
+    __slots__ = ("age_ms", "epoch", "requests_per_s", "disk_used_bytes", "disk_free_bytes", "disk_total_bytes")
+    AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_PER_S_FIELD_NUMBER: _ClassVar[int]
+    DISK_USED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DISK_FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DISK_TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    age_ms: int
+    epoch: int
+    requests_per_s: int
+    disk_used_bytes: int
+    disk_free_bytes: int
+    disk_total_bytes: int
+    def __init__(self, age_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., requests_per_s: _Optional[int] = ..., disk_used_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_total_bytes: _Optional[int] = ...) -> None: ...
 
 class Keyspace(_message.Message):
     __slots__ = ("keyspace_id", "name", "mode", "replicas_wanted", "n", "read_quorum", "write_quorum", "hash_tags", "default_level", "default_ttl_ms", "groups", "group_count", "epoch", "redis_db", "groups_in_transition", "destinations")

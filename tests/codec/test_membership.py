@@ -4,24 +4,26 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from dynakv import limits
 from dynakv.codec import membership
 from dynakv.codec.frame import response_matches
 from dynakv.core.gossip.messages import (
     Ack,
     GossipRequest,
-    NodeMeta,
     Ping,
     PingReq,
     PingReqAck,
     PushPull,
 )
 from dynakv.core.gossip.rumors import Rumor
+from dynakv.core.gossip.stats import NodeStats, StatsReport
 from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
 from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
 from dynakv.node.messages.peer import PeerResponse
 from dynakv.v1 import node_internal_pb2 as pb
+from dynakv.v1.ring_pb2 import MemberStats
 from tests.support.frames import (
     decode_request,
     round_trip_request,
@@ -75,26 +77,20 @@ def test_a_wall_clock_beyond_48_bits_is_rejected() -> None:
 counters = st.integers(0, 2**64 - 1)
 names = st.text(min_size=1, max_size=8)
 states = st.builds(MemberState, st.sampled_from(Liveness), counters)
-metas = st.builds(
-    NodeMeta,
-    counters,
-    st.text(max_size=8),
-    st.integers(0, 2**32 - 1),
-    st.integers(-(2**63), 2**63 - 1),
-    counters,
-    counters,
-)
+stats = st.builds(NodeStats, counters, counters, counters, clocks, st.integers(1 << 48, 1 << 63))
+ages = st.integers(0, limits.membership.STATS_AGE_MS_MAX)
+reports = st.lists(st.builds(StatsReport, names, counters, ages, stats), max_size=2).map(tuple)
 rumors = st.lists(st.builds(Rumor, names, states, names), max_size=4).map(tuple)
-members = st.lists(st.tuples(names, states, metas), max_size=4).map(tuple)
+members = st.lists(st.tuples(names, states), min_size=2, max_size=4).map(tuple)
 requests = st.one_of(
-    st.builds(Ping, counters, metas, rumors),
+    st.builds(Ping, counters, rumors, reports),
     st.builds(PingReq, counters, names, rumors),
-    st.builds(PushPull, counters, members),
+    st.builds(PushPull, counters, members, reports),
 )
 replies = st.one_of(
-    st.builds(Ack, counters, metas, rumors),
+    st.builds(Ack, counters, rumors, reports),
     st.builds(PingReqAck, counters, st.booleans(), rumors),
-    st.builds(PushPull, counters, members),
+    st.builds(PushPull, counters, members, reports),
 )
 
 
@@ -120,13 +116,25 @@ def test_inconsistent_columns_and_unknown_states_are_rejected() -> None:
     ):
         with pytest.raises(PeerError, match=message):
             decode_request(ping=pb.GossipPing(rumors=wrong))
-    with pytest.raises(PeerError, match="1 member states with 0 metadata entries"):
-        decode_request(push_pull=pb.PushPull(members=good))
+
+
+def test_too_many_or_impossible_statistics_are_rejected() -> None:
+    too_old = MemberStats(age_ms=limits.membership.STATS_AGE_MS_MAX + 1)
+    too_free = MemberStats(disk_free_bytes=2, disk_total_bytes=1)
+    for wrong, message in (
+        ([pb.StatsReport()] * (limits.membership.STATS_REPORTS_MAX + 1), "9 statistics reports"),
+        ([pb.StatsReport(stats=too_old)], "age_ms"),
+        ([pb.StatsReport(stats=too_free)], "disk_free_bytes is 2"),
+    ):
+        with pytest.raises(PeerError, match=message):
+            decode_request(ping=pb.GossipPing(reports=wrong))
+    with pytest.raises(PeerError, match="the maximum is 0"):
+        decode_request(push_pull=pb.PushPull(reports=[pb.StatsReport()]))
 
 
 def test_a_gossip_response_matches_only_its_own_request_type() -> None:
-    ping, ping_req, push_pull = Ping(1, NodeMeta(), ()), PingReq(1, "a", ()), PushPull(1, ())
-    ack, ping_req_ack = Ack(1, NodeMeta(), ()), PingReqAck(1, True, ())
+    ping, ping_req, push_pull = Ping(1, ()), PingReq(1, "a", ()), PushPull(1, ())
+    ack, ping_req_ack = Ack(1, ()), PingReqAck(1, True, ())
     matching = [(ping, ack), (ping_req, ping_req_ack), (push_pull, push_pull)]
     for request in (ping, ping_req, push_pull):
         for reply in (ack, ping_req_ack, push_pull):

@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.store import operations
-from dynakv.core.store.disk_space import DiskUsage, reserve_bytes
+from dynakv.core.store.disk_space import DiskSpace, DiskUsage, reserve_bytes
 from dynakv.core.store.operations import ReadRecordsResult
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.errors import ErrorKind, StorageError
@@ -590,20 +590,21 @@ def test_disk_usage_includes_writes_since_the_last_measurement() -> None:
 
         harness = DriverHarness()
         total, reserve = 1 << 40, reserve_bytes(1 << 40)
-        harness.disk.space = (reserve, total)
+        harness.disk.space = DiskSpace(0, reserve, total)
         await harness.emit()
         assert not harness.fake.events
         await harness.emit(merge(1))
         await harness.emit()  # Queued writes already count as used space.
         assert last_usage() is DiskUsage.ALMOST_FULL
-        harness.disk.space = (reserve * 2, total)
+        harness.disk.space = DiskSpace(0, reserve * 2, total)
         await harness.emit()
         assert last_usage() is DiskUsage.NORMAL
-        harness.disk.space = (reserve, total)
+        harness.disk.space = DiskSpace(0, reserve, total)
         harness.disk.commit()
         await run_iterations()
         await harness.emit()
         assert last_usage() is DiskUsage.NORMAL  # The new measurement already includes that commit.
+        assert harness.fake.disk_space is harness.disk.space
         await harness.emit(merge(2))
         harness.disk.commit()
         await run_iterations()

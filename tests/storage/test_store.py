@@ -360,11 +360,12 @@ def test_close_finishes_submitted_commits(tmp_path: Path) -> None:
     with_store(tmp_path, scenario)
 
 
-def test_free_bytes_are_cached(tmp_path: Path) -> None:
+def test_the_disk_space_is_cached(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        found = store.free_bytes()
-        assert 0 < found[0] < found[1]
-        assert store.free_bytes() is found
+        found = store.disk_space()
+        assert 0 < found.free_bytes < found.total_bytes
+        assert found.used_bytes >= store.database.stat().st_size > 0
+        assert store.disk_space() is found
 
     with_store(tmp_path, scenario)
 
@@ -379,7 +380,7 @@ def test_an_almost_full_disk_triggers_a_flush_before_the_log_is_full(
 
     async def scenario(store: Store) -> None:
         await store.commit([put(b"k", b"v")])
-        store.free_bytes()
+        store.disk_space()
         await asyncio.sleep(0)
         assert flushed_sequence() == 0
         monkeypatch.setattr(limits.storage, "DISK_RESERVE_SHARE", 1.0)
@@ -387,7 +388,7 @@ def test_an_almost_full_disk_triggers_a_flush_before_the_log_is_full(
         monkeypatch.setattr(limits.storage, "FREE_SPACE_POLL_MS", 0)
         async with asyncio.timeout(60):
             while flushed_sequence() == 0:
-                store.free_bytes()
+                store.disk_space()
                 await asyncio.sleep(0.001)
 
     with_store(tmp_path, scenario)
@@ -396,7 +397,7 @@ def test_an_almost_full_disk_triggers_a_flush_before_the_log_is_full(
 def test_the_store_fails_if_free_space_cannot_be_measured(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         (tmp_path / "node").rename(tmp_path / "gone")
-        assert store.free_bytes() == (0, 1)
+        assert store.disk_space().free_bytes == 0
         assert "No such file or directory" in str(store.failure)
 
     with_store(tmp_path / "node", scenario)

@@ -7,7 +7,7 @@ from typing import Any
 
 from dynakv.core.record import Row, RowKey, make_record
 from dynakv.core.store import operations as store_operations
-from dynakv.core.store.disk_space import DiskUsage
+from dynakv.core.store.disk_space import DiskSpace, DiskUsage
 from dynakv.core.store.operations import MergeRecords, ReadRecords, ReadRecordsResult
 from dynakv.node.messages.client import GetRequest
 from dynakv.node.messages.effects import STORE, Effect, Now, SendRequest
@@ -64,7 +64,7 @@ class FakeDisk:
         self.commits: deque[tuple[list[Any], Callable[[Any], None]]] = deque()
         self.reads: deque[tuple[list[Any], Callable[[Any], None]]] = deque()
         self.commit_sequence = 0
-        self.space = (1 << 40, 1 << 40)  # Free and total bytes.
+        self.space = DiskSpace(0, 1 << 40, 1 << 40)
 
     def commit_soon(self, operations: list[Any], callback: Callable[[Any], None]) -> None:
         self.commits.append((operations, callback))
@@ -72,7 +72,7 @@ class FakeDisk:
     def read_soon(self, requests: list[Any], callback: Callable[[Any], None]) -> None:
         self.reads.append((requests, callback))
 
-    def free_bytes(self) -> tuple[int, int]:
+    def disk_space(self) -> DiskSpace:
         return self.space
 
     def commit(self) -> list[Any]:
@@ -138,6 +138,9 @@ class FakeNode:
         if backlogged != self.backlogged:
             self.backlogged = backlogged
             self.events.append(("disk behind", backlogged))
+
+    def set_disk_space(self, disk_space: DiskSpace) -> None:
+        self.disk_space = disk_space
 
     def set_disk_usage(self, usage: DiskUsage) -> None:
         if usage != self.usage:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.codec.layout import encode_keyspace, encode_member, encode_member_changes
-from dynakv.codec.membership import LIVENESS_TO_PROTO
+from dynakv.codec.membership import LIVENESS_TO_PROTO, fill_member_stats
 from dynakv.core.topology.layout import Keyspace, Layout, NodeId
 from dynakv.core.topology.transition import change_progress, final_layout
 from dynakv.interfaces import NodeView
@@ -38,7 +38,7 @@ class RingState:
     ) -> ring_pb2.GetRingStateResponse:
         """Return the members, keyspaces and replica placement, and the nodes waiting to join.
 
-        Each member's up or down state is this node's own view.
+        Each member's up or down state is this node's own view. Its statistics come from gossip.
         """
         del request, context
         layout = self._node.layout()
@@ -57,6 +57,8 @@ class RingState:
                 member.state = ring_pb2.MEMBER_STATE_UP if view.up else ring_pb2.MEMBER_STATE_DOWN
                 member.client_address = view.client_address
                 member.gossip = LIVENESS_TO_PROTO[view.gossip]
+                if view.report is not None:
+                    fill_member_stats(member.stats, view.report)
         if layout.change is not None and layout.change.started_ms:
             response.change.elapsed_ms = max(0, self._wall_ms() - layout.change.started_ms)
         if self._join_requests is not None:

@@ -7,30 +7,16 @@ cluster gets no information and is treated as if it had not responded.
 from msgspec import Struct
 
 from dynakv.core.gossip.rumors import Rumor
+from dynakv.core.gossip.stats import StatsReport
 from dynakv.core.gossip.suspicion import MemberState
-
-
-class NodeMeta(Struct, frozen=True, array_like=True, gc=False):
-    """Information that a node gossips about itself. A higher `sequence` is newer.
-
-    A node fills in only `version` and `clock_offset_ms`. Its peers store and forward the
-    information, but nothing uses it.
-    """
-
-    sequence: int = 0
-    version: str = ""
-    load: int = 0  # in thousandths of the node's capacity for concurrent requests
-    clock_offset_ms: int = 0
-    disk_used_bytes: int = 0
-    disk_free_bytes: int = 0
 
 
 class Ping(Struct, frozen=True, array_like=True, tag=True, gc=False):
     """A direct probe, which checks that the receiver is alive and carries member updates to it."""
 
     cluster_id: int
-    meta: NodeMeta
     rumors: tuple[Rumor, ...]
+    reports: tuple[StatsReport, ...] = ()
 
 
 class PingReq(Struct, frozen=True, array_like=True, tag=True, gc=False):
@@ -42,21 +28,22 @@ class PingReq(Struct, frozen=True, array_like=True, tag=True, gc=False):
 
 
 class PushPull(Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """A full state exchange: the ID, state and metadata of every member that the sender knows.
+    """A full state exchange: the ID, state and statistics of every member that the sender knows.
 
     The receiver responds with a `PushPull` of its own.
     """
 
     cluster_id: int
-    members: tuple[tuple[str, MemberState, NodeMeta], ...]
+    members: tuple[tuple[str, MemberState], ...]
+    reports: tuple[StatsReport, ...] = ()
 
 
 class Ack(Struct, frozen=True, array_like=True, tag=True, gc=False):
     """The response to a `Ping`."""
 
     cluster_id: int
-    meta: NodeMeta
     rumors: tuple[Rumor, ...]
+    reports: tuple[StatsReport, ...] = ()
 
 
 class PingReqAck(Struct, frozen=True, array_like=True, tag=True, gc=False):

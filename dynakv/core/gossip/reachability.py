@@ -16,6 +16,7 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 from dynakv import limits
+from dynakv.core.gossip.stats import StatsReport
 from dynakv.core.gossip.suspicion import Liveness
 
 
@@ -26,6 +27,7 @@ class MemberView(Struct, frozen=True, gc=False):
     client_address: str  # address of its KVStore service; empty until the member has reported it
     clock_offset_ms: int | None  # its clock minus the local clock; None until measured
     gossip: Liveness = Liveness.ALIVE  # its liveness according to gossip
+    report: StatsReport | None = None  # its newest statistics; None until gossip has brought any
 
 
 class Reachability:

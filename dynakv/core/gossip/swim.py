@@ -17,10 +17,9 @@ A node that detects a pause of its own process does not blame its peers for it. 
 failures of probes that were in flight, extends all suspicions by the length of the pause, and
 degrades its local health, which lengthens its timeouts.
 
-Pings, acks and push-pulls also carry `NodeMeta`. It holds a node's version and clock offset. Nodes
-store and forward it, but nothing uses it yet. Gossip never decides data placement and never counts
-towards a quorum. Only `add_member` and `remove_member` change the member list, so a removed node
-cannot rejoin through gossip.
+Pings, acks and push-pulls also carry the members' statistics (`stats.py`). Gossip never decides
+data placement and never counts towards a quorum. Only `add_member` and `remove_member` change the
+member list, so a removed node cannot rejoin through gossip.
 
 The module is pure. The caller supplies the time, the random number generator and a function that
 sends requests. `suspicion.py` cites the two papers.
@@ -31,14 +30,12 @@ from random import Random
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.gossip.messages import (
     Ack,
     GossipRequest,
     GossipResponse,
-    NodeMeta,
     NotAMember,
     Ping,
     PingReq,
@@ -46,6 +43,7 @@ from dynakv.core.gossip.messages import (
     PushPull,
 )
 from dynakv.core.gossip.rumors import Rumor, RumorQueue
+from dynakv.core.gossip.stats import StatsReport, StatsTable
 from dynakv.core.gossip.suspicion import (
     COUNTER_MAX,
     Liveness,
@@ -84,17 +82,6 @@ class GossipIntervals(Struct, frozen=True):
 
 
 INITIAL_STATE: Final = MemberState(Liveness.ALIVE, 0)
-NO_META: Final = NodeMeta()
-
-
-class _Member:
-    """The last known state and metadata of another member."""
-
-    __slots__ = ("meta", "state")
-
-    def __init__(self) -> None:
-        self.state = INITIAL_STATE
-        self.meta = NO_META
 
 
 class Swim:
@@ -109,18 +96,19 @@ class Swim:
         random: Random,
         send_request: SendGossipRequest,
         now_ms: int,
+        start_sequence: int = 0,
     ) -> None:
-        """Start with all other members considered alive."""
+        """Start with all other members considered alive. `StatsTable` gets `start_sequence`."""
         self.node_id = node_id
         self.cluster_id = cluster_id
         self.health = LocalHealth()
-        self.meta = NO_META
+        self.stats = StatsTable(node_id, start_sequence)
         self._local_state = INITIAL_STATE
         self._intervals = intervals
         self._random = random
         self._send_request = send_request
         self._now_ms = now_ms
-        self._members = {m: _Member() for m in sorted(members) if m != node_id}
+        self._members = {m: INITIAL_STATE for m in sorted(members) if m != node_id}
         self._suspects: dict[str, Suspicion] = {}  # exactly the members in state SUSPECT
         self._rumors = RumorQueue()
         self._round: list[str] = []  # members still to probe in this round, in reverse order
@@ -133,25 +121,17 @@ class Swim:
 
     def states(self) -> dict[str, Liveness]:
         """Return the liveness of every other member, by node ID."""
-        return {node_id: member.state.liveness for node_id, member in self._members.items()}
-
-    def meta_of(self, node_id: str) -> NodeMeta:
-        """Return the most recent metadata that this node has received for a member."""
-        return self._members[node_id].meta
+        return {node_id: state.liveness for node_id, state in self._members.items()}
 
     def take_changes(self) -> list[tuple[str, Liveness]]:
         """Return the liveness changes since the last call, oldest first."""
         changes, self._changes = self._changes, []
         return changes
 
-    def set_meta(self, meta: NodeMeta) -> None:
-        """Set the metadata that this node publishes from now on."""
-        self.meta = replace(meta, sequence=self.meta.sequence + 1)
-
     def add_member(self, node_id: str) -> None:
         """Add a member, and schedule its probe at a random position in the current round."""
         if node_id != self.node_id and node_id not in self._members:
-            self._members[node_id] = _Member()
+            self._members[node_id] = INITIAL_STATE
             self._round.insert(self._random.randrange(len(self._round) + 1), node_id)
 
     def remove_member(self, node_id: str) -> None:
@@ -159,6 +139,15 @@ class Swim:
         self._members.pop(node_id, None)
         self._suspects.pop(node_id, None)
         self._rumors.remove(node_id)
+        self.stats.remove(node_id)
+
+    def announce(self, now_ms: int) -> None:
+        """Send extra pings for a short time, so that news about this node spreads quickly.
+
+        The rumor that causes them repeats this node's current state, so no receiver passes it on.
+        """
+        self._advance_time(now_ms)
+        self._queue_rumor(Rumor(self.node_id, self._local_state, self.node_id))
 
     def leave(self) -> None:
         """Announce at the next tick that this node is shutting down."""
@@ -183,7 +172,7 @@ class Swim:
         for node_id in [
             n for n, suspicion in self._suspects.items() if now_ms >= suspicion.deadline_ms
         ]:
-            state = MemberState(Liveness.DEAD, self._members[node_id].state.counter)
+            state = MemberState(Liveness.DEAD, self._members[node_id].counter)
             self._apply_rumor(Rumor(node_id, state, self.node_id))
         if now_ms >= self._next_probe_ms:
             self._next_probe_ms = now_ms + self.health.scale(self._intervals.probe_ms)
@@ -225,11 +214,11 @@ class Swim:
             respond(NotAMember(self.cluster_id))
             return
         match request:
-            case Ping(_, meta, rumors):
-                self._apply_updates(sender, meta, rumors)
-                respond(Ack(self.cluster_id, self.meta, self._take_rumors(sender)))
+            case Ping(_, rumors, reports):
+                self._apply_updates(rumors, reports)
+                respond(Ack(self.cluster_id, self._take_rumors(sender), self.stats.take(now_ms)))
             case PingReq(_, target, rumors):
-                self._apply_updates(sender, NO_META, rumors)
+                self._apply_updates(rumors)
                 self._handle_ping_req(sender, target, respond)
             case PushPull():
                 respond(self._make_push_pull())
@@ -343,10 +332,10 @@ class Swim:
         match response:
             case NotAMember():
                 return False
-            case Ack(_, meta, rumors):
-                self._apply_updates(node_id, meta, rumors)
+            case Ack(_, rumors, reports):
+                self._apply_updates(rumors, reports)
             case PingReqAck(_, _, rumors):
-                self._apply_updates(node_id, NO_META, rumors)
+                self._apply_updates(rumors)
             case PushPull():
                 self._merge(node_id, response)
         return True
@@ -367,23 +356,13 @@ class Swim:
 
     def _suspect(self, node_id: str) -> None:
         if node_id in self._members:
-            state = MemberState(Liveness.SUSPECT, self._members[node_id].state.counter)
+            state = MemberState(Liveness.SUSPECT, self._members[node_id].counter)
             self._apply_rumor(Rumor(node_id, state, self.node_id))
 
-    def _apply_updates(self, sender: str, meta: NodeMeta, rumors: Iterable[Rumor]) -> None:
-        member = self._members[sender]
-        if meta.sequence > member.meta.sequence or self._has_restarted(meta, member):
-            member.meta = meta
+    def _apply_updates(self, rumors: Iterable[Rumor], reports: Iterable[StatsReport] = ()) -> None:
+        self.stats.merge(reports, self._members, self._now_ms)
         for rumor in rumors:
             self._apply_rumor(rumor)
-
-    @staticmethod
-    def _has_restarted(meta: NodeMeta, member: _Member) -> bool:
-        """Return True if the metadata's sequence went backwards, which means the member restarted.
-
-        A sequence of 0 means that the message carried no metadata.
-        """
-        return 0 < meta.sequence < member.meta.sequence
 
     def _apply_rumor(self, rumor: Rumor) -> None:
         """Apply a rumor and queue it for other members, if it contains new information."""
@@ -391,20 +370,20 @@ class Swim:
         if node_id == self.node_id:
             self._handle_rumor_about_self(state)
             return
-        member = self._members.get(node_id)
-        if member is None:
+        known = self._members.get(node_id)
+        if known is None:
             return
-        if overrides(state, member.state):
-            previous, member.state = member.state.liveness, state
+        if overrides(state, known):
+            self._members[node_id] = state
             self._suspects.pop(node_id, None)
             if state.liveness is Liveness.SUSPECT:
                 self._suspects[node_id] = self._new_suspicion(rumor)
-            if state.liveness is not previous:
+            if state.liveness is not known.liveness:
                 self._changes.append((node_id, state.liveness))
             self._queue_rumor(rumor)
         elif (
             node_id in self._suspects
-            and state == member.state
+            and state == known
             and self._suspects[node_id].confirm(rumor.reporter)
         ):
             self._queue_rumor(rumor)
@@ -412,7 +391,7 @@ class Swim:
     def _new_suspicion(self, rumor: Rumor) -> Suspicion:
         """Create the timer of a newly suspected member. Other members' reports can shorten it."""
         gone = (Liveness.DEAD, Liveness.LEFT)
-        confirmers = sum(m.state.liveness not in gone for m in self._members.values()) - 1
+        confirmers = sum(state.liveness not in gone for state in self._members.values()) - 1
         timeout_range_ms = (self._intervals.suspicion_min_ms, self._intervals.suspicion_max_ms)
         return Suspicion(rumor.reporter, confirmers, self._now_ms, timeout_range_ms)
 
@@ -441,25 +420,19 @@ class Swim:
 
         The states are second-hand, so they do not count as confirmations of an existing suspicion.
         """
-        for node_id, state, meta in push_pull.members:
-            if node_id == sender:
-                self._apply_updates(sender, meta, ())
-            elif node_id in self._members and meta.sequence > self._members[node_id].meta.sequence:
-                self._members[node_id].meta = meta
-            current = (
-                self._members[node_id].state if node_id in self._members else self._local_state
-            )
-            if overrides(state, current):
+        self.stats.merge(push_pull.reports, self._members, self._now_ms)
+        for node_id, state in push_pull.members:
+            if overrides(state, self._members.get(node_id, self._local_state)):
                 self._apply_rumor(Rumor(node_id, state, sender))
 
     # --- Outgoing messages ----------------------------------------------------------------------
 
     def _make_ping(self, node_id: str) -> Ping:
-        return Ping(self.cluster_id, self.meta, self._take_rumors(node_id))
+        return Ping(self.cluster_id, self._take_rumors(node_id), self.stats.take(self._now_ms))
 
     def _make_push_pull(self) -> PushPull:
-        others = ((m, member.state, member.meta) for m, member in self._members.items())
-        return PushPull(self.cluster_id, ((self.node_id, self._local_state, self.meta), *others))
+        members = ((self.node_id, self._local_state), *self._members.items())
+        return PushPull(self.cluster_id, members, self.stats.reports(self._now_ms))
 
     def _take_rumors(self, to: str) -> tuple[Rumor, ...]:
         """Select the rumors to piggyback on a message.
@@ -467,9 +440,9 @@ class Swim:
         If the recipient is not considered alive, that rumor goes first so that it can be refuted.
         """
         first: list[Rumor] = []
-        member = self._members.get(to)  # the recipient may have been removed since its request
-        if member is not None and member.state.liveness is not Liveness.ALIVE:
-            first = [Rumor(to, member.state, self.node_id)]
+        state = self._members.get(to)  # the recipient may have been removed since its request
+        if state is not None and state.liveness is not Liveness.ALIVE:
+            first = [Rumor(to, state, self.node_id)]
         return self._rumors.take(len(self._members) + 1, first)
 
     def _queue_rumor(self, rumor: Rumor) -> None:
@@ -481,11 +454,11 @@ class Swim:
         """Return up to `count` random members that are alive, other than `exclude`."""
         alive = [
             node_id
-            for node_id, member in self._members.items()
-            if node_id != exclude and member.state.liveness is Liveness.ALIVE
+            for node_id, state in self._members.items()
+            if node_id != exclude and state.liveness is Liveness.ALIVE
         ]
         return self._random.sample(alive, min(count, len(alive)))
 
     def _liveness(self, node_id: str) -> Liveness:
-        member = self._members.get(node_id)
-        return member.state.liveness if member else Liveness.LEFT
+        state = self._members.get(node_id)
+        return state.liveness if state else Liveness.LEFT

@@ -12,7 +12,17 @@ accepts no writes at all.
 
 from enum import IntEnum
 
+from msgspec import Struct
+
 from dynakv import limits
+
+
+class DiskSpace(Struct, frozen=True, gc=False):
+    """One measurement of a node's disk. All values are 0 before the first measurement."""
+
+    used_bytes: int = 0  # The size of the database and its write-ahead log.
+    free_bytes: int = 0  # The available space of the file system.
+    total_bytes: int = 0  # The size of the file system.
 
 
 class DiskUsage(IntEnum):

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from dynakv.core.store import metadata
 from dynakv.core.store.cache import RecordCache
-from dynakv.core.store.disk_space import DiskUsage
+from dynakv.core.store.disk_space import DiskSpace, DiskUsage
 from dynakv.core.store.merkle import MerkleTrees
 from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.layout import NodeId
@@ -37,6 +37,7 @@ class LocalStore:
             reads. Each maps to the replicas whose data has been merged since then.
         former_groups: The shard groups that this node no longer replicates.
         count_queue: Runs the key counts on disk one at a time.
+        disk_space: The last measurement of the disk, which gossip publishes.
         disk_usage: The fill level of the disk.
         disk_backlogged: True while so many writes wait for the disk that new ones are rejected.
     """
@@ -56,6 +57,7 @@ class LocalStore:
         }
         self.former_groups = FormerGroups(self.recovering)
         self.count_queue = SerialQueue()
+        self.disk_space = DiskSpace()
         self.disk_usage = DiskUsage.NORMAL
         self.disk_backlogged = False
 

@@ -2,8 +2,10 @@
 
 A node applies a layout only after it is on its disk. The header of every message between nodes
 carries the sender's *epoch*, the version number of its layout. A node that sees a newer epoch
-fetches that layout, which also completes any change whose distribution was interrupted. New layouts
-are created in `node/topology/changes.py`.
+fetches that layout from the sender, or from another peer that has it if that fails. This also
+completes any change whose distribution was interrupted. Gossip messages take each new epoch to the
+nodes that the meta leader cannot reach (`node/membership/gossip.py`). New layouts are created in
+`node/topology/changes.py`.
 
 A data directory that was restored from a backup may have lost a newer layout. The node therefore
 stays marked as *restored* until enough cluster members have responded since it started, and none
@@ -174,7 +176,12 @@ class LayoutSync:
         """Return True if a peer was seen with this cluster metadata version or a newer one."""
         return (self._ctx.peers[peer].epoch or 0) >= epoch
 
-    def _fetch_from(self, peer: str) -> None:
+    def _fetch_from(self, peer: str, failed: tuple[str, ...] = ()) -> None:
+        """Fetch a peer's layout. If that fails, try each other peer that has a newer one once.
+
+        Waiting for the next header instead is not enough. A peer that this node cannot reach may
+        send so many messages that it would be chosen every time.
+        """
         ctx = self._ctx
         if self._fetching:
             return
@@ -184,6 +191,13 @@ class LayoutSync:
             self._fetching = False
             if isinstance(response, FetchLayoutResponse):
                 self.receive(response.layout, partial(self._check_for_conflict, peer))
+                return
+            tried = (*failed, peer)
+            for other in ctx.peers.ids:
+                is_ahead = self.peer_has_epoch(other, self._newest_epoch + 1)
+                if is_ahead and other not in tried and ctx.peers.is_up(other):
+                    self._fetch_from(other, tried)
+                    return
 
         ctx.runtime.send_request(
             peer,

@@ -16,13 +16,16 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from dynakv.core.gossip.messages import GossipRequest, GossipResponse, NodeMeta, PushPull
+from dynakv.core.gossip.messages import GossipRequest, GossipResponse, PushPull
+from dynakv.core.gossip.stats import NodeStats
 from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.gossip.swim import GossipIntervals, Swim
 
 DELAY_MS_MAX: Final = 50
 LOSS_PERCENT: Final = 5
 SIZES: Final = (3, 5, 10, 20, 50, 100, 200)
+_START_WALL_MS: Final = 1_700_000_000_000
+_STATS: Final = NodeStats(10, 5_000, 1 << 34, 1 << 38, 1 << 39)  # values of a realistic size
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 Event = Callable[[], None]
@@ -129,8 +132,9 @@ class GossipSimulation:
                 name, to, request, timeout_ms, callback
             ),
             self.now_ms,
+            start_sequence=_START_WALL_MS + self.now_ms,
         )
-        gossip.set_meta(NodeMeta(version="0.1.0", load=100, disk_used_bytes=1 << 30))
+        gossip.stats.publish(_STATS, self.now_ms)
         return gossip
 
     def _at(self, at_ms: int, name: str, event: Event) -> None:

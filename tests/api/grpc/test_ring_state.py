@@ -7,6 +7,8 @@ from msgspec.structs import replace
 
 from dynakv.api.grpc.ring_state import RingState
 from dynakv.codec.layout import LEVEL_TO_PROTO
+from dynakv.core.gossip.reachability import MemberView
+from dynakv.core.gossip.stats import NodeStats, StatsReport
 from dynakv.core.topology.layout import (
     ConsistencyLevel,
     KeyspaceSettings,
@@ -34,6 +36,22 @@ def test_members_have_their_layout_fields_and_their_reachability(node: Any) -> N
         ("n2", "127.0.0.1:2", "z2", 1, pb.MEMBER_STATE_DOWN),
         ("n3", "127.0.0.1:3", "z3", 1, pb.MEMBER_STATE_UNSPECIFIED),
     ]
+
+
+def test_members_have_their_gossiped_statistics_if_any_are_known(node: Any) -> None:
+    report = StatsReport("n2", 9, 1_500, NodeStats(1, 2, 3, 4, 5))
+    views = {"n1": MemberView(True, "", 0), "n2": MemberView(False, "", None, report=report)}
+    node.member_views = lambda: views
+    n1, n2, _ = get_ring_state(node).members
+    assert not n1.HasField("stats")
+    assert n2.stats == pb.MemberStats(
+        age_ms=1_500,
+        epoch=1,
+        requests_per_s=2,
+        disk_used_bytes=3,
+        disk_free_bytes=4,
+        disk_total_bytes=5,
+    )
 
 
 def test_replicas_are_indices_into_the_members(node: Any) -> None:

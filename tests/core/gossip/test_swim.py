@@ -12,7 +12,6 @@ from dynakv.core.gossip.messages import (
     Ack,
     GossipRequest,
     GossipResponse,
-    NodeMeta,
     NotAMember,
     Ping,
     PingReq,
@@ -20,6 +19,7 @@ from dynakv.core.gossip.messages import (
     PushPull,
 )
 from dynakv.core.gossip.rumors import Rumor
+from dynakv.core.gossip.stats import NodeStats, StatsReport
 from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.gossip.swim import GossipIntervals, ResponseCallback, Swim
 
@@ -85,7 +85,7 @@ class GossipNode:
 def successful_response(request: GossipRequest) -> GossipResponse:
     match request:
         case Ping():
-            return Ack(CLUSTER, NodeMeta(), ())
+            return Ack(CLUSTER, ())
         case PingReq():
             return PingReqAck(CLUSTER, True, ())
         case PushPull():
@@ -97,7 +97,7 @@ def rumor(name: str, state: Liveness, counter: int, accuser: str = "a") -> Rumor
 
 
 def ping_with(*rumors: Rumor) -> Ping:
-    return Ping(CLUSTER, NodeMeta(), rumors)
+    return Ping(CLUSTER, rumors)
 
 
 def test_every_member_is_probed_once_a_round() -> None:
@@ -198,8 +198,8 @@ def test_a_suspect_is_sent_the_rumor_first_and_refutes_it_with_a_higher_counter(
 def test_a_restarted_node_adopts_its_previous_counter() -> None:
     member = GossipNode("a")
     states = (
-        ("me", MemberState(Liveness.ALIVE, 9), NodeMeta()),
-        ("a", MemberState(Liveness.ALIVE, 0), NodeMeta()),
+        ("me", MemberState(Liveness.ALIVE, 9)),
+        ("a", MemberState(Liveness.ALIVE, 0)),
     )
     member.receive("a", PushPull(CLUSTER, states), 10)
     (response,) = member.receive("a", ping_with(rumor("me", Liveness.SUSPECT, 9)), 20)
@@ -236,19 +236,19 @@ def test_dead_members_are_still_probed_so_that_they_can_refute() -> None:
     assert probes[-1].request == ping_with(rumor("a", Liveness.DEAD, 0, "me"))
     probes[-1].callback(None, 2_400)
     assert member.take_sent() == []  # a dead member gets no indirect probes
-    probes[-1].callback(Ack(CLUSTER, NodeMeta(), (rumor("a", Liveness.ALIVE, 1),)), 2_450)
+    probes[-1].callback(Ack(CLUSTER, (rumor("a", Liveness.ALIVE, 1),)), 2_450)
     assert member.liveness("a") is Liveness.ALIVE
 
 
 def test_messages_from_other_clusters_and_unknown_nodes_are_rejected() -> None:
     member = GossipNode("a", "b")
     false_rumor = (rumor("b", Liveness.DEAD, 5),)
-    assert member.receive("a", Ping(8, NodeMeta(), false_rumor), 10) == [NotAMember(CLUSTER)]
-    assert member.receive("x", Ping(CLUSTER, NodeMeta(), false_rumor), 10) == [NotAMember(CLUSTER)]
+    assert member.receive("a", Ping(8, false_rumor), 10) == [NotAMember(CLUSTER)]
+    assert member.receive("x", Ping(CLUSTER, false_rumor), 10) == [NotAMember(CLUSTER)]
     assert member.liveness("b") is Liveness.ALIVE
     member.gossip.tick(999)
     first = next(s for s in member.take_sent() if isinstance(s.request, Ping))
-    first.callback(Ack(8, NodeMeta(), false_rumor), 1_010)
+    first.callback(Ack(8, false_rumor), 1_010)
     assert any(isinstance(s.request, PingReq) for s in member.take_sent())
     assert member.liveness("b") is Liveness.ALIVE
 
@@ -259,7 +259,7 @@ def test_a_removed_member_cannot_rejoin_through_gossip() -> None:
     member.gossip.remove_member("b")
     assert set(member.gossip.states()) == {"a"}
     member.receive("a", ping_with(rumor("b", Liveness.ALIVE, 99)), 5_000)
-    states = (("b", MemberState(Liveness.ALIVE, 100), NodeMeta()),)
+    states = (("b", MemberState(Liveness.ALIVE, 100)),)
     member.receive("a", PushPull(CLUSTER, states), 5_000)
     assert member.receive("b", ping_with(), 5_000) == [NotAMember(CLUSTER)]
     assert set(member.gossip.states()) == {"a"}
@@ -301,25 +301,30 @@ def test_probes_that_span_a_local_pause_cause_no_suspicion() -> None:
     assert set(member.gossip.states().values()) == {Liveness.ALIVE}
 
 
-def test_metadata_spreads_with_pings_and_push_pulls_and_the_newest_wins() -> None:
-    member = GossipNode("a", "b")
-    member.gossip.set_meta(NodeMeta(load=5))
-    assert member.gossip.meta == NodeMeta(sequence=1, load=5)
-    (response,) = member.receive("a", Ping(CLUSTER, NodeMeta(sequence=3, load=1), ()), 10)
-    assert response == Ack(CLUSTER, NodeMeta(sequence=1, load=5), ())
-    old, new = NodeMeta(sequence=2, load=9), NodeMeta(sequence=4, load=7)
-    initial = MemberState(Liveness.ALIVE, 0)
-    member.receive("b", PushPull(CLUSTER, (("a", initial, old), ("b", initial, new))), 20)
-    assert member.gossip.meta_of("a").load == 1
-    assert member.gossip.meta_of("b").load == 7
-    member.receive("a", Ping(CLUSTER, NodeMeta(sequence=1, load=2), ()), 30)  # a has restarted
-    assert member.gossip.meta_of("a").load == 2
+def test_statistics_travel_in_pings_acks_and_push_pulls_and_cause_no_rumors() -> None:
+    member = GossipNode("a", "b", "c")
+    of_a, of_b, of_c = (StatsReport(name, 3, 0, NodeStats(epoch=2)) for name in "abc")
+    member.gossip.stats.publish(NodeStats(epoch=1), 0)
+    own = StatsReport("me", 1, 0, NodeStats(epoch=1))
+    assert member.receive("a", Ping(CLUSTER, (), (of_a,)), 0) == [Ack(CLUSTER, (), (own, of_a))]
+    member.receive("a", PushPull(CLUSTER, (), (of_b,)), 0)
+    sent = member.run_until(999)
+    (probe,) = [s for s in sent if isinstance(s.request, Ping)]
+    (push_pull,) = [s.request for s in sent if isinstance(s.request, PushPull)]
+    assert isinstance(probe.request, Ping)
+    assert probe.request.rumors == ()
+    assert {report.node_id for report in probe.request.reports} == {"me", "a", "b"}
+    assert {report.node_id for report in push_pull.reports} == {"me", "a", "b"}
+    assert {state for _, state in push_pull.members} == {MemberState(Liveness.ALIVE, 0)}
+    probe.callback(Ack(CLUSTER, (), (of_c,)), 999)
+    member.gossip.remove_member("b")
+    assert {report.node_id for report in member.gossip.stats.reports(999)} == {"me", "a", "c"}
 
 
 def test_a_push_pull_does_not_confirm_a_suspicion() -> None:
     member = GossipNode("a", "b", "c")
     at_ms = member.suspect("a")
-    states = (("a", MemberState(Liveness.SUSPECT, 0), NodeMeta()),)
+    states = (("a", MemberState(Liveness.SUSPECT, 0)),)
     for other in ("b", "c"):
         member.receive(other, PushPull(CLUSTER, states), at_ms)
     member.run_until(at_ms + limits.membership.SUSPICION_MS_MIN + 1_000)
@@ -327,7 +332,7 @@ def test_a_push_pull_does_not_confirm_a_suspicion() -> None:
 
 
 def test_a_ping_req_is_answered_in_time_with_the_result_of_the_ping() -> None:
-    for outcome, reached in ((Ack(CLUSTER, NodeMeta(), ()), True), (None, False)):
+    for outcome, reached in ((Ack(CLUSTER, ()), True), (None, False)):
         member = GossipNode("a", "b")
         responses: list[GossipResponse] = []
         member.gossip.handle_request("a", PingReq(CLUSTER, "b", ()), 10, responses.append)

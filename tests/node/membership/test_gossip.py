@@ -1,10 +1,12 @@
 """Tests for gossip between nodes, and for its independence from the heartbeats."""
 
+from unittest.mock import patch
+
 from dynakv import limits
-from dynakv.core.gossip.messages import Ack, NodeMeta, Ping, PushPull
+from dynakv.core.gossip.messages import Ack, Ping, PushPull
 from dynakv.core.gossip.rumors import Rumor
 from dynakv.core.gossip.suspicion import Liveness, MemberState
-from dynakv.core.gossip.swim import GossipIntervals
+from dynakv.core.gossip.swim import GossipIntervals, Swim
 from dynakv.node.membership.gossip import scale_intervals
 from dynakv.node.messages.effects import SendRequest
 from dynakv.node.messages.peer import CONTROL_REQUESTS, FailureReason, PeerFailure
@@ -18,7 +20,7 @@ def gossip_states(cluster: Cluster, node: str) -> dict[str, Liveness]:
 
 def ping(cluster: Cluster, cluster_id: int | None = None, *rumors: Rumor) -> Ping:
     own = cluster.nodes["n1"].layout.cluster_id
-    return Ping(own if cluster_id is None else cluster_id, NodeMeta(), rumors)
+    return Ping(own if cluster_id is None else cluster_id, rumors)
 
 
 def test_nodes_that_respond_to_each_other_are_alive() -> None:
@@ -90,9 +92,9 @@ def test_ping_and_push_pull_get_their_matching_responses() -> None:
     (ack,) = cluster.responses_to(901)
     (push_pull,) = cluster.responses_to(902)
     assert isinstance(ack, Ack)
-    assert ack.meta.version != ""
+    assert ack.reports[0].node_id == "n1"
     assert isinstance(push_pull, PushPull)
-    assert sorted(name for name, _, _ in push_pull.members) == ["n1", "n2", "n3"]
+    assert sorted(name for name, _ in push_pull.members) == ["n1", "n2", "n3"]
 
 
 def test_a_slow_gossip_response_does_not_mark_a_peer_as_slow() -> None:
@@ -107,6 +109,17 @@ def test_a_slow_gossip_response_does_not_mark_a_peer_as_slow() -> None:
     ]
     assert isinstance(request.message, CONTROL_REQUESTS)
     assert not context.runtime.latency.is_slow("n2", cluster.now.mono_ms + 400)
+
+
+def test_timers_do_not_accumulate_when_rumors_make_the_node_wake_earlier() -> None:
+    cluster = Cluster()
+    for counter in range(5):
+        rumor = Rumor("n2", MemberState(Liveness.ALIVE, counter + 1), "n3")
+        cluster.nodes["n1"].handle_request(901, ping(cluster, None, rumor), cluster.now, "n3")
+        cluster.pass_ms(1_300)
+    with patch.object(Swim, "tick", autospec=True, side_effect=Swim.tick) as tick:
+        cluster.pass_ms(2_000)
+    assert tick.call_count <= 3 * len(cluster.nodes)
 
 
 def test_all_intervals_except_the_pause_scale_with_the_heartbeat_interval() -> None:

@@ -406,7 +406,9 @@ def test_a_change_blocked_by_a_corrupt_row_continues_when_the_loss_is_accepted(
     cluster.failing.clear()
     cluster.pass_ms(6_000)
     apply(cluster, Replace(NodeId("n3"), new_member("n4")))
-    cluster.failing[second_source, MerkleCompareRequest] = FailureReason.CONNECTION_LOST
+    # Background repair, whose timing is random, must not bring the row to n4 before streaming does.
+    for node in (second_source, "n4"):
+        cluster.failing[node, MerkleCompareRequest] = FailureReason.CONNECTION_LOST
     cluster.admit("n4")
     cluster.pass_ms(3_000)
     cluster.failing.clear()

@@ -48,6 +48,21 @@ def test_a_failed_fetch_is_retried() -> None:
     assert epochs(cluster) == [2, 2, 2]
 
 
+def test_a_failed_fetch_continues_with_another_peer_that_has_the_layout() -> None:
+    cluster = led_by_n1()
+    cluster.failing["n3", PushLayoutRequest] = FailureReason.CONNECTION_LOST
+    cluster.hold("n1", FetchLayoutRequest)
+    cluster.submit(create(), "n1")
+    cluster.run()
+    for peer in ("n1", "n2"):
+        cluster.nodes["n3"].handle_header(cluster.nodes[peer].header(), cluster.now)
+    cluster.run()
+    assert ("n3", "n1") in cluster.requests_sent(FetchLayoutRequest)
+    assert epochs(cluster) == [2, 2, 1]
+    cluster.fail_held("n1", FailureReason.CONNECTION_LOST)
+    assert epochs(cluster) == [2, 2, 2]
+
+
 def test_a_layout_that_is_being_persisted_is_not_fetched_again() -> None:
     cluster = led_by_n1()
     # The push fails, so n3 has to fetch the layout.

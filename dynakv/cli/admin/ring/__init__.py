@@ -2,7 +2,7 @@
 
 Start with `show.py`, which prints the ring as `report.py` computes it and `svg.py` draws it.
 `staging.py` stages, applies and reverts changes, `plan.py` predicts how much data a change moves,
-and `progress.py` describes a running change.
+`progress.py` describes a running change, and `stats.py` formats the members' gossiped statistics.
 
 This package must not import `dynakv.cli.admin.status`.
 """

@@ -15,6 +15,12 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.cli.admin.ring.progress import ChangeProgress, change_progress, describe_change
+from dynakv.cli.admin.ring.stats import (
+    STATS_HEADINGS,
+    MemberStats,
+    format_stats_cells,
+    newest_stats,
+)
 from dynakv.cli.common.tables import GREEN, RED, align_columns, colorize
 from dynakv.client.codec import enum_name
 from dynakv.codec.layout import decode_member_changes
@@ -35,6 +41,7 @@ GOSSIP_STATES: Final = {
 }
 _HEADINGS: Final = [
     *("STATE", "NODE", "GOSSIP", "ZONE", "PEER ADDRESS"),
+    *STATS_HEADINGS,
     *("VNODES", "GROUPS", "IDEAL", "SHARE", "OWNERSHIP"),
 ]
 _STATE_COLORS: Final = {"UP": GREEN, "DOWN": RED}
@@ -57,6 +64,7 @@ class RingNode(Struct, frozen=True):
     # The number that it would have with a perfect balance of weights and zones.
     ideal_groups: float
     share: float  # Its fraction of all replicas, from 0 to 1.
+    stats: MemberStats | None = None  # None if gossip has brought none to the responding node.
 
 
 class Balance(Struct, frozen=True):
@@ -205,6 +213,7 @@ def _build_nodes(
             groups=group_counts[m.node_id],
             ideal_groups=round(float(shares.get(m.node_id, 0)) * len(placement), 2),
             share=round(group_counts[m.node_id] / copies, 6) if copies else 0.0,
+            stats=newest_stats([m]),
         )
         for m in members
     ]
@@ -242,10 +251,10 @@ def _node_lines(nodes: Sequence[RingNode], *, color: bool) -> Iterator[str]:
         bar = "#" * round(BAR_CHARACTERS * n.share / share_max)
         share = f"{100 * n.share:.1f} %"
         counts = [str(n.vnodes), str(n.groups), f"{n.ideal_groups:.1f}"]
-        rows.append(
-            [n.state.upper(), n.node, n.gossip, n.zone or "-", n.address, *counts, share, bar]
-        )
-    for line in align_columns(rows, right={5, 6, 7, 8}):
+        identity = [n.state.upper(), n.node, n.gossip, n.zone or "-", n.address]
+        rows.append([*identity, *format_stats_cells(n.stats), *counts, share, bar])
+    numbers = range(_HEADINGS.index("EPOCH"), _HEADINGS.index("OWNERSHIP"))
+    for line in align_columns(rows, right=set(numbers)):
         yield colorize_state(line) if color else line
 
 

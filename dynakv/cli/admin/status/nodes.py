@@ -1,7 +1,8 @@
 """The status and the problems of each node, for `dynakv-admin status`.
 
-A node's statistics come from the node itself. The exception is its clock offset, which is the
-median of the offsets that the other nodes have measured.
+A node's statistics come from the node itself. Its clock offset is the median of the offsets that
+the other nodes have measured. Its gossiped statistics are the newest that any node has, so they are
+also known for a node that does not respond.
 """
 
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.cli.admin.ring.report import GOSSIP_STATES
+from dynakv.cli.admin.ring.stats import MemberStats, describe_stats, newest_stats
 from dynakv.cli.admin.status.outage import format_percent
 from dynakv.cli.common import formats
 from dynakv.cli.common.fanout import ClusterReplies, NodeReply
@@ -80,6 +82,7 @@ class NodeReport(Struct, frozen=True):
     downtime_ms_max: int | None = None  # A node that is down for longer must rebuild its data.
     # Its gossip state on each other node, unless all report it as alive.
     gossip: dict[str, str] = {}
+    stats: MemberStats | None = None  # The newest statistics that it has published through gossip.
 
     @property
     def notes(self) -> list[str]:
@@ -115,6 +118,8 @@ class NodeReport(Struct, frozen=True):
         if self.gossip:
             states = ", ".join(f"{state} on {node}" for node, state in self.gossip.items())
             notes.append(f"has the gossip state {states}")
+        if self.state == "down" and self.stats is not None:
+            notes.append(describe_stats(self.stats))
         if self.gc_waits_for:
             waiting = sum(self.tombstones_waiting.values())
             blockers = ", ".join(self.gc_waits_for)
@@ -158,6 +163,8 @@ def _build_report(
 ) -> NodeReport:
     name = member.node_id
     reply = replies.get(name)
+    states = [other.state for other in replies.values() if other.state is not None]
+    stats = newest_stats(m for state in states for m in state.members if m.node_id == name)
     if reply is None or reply.state is None:
         failed_reply = cluster.replies.get(address) if address else None
         error = failed_reply.error if failed_reply else "no node knows its client address"
@@ -172,6 +179,7 @@ def _build_report(
             downtime_ms=downtime_ms,
             downtime_ms_max=downtime_ms_max,
             gossip=_gossip_states(name, replies),
+            stats=stats,
         )
     problems = list(_find_problems(name, reply, replies, layout))
     digest = f"{reply.state.digest:016x}"
@@ -185,6 +193,7 @@ def _build_report(
         problems,
         layout_digest=digest,
         gossip=_gossip_states(name, replies),
+        stats=stats,
     )
     if reply.status is None:
         return report
@@ -227,6 +236,7 @@ def _add_statistics(
         version=status.version,
         layout_digest=report.layout_digest,
         gossip=report.gossip,
+        stats=report.stats,
         counters=dict(sorted(status.counters.items())),
         hints=[
             PendingHints(h.node_id, h.rows, h.bytes, h.age_ms if h.HasField("age_ms") else None)

@@ -119,14 +119,23 @@ def test_a_keyspace_that_does_not_exist_is_a_usage_error() -> None:
 def test_the_table_of_three_nodes() -> None:
     state = state_of(FIVE[:3], down=["n3"])
     state.members[2].gossip = ring_pb2.GOSSIP_STATE_DEAD
+    stats = state.members[2].stats
+    stats.age_ms, stats.epoch, stats.requests_per_s = 42_000, 7, 1_200
+    stats.disk_used_bytes, stats.disk_free_bytes = 3 << 20, 1 << 30
     report = build_report(state, "small")
     lines = format_table(report, color=False).splitlines()
     assert lines[0] == "keyspace small: leaderless, 8 shard groups, N=2, R=1, W=2"
     assert lines[1] == f"layout epoch 1, digest {report.digest}, reported by n1"
-    header = "STATE  NODE  GOSSIP  ZONE  PEER ADDRESS     VNODES  GROUPS  IDEAL   SHARE  OWNERSHIP"
-    assert lines[3] == header
-    assert lines[4].startswith("UP     n1    alive   -     127.0.0.1:50151     128  ")
-    assert lines[6].startswith("DOWN   n3    dead    -     127.0.0.1:50153     128  ")
+    assert lines[3] == (
+        "STATE  NODE  GOSSIP  ZONE  PEER ADDRESS     EPOCH  REQ/S     DATA     FREE  AGE"
+        "  VNODES  GROUPS  IDEAL   SHARE  OWNERSHIP"
+    )
+    assert lines[4].startswith(
+        "UP     n1    alive   -     127.0.0.1:50151      ?      ?        ?        ?    ?     128  "
+    )
+    assert lines[6].startswith(
+        "DOWN   n3    dead    -     127.0.0.1:50153      7  1,200  3.0 MiB  1.0 GiB  42s     128  "
+    )
     assert lines[8].startswith("balance: min ")
     assert all(line == line.rstrip() for line in lines)
 

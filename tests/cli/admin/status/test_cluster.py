@@ -37,6 +37,23 @@ def test_an_unresponsive_node_is_down_even_if_its_peers_report_it_up() -> None:
     assert result.nodes[2].database_bytes is None
 
 
+def test_an_unresponsive_node_is_shown_with_the_newest_statistics_that_any_node_has() -> None:
+    replies = healthy() | {"n3:1": TIMED_OUT}
+    for address, age_ms, rate in (("n1:1", 9_000, 5), ("n2:1", 2_000, 1_200)):
+        ring = replies[address].state
+        assert ring is not None
+        stats = ring.members[2].stats
+        stats.age_ms, stats.epoch, stats.requests_per_s = age_ms, 1, rate
+        stats.disk_used_bytes, stats.disk_free_bytes = 3 << 20, 1 << 30
+    result = build_status(cluster_replies(replies))
+    assert format_table(result, color=False).endswith(
+        "- n3 reported through gossip 2s ago: layout epoch 1, 1,200 requests/s, 3.0 MiB of data,"
+        " 1.0 GiB free"
+    )
+    nodes = json.loads(format_json(result))["nodes"]
+    assert (nodes[0]["stats"], nodes[2]["stats"]["age_ms"]) == (None, 2_000)
+
+
 def test_one_of_five_down_leaves_every_key_a_quorum() -> None:
     replies = healthy(5) | {"n4:1": TIMED_OUT}
     result = build_status(cluster_replies(replies))
