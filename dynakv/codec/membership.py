@@ -157,7 +157,9 @@ def fill_member_stats(out: ring_pb2.MemberStats, report: StatsReport) -> None:
     out.disk_total_bytes = stats.disk_total_bytes
 
 
-def _fill_reports(out: pb.GossipPing | pb.Ack | pb.PushPull, reports: Iterable[StatsReport]) -> None:
+def _fill_reports(
+    out: pb.GossipPing | pb.Ack | pb.PushPull, reports: Iterable[StatsReport]
+) -> None:
     for report in reports:
         wire = out.reports.add(node_id=report.node_id, sequence=report.sequence)
         fill_member_stats(wire.stats, report)

@@ -7,7 +7,7 @@ node fails when the timeout expires. Neither delays the responses of the others.
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Container, Coroutine, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct
@@ -17,10 +17,11 @@ from dynakv.cli.common.connection import AdminConnection
 from dynakv.errors import DynaKVError, UnreachableError, UsageError
 from dynakv.v1.node_status_pb2 import GetNodeStatusResponse, InspectKeyResponse
 from dynakv.v1.raft_pb2 import ListRaftGroupsRequest, ListRaftGroupsResponse
-from dynakv.v1.ring_pb2 import MODE_RAFT, GetRingStateResponse
+from dynakv.v1.ring_pb2 import MEMBER_STATE_UP, MODE_RAFT, GetRingStateResponse
 
-# Together with the program's startup, this keeps `dynakv-admin status` below two seconds.
 DEFAULT_TIMEOUT_MS: Final = 1_200
+# `dynakv-admin status` waits this long for a node that may only be busy.
+BUSY_TIMEOUT_MS: Final = 5_000
 NOT_A_CLIENT_PORT: Final = "this address does not serve clients"
 
 T = TypeVar("T")
@@ -52,13 +53,15 @@ class ClusterReplies(Struct, frozen=True):
 
 
 async def query_cluster(
-    endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS
+    endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS, busy_timeout_ms: int = 0
 ) -> ClusterReplies:
     """Discover the nodes behind `endpoints`, and fetch the ring state and status of each.
 
-    Return as soon as every known node has responded, or after `timeout_ms`. Failures are recorded
-    in `NodeReply.error` and are not raised.
+    Return as soon as every known node has responded, or after `timeout_ms`. A higher
+    `busy_timeout_ms` applies instead while a missing node may only be busy: some node reports it as
+    up, or no node has responded yet. Failures are recorded in `NodeReply.error` and are not raised.
     """
+    busy_timeout_ms = max(timeout_ms, busy_timeout_ms)
     tasks: dict[str, asyncio.Task[None]] = {}
     replies: dict[str, NodeReply] = {}
 
@@ -66,23 +69,38 @@ async def query_cluster(
         for address in addresses:
             if address and address not in tasks:
                 tasks[address] = asyncio.create_task(
-                    _query_node(address, timeout_ms, replies, start_queries)
+                    _query_node(address, busy_timeout_ms, replies, start_queries)
                 )
 
     start_queries(endpoints)
-    end = time.monotonic() + timeout_ms / 1000
+    started_s, limit_ms = time.monotonic(), timeout_ms
     while not _is_complete(replies):
-        pending = [task for task in tasks.values() if not task.done()]
-        remaining_s = end - time.monotonic()
+        pending = {address: task for address, task in tasks.items() if not task.done()}
+        elapsed_s = time.monotonic() - started_s
+        if pending and elapsed_s >= timeout_ms / 1000:
+            limit_ms = busy_timeout_ms if _may_be_busy(pending, replies) else timeout_ms
+        remaining_s = limit_ms / 1000 - elapsed_s
         if not pending or remaining_s <= 0:
             break
-        await asyncio.wait(pending, timeout=remaining_s, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait(
+            pending.values(), timeout=remaining_s, return_when=asyncio.FIRST_COMPLETED
+        )
     await _cancel(tasks.values())
     for address in tasks:
         reply = replies.get(address, NodeReply())
         if not (reply.complete or reply.error):
-            replies[address] = replace(reply, error=f"no answer within {timeout_ms / 1000:g} s")
-    return ClusterReplies(list(endpoints), replies, timeout_ms)
+            replies[address] = replace(reply, error=f"no answer within {limit_ms / 1000:g} s")
+    return ClusterReplies(list(endpoints), replies, limit_ms)
+
+
+def _may_be_busy(pending: Container[str], replies: dict[str, NodeReply]) -> bool:
+    """Return True unless the responses so far show that no node at a pending address is up."""
+    states = [reply.state for reply in replies.values() if reply.state is not None]
+    return not states or any(
+        member.client_address in pending and member.state == MEMBER_STATE_UP
+        for state in states
+        for member in state.members
+    )
 
 
 async def first_ring_state(

@@ -54,6 +54,24 @@ def test_an_unresponsive_node_delays_the_result_only_until_the_timeout() -> None
     assert 0.3 <= took_s < 1.5
 
 
+@pytest.mark.parametrize("slow", [0, 2], ids=["the endpoint", "another member"])
+def test_a_node_that_may_only_be_busy_gets_the_longer_timeout(slow: int) -> None:
+    with cluster() as nodes:
+        nodes[slow].delay_s = 0.1
+        found = asyncio.run(query_cluster([nodes[0].address], 50, busy_timeout_ms=30_000))
+    assert responding_nodes(found) == ["n1", "n2", "n3"]
+
+
+def test_a_node_that_the_others_report_as_down_gets_the_shorter_timeout() -> None:
+    with cluster() as nodes:
+        nodes[2].hangs = True
+        for node in nodes:
+            node.ring.members[2].state = ring_pb2.MEMBER_STATE_DOWN
+        found = asyncio.run(query_cluster([nodes[0].address], 50, busy_timeout_ms=30_000))
+    assert responding_nodes(found) == ["n1", "n2"]
+    assert found.replies[nodes[2].address].error == "no answer within 0.05 s"
+
+
 def test_a_refused_connection_does_not_delay_the_result() -> None:
     with cluster() as nodes:
         for node in nodes[:2]:

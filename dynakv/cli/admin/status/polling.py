@@ -11,7 +11,7 @@ from msgspec import Struct
 from dynakv.cli.admin.status.cluster import ClusterStatus, Health, build_status
 from dynakv.cli.admin.status.render import format_json, format_table
 from dynakv.cli.common import formats, terminal
-from dynakv.cli.common.fanout import query_cluster
+from dynakv.cli.common.fanout import BUSY_TIMEOUT_MS, query_cluster
 from dynakv.cli.common.tables import CLEAR, use_color
 
 POLL_INTERVAL_MS: Final = 250  # Used by --wait-for.
@@ -34,7 +34,7 @@ async def show(endpoints: list[str], options: StatusOptions) -> int:
     """Query the cluster and print its status as `options` specify, and return the exit code."""
 
     async def fetch_status() -> ClusterStatus:
-        return build_status(await query_cluster(endpoints))
+        return build_status(await query_cluster(endpoints, busy_timeout_ms=BUSY_TIMEOUT_MS))
 
     return await poll(fetch_status, options, color=use_color(), clear=sys.stdout.isatty())
 
