@@ -17,6 +17,7 @@ found). After a failed call, a user switches to the next endpoint, as a client l
 """
 
 import itertools
+import os
 import random
 import sys
 import time
@@ -30,6 +31,7 @@ from locust.env import Environment
 from locust.runners import WorkerRunner
 
 from dynakv import limits
+from dynakv.client.settings import DEFAULT_ENDPOINT, ENDPOINTS_VARIABLE
 from dynakv.client.settings import endpoints as endpoints_of
 from dynakv.errors import UsageError
 from dynakv.v1 import kvstore_pb2 as pb
@@ -68,24 +70,24 @@ CHANNEL_OPTIONS: Final = (
 @events.init_command_line_parser.add_listener  # type: ignore[untyped-decorator]
 def add_options(parser: ArgumentParser) -> None:
     """Add the DynaKV options to Locust's command line and web UI."""
-    group = parser.add_argument_group("DynaKV")
-    group.add_argument(
+    # The web UI does not show options that are added to an argument group.
+    parser.add_argument(
         "--distribution",
         choices=[d.value for d in Distribution],
         default="uniform",
         help="distribution of key popularity; zipfian uses theta 0.99",
     )
-    group.add_argument(
+    parser.add_argument(
         "--read-share", type=float, default=0.9, help="fraction of operations that are gets, 0 to 1"
     )
-    group.add_argument(
+    parser.add_argument(
         "--value-bytes", default="1k", help="value size in bytes, or a range such as 1k-1m"
     )
-    group.add_argument("--keys", type=int, default=1_000, help="number of distinct keys")
-    group.add_argument(
+    parser.add_argument("--keys", type=int, default=1_000, help="number of distinct keys")
+    parser.add_argument(
         "--level", choices=[*LEVELS], default="default", help="consistency level of every operation"
     )
-    group.add_argument(
+    parser.add_argument(
         "--no-fill",
         action="store_true",
         default=False,
@@ -182,6 +184,7 @@ def on_start(environment: Environment, **_: object) -> None:
 class KeyValueUser(User):
     """A simulated user that sends one put or get after another, without pausing."""
 
+    host = os.environ.get(ENDPOINTS_VARIABLE, DEFAULT_ENDPOINT)  # the default in the web UI
     wait_time = constant(0)
 
     def on_start(self) -> None:

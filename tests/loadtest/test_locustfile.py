@@ -99,17 +99,21 @@ def test_the_web_ui_of_the_readme_runs_a_test_with_the_options_of_its_form(endpo
     deadline = time.monotonic() + TIMEOUT_S
 
     def call(path: str, **form: object) -> Any:
-        """Call the web UI's API. Retry until the web server has started."""
+        """Return a JSON response or a page of the web UI. Retry until Locust has started."""
         data = urlencode(form).encode() if form else None
         while time.monotonic() < deadline:
             time.sleep(0.1)
             url, opener = f"http://127.0.0.1:{port}/{path}", build_opener(ProxyHandler({}))
             with contextlib.suppress(OSError), opener.open(url, data, TIMEOUT_S) as response:
-                return json.load(response)
+                return json.load(response) if path else response.read().decode()
         raise AssertionError(f"timed out while calling /{path}")
 
     with start(endpoints, f"{readme_command('--web-host')} --web-port {port}"):
-        form = {"host": "", "distribution": "zipfian", "value_bytes": "77", "keys": 50}
+        page = call("")
+        defaults, _ = json.JSONDecoder().raw_decode(page.partition("templateArgs = ")[2])
+        assert defaults["host"] == endpoints
+        assert defaults["extra_options"]["distribution"]["choices"] == ["uniform", "zipfian"]
+        form = {"host": endpoints, "distribution": "zipfian", "value_bytes": "77", "keys": 50}
         assert call("swarm", user_count=5, spawn_rate=5, **form)["success"]
         rows: dict[str, Any] = {}
         while not {"get", "put"} <= set(rows):
