@@ -24,9 +24,9 @@ def parse_address(text: str) -> tuple[str, int]:
         host = host[1:-1]
     elif ":" in host:
         raise ValueError("must have its IPv6 host in brackets, such as [::1]:50051")
-    if not port.isascii() or not port.isdigit() or int(port) > PORT_MAX:
+    if not port.isascii() or not port.isdigit() or len(port) > 5 or int(port) > PORT_MAX:
         raise ValueError(f"must have a port between 0 and {PORT_MAX}, not {port!r}")
-    if not host or len(host) > HOST_CHARACTERS_MAX or any(c.isspace() or c in "/,=" for c in host):
+    if not _is_host(host):
         raise ValueError(f"must have a host name or IP address, not {host!r}")
     return host, int(port)
 
@@ -61,6 +61,15 @@ def prefer_listed_address(listed: str, bound: str) -> bool:
     if is_loopback(host) and not is_loopback(listed_host):
         return True
     return listed_port == port and _is_ip(host) and not _is_ip(listed_host)
+
+
+def _is_host(host: str) -> bool:
+    try:
+        host.encode("idna")  # A resolver does this too, and fails on an empty or overlong label.
+    except UnicodeError:
+        return False
+    has_valid_characters = host.isprintable() and not any(c in " /,=" for c in host)
+    return has_valid_characters and 1 <= len(host) <= HOST_CHARACTERS_MAX
 
 
 def _is_ip(host: str) -> bool:

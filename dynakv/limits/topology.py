@@ -28,6 +28,7 @@ WEIGHT_MAX: Final = 64
 # Virtual nodes on the ring for each unit of a node's weight.
 VNODES_PER_WEIGHT: Final = 128
 
+# The limit applies to region names too.
 ZONE_BYTES_MAX: Final = 64
 
 NODE_ID_BYTES_MAX: Final = 64

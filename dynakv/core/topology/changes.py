@@ -17,6 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dynakv import limits
+from dynakv.core.address import parse_address
 from dynakv.core.topology import keyspace_changes, transition
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace, KeyspaceChange
 from dynakv.core.topology.layout import (
@@ -100,7 +101,12 @@ def _apply_ring_request(layout: Layout, change: RingRequest) -> Layout | Failure
             "nothing was done: the staged changes were modified by another request. Review them "
             "with 'dynakv-admin ring plan' and try again."
         )
-    return _stage_or_apply(layout, change) if isinstance(change, ChangeRing) else _revert(layout)
+    if isinstance(change, RevertRing):
+        return _revert(layout)
+    for member_change in change.changes:
+        if (reason := _check_address(member_change)) is not None:
+            return Failure(ErrorKind.INVALID, reason)
+    return _stage_or_apply(layout, change)
 
 
 def _stage_or_apply(layout: Layout, change: ChangeRing) -> Layout | Failure:
@@ -122,6 +128,21 @@ def _stage_or_apply(layout: Layout, change: ChangeRing) -> Layout | Failure:
     return replace(
         begun, staged=_remaining_staged(layout.staged, staged) if change.skip_staged else ()
     )
+
+
+def _check_address(change: MemberChange) -> str | None:
+    """Return an error message if a change has an address that the members could not dial.
+
+    The planner does not check this, because the preview of a join has no address.
+    """
+    if not isinstance(change, Join | Replace | SetAddress):
+        return None
+    target = change if isinstance(change, SetAddress) else change.member
+    try:
+        parse_address(target.address)
+    except ValueError as error:
+        return f"{target.node_id!r}: the address {target.address!r:.80} {error}"
+    return None
 
 
 def _remaining_staged(

@@ -214,6 +214,7 @@ def _check_member(member: Member) -> str | None:
     for field, text, bytes_max in (
         ("node ID", member.node_id, limits.topology.NODE_ID_BYTES_MAX),
         ("zone", member.zone, limits.topology.ZONE_BYTES_MAX),
+        ("region", member.region, limits.topology.ZONE_BYTES_MAX),
     ):
         if len(text.encode()) > bytes_max:
             return (

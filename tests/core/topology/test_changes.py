@@ -87,6 +87,9 @@ def test_applying_a_change_alone_keeps_other_staged_changes() -> None:
     ("layout", "change", "reason"),
     [
         (LAYOUT, ChangeRing(apply=True), "nothing is staged"),
+        (LAYOUT, ChangeRing((Join(Member(NodeId("d"), "")),)), "address '' must be host:port"),
+        (LAYOUT, ChangeRing((SetAddress(NodeId("a"), "a:x"),)), "'a:x' must have a port"),
+        (LAYOUT, ChangeRing((Join(Member(NodeId("d"), "d:1", region="r" * 65)),)), "region has 65"),
         (LAYOUT, ChangeRing((Leave(NodeId("x")),)), "'x' is not a member; the members are a, b, c"),
         (LAYOUT, ChangeRing((NEW,), if_epoch=9), "if_epoch is 9, but the layout has epoch 1"),
         (LAYOUT, ChangeRing((NEW,), skip_staged=True), "requires apply = true"),
