@@ -98,7 +98,7 @@ def _propose_shape_matches(
 def _decode_msgpack(decode: Callable[[bytes], T], raw: bytes, name: str) -> T:
     try:
         return decode(raw)
-    except DecodeError as error:
+    except (DecodeError, RecursionError) as error:
         raise PeerError(
             f"a peer sent {len(raw)} bytes that are not a valid {name}: {error}"
         ) from error

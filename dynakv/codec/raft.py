@@ -327,7 +327,7 @@ def _decode_chunk_response(wire: pb.SnapshotChunkResponse) -> SnapshotChunkRespo
     for session in wire.sessions:
         try:
             decode_session(session)
-        except DecodeError as error:
+        except (DecodeError, RecursionError) as error:
             raise PeerError(
                 f"a peer sent {len(session)} bytes that are not a valid client session"
             ) from error

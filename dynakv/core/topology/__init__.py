@@ -9,6 +9,7 @@ other modules compute new layouts:
   hashing in `ring.py` and the load targets in `shares.py`.
 * `transition.py` moves each shard group towards that layout, one replica at a time.
 * `meta_group.py` defines the Raft group that commits each new layout.
+* `validation.py` checks a layout that another process has sent.
 * `unsafe_recovery.py` builds a layout from the surviving nodes after a quorum is lost.
 
 This package is pure; `node/topology/` carries out the changes. It may import `core.statemachine`,

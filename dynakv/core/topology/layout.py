@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable, Sequence
 from enum import Enum
 from typing import NewType
 
-from msgspec import UNSET, Struct, UnsetType, msgpack
+from msgspec import UNSET, DecodeError, Struct, UnsetType, msgpack
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
@@ -362,7 +362,10 @@ def encode(layout: Layout) -> bytes:
 
 def decode(raw: bytes) -> Layout:
     """Deserialise a layout. Raises `msgspec.DecodeError` if `raw` is not an encoded layout."""
-    return msgpack.decode(raw, type=Layout)
+    try:
+        return msgpack.decode(raw, type=Layout)
+    except RecursionError:
+        raise DecodeError("the data is nested too deeply") from None
 
 
 def token_of(key: bytes, *, hash_tags: bool) -> int:

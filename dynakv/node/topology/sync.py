@@ -34,6 +34,7 @@ from dynakv.core.store import metadata, operations
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology import meta_group
 from dynakv.core.topology.layout import Layout, NodeId
+from dynakv.core.topology.validation import find_layout_defect
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerResponse
 from dynakv.node.messages.topology import (
@@ -246,6 +247,8 @@ class LayoutSync:
             respond(PeerFailure(FailureReason.CLUSTER_MISMATCH))
         elif layout.epoch <= self.epoch:
             respond(PushLayoutResponse(self.epoch))
+        elif find_layout_defect(layout, ctx.topology.layout) is not None:
+            respond(PeerFailure(FailureReason.UNSUPPORTED))
         elif len(self._persist_queue) >= limits.topology.QUEUED_CHANGES_MAX:
             respond(PeerFailure(FailureReason.OVERLOADED))
         else:

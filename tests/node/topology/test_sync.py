@@ -1,11 +1,14 @@
 """Tests for fetching and applying layouts, and for the behaviour of restored nodes."""
 
+from msgspec.structs import replace
+
 from dynakv import limits
 from dynakv.core.store import metadata
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId, Replace, decode, encode
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import GetRequest, PutRequest
+from dynakv.node.messages.effects import SendResponse
 from dynakv.node.messages.membership import PeerHeartbeatRequest
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.repair import KeyDigestsRequest
@@ -33,6 +36,16 @@ def test_a_peer_with_an_older_epoch_is_not_incompatible() -> None:
     assert epochs(cluster) == [2, 2, 1]
     assert [entry for entry in cluster.events if entry.event == "peer_incompatible"] == []
     assert cluster.nodes["n3"].context.peers.reachability.states() == {"n1": True, "n2": True}
+
+
+def test_an_invalid_layout_is_rejected_and_not_stored() -> None:
+    cluster = warm_cluster()
+    node = cluster.nodes["n1"]
+    without_members = encode(replace(node.layout, epoch=2, members=()))
+    deeply_nested = b"\x81\xa1x" + b"\x91" * 100_000
+    for raw in (without_members, deeply_nested):
+        node.handle_request(1, PushLayoutRequest(raw), node.context.runtime.now, "n9")
+        assert node.take_effects() == [SendResponse(1, PeerFailure(FailureReason.UNSUPPORTED))]
 
 
 def test_a_failed_fetch_is_retried() -> None:
