@@ -8,11 +8,12 @@ instead, which avoids the cost of a task for each call.
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar, cast
 
 from google.protobuf.message import DecodeError, Message
 from grpc import RpcMethodHandler, unary_unary_rpc_method_handler
-from grpc.aio import ServicerContext
+from grpc.aio import InternalError, ServicerContext
 
 from dynakv import limits
 from dynakv.api.grpc.status import HANDLER_FAULT, status_of
@@ -217,7 +218,10 @@ async def _result_of(work: Awaitable[Message | ErrorResult]) -> bytes | ErrorRes
 
 async def _send_result(context: Context, result: bytes | ErrorResponse) -> bytes:
     if isinstance(result, ErrorResponse):
-        await context.abort(*status_of(result.failure, result.leader))
+        # grpcio fails to send the status of a call that has just expired, and would log that.
+        with suppress(InternalError):
+            await context.abort(*status_of(result.failure, result.leader))
+        return b""
     return result
 
 
