@@ -55,8 +55,14 @@ SHARED_BATCH_BYTES_MAX: Final = 64 << 10
 # persisted.
 UNBOUND_MESSAGES_MAX: Final = 100
 
-# New commands and reads wait at most this long for those that all groups submitted before them.
+# New commands wait at most this long for those that all groups submitted before them.
 PROPOSAL_HOLD_TICKS_MAX: Final = 5
+
+# After that, they wait at most this long for the commands of other coordinators.
+PROPOSAL_LINGER_MS_MAX: Final = 40
+
+# If those commands repeatedly fail to arrive, up to this many batches start without such a wait.
+PROPOSAL_LINGER_BACKOFF_BATCHES_MAX: Final = 64
 
 # Reads that wait in one group. Further reads are rejected immediately.
 READS_MAX: Final = 10_000

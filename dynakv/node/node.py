@@ -289,7 +289,10 @@ class Node:
 
     def wake_at(self) -> int | None:
         """Return the monotonic time in milliseconds at which `tick` must be called next."""
-        return self._ctx.runtime.wake_at()
+        timer_ms, batch_ms = self._ctx.runtime.wake_at(), self.raft.host.batcher.wake_at()
+        if timer_ms is None or batch_ms is None:
+            return batch_ms if timer_ms is None else timer_ms
+        return min(timer_ms, batch_ms)
 
     def take_effects(self) -> list[Effect]:
         """Return the actions that the driver must now perform, such as sending messages.

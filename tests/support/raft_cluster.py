@@ -39,6 +39,14 @@ class RaftNodes(Cluster):
         ]
         return max(leaders, key=lambda n: self.member(n, key).raft.member.term)
 
+    def move_leader(self, key: bytes, node_id: str) -> int:
+        """Transfer the leadership of a key's group to a node, and return the group's number."""
+        group = self.group_of(key)
+        self.nodes[node_id].take_leadership(self.keyspace_id, group, self.clock_of(node_id))
+        self.run()
+        assert self.leader(key) == node_id
+        return group
+
     def followers(self, key: bytes) -> list[str]:
         leader = self.leader(key)
         return [node_id for node_id in self.nodes if node_id != leader]

@@ -235,7 +235,7 @@ async def _take_leadership(address: str, target: TransferTarget, timeout_ms: int
 
 
 async def rebalance(endpoints: list[str], keyspace: str) -> int:
-    """Spread the Raft leaders evenly, by telling each node to transfer its surplus leaderships.
+    """Tell each node to transfer the Raft groups that it leads to their preferred leaders.
 
     Return the exit code, which is 1 if a node did not respond.
     """

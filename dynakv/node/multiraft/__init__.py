@@ -18,7 +18,7 @@ Read `service.py` first, then `host.py` and `group.py`.
     snapshot.py           Raft snapshots: their contents, and the leader's consistent view
     snapshot_transfer.py  Raft snapshots: sending, receiving and installing them
     compaction.py         log compaction
-    batching.py           makes all groups submit their proposals and reads together
+    batching.py           makes all groups submit their proposals together
     full_disks.py         decides which writes a group accepts when disks are almost full
     membership/           adds and removes members, and rejoins those that lost their state
     leadership.py         balances and transfers leadership

@@ -46,7 +46,7 @@ class ForwardedRequests:
         # The results that did not fit in a response. They are kept until a retry fetches them.
         self._overflow = OverflowResults[CommandId, Results]()
 
-    def propose(self, message: ForwardProposeRequest, respond: Respond) -> None:
+    def propose(self, sender: str, message: ForwardProposeRequest, respond: Respond) -> None:
         """Propose the forwarded commands, and respond when all of them have an outcome."""
         group = self._find_group(message, respond)
         if isinstance(group, str):
@@ -55,6 +55,7 @@ class ForwardedRequests:
         elif group is not None:
             callback = partial(self._respond_to_propose, group, message.commands, respond)
             _ForwardedProposal(self._ctx, group, message.commands, self._overflow, callback).start()
+            self._host.batcher.record_commands(sender, message.commands)
             self._host.schedule(group.id)
 
     def read(self, sender: str, message: ForwardReadRequest, respond: Respond) -> None:

@@ -347,11 +347,6 @@ class RaftGroup:
         """True if reads are queued for the next ReadIndex round."""
         return bool(self._queued_reads)
 
-    @property
-    def has_reads_in_flight(self) -> bool:
-        """True if a ReadIndex round is waiting for confirmation by a quorum."""
-        return bool(self._read_rounds)
-
     def propose(self, command: RaftCommand, callback: ProposalCallback) -> None:
         """Queue a command for the next log entry, and call `callback` with its outcome.
 

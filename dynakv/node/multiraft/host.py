@@ -73,12 +73,7 @@ class RaftHost:
         self._tick_scheduled = False
         self.loader = GroupLoader(ctx, self._add_group, self._record_stopped)
         self._incarnations = PeerIncarnations(ctx)
-        self._command_batcher = ProposalBatcher(
-            ctx.runtime, ctx.config, self.groups, lambda group: group.has_commands_in_flight
-        )
-        self._read_batcher = ProposalBatcher(
-            ctx.runtime, ctx.config, self.groups, lambda group: group.has_reads_in_flight
-        )
+        self.batcher = ProposalBatcher(ctx.runtime, ctx.config, self.groups)
         self._compaction = LogCompaction(ctx, self.groups)
         self._poll_scheduled = False
         self._balance_at_ms = ctx.runtime.now.mono_ms + ctx.config.raft_balance_ms
@@ -130,7 +125,8 @@ class RaftHost:
         if member.id in group.state.membership.learners:
             self.on_learner(group)
         campaigns_first = (
-            member.log.last == FIRST_INDEX and member.id == preferred_leaders(group)[0]
+            member.log.last == FIRST_INDEX
+            and member.id == preferred_leaders(group, self._ctx.topology)[0]
         )
         if campaigns_first or (len(group.nodes) == 1 and not group.state.uninitialized):
             group.raft.campaign()  # A new group need not wait for an election timeout.
@@ -256,9 +252,7 @@ class RaftHost:
         """
         if self._ctx.topology.layout is not self._layout:
             self._apply_layout()
-        self._scheduled |= (
-            self._command_batcher.begin_iteration() | self._read_batcher.begin_iteration()
-        )
+        self._scheduled |= self.batcher.begin_iteration()
         if self._scheduled:
             self._process_scheduled()
         if self._quiesce_requests:
@@ -286,21 +280,16 @@ class RaftHost:
             ctx.runtime.send_request(STORE, RaftWrite(list(writes.values())), 0, on_written)
 
     def _submit_queued(self, group: RaftGroup, time: int) -> None:
-        """Submit a group's queued commands and reads to Raft, or hold them for the next batch."""
+        """Submit a group's queued reads to Raft, and its commands unless they have to wait."""
         if group.has_queued_commands:
-            if self._command_batcher.is_open or not group.is_leader:
+            if self.batcher.is_open or not group.is_leader:
                 group.propose_queued(time, self._ctx.clock.writer)
                 if group.has_commands_in_flight:
-                    self._command_batcher.add_to_batch(group.id)
+                    self.batcher.add_to_batch(group.id)
             else:
-                self._command_batcher.defer(group.id)
+                self.batcher.defer(group.id)
         if group.has_queued_reads:
-            if self._read_batcher.is_open or not group.is_leader:
-                group.start_read_round()
-                if group.has_reads_in_flight:
-                    self._read_batcher.add_to_batch(group.id)
-            else:
-                self._read_batcher.defer(group.id)
+            group.start_read_round()
 
     def _on_written(self, group_ids: list[GroupId], response: object) -> None:
         assert isinstance(response, RaftWriteResult)
@@ -444,9 +433,10 @@ class RaftHost:
                 leader = group.leader
                 if leader != ctx.node_id and not (leader and ctx.peers.is_up(leader)):
                     self.activate(group_id)
+        # Followers send each other no Raft messages, so they bind each other only here.
+        self._incarnations.bind_known_peers()
         if ctx.runtime.now.mono_ms >= self._balance_at_ms:
             self._balance_at_ms = ctx.runtime.now.mono_ms + ctx.config.raft_balance_ms
-            self._incarnations.bind_known_peers()
             self.leadership.balance()
 
     # --- layout ------------------------------------------------------------------------------

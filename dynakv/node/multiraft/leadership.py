@@ -1,7 +1,7 @@
 """Leader balancing and leadership transfer for the Raft groups of a node.
 
-The groups of a keyspace are assigned to its nodes round-robin, which gives each group a *preferred
-leader*. A node periodically transfers the groups for which it is not the preferred leader.
+Each group has a *preferred leader* (see `preferred_leaders`). A node periodically transfers the
+groups for which it is not the preferred leader.
 
 A leadership that an operator transferred to a node is *pinned*. It stays there until the node loses
 it or the operator requests a rebalance. A node whose disk is fuller than the other replicas' disks
@@ -18,12 +18,13 @@ from dynakv.core.topology.layout import NodeId
 from dynakv.node.multiraft.full_disks import node_disk_usage
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.state.context import Context
+from dynakv.node.state.topology import Topology
 
 GossipStates = Callable[[], Mapping[str, Liveness]]  # Returns the gossip state of each peer.
 
 
 class LeaderBalancer:
-    """Spreads Raft leaders evenly over nodes, and transfers leadership on request or shutdown."""
+    """Moves Raft groups to their preferred leaders, and transfers them on request or shutdown."""
 
     def __init__(
         self,
@@ -88,9 +89,8 @@ class LeaderBalancer:
             or member.election_elapsed % limits.raft.CAMPAIGN_RETRY_TICKS
         ):
             return False
-        candidates = (
-            m for m in preferred_leaders(group) if m == member.id or is_up(group.nodes.get(m, ""))
-        )
+        preferred = preferred_leaders(group, self._ctx.topology)
+        candidates = (m for m in preferred if m == member.id or is_up(group.nodes.get(m, "")))
         return next(candidates, NO_MEMBER) == member.id
 
     def resign(self) -> None:
@@ -136,7 +136,7 @@ class LeaderBalancer:
         ctx = self._ctx
         placement = ctx.topology.by_id.get(group.id[0])
         replicas = () if placement is None else placement.replicas[group.id[1]]
-        nodes = [group.nodes.get(member, NodeId("")) for member in preferred_leaders(group)]
+        nodes = [group.nodes.get(m, NodeId("")) for m in preferred_leaders(group, ctx.topology)]
         disks = {node: node_disk_usage(ctx, group, node) for node in nodes if node in replicas}
         own_usage = node_disk_usage(ctx, group, ctx.node_id)
         emptier = tuple(node for node, usage in disks.items() if usage < own_usage)
@@ -170,15 +170,20 @@ class LeaderBalancer:
         return True
 
 
-def preferred_leaders(group: RaftGroup) -> list[MemberId]:
+def preferred_leaders(group: RaftGroup, topology: Topology) -> list[MemberId]:
     """Return a Raft group's voters in order of preference for leadership.
 
     The order rotates from group to group, so each node comes first in an equal share of a
-    keyspace's groups.
+    keyspace's groups. The exception is a keyspace whose groups are all on the same nodes. Each of
+    these nodes stores and applies every write, whichever of them leads. Several leaders would only
+    multiply the frames and fsyncs, so all groups prefer the same one.
     """
     voters = group.state.membership.voters
     by_node = sorted(voters, key=lambda member: group.nodes.get(member, NodeId("")))
     # Adding the keyspace ID prevents one node from leading all keyspaces that have few groups.
     keyspace, number = group.id
+    placement = topology.by_id.get(keyspace)
+    if placement is not None and placement.has_one_replica_set:
+        number = 0
     first = (keyspace + number) % max(1, len(by_node))
     return by_node[first:] + by_node[:first]

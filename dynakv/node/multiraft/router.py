@@ -13,7 +13,7 @@ log. Otherwise the error says that nothing was done.
 IDs for commands whose client did not supply one.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from xxhash import xxh3_64_intdigest
@@ -175,6 +175,8 @@ class Router:
         group = self._host.groups.get(group_id)
         if group is not None and group.is_leader:
             request.in_flight = True
+            if isinstance(request, ProposeRequest):
+                self._host.batcher.record_commands(self._ctx.node_id, request.commands)
             request.run_locally(group, partial(self._on_attempt_done, request, ""))
             self._host.schedule(group_id)
             return
@@ -358,6 +360,11 @@ class ProposeRequest(LeaderRequest):
         self._completed: list[tuple[int, tuple[OperationResult, ...]]] = []
         self._remaining = 0
         self._worst_status = RaftResult.OK
+
+    @property
+    def commands(self) -> Iterable[RaftCommand]:
+        """The commands that have no result yet."""
+        return self._pending.values()
 
     def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
         """Propose the commands that have no result yet."""

@@ -91,7 +91,7 @@ class MultiRaft:
             case RaftJoinRequest():
                 self._rejoin.handle_join_request(sender, message, respond)
             case ForwardProposeRequest():
-                self._forwarded.propose(message, respond)
+                self._forwarded.propose(sender, message, respond)
             case ForwardReadRequest():
                 self._forwarded.read(sender, message, respond)
             case ForwardScanRequest():

@@ -106,6 +106,11 @@ class Placement:
         """True if all shard groups have the same N, R and W, as is usual outside ring changes."""
         return not self._unusual_quorums
 
+    @property
+    def has_one_replica_set(self) -> bool:
+        """True if all shard groups are on the same nodes, as in a cluster of only N nodes."""
+        return self._common_replicas is not None
+
     def quorums_of(self, group: int) -> Quorums:
         """Return the quorums that apply to one shard group."""
         return self._unusual_quorums.get(group, self.quorums)

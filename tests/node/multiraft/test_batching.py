@@ -1,4 +1,4 @@
-"""Tests that groups submit their proposals and reads together, with a bounded wait."""
+"""Tests that groups submit their proposals together, with a bounded wait."""
 
 from dynakv import limits
 from dynakv.core.statemachine.write_batch import RaftWrite
@@ -89,7 +89,79 @@ def test_the_wait_grows_with_slow_batches_up_to_a_limit() -> None:
     assert entries_written(nodes) == 1
 
 
-def test_reads_wait_for_reads_and_not_for_commands() -> None:
+def slow_batch(nodes: RaftNodes, coordinators: tuple[str, ...]) -> int:
+    """Put a key through each coordinator, with followers that take 10 ms to respond.
+
+    Return the number of log entries that the leader n1 wrote in those 10 ms.
+    """
+    nodes.sent.clear()
+    for peer in ("n2", "n3"):
+        nodes.hold(peer, RaftBatchRequest)
+    for coordinator in coordinators:
+        nodes.submit(PutRequest("default", [b"k"], [b"v"]), coordinator)
+        nodes.run()
+    written = entries_written(nodes)
+    nodes.pass_ms(10)
+    for peer in ("n2", "n3"):
+        nodes.release(peer)
+    return written
+
+
+def lingering_cluster() -> RaftNodes:
+    """Return a cluster whose leader n1 has just answered n2, and holds a put from n3."""
+    nodes = RaftNodes()
+    assert nodes.leader(b"k") == "n1"
+    for _ in range(8):  # The leader learns how long a batch takes.
+        slow_batch(nodes, ("n2",))
+    slow_batch(nodes, ("n2", "n3"))
+    assert entries_written(nodes) == 0
+    nodes.responses.clear()
+    return nodes
+
+
+def test_a_batch_waits_for_the_coordinator_that_was_just_answered() -> None:
+    nodes = lingering_cluster()
+    nodes.put(b"k", b"w", "n2")
+    assert entries_written(nodes) == 1
+    assert len(nodes.responses) == 2
+
+
+def test_a_large_batch_does_not_wait_for_other_coordinators() -> None:
+    count = limits.server.BATCH_TARGET_KEYS
+    put = PutRequest("default", [b"k"] * count, [b"v"] * count)
+    assert lingering_cluster().request(put, "n3")
+
+
+def test_the_wait_for_a_coordinator_ends_on_time() -> None:
+    nodes = lingering_cluster()
+    leader = nodes.nodes["n1"]
+    due_ms = leader.raft.host.batcher.wake_at()
+    assert due_ms is not None
+    assert due_ms <= nodes.now.mono_ms + limits.raft.PROPOSAL_LINGER_MS_MAX
+    nodes.pass_ms(due_ms - nodes.now.mono_ms - 10)  # Time passes in steps of 10 ms.
+    assert leader.wake_at() == due_ms
+    assert not nodes.responses
+    nodes.pass_ms(10)
+    assert len(nodes.responses) == 1
+    assert leader.raft.host.batcher.wake_at() is None
+
+
+def test_a_single_client_never_waits_even_if_it_changes_coordinators() -> None:
+    nodes = RaftNodes()
+    assert [slow_batch(nodes, (node_id,)) for node_id in ("n1", "n2", "n3") * 3] == [1] * 9
+
+
+def test_the_leader_stops_waiting_for_coordinators_that_do_not_come() -> None:
+    nodes = lingering_cluster()
+    waits = 0
+    for _ in range(12):
+        nodes.pass_ms(limits.raft.PROPOSAL_LINGER_MS_MAX)
+        slow_batch(nodes, ("n2", "n3"))
+        waits += not entries_written(nodes)
+    assert 0 < waits <= 4
+
+
+def test_reads_do_not_wait_for_commands() -> None:
     nodes = RaftNodes()
     first, second, third = led_keys(nodes, "n1", 3)
     for key in (first, second, third):

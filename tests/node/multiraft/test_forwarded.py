@@ -153,7 +153,8 @@ def test_an_overflow_result_is_not_returned_for_another_group() -> None:
         nodes.put(key, bytes(limits.defaults.VALUE_BYTES_MAX))
     group, leader, now_ms = nodes.group_of(keys[0]), nodes.leader(keys[0]), nodes.now.wall_ms
     names = (b"other%d" % i for i in range(1_000))
-    other = next(n for n in names if nodes.group_of(n) != group and nodes.leader(n) == leader)
+    other = next(n for n in names if nodes.group_of(n) != group)
+    nodes.move_leader(other, leader)
     removing = [RaftCommand(0, 0, (Delete(k),), 7, i, 1, now_ms) for i, k in enumerate(keys, 1)]
     removed = serve(nodes, leader, ForwardProposeRequest(nodes.keyspace_id, 1, group, removing))
     assert isinstance(removed, ForwardProposeResponse)

@@ -106,10 +106,23 @@ def test_a_failed_request_starts_an_election_before_the_leader_is_marked_down() 
     assert nodes.member(follower, b"k").leader not in {None, leader}
 
 
-def test_leaders_of_a_new_keyspace_are_balanced_from_the_start() -> None:
-    nodes = RaftNodes()
-    led = [sum(group.is_leader for group in nodes.groups(node).values()) for node in nodes.nodes]
-    assert sorted(led) == [21, 21, 22]
+def groups_led(nodes: RaftNodes) -> list[int]:
+    """Return the number of groups that each node leads, in ascending order."""
+    return sorted(sum(g.is_leader for g in nodes.groups(node).values()) for node in nodes.nodes)
+
+
+def test_one_node_leads_a_keyspace_whose_groups_are_all_on_the_same_nodes() -> None:
+    nodes = RaftNodes(groups=16, config={"raft_balance_ms": 100})
+    assert groups_led(nodes) == [0, 0, 16]
+    nodes.pass_ms(300)
+    assert groups_led(nodes) == [0, 0, 16]
+
+
+def test_leaders_are_spread_from_the_start_if_there_are_more_nodes_than_replicas() -> None:
+    led = groups_led(RaftNodes(nodes=4))
+    assert sum(led) == 64
+    assert led[0] > 0
+    assert led[-1] < 32
 
 
 @pytest.mark.slow

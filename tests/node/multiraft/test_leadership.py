@@ -105,6 +105,7 @@ def test_a_node_does_not_reclaim_a_manual_leadership_that_it_lost() -> None:
 def test_a_node_with_a_full_disk_leads_nothing_until_it_has_space(manual: bool) -> None:
     nodes = balanced_cluster()
     leader, other = nodes.leader(KEY), nodes.followers(KEY)[0]
+    preferred = leader
     if manual:
         leader, other = other, leader
         transfer_to(nodes, leader)
@@ -116,7 +117,7 @@ def test_a_node_with_a_full_disk_leads_nothing_until_it_has_space(manual: bool) 
     assert not any(group.is_leader for group in groups_of(node))
     node.set_disk_usage(DiskUsage.NORMAL)
     nodes.pass_ms(BALANCED_MS)
-    assert any(group.is_leader for group in groups_of(node))
+    assert nodes.leader(KEY) == preferred
 
 
 @pytest.mark.slow
@@ -161,19 +162,21 @@ def test_a_transfer_prefers_the_member_with_the_longest_log() -> None:
 
 
 def test_small_keyspaces_have_different_preferred_leaders() -> None:
-    group = balanced_cluster().member("n1", KEY)
+    nodes = balanced_cluster()
+    group, topology = nodes.member("n1", KEY), nodes.nodes["n1"].context.topology
     leaders = set()
     for keyspace in range(3):
         group.id = (keyspace, 0)
-        leaders.add(preferred_leaders(group)[0])
+        leaders.add(preferred_leaders(group, topology)[0])
     assert len(leaders) == 3
 
 
 def test_groups_elect_leaders_before_the_election_timeout_after_a_full_restart() -> None:
     nodes = balanced_cluster()
+    preferred = nodes.leader(KEY)
     for node_id in nodes.nodes:
         nodes.restart(node_id)
     nodes.pass_ms(CAMPAIGN_RETRY_TICKS * RAFT_TICK_MS * 2)
     led = {n: sum(g.is_leader for g in groups_of(node)) for n, node in nodes.nodes.items()}
     assert sum(led.values()) == len(groups_of(nodes.nodes["n1"]))
-    assert all(led.values()), "a node leads none of the groups"
+    assert nodes.leader(KEY) == preferred

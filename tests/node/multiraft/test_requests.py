@@ -27,10 +27,9 @@ from tests.support.raft_cluster import RaftNodes
 
 
 def same_group(nodes: RaftNodes, count: int) -> list[bytes]:
-    """Return `count` keys of one group that n1 does not lead."""
-    first = next(b"key%d" % i for i in range(100) if nodes.leader(b"key%d" % i) != "n1")
+    """Return `count` keys of one group whose leadership has been moved to n2."""
     keys = (b"key%d" % i for i in range(10_000))
-    group = nodes.group_of(first)
+    group = nodes.move_leader(b"key0", "n2")
     # There are more keys than needed, so the lengths differ.
     return [key for key, _ in zip((k for k in keys if nodes.group_of(k) == group), range(count))]  # noqa: B905
 

@@ -1,5 +1,6 @@
 """Tests for sending Raft messages, and for rejecting peers that lost their data directory."""
 
+from dynakv import limits
 from dynakv.core.raft.messages import Entry, Message, MessageType
 from dynakv.core.raft.tracker import ProgressState
 from dynakv.core.store.metadata import RAFT_PEER
@@ -103,8 +104,9 @@ def test_all_followers_are_notified_when_a_group_quiesces() -> None:
     assert len(quiesced) == 2 * groups
 
 
-def test_peers_are_bound_durably() -> None:
-    nodes = RaftNodes()
+def test_peers_are_bound_durably_even_if_they_exchange_no_raft_messages() -> None:
+    nodes = RaftNodes(groups=1)
+    nodes.pass_ms(limits.raft.POLL_TICKS * limits.defaults.RAFT_TICK_MS)
     for node_id, disk in nodes.disks.items():
         prefix = f"{RAFT_PEER}/{nodes.keyspace_id:016x}"
         bound = [name for name in disk.metadata if name.startswith(prefix)]

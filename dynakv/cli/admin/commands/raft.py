@@ -71,7 +71,10 @@ def transfer_leader(
 
 @app.command()
 def rebalance(*, keyspace: KeyspaceFilter = "", endpoints: Endpoints = None) -> None:
-    """Spread the Raft leaders evenly over the nodes.
+    """Move each Raft group to its preferred leader.
+
+    The preferred leaders are spread over the nodes, unless all groups of the keyspace are on the
+    same nodes. One of those nodes then leads all groups, which costs less.
 
     The nodes do this automatically every few seconds, except for groups that were moved with 'raft
     transfer-leader'. This command includes those groups.
