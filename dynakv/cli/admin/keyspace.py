@@ -68,6 +68,19 @@ async def _warn_if_too_few_nodes(connection: AdminConnection, replicas: int) -> 
         )
 
 
+def describe_raft_groups(groups: int | None) -> str:
+    """Explain the trade-off in the number of groups of a new Raft keyspace. None is the default."""
+    count = groups or limits.raft.DEFAULT_GROUPS
+    return (
+        f"note: the keyspace has {count} shard group{'' if count == 1 else 's'}, and this number"
+        " cannot be changed.\n"
+        "  One group (--groups 1) is faster on a small cluster, and allows every multi-key"
+        " operation.\n"
+        "  Only more groups can use more nodes, but an atomic operation must then stay within one"
+        " group."
+    )
+
+
 def fetch_keyspaces(endpoints: str | None) -> KeyspaceList:
     """Return the keyspaces from the first endpoint that responds.
 

@@ -90,6 +90,22 @@ def test_create_warns_if_there_are_fewer_nodes_than_replicas(
     assert "9 replicas were requested, but there will be only 2 until" in capsys.readouterr().err
 
 
+def test_creating_a_raft_keyspace_explains_the_number_of_groups(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    with cluster(1) as (node,):
+        create = ("create", "k", "--mode", "raft", "-e", node.address)
+        assert run(*create) == 0
+        note = capsys.readouterr().err
+        assert "has 16 shard groups," in note
+        assert "--groups 1" in note
+        assert run(*create, "--groups", "1") == 0
+        assert "has 1 shard group," in capsys.readouterr().err
+        node.refusal = (grpc.StatusCode.UNKNOWN, "it may have been made")
+        assert run(*create) == EXIT_UNKNOWN
+        assert "shard group" not in capsys.readouterr().err
+
+
 def test_a_keyspace_in_raft_mode_is_shown_without_a_level(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

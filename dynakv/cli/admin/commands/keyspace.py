@@ -65,7 +65,9 @@ def create(
         typer.Option(
             "--groups",
             metavar="N",
-            help="Number of shard groups, a power of two. [default: 256, or 16 in Raft mode]",
+            help="Number of shard groups, a power of two. In Raft mode, one group is faster on a "
+            "small cluster, but only more groups can use more nodes. "
+            "[default: 256, or 16 in Raft mode]",
         ),
     ] = None,
     hash_tags: Annotated[
@@ -109,7 +111,10 @@ def create(
         redis_db=redis_db,
         if_epoch=if_epoch,
     )
-    raise typer.Exit(keyspace.send_change(endpoints, "CreateKeyspace", request, timeout))
+    exit_code = keyspace.send_change(endpoints, "CreateKeyspace", request, timeout)
+    if exit_code == 0 and mode is ModeChoice.RAFT:
+        terminal.print_stderr(keyspace.describe_raft_groups(groups))
+    raise typer.Exit(exit_code)
 
 
 @app.command()
