@@ -5,6 +5,7 @@ Start with `frame.py`, which is the only module that the transport and the simul
 
     frame.py          frames: the header, and the encoding of any request or response
     message_codec.py  `MessageCodec`, the table row that declares one request and its response
+    parsing.py        parsing of protobuf messages in bounded memory, which the public API also uses
     records.py        lists of records as parallel columns
     replica.py        replica reads, writes and scans
     membership.py     heartbeats and gossip
@@ -28,6 +29,6 @@ To add a peer message whose Python types are already in `node/messages/`:
 `tests/codec/test_frame.py` fails if a message type or a proto field has no `MessageCodec`, and
 `tests/test_versions.py` fails until `PROTOCOL_VERSION` has been raised.
 
-This package may import `dynakv.core`, `dynakv.node`, `dynakv.v1` and `dynakv.errors`. It does no
-I/O.
+This package may import `dynakv.core`, `dynakv.node`, `dynakv.v1`, `dynakv.limits` and
+`dynakv.errors`. It does no I/O.
 """

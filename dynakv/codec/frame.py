@@ -16,7 +16,9 @@ from typing import Final
 from google.protobuf.message import DecodeError
 from msgspec import Struct
 
+from dynakv import limits
 from dynakv.codec import forwarding, membership, raft, repair, replica, topology
+from dynakv.codec.parsing import parse
 from dynakv.errors import PeerError
 from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
@@ -176,10 +178,15 @@ def decode_frame(raw: bytes) -> Frame:
         PeerError: The frame or one of its messages is malformed.
     """
     try:
-        wire = pb.Frame.FromString(raw)
+        wire = parse(raw, pb.Frame, limits.transport.FRAME_FIELDS_MAX)
     except DecodeError as error:
         raise PeerError(f"a peer sent {len(raw)} bytes that are not a valid frame") from error
     header = decode_header(wire.header)
+    if (parts := len(wire.requests) + len(wire.responses)) > limits.transport.FRAME_PARTS_MAX:
+        raise PeerError(
+            f"a peer sent a frame with {parts} requests and responses: at most"
+            f" {limits.transport.FRAME_PARTS_MAX} are allowed"
+        )
     timeouts_ms = [request.timeout_ms for request in wire.requests]
     if header.version != PROTOCOL_VERSION:
         return Frame(

@@ -15,6 +15,10 @@ VALUE_BYTES_HARD_MAX: Final = 8 << 20
 # Keys in one request. A request must fit into one storage transaction.
 REQUEST_KEYS_MAX: Final = 1000
 
+# Protobuf fields in one request, with those of its submessages. The largest valid request has about
+# 42,000.
+REQUEST_FIELDS_MAX: Final = 50_000
+
 # Keys in one page of a list request. A page ends earlier if it reaches its size limit.
 LIST_KEYS_MAX: Final = 1000
 
@@ -74,6 +78,19 @@ STATUS_BYTES_MAX: Final = 1_536
 # A response up to this size is sent even if the memory budget is used up, because the error would
 # be about as large.
 SMALL_RESPONSE_BYTES_MAX: Final = 512
+
+# A call may hold this much for its headers, and as much for its request, without charging it to the
+# memory budget. The limit on calls bounds the total.
+UNCHARGED_CALL_BYTES_MAX: Final = 2 << 10
+
+# A header counts as its name, its value and this many bytes.
+HEADER_OVERHEAD_BYTES: Final = 100
+
+# A message is decompressed immediately if the result has at most this size.
+INFLATE_INLINE_BYTES_MAX: Final = 16 << 10
+
+# Of larger messages, a connection decompresses this much in one iteration of the event loop.
+INFLATE_STEP_BYTES: Final = 256 << 10
 
 # A streaming call stops producing responses while this much of its output is unsent.
 STREAM_OUTPUT_BYTES_MAX: Final = 64 << 10

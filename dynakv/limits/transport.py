@@ -24,8 +24,23 @@ CONNECTION_WINDOW_BYTES: Final = 1 << 30
 # An HTTP/2 connection passes its output to the socket in pieces of this size.
 WRITE_BYTES_MAX: Final = 256 << 10
 
-# After one read of this size, an HTTP/2 connection lets the other connections take their turn.
-READ_YIELD_BYTES: Final = 64 << 10
+# After one read of this size, an HTTP/2 connection waits for its turn before it reads again.
+READ_YIELD_BYTES: Final = 16 << 10
+
+# The CPU time that the waiting connections of one listener get in one iteration of the event loop.
+READ_TURN_MS: Final = 2
+
+# If a read has used more CPU time than this, the waiting connections pause for as long as it took.
+READ_SLOW_MS: Final = 30
+
+# The fields of a message up to this size are not counted, because parsing it is cheap in any case.
+UNCOUNTED_BYTES_MAX: Final = 512 << 10
+
+# Protobuf fields in one frame. A full batch of tiny Raft log entries has well under half as many.
+FRAME_FIELDS_MAX: Final = 1 << 20
+
+# Requests or responses in one frame: three times as many as may be unanswered.
+FRAME_PARTS_MAX: Final = 30_000
 
 # The largest request or response inside a frame. It leaves space for the frame header.
 PART_BYTES_MAX: Final = MESSAGE_BYTES_MAX - 4096

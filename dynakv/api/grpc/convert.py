@@ -145,6 +145,14 @@ def default_ttl_ms(node: NodeView, keyspace: str) -> int:
 # --- Decoding batches ------------------------------------------------------------------------
 
 
+def check_count(name: str, count: int, unit: str) -> None:
+    """Raise `UsageError` if `name` has more keys, steps or batches than one request may have."""
+    if count > limits.api.REQUEST_KEYS_MAX:
+        raise UsageError(
+            f"{name} has {count} {unit}, but at most {limits.api.REQUEST_KEYS_MAX} are allowed"
+        )
+
+
 def decode_execute(
     node: NodeView,
     name: str,
@@ -180,6 +188,7 @@ def decode_execute(
 
 def decode_batch(name: str, batch: pb.Batch, ttl_ms: int) -> tuple[Operation, ...]:
     """Decode the operations of a batch, or raise `UsageError`. `ttl_ms` is the default TTL."""
+    check_count(name, len(batch.operations), "keys")
     return tuple(
         _decode_operation(f"{name}.operations[{i}]", operation, ttl_ms)
         for i, operation in enumerate(batch.operations)

@@ -65,6 +65,12 @@ def decode_steps(node: ClientHandler, request: pb.PipelineRequest) -> list[StepM
             is out of range, or the pipeline has too many keys or bytes.
     """
     level = decode_level(request.level)
+    # These checks come first, because decoding an entry costs far more than sending it.
+    convert.check_count("the pipeline", len(request.steps), "steps")
+    executes = [step.execute for step in request.steps if step.HasField("execute")]
+    convert.check_count("the pipeline", sum(len(step.batches) for step in executes), "batches")
+    operations = sum(len(batch.operations) for step in executes for batch in step.batches)
+    convert.check_count("the pipeline", operations, "keys")
     # The size of the message is cheap to get, and is an upper bound for the size of its values.
     if request.ByteSize() > limits.api.REQUEST_BYTES_MAX:
         size = sum(len(value) for step in request.steps for value in step.put.values)
@@ -79,11 +85,7 @@ def decode_steps(node: ClientHandler, request: pb.PipelineRequest) -> list[StepM
         else _decode_step(f"steps[{i}]", step, request, level)
         for i, step in enumerate(request.steps)
     ]
-    keys = sum(len(keys_of(message)) for message in messages)
-    if keys > limits.api.REQUEST_KEYS_MAX:
-        raise UsageError(
-            f"the pipeline has {keys} keys, but at most {limits.api.REQUEST_KEYS_MAX} are allowed"
-        )
+    convert.check_count("the pipeline", sum(len(keys_of(message)) for message in messages), "keys")
     return messages
 
 
