@@ -68,7 +68,7 @@ class PeerConnection(http2.Http2Protocol):
 
     def __init__(self, handler: ConnectionHandler) -> None:
         """Create an unconnected protocol. It starts the call once it is connected."""
-        super().__init__(http2.Connection(http2.Role.CLIENT), PEER_KEEPALIVE)
+        super().__init__(http2.Connection(http2.Role.CLIENT), PEER_KEEPALIVE, http2.ReadScheduler())
         self._handler = handler
         self.ended: asyncio.Future[PeerError | None] = self.loop.create_future()
         self._stream_id = self.session.send_request(_REQUEST_HEADERS)

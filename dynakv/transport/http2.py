@@ -9,6 +9,9 @@ message framing follows "gRPC over HTTP2" (doc/PROTOCOL-HTTP2.md in the gRPC rep
 """
 
 import asyncio
+import time
+from collections import deque
+from contextlib import suppress
 from struct import Struct
 from typing import Final, NamedTuple, cast
 
@@ -51,6 +54,7 @@ __all__ = [
     "MessageTooLargeError",
     "NGH2Error",
     "PingAcknowledged",
+    "ReadScheduler",
     "RequestReceived",
     "ResponseReceived",
     "Role",
@@ -108,11 +112,51 @@ class Keepalive(NamedTuple):
     timeout_ms: int
 
 
+class ReadScheduler:
+    """Lets the connections that send a lot take turns, so that they cannot delay the others.
+
+    Without it, uvloop reads up to 32 times from every busy socket in one iteration, and each read
+    can hold tens of thousands of frames.
+    """
+
+    def __init__(self) -> None:
+        """Create a scheduler without waiting connections."""
+        self._waiting: deque[tuple[Http2Protocol, float]] = deque()
+
+    def pause(self, connection: "Http2Protocol", cpu_ms: float) -> None:
+        """Stop reading from a connection until its turn. Its last read has used `cpu_ms`."""
+        connection.pause_reading()
+        self._waiting.append((connection, cpu_ms))
+        if len(self._waiting) == 1:
+            self._schedule_turn()
+
+    def _schedule_turn(self) -> None:
+        connection, cpu_ms = self._waiting[0]
+        if cpu_ms > limits.transport.READ_SLOW_MS:
+            connection.loop.call_later(cpu_ms / 1000, self._resume_next)
+        else:
+            connection.loop.call_soon(self._resume_next)
+
+    def _resume_next(self) -> None:
+        """Resume connections, on the assumption that each next read costs as much as the last."""
+        remaining_ms: float = limits.transport.READ_TURN_MS
+        while self._waiting:
+            connection, cpu_ms = self._waiting.popleft()
+            connection.resume_reading()
+            remaining_ms -= cpu_ms
+            if self._waiting and self._waiting[0][1] > remaining_ms:
+                self._schedule_turn()
+                return
+
+
 class Http2Protocol(asyncio.Protocol):
     """One end of an HTTP/2 connection. It moves bytes between libnghttp2 and the socket.
 
     A subclass implements `handle_events`, queues its frames on `session`, and then calls `flush` or
     `schedule_flush`. Output leaves the library only as fast as the socket accepts it.
+
+    After a protocol error or the last GOAWAY, queueing any frame raises `NGH2Error`, even while
+    earlier events are still being handled. Callers ignore that error, as the connection is closing.
 
     Attributes:
         session: The library's state of this connection.
@@ -120,12 +164,13 @@ class Http2Protocol(asyncio.Protocol):
         write_paused: True while the socket does not accept more output.
     """
 
-    def __init__(self, session: Connection, keepalive: Keepalive) -> None:
+    def __init__(self, session: Connection, keepalive: Keepalive, reads: ReadScheduler) -> None:
         """Create an unconnected protocol for a session that has not been initiated yet."""
         self.session = session
         self.loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport | None = None
         self.write_paused = False
+        self._reads = reads
         self._keepalive = keepalive
         self._keepalive_timer: asyncio.TimerHandle | None = None
         self._received_data = True  # Reset by every keepalive check.
@@ -232,7 +277,8 @@ class Http2Protocol(asyncio.Protocol):
         interval_ms, timeout_ms = self._keepalive
         self._schedule_keepalive_check(timeout_ms if silent else interval_ms)
         if silent or self.is_receiving():
-            self.session.ping()
+            with suppress(NGH2Error):
+                self.session.ping()
             self.flush()
 
     def _schedule_keepalive_check(self, delay_ms: int) -> None:
@@ -255,15 +301,19 @@ class Http2Protocol(asyncio.Protocol):
         if self.transport is None:
             return
         self._received_data = True
+        if len(data) < limits.transport.READ_YIELD_BYTES:
+            self._process_input(data)
+        else:
+            started_s = time.thread_time()
+            self._process_input(data)
+            self._reads.pause(self, (time.thread_time() - started_s) * 1000)
+
+    def _process_input(self, data: bytes) -> None:
         try:
             self.session.receive_data(data)
         except NGH2Error:
             self.abort()
             return
-        if len(data) >= limits.transport.READ_YIELD_BYTES:
-            # uvloop would read up to 32 times from this socket before it serves any other.
-            self.pause_reading()
-            self.loop.call_soon(self.resume_reading)
         self.flush()
 
     def pause_writing(self) -> None:

@@ -108,6 +108,12 @@ class MemoryAccount:
         budget.used_bytes, self.held_bytes = used, held
         return True
 
+    def has_room(self, size: int) -> bool:
+        """Return what `try_charge` would return, and count a rejection, but charge nothing."""
+        if fits := self.try_charge(size):
+            self.charge(-size)
+        return fits
+
     def charge(self, size: int) -> None:
         """Charge `size` bytes that cannot be rejected, even if they exceed the budget."""
         if self._budget is not None:

@@ -11,7 +11,7 @@ written, and the batch is submitted again in smaller parts.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dynakv import limits
 from dynakv.api.grpc.convert import effective_expiry_ms, set_old_value
@@ -33,6 +33,8 @@ from dynakv.node.messages.client import (
     PutResponse,
 )
 from dynakv.v1 import kvstore_pb2 as pb
+
+_LARGE_VALUE_BYTES: Final = limits.api.UNCHARGED_CALL_BYTES_MAX
 
 # Plain tuples are used below, because creating a named tuple would add 0.3 us to every call.
 
@@ -176,6 +178,9 @@ def _respond_to_reads(
     response: GetResponse, calls: Sequence[UnaryCall], _: list[bytes], hlc: int
 ) -> None:
     for i, record in zip(response.entries, response.records, strict=True):
+        size = len(record.value or b"") if record is not None else 0
+        if size > _LARGE_VALUE_BYTES and not calls[i].require_room(size, read_only=True):
+            continue
         message = _encode_get_response(hlc, record, response.leader)
         calls[i].respond(message.SerializeToString(), read_only=True)
 

@@ -13,10 +13,11 @@ from typing import Any, Generic, Protocol, TypeAlias, TypeVar, cast
 
 from google.protobuf.message import DecodeError, Message
 from grpc import RpcMethodHandler, unary_unary_rpc_method_handler
-from grpc.aio import InternalError, ServicerContext
+from grpc.aio import AbortError, InternalError, ServicerContext
 
 from dynakv import limits
 from dynakv.api.grpc.status import HANDLER_FAULT, status_of
+from dynakv.codec.parsing import TooManyFieldsError, parse
 from dynakv.errors import ErrorKind, Failure, PeerError, RefusedError, UsageError
 from dynakv.faults import log_fault
 from dynakv.interfaces import ClientHandler
@@ -46,6 +47,9 @@ class UnaryCall(Deadline, Protocol):
 
     def respond(self, message: bytes, *, read_only: bool = False) -> None:
         """Answer with a serialized response. `read_only` means that the call changed nothing."""
+
+    def require_room(self, size: int, *, read_only: bool = False) -> bool:
+        """Return True if a response of `size` bytes can be sent, and otherwise fail the call."""
 
     def fail(self, failure: Failure, leader: str = "") -> None:
         """Answer with an error. `leader` is the Raft leader to which a retry should go."""
@@ -172,6 +176,10 @@ class _FutureCall:
     def time_remaining(self) -> float | None:
         return self._context.time_remaining()
 
+    def require_room(self, size: int, *, read_only: bool = False) -> bool:
+        del size, read_only
+        return not self.result.done()
+
     def respond(self, message: bytes, *, read_only: bool = False) -> None:
         del read_only
         if not self.result.done():
@@ -189,7 +197,9 @@ def _parse(raw: bytes, request_type: type[Request]) -> Request:
     been applied.
     """
     try:
-        return request_type.FromString(raw)
+        return parse(raw, request_type, limits.api.REQUEST_FIELDS_MAX)
+    except TooManyFieldsError as error:
+        raise UsageError(str(error)) from None
     except DecodeError:
         name = request_type.DESCRIPTOR.full_name
         raise UsageError(f"the {len(raw)} bytes of the request are not a valid {name}") from None
@@ -209,6 +219,8 @@ async def _result_of(work: Awaitable[Message | ErrorResult]) -> bytes | ErrorRes
     """Wait for a method, and return its serialized response or its error."""
     try:
         result = await work
+    except AbortError:
+        raise
     except Exception as error:  # noqa: BLE001
         result = _failure_of(error)
     if isinstance(result, Failure):
@@ -223,6 +235,15 @@ async def _send_result(context: Context, result: bytes | ErrorResponse) -> bytes
             await context.abort(*status_of(result.failure, result.leader))
         return b""
     return result
+
+
+def require_room(context: Context, size: int, *, read_only: bool) -> None:
+    """Abort a call unless the memory budget has room for `size` bytes of its response.
+
+    Call this before building a large response. The engine `grpcio` has no memory budget.
+    """
+    if size > limits.api.SMALL_RESPONSE_BYTES_MAX and hasattr(context, "require_room"):
+        context.require_room(size, read_only=read_only)
 
 
 def require_cluster(node: ClientHandler, method: Serve[Request]) -> Serve[Request]:

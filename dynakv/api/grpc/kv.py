@@ -28,6 +28,7 @@ from dynakv.api.grpc.handler import (
     answer_later,
     callback_unary,
     require_cluster,
+    require_room,
     submit,
     timeout_ms,
     unary,
@@ -217,6 +218,8 @@ class KVStore:
         if isinstance(part, ErrorResult):
             return part
         assert isinstance(part, ListResponse)
+        size = sum(len(record.key) + len(record.value or b"") for record in part.records)
+        require_room(context, size, read_only=True)
         return pb.ListResponse(
             hlc=self._hlc(),
             entries=[
@@ -238,9 +241,7 @@ class KVStore:
 
         A step applies one kind of operation, such as put or get, to a list of keys.
         """
-        results = await pipeline.run(
-            self._node, request, lambda: timeout_ms(context), self._overflow
-        )
+        results = await pipeline.run(self._node, request, context, self._overflow)
         if isinstance(results, ErrorResult):
             return results
         return pb.PipelineResponse(hlc=self._hlc(), results=results)

@@ -72,11 +72,12 @@ class OverflowCache:
             if result is not None
         ]
 
-    def fit(self, steps: Sequence[tuple[object, list[ClientResponse]]]) -> None:
+    def fit(self, steps: Sequence[tuple[object, list[ClientResponse]]]) -> int:
         """Shrink the responses to a Pipeline call in place, so that they fit in one gRPC message.
 
         `steps` pairs each request of the pipeline with the node's responses to it. A result that
-        does not fit is replaced by an error that tells the client to retry.
+        does not fit is replaced by an error that tells the client to retry. Return the total size
+        of the values that remain.
         """
         _reject_excess_reads([parts for _, parts in steps])
         remaining = _RESULT_BYTES_MAX - sum(
@@ -85,6 +86,7 @@ class OverflowCache:
         for message, parts in steps:
             if isinstance(message, ExecuteRequest):
                 remaining = self._fit_step(_result_keys(message), parts, remaining)
+        return _RESULT_BYTES_MAX - remaining
 
     def _fit_step(self, keys: list[_ResultKey], parts: list[ClientResponse], remaining: int) -> int:
         """Keep one request's batch results in the response, up to `remaining` bytes.

@@ -12,12 +12,19 @@ batch is therefore not run if an earlier step failed on one of its keys, and the
 in order.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import asdict, replace
 
-from dynakv.api.grpc.handler import QUEUE_FULL, ResponseCollector, submit
+from dynakv.api.grpc.handler import (
+    QUEUE_FULL,
+    Context,
+    ResponseCollector,
+    require_room,
+    submit,
+    timeout_ms,
+)
 from dynakv.api.grpc.overflow import OverflowCache
 from dynakv.api.grpc.steps import (
     StepMessage,
@@ -115,7 +122,7 @@ _BLOCKED: Final = Failure(
 async def run(
     node: ClientHandler,
     request: pb.PipelineRequest,
-    timeout_ms: Callable[[], int],
+    context: Context,
     overflow: OverflowCache,
 ) -> list[pb.StepResult] | Failure:
     """Run the steps of a Pipeline call. A step applies one kind of operation to many keys.
@@ -123,7 +130,7 @@ async def run(
     Args:
         node: The node that executes the steps.
         request: The client's request.
-        timeout_ms: Returns the time left until the caller's deadline, or 0 if there is none.
+        context: The call, which has the deadline.
         overflow: The cache for batch results that do not fit in the response.
 
     Returns:
@@ -153,7 +160,7 @@ async def run(
             await wait_for_running()
             concurrent = _ConcurrentKeys()
         concurrent.add(message, keys)
-        ready = replace(message, timeout_ms=timeout_ms())
+        ready = replace(message, timeout_ms=timeout_ms(context))
         if isinstance(ready, PutRequest) and ready.previous:
             ready = replace(ready, budget=budget)
         blocked = failed.blocked_entries(message)
@@ -172,7 +179,8 @@ async def run(
             )
         )
     await wait_for_running()
-    overflow.fit(list(zip(messages, responses, strict=True)))
+    size = overflow.fit(list(zip(messages, responses, strict=True)))
+    require_room(context, size, read_only=all(isinstance(m, GetRequest) for m in messages))
     return [
         encode_step_result(message, parts)
         for message, parts in zip(messages, responses, strict=True)

@@ -6,6 +6,7 @@ connection limit and memory budget, or the asyncio server of `grpcio`. The peer 
 `nghttp2`.
 """
 
+import asyncio
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -13,15 +14,16 @@ from typing import Any, Final, Literal
 
 import grpc
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
-from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
+from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from dynakv import limits
 from dynakv.api.grpc import cluster, kv, maintenance, node_internal
 from dynakv.api.grpc.engine.call import StreamRequestMethod
 from dynakv.api.grpc.engine.server import Nghttp2Server
 from dynakv.api.grpc.exchange import ExchangeStream
-from dynakv.api.grpc.handler import Method
+from dynakv.api.grpc.handler import Context, Method
 from dynakv.api.grpc.join import JoinRequests
+from dynakv.codec.parsing import parse
 from dynakv.core.address import format_address, parse_address
 from dynakv.interfaces import NodeAdmin, NodeHandle, SnapshotManager
 from dynakv.transport.listener import ListenerResources, Purpose, bind_error, check_address
@@ -47,6 +49,51 @@ _GRPCIO_OPTIONS: Final = (
 )
 
 
+class _Health:
+    """The standard health service. The server and all of its services have the same status.
+
+    The servicer in `grpc_health` stops notifying a service's watchers once one of them has left,
+    and a watcher that does not read can block its updates.
+    """
+
+    def __init__(self) -> None:
+        self._serving = True
+        self._stopped = False
+        self._changed = asyncio.Event()  # Replaced after every change.
+
+    def update(self, *, serving: bool, stopped: bool = False) -> None:
+        """Notify the watchers. `stopped` is final, and ends their calls."""
+        self._stopped |= stopped
+        self._serving = serving and not self._stopped
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    def _response(self, service: str) -> health_pb2.HealthCheckResponse:
+        response = health_pb2.HealthCheckResponse
+        if service not in ("", *_CLIENT_SERVICES):
+            return response(status=response.SERVICE_UNKNOWN)
+        return response(status=response.SERVING if self._serving else response.NOT_SERVING)
+
+    async def Check(  # noqa: N802
+        self, request: health_pb2.HealthCheckRequest, context: Context
+    ) -> health_pb2.HealthCheckResponse:
+        response = self._response(request.service)
+        if response.status == response.SERVICE_UNKNOWN:
+            await context.abort(grpc.StatusCode.NOT_FOUND)
+        return response
+
+    async def Watch(self, request: health_pb2.HealthCheckRequest, context: Context) -> None:  # noqa: N802
+        sent = None
+        while True:
+            changed, response = self._changed, self._response(request.service)
+            if response != sent:
+                await context.write(sent := response)
+            elif self._stopped:
+                return
+            else:
+                await changed.wait()
+
+
 class Server:
     """A running gRPC server, which can report its health and be stopped."""
 
@@ -54,7 +101,7 @@ class Server:
         self,
         server: Nghttp2Server | grpc.aio.Server,
         port: int,
-        health_servicer: health.aio.HealthServicer | None = None,
+        health_servicer: _Health | None = None,
     ) -> None:
         """Wrap a started server."""
         self._server = server
@@ -64,15 +111,12 @@ class Server:
     async def set_serving(self, *, serving: bool) -> None:
         """Set the status that gRPC health checks report for the server and each of its services."""
         if self._health is not None:
-            states = health_pb2.HealthCheckResponse
-            state = states.SERVING if serving else states.NOT_SERVING
-            for name in ("", *_CLIENT_SERVICES):
-                await self._health.set(name, state)
+            self._health.update(serving=serving)
 
     async def stop(self, grace_s: float = 0.0) -> None:
         """Stop accepting calls, and cancel those that are still running after `grace_s` seconds."""
         if self._health is not None:
-            await self._health.enter_graceful_shutdown()
+            self._health.update(serving=False, stopped=True)
         await self._server.stop(grace_s or None)
 
 
@@ -113,16 +157,14 @@ async def serve_clients(
         maintenance.SERVICE.full_name,
         maintenance.handlers(node, admin, wall_ms, snapshots),
     )
-    health_servicer = health.aio.HealthServicer()
+    health_servicer = _Health()
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
     _add_reflection(server, *_CLIENT_SERVICES, health.SERVICE_NAME)
     if isinstance(server, Nghttp2Server):
         port = await server.start(address, Purpose.CLIENTS, resources)
     else:
         port = await _start_grpcio_server(server, address)
-    started = Server(server, port, health_servicer)
-    await started.set_serving(serving=True)
-    return started
+    return Server(server, port, health_servicer)
 
 
 async def serve_peers(
@@ -161,7 +203,14 @@ def _add_service(server: Any, service: str, handlers: Mapping[str, Method]) -> N
 
 def _add_reflection(server: object, *services: str) -> None:
     servicer = reflection.aio.ReflectionServicer((*services, reflection.SERVICE_NAME))
-    reflection_pb2_grpc.add_ServerReflectionServicer_to_server(servicer, server)
+    handler = grpc.stream_stream_rpc_method_handler(
+        servicer.ServerReflectionInfo,
+        lambda raw: parse(
+            raw, reflection_pb2.ServerReflectionRequest, limits.api.REQUEST_FIELDS_MAX
+        ),
+        reflection_pb2.ServerReflectionResponse.SerializeToString,
+    )
+    _add_service(server, reflection.SERVICE_NAME, {"ServerReflectionInfo": handler})
 
 
 def _create_grpcio_server(resources: ListenerResources) -> grpc.aio.Server:

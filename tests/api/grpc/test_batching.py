@@ -34,6 +34,9 @@ class FakeCall:
     def time_remaining(self) -> float | None:
         return self.remaining_s
 
+    def require_room(self, size: int, *, read_only: bool = False) -> bool:
+        return self.answer is None
+
     def respond(self, message: bytes, *, read_only: bool = False) -> None:
         self.answer = self.answer or message
 
@@ -52,8 +55,8 @@ async def start(node: Any, *requests: Any) -> list[FakeCall]:
 
 
 def put(key: bytes, **fields: Any) -> pb.PutRequest:
-    fields = {"value": b"v", "skip_old_value": True} | fields
-    return pb.PutRequest(key=key, **fields)
+    defaults: dict[str, Any] = {"value": b"v", "skip_old_value": True}
+    return pb.PutRequest(key=key, **(defaults | fields))
 
 
 def test_each_read_of_a_batch_gets_its_own_answer(node: Any, run: Run) -> None:

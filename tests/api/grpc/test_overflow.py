@@ -4,6 +4,7 @@ import asyncio
 import sys
 from collections.abc import Callable, Coroutine
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -185,7 +186,7 @@ def test_a_full_queue_does_not_lose_a_cached_result(node: Any, run: Run) -> None
         cache = OverflowCache()
         cache.fit([(delete_request(), delete_responses())])
         again = delete_pipeline({b"new": 9, b"c": 3})
-        (result,) = await pipeline.run(node, again, lambda: 0, cache)  # type: ignore[misc]
+        (result,) = await pipeline.run(node, again, Mock(time_remaining=lambda: None), cache)  # type: ignore[misc]
         (errors,) = result.errors
         assert (list(errors.entries), errors.retry) == ([0], pb.RETRY_SAFE)
         assert result.execute.batches[1].results[0].previous.value == LARGE

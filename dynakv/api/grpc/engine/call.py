@@ -1,14 +1,16 @@
 """One gRPC call on the server: its request messages, its responses and its status.
 
-A call is driven by callbacks and needs no task or future. Received bytes that do not form a whole
-message yet, and responses that the socket has not taken yet, count towards the node's memory
+A call is driven by callbacks, and needs a task only to decompress a large message. Large headers
+and requests, and responses that the socket has not taken yet, count towards the node's memory
 budget (`transport/memory.py`). If the budget is used up, the call fails and the connection stays.
 """
 
+import asyncio
 import base64
 import re
 import zlib
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 from urllib.parse import quote
 
@@ -18,17 +20,19 @@ from dynakv import limits
 from dynakv.api.grpc.status import status_of
 from dynakv.errors import ErrorKind, Failure
 from dynakv.transport import http2
+from dynakv.transport.connection import start_task
 from dynakv.transport.memory import MemoryAccount
 
 Metadata = Iterable[tuple[str, str | bytes]]
 
 _RESPONSE_HEADERS: Final = ((b":status", b"200"), (b"content-type", http2.CONTENT_TYPE))
 _OK_TRAILERS: Final = ((b"grpc-status", b"0"),)
+_NO_HEADERS: Final[dict[bytes, bytes]] = {}
 _PREFIX_BYTES: Final = http2.MESSAGE_PREFIX.size
 _TIMEOUT: Final = re.compile(rb"(\d{1,8})([HMSmun])")
 _TIMEOUT_UNITS_S: Final = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _ZLIB_FORMATS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
-_INFLATE_STEP_BYTES: Final = 1 << 20
+_UNCHARGED_BYTES_MAX: Final = limits.api.UNCHARGED_CALL_BYTES_MAX
 # A status message is percent-encoded, except for these characters.
 _PRINTABLE: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
@@ -84,6 +88,7 @@ class CallConnection(Protocol):
     account: MemoryAccount
     blocked_calls: dict[int, "Call"]  # The calls that wait for `handle_writable`, by stream ID.
     output_bytes: int  # The part of the account's balance that is charged for unsent output.
+    inflating: asyncio.Lock  # Held by the call that is decompressing a large message.
     now_s: Callable[[], float]  # Reads the clock to which deadlines refer.
 
     def schedule_flush(self) -> None:
@@ -109,6 +114,7 @@ class Call:
         "_deadline_s",
         "_headers_sent",
         "_held_bytes",
+        "_inflating",
         "_input",
         "_input_ended",
         "_paused",
@@ -135,6 +141,7 @@ class Call:
         self._deadline_s: float | None = None
         self._headers_sent = False
         self._input: bytearray | None = None  # Received bytes that are not delivered yet.
+        self._inflating: asyncio.Task[None] | None = None  # Later messages wait for this task.
         self._wants_input = True
         self._input_ended = False
         self._paused = False
@@ -159,12 +166,20 @@ class Call:
         elif method is None:
             path = headers[b":path"].decode(errors="replace")
             self.finish(StatusCode.UNIMPLEMENTED, f"this port has no method {path:.200}")
-        elif (timeout := headers.get(b"grpc-timeout")) is None or self._set_deadline(timeout):
+        elif self._hold_headers() and (
+            (timeout := headers.get(b"grpc-timeout")) is None or self._set_deadline(timeout)
+        ):
             if type(method) is UnaryRequestMethod:
                 self._start = method.start
             else:
                 assert isinstance(method, StreamRequestMethod)
                 self.handler = method.open(self)
+
+    def _hold_headers(self) -> bool:
+        headers = self.headers
+        size = len(b"".join(headers)) + len(b"".join(headers.values()))
+        size += len(headers) * limits.api.HEADER_OVERHEAD_BYTES
+        return size <= _UNCHARGED_BYTES_MAX or self.hold(size)
 
     def _set_deadline(self, timeout: bytes) -> bool:
         match = _TIMEOUT.fullmatch(timeout)
@@ -182,19 +197,24 @@ class Call:
         if self._paused:
             self._unacknowledged_bytes += size
         elif size:
-            self.connection.session.acknowledge_received_data(size, self.stream_id)
+            try:
+                self.connection.session.acknowledge_received_data(size, self.stream_id)
+            except http2.NGH2Error:
+                self.close()  # The connection is closing, so no response could be sent.
         if not self._wants_input:
             return
         self._input_ended = end
         if (
             not self._input
             and not self._paused
+            and self._inflating is None
             and size >= _PREFIX_BYTES
             # The common case is one whole message whose compression flag is 0.
             and int.from_bytes(data[:_PREFIX_BYTES]) == size - _PREFIX_BYTES
         ):
-            self._deliver(data[_PREFIX_BYTES:])
-        elif size and self._hold(size):
+            if size <= _UNCHARGED_BYTES_MAX or self._start is None or self.hold(size):
+                self._deliver(data[_PREFIX_BYTES:])
+        elif size and self.hold(size):
             if self._input is None:
                 self._input = bytearray()
             self._input += data
@@ -219,16 +239,16 @@ class Call:
                 self._acknowledge_input()
 
     def _deliver_buffered(self) -> None:
-        while self._input and not self._paused:
+        while self._input and not self._paused and self._inflating is None:
             held_before = self._held_bytes - len(self._input)
             message = self._take_message(self._input)
             if message is None:
                 break
             if self._start is None:
                 # Only a unary request stays charged for as long as its call is being served.
-                self._release(self._held_bytes - held_before - len(self._input))
+                self.release(self._held_bytes - held_before - len(self._input))
             self._deliver(message)
-        if self._input_ended and self._wants_input and not self._paused:
+        if self._input_ended and self._wants_input and not self._paused and self._inflating is None:
             self._wants_input = False
             if self._input or self.handler is None:
                 reason = "the request ended without a complete gRPC message"
@@ -249,7 +269,7 @@ class Call:
         return self._decompress(message) if compressed else message
 
     def _decompress(self, message: bytes) -> bytes | None:
-        """Decompress a message in steps, so that its size is checked before memory is used."""
+        """Return a small message in decompressed form, or start a task for a large one."""
         encoding = self.headers.get(b"grpc-encoding", b"identity")
         if encoding not in _ZLIB_FORMATS:
             self.finish(
@@ -260,23 +280,49 @@ class Call:
             )
             return None
         inflater = zlib.decompressobj(_ZLIB_FORMATS[encoding])
-        output = bytearray()
+        with suppress(zlib.error):  # The task reports it.
+            output = inflater.decompress(message, limits.api.INFLATE_INLINE_BYTES_MAX)
+            if inflater.eof:
+                return output if self.hold(len(output)) else None
+        self._inflating = start_task(self._deliver_inflated(message, encoding))
+        return None
+
+    async def _deliver_inflated(self, compressed: bytes, encoding: bytes) -> None:
+        async with self.connection.inflating:
+            message = await self._inflate(compressed, encoding)
+        self._inflating = None
+        if message is not None:
+            if self._start is None:
+                self.release(_PREFIX_BYTES + len(compressed) + len(message))
+            self._deliver(message)
+            self._deliver_buffered()
+
+    async def _inflate(self, compressed: bytes, encoding: bytes) -> bytes | None:
+        """Decompress a message, or fail the call and return None.
+
+        A few kilobytes can expand to the largest message. Each step is therefore charged to the
+        memory budget, and is followed by a turn for the other connections.
+        """
+        inflater = zlib.decompressobj(_ZLIB_FORMATS[encoding])
+        output, position, step_bytes = bytearray(), 0, limits.api.INFLATE_STEP_BYTES
         while not inflater.eof:
+            await asyncio.sleep(0)
+            data = compressed[position : position + step_bytes]
             try:
-                step = inflater.decompress(message, _INFLATE_STEP_BYTES)
+                step = inflater.decompress(data, step_bytes)
             except zlib.error:
-                step = b""
-            if not step and not inflater.eof:
+                step = data = b""
+            if not step and not data and not inflater.eof:
                 reason = f"the compressed message is not valid {encoding.decode()} data"
                 self.fail(Failure(ErrorKind.INVALID, reason))
                 return None
             if len(output) + len(step) > (bytes_max := limits.transport.MESSAGE_BYTES_MAX):
                 self._fail_too_large(f"the message has more than {bytes_max} bytes uncompressed")
                 return None
-            if not self._hold(len(step)):
+            if not self.hold(len(step)):
                 return None
             output += step
-            message = inflater.unconsumed_tail
+            position += len(data) - len(inflater.unconsumed_tail)
         return bytes(output)
 
     def _deliver(self, message: bytes) -> None:
@@ -286,7 +332,7 @@ class Call:
         elif self.handler is not None:
             self.handler.handle_message(message)
 
-    def _hold(self, size: int) -> bool:
+    def hold(self, size: int) -> bool:
         """Charge bytes of the request to the memory budget, or fail the call and return False."""
         if not self.connection.account.try_charge(size):
             self.fail(_NO_MEMORY)
@@ -294,17 +340,26 @@ class Call:
         self._held_bytes += size
         return True
 
-    def _release(self, size: int) -> None:
+    def release(self, size: int) -> None:
+        """Return bytes that `hold` has charged. Closing the call returns all of them."""
         self._held_bytes -= size
         self.connection.account.release(size)
 
     def _acknowledge_input(self) -> None:
         size, self._unacknowledged_bytes = self._unacknowledged_bytes, 0
         if size:
-            self.connection.session.acknowledge_received_data(size, self.stream_id)
-            self.connection.schedule_flush()
+            self._send(lambda session: session.acknowledge_received_data(size, self.stream_id))
 
     # --- The response ------------------------------------------------------------------------
+
+    def require_room(self, size: int, *, read_only: bool = False) -> bool:
+        """Return True if a response of `size` bytes can be sent, or fail as `respond` would.
+
+        This saves building a large response that would be discarded.
+        """
+        if not self.finished and not self.connection.account.has_room(size):
+            self.fail(_NO_MEMORY if read_only else _RESPONSE_DISCARDED)
+        return not self.finished
 
     def respond(self, message: bytes, *, read_only: bool = False) -> None:
         """Send the call's only response message, and finish the call successfully.
@@ -340,12 +395,24 @@ class Call:
 
     def send(self, message: bytes) -> None:
         """Send one message of a streamed response. Stop sending while the call is `full`."""
-        if not self._headers_sent:
-            self.send_headers()
+        if not self.finished:
+            framed = http2.frame_message(message)
+            self.connection.account.charge(len(framed))
+            self._send_charged(framed)
+
+    def try_send(self, message: bytes) -> None:
+        """Send one message like `send`, or fail the call if the memory budget has no room."""
         if self.finished:
             return
         framed = http2.frame_message(message)
-        self.connection.account.charge(len(framed))
+        if self.connection.account.try_charge(len(framed)):
+            self._send_charged(framed)
+        else:
+            self.fail(_RESPONSE_DISCARDED)
+
+    def _send_charged(self, framed: bytes) -> None:
+        if not self._headers_sent:
+            self.send_headers()
         self.connection.output_bytes += len(framed)
         self._send(lambda session: session.send_data(self.stream_id, framed))
 
@@ -382,8 +449,11 @@ class Call:
             return
         self.finished = True
         self._wants_input, self._input = False, None
+        self.headers = _NO_HEADERS  # The client can keep the stream of a finished call open.
+        if self._inflating is not None:
+            self._inflating.cancel()
         if self._held_bytes:
-            self._release(self._held_bytes)
+            self.release(self._held_bytes)
         if self._paused:  # Without this, the connection's flow-control window would shrink.
             self._paused = False
             self._acknowledge_input()
@@ -410,7 +480,7 @@ class Call:
         try:
             queue_frame(self.connection.session)
         except http2.NGH2Error:
-            return  # The client has cancelled the call, and that event is not handled yet.
+            return  # The call or its connection has ended, and that event is not handled yet.
         self.connection.schedule_flush()
 
 

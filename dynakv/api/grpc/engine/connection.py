@@ -1,6 +1,7 @@
 """The server's end of one HTTP/2 connection, which routes the library's events to gRPC calls."""
 
 import asyncio
+from contextlib import suppress
 from typing import Final, Protocol
 
 from dynakv import limits
@@ -28,6 +29,7 @@ class ConnectionOwner(Protocol):
 
     methods: dict[bytes, EngineMethod]  # By the path of the request.
     open_calls: int  # On all connections.
+    reads: http2.ReadScheduler
 
     def add_connection(self, connection: "ServerConnection") -> None:
         """Register a connection that has been established."""
@@ -45,12 +47,15 @@ class ServerConnection(http2.Http2Protocol):
 
     def __init__(self, server: ConnectionOwner, slot: ConnectionSlot) -> None:
         """Create the protocol for an accepted connection."""
-        super().__init__(http2.Connection(http2.Role.SERVER, _CONFIGURATION), _KEEPALIVE)
+        super().__init__(
+            http2.Connection(http2.Role.SERVER, _CONFIGURATION), _KEEPALIVE, server.reads
+        )
         self._server = server
         self._slot = slot
         self.account = slot.memory
         self.now_s = self.loop.time
         self.output_bytes = 0
+        self.inflating = asyncio.Lock()
         self.blocked_calls: dict[int, Call] = {}
         # A call stays here until both sides have ended its stream, even if it has finished.
         self._calls: dict[int, Call] = {}
@@ -64,7 +69,8 @@ class ServerConnection(http2.Http2Protocol):
                 if (call := calls.get(event.stream_id)) is not None:
                     call.receive(event.data, event.end_stream)
                 else:
-                    self.session.acknowledge_received_data(len(event.data), event.stream_id)
+                    with suppress(http2.NGH2Error):
+                        self.session.acknowledge_received_data(len(event.data), event.stream_id)
             elif type(event) is http2.RequestReceived:
                 self._open_call(event)
             elif type(event) is http2.StreamClosed:
@@ -82,7 +88,8 @@ class ServerConnection(http2.Http2Protocol):
             and len(self._calls) >= limits.api.CONNECTION_CALLS_GUARANTEED
         ):
             # gRPC clients report this as UNAVAILABLE, and know that nothing was done.
-            self.session.reset_stream(stream_id, http2.ErrorCode.REFUSED_STREAM)
+            with suppress(http2.NGH2Error):
+                self.session.reset_stream(stream_id, http2.ErrorCode.REFUSED_STREAM)
             return
         server.open_calls += 1
         headers = dict(event.headers)
@@ -135,8 +142,9 @@ class ServerConnection(http2.Http2Protocol):
         shows that all of them have arrived (RFC 9113, section 6.8).
         """
         if self.transport is not None and self._close_timer is None:
-            self.session.send_shutdown_notice()
-            self.session.ping(_SHUTDOWN_PING)
+            with suppress(http2.NGH2Error):
+                self.session.send_shutdown_notice()
+                self.session.ping(_SHUTDOWN_PING)
             self._close_timer = self.loop.call_later(
                 limits.api.CLOSE_WAIT_MS / 1000, self._refuse_new_calls
             )
@@ -145,7 +153,8 @@ class ServerConnection(http2.Http2Protocol):
     def _refuse_new_calls(self) -> None:
         if self.transport is not None and self._close_timer is not None:
             self._close_timer.cancel()
-            self.session.send_goaway()
+            with suppress(http2.NGH2Error):
+                self.session.send_goaway()
             self.schedule_flush()
 
     def _close_socket(self) -> None:

@@ -11,6 +11,7 @@ from grpc import RpcMethodHandler
 from dynakv.api.grpc.engine.call import EngineMethod, UnaryRequestMethod
 from dynakv.api.grpc.engine.connection import ServerConnection
 from dynakv.api.grpc.engine.servicer import adapt
+from dynakv.transport.http2 import ReadScheduler
 from dynakv.transport.listener import Listener, ListenerResources, Purpose, listen
 
 
@@ -21,6 +22,7 @@ class Nghttp2Server:
         """Create a server without methods."""
         self.methods: dict[bytes, EngineMethod] = {}
         self.open_calls = 0
+        self.reads = ReadScheduler()
         self._listener: Listener | None = None
         self._connections: dict[ServerConnection, None] = {}
         self._all_closed = asyncio.Event()

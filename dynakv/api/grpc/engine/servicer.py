@@ -1,7 +1,7 @@
 """Runs handlers that are written against the asyncio interface of grpcio.
 
-DynaKV's less frequent methods and the stock health and reflection servicers are such handlers. Each
-of their calls runs in a task, which is cancelled when the client cancels the call, disconnects or
+DynaKV's less frequent methods and the health and reflection servicers are such handlers. Each of
+their calls runs in a task, which is cancelled when the client cancels the call, disconnects or
 reaches its deadline.
 """
 
@@ -16,6 +16,7 @@ from google.protobuf.message import DecodeError
 from grpc import RpcMethodHandler, StatusCode
 from grpc.aio import AbortError
 
+from dynakv import limits
 from dynakv.api.grpc.engine.call import (
     Call,
     CallHandler,
@@ -33,11 +34,12 @@ _PROTOCOL_HEADERS: Final = (b":", b"grpc-", b"content-type")  # These are not me
 
 def adapt(handler: "RpcMethodHandler[Any, Any]") -> EngineMethod:
     """Return the method that serves calls with a grpcio handler, which must be asynchronous."""
+    turn = asyncio.Lock()
     if handler.request_streaming:
-        return StreamRequestMethod(partial(ServicerContext, handler, None))
+        return StreamRequestMethod(partial(ServicerContext, handler, turn, None))
 
     def start(message: bytes, call: Call) -> None:
-        call.handler = ServicerContext(handler, message, call)
+        call.handler = ServicerContext(handler, turn, message, call)
 
     return UnaryRequestMethod(start)
 
@@ -49,12 +51,21 @@ class ServicerContext(CallHandler):
     """
 
     def __init__(
-        self, handler: "RpcMethodHandler[Any, Any]", message: bytes | None, call: Call
+        self,
+        handler: "RpcMethodHandler[Any, Any]",
+        turn: asyncio.Lock,
+        message: bytes | None,
+        call: Call,
     ) -> None:
-        """Start the handler. `message` is the request, or None if the request is a stream."""
+        """Start the handler. `message` is the request, or None if the request is a stream.
+
+        All calls of a method share `turn`, with which they take turns to read streamed messages.
+        """
+        self._turn = turn
         self._handler = handler
         self._call = call
         self._message: bytes | None = None  # The streamed message that the handler reads next.
+        self._held_bytes = 0  # The charge for the latest streamed message.
         self._request_ended = False
         self._changed = asyncio.Event()
         self._trailing_metadata: Metadata = ()
@@ -92,7 +103,9 @@ class ServicerContext(CallHandler):
 
     async def write(self, response: object) -> None:
         """Send one message of a streamed response, and wait while the client is not reading."""
-        self._call.send(self._serialize(response))
+        self._call.try_send(self._serialize(response))
+        if self._call.finished:
+            raise AbortError
         while self._call.full:
             await self._wait()
 
@@ -103,13 +116,23 @@ class ServicerContext(CallHandler):
         self._call.finish(code, details, trailing_metadata or self._trailing_metadata)
         raise AbortError
 
+    def require_room(self, size: int, *, read_only: bool) -> None:
+        """End the handler like `abort` if a response of `size` bytes could not be sent."""
+        if not self._call.require_room(size, read_only=read_only):
+            raise AbortError
+
     # --- CallHandler -------------------------------------------------------------------------
 
     def handle_message(self, message: bytes) -> None:
         """Keep a message for the handler, and accept no other until the handler has read it."""
-        self._message = message
-        self._call.pause()
-        self._changed.set()
+        # A handler usually refers to its latest message for as long as it waits for the next.
+        self._call.release(self._held_bytes)
+        is_large = len(message) > limits.api.UNCHARGED_CALL_BYTES_MAX
+        self._held_bytes = len(message) if is_large else 0
+        if not is_large or self._call.hold(len(message)):
+            self._message = message
+            self._call.pause()
+            self._changed.set()
 
     def handle_request_end(self) -> None:
         """End the handler's iteration over the request messages."""
@@ -159,7 +182,7 @@ class ServicerContext(CallHandler):
             if not self._trailing_metadata:
                 self._call.respond(message)
                 return
-            self._call.send(message)
+            self._call.try_send(message)
         self._call.finish(StatusCode.OK, metadata=self._trailing_metadata)
 
     async def _requests(self) -> AsyncIterator[object]:
@@ -167,13 +190,17 @@ class ServicerContext(CallHandler):
             if self._message is None:
                 await self._wait()
                 continue
-            message, self._message = self._message, None
-            yield self._parse(message)
-            # A long backlog of small messages must not keep the event loop to itself.
-            await asyncio.sleep(0)
+            # A method reads one message in each iteration of the event loop, so that neither a long
+            # backlog nor thousands of streams can delay the other methods.
+            async with self._turn:
+                await asyncio.sleep(0)
+            request, self._message = self._parse(self._message), None
+            yield request
             self._call.resume()
 
     async def _wait(self) -> None:
+        if self._call.finished:  # The task's own call of `resume` can finish the call.
+            raise AbortError
         self._changed.clear()
         await self._changed.wait()
 

@@ -30,10 +30,13 @@ class RawClient:
         self.server = Nghttp2Server()
         self.resources = ListenerResources(memory_bytes_max=BUDGET_BYTES)
         self.held: list[Call] = []
+        self.read: list[bytes] = []  # The messages that the method Read has received.
+        self.read_ended = asyncio.Event()
         self.server.add_method("T", "Hold", UnaryRequestMethod(lambda _, c: self.held.append(c)))
         self.server.add_method("T", "Echo", UnaryRequestMethod(lambda m, call: call.respond(m)))
         handlers: dict[str, Any] = {
             "Sleep": grpc.unary_unary_rpc_method_handler(lambda *_: asyncio.sleep(600)),
+            "Read": grpc.stream_unary_rpc_method_handler(self._read),
             "Crash": grpc.unary_unary_rpc_method_handler(lambda *_: 1 / 0),
         }
         self.server.add_registered_method_handlers("T", handlers)
@@ -43,6 +46,14 @@ class RawClient:
         self.closed: dict[int, int] = {}  # The HTTP/2 error code of each closed stream.
         self.reader: asyncio.StreamReader
         self.writer: asyncio.StreamWriter
+
+    async def _read(self, requests: AsyncIterator[bytes], _: object) -> bytes:
+        try:
+            async for request in requests:
+                self.read.append(request)
+        finally:
+            self.read_ended.set()
+        return b""
 
     @property
     def used_bytes(self) -> int:
@@ -167,7 +178,7 @@ def test_unfinished_requests_hold_memory_until_they_are_cancelled(run: Run) -> N
 def test_decompression_stops_at_the_memory_budget(run: Run) -> None:
     async def scenario() -> None:
         async with connected() as client:
-            bomb = b"\1" + http2.frame_message(gzip.compress(bytes(3 * BUDGET_BYTES)))[1:]
+            bomb = compressed(bytes(3 * BUDGET_BYTES))
             stream_id = client.call("Hold", bomb, grpc_encoding="gzip")
             assert await client.status(stream_id) == StatusCode.RESOURCE_EXHAUSTED
             assert (client.held, client.used_bytes) == ([], 0)
@@ -248,5 +259,62 @@ def test_a_flood_of_control_frames_closes_the_connection(run: Run, frame: bytes)
             client.writer.write(frame * 20_000)
             with contextlib.suppress(ConnectionError):
                 await client.reader.read()
+
+    run(scenario())
+
+
+def compressed(message: bytes) -> bytes:
+    return b"\1" + http2.frame_message(gzip.compress(message))[1:]
+
+
+def test_a_large_compressed_message_keeps_its_place_in_a_stream(run: Run) -> None:
+    async def scenario() -> None:
+        async with connected() as client:
+            messages = [bytes(300_000), b"a", bytes(20_000), b"b"]
+            data = b"".join(map(compressed, messages[:3])) + http2.frame_message(b"b")
+            assert (
+                await client.status(client.call("Read", data, grpc_encoding="gzip"))
+                == StatusCode.OK
+            )
+            assert (client.read, client.used_bytes) == (messages, 0)
+
+    run(scenario())
+
+
+def test_large_headers_and_messages_stay_charged_while_a_call_holds_them(run: Run) -> None:
+    async def scenario() -> None:
+        async with connected() as client:
+            large = http2.frame_message(bytes(10_000))
+            client.call("Hold", padding="x" * 10_000)
+            client.call("Hold", large)
+            client.call("Read", large, end=False)
+            while not client.read:
+                await client.exchange()
+            assert client.used_bytes >= 30_000
+
+    run(scenario())
+
+
+def test_a_handler_ends_when_its_next_message_is_malformed(run: Run) -> None:
+    async def scenario() -> None:
+        async with connected() as client:
+            stream_id = client.call("Read", EMPTY + b"\1\0\0\0\1x", end=False)
+            assert await client.status(stream_id) == StatusCode.INTERNAL
+            await asyncio.wait_for(client.read_ended.wait(), 30)
+
+    run(scenario())
+
+
+def test_a_protocol_error_behind_a_request_is_no_internal_error(run: Run) -> None:
+    async def scenario() -> None:
+        faults: list[object] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, fault: faults.append(fault))
+        async with connected() as client:
+            client.call("Echo")
+            ping_without_data = b"\0\0\0\6\0\0\0\0\0"
+            client.writer.write(client.session.data_to_send() + ping_without_data)
+            client.session.receive_data(await client.reader.read())
+            assert any(isinstance(e, http2.GoAwayReceived) for e in client.session.events())
+        assert faults == []
 
     run(scenario())
