@@ -20,6 +20,20 @@ install_test_programs() {
 }
 install_test_programs
 
+# Build a Go program in the background, unless it is installed. Run `wait` before the tests that
+# need it. The program stays in a cache folder, so only the first run pays for the build.
+go_programs="${XDG_CACHE_HOME:-$HOME/.cache}/dynakv/bin"
+export PATH="$PATH:$go_programs"
+install_go_program() {
+    local name=${1%@*}
+    name=${name##*/}
+    if command -v "$name" >/dev/null || ! command -v go >/dev/null; then return 0; fi
+    {
+        GOBIN="$go_programs" timeout 480 nice go install "$1" >/dev/null 2>&1 ||
+            echo "Could not install $name. The tests that need it will skip."
+    } &
+}
+
 # Other projects' test data is not in the repository (see CONTRIBUTING.md). Use the folders that
 # the environment names, or else look for them in the directories next to the checkout.
 for folder in "$root"/../*/raft-testdata; do
