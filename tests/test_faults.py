@@ -100,8 +100,8 @@ def raft_clients() -> tuple[Harness, Client, Client]:
     [
         ("GET k", batching.GetBatch, "build_request"),
         ("GET k", replies, "bulk"),
-        ("MGET k k", replies, "array"),
-        ("KEYS *", replies, "array"),
+        ("MGET k k", replies, "bulks"),
+        ("KEYS *", replies, "bulks"),
         ("INCR n", replies, "integer"),
     ],
 )

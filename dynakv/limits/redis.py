@@ -3,6 +3,7 @@
 from typing import Final
 
 from dynakv.limits.api import VALUE_BYTES_HARD_MAX
+from dynakv.limits.listeners import GUARANTEED_BYTES
 
 # Arguments of one command, so that the count has at most five digits.
 ARGUMENTS_MAX: Final = 99_999
@@ -37,16 +38,34 @@ UNANSWERED_MAX: Final = 1_024
 # Total size of the commands on one connection that wait for earlier commands.
 WAITING_BYTES_MAX: Final = 32 << 20
 
-# Unsent bytes on one connection. Further replies wait.
-OUTPUT_BYTES_MAX: Final = 1 << 20
+# Bytes that a connection's socket has not taken yet. Beyond this, they are charged to the memory
+# budget, and further replies wait.
+OUTPUT_BYTES_MAX: Final = GUARANTEED_BYTES
+
+# Large replies are joined into one write up to this size.
+WRITE_BYTES_MAX: Final = 256 << 10
+
+# Total size of the values of one MGET, or of the keys of one KEYS.
+REPLY_BYTES_MAX: Final = 32 << 20
+
+# An argument uses this much memory in addition to its bytes.
+ARGUMENT_OVERHEAD_BYTES: Final = 48
+
+# A reply up to this size is not charged to the memory budget, because its request already is. Nor
+# is a request of this size that arrives on an idle connection.
+UNCHARGED_BYTES_MAX: Final = 256
+
+# When the memory budget is short, requests above this size are rejected individually.
+REJECTED_REQUEST_BYTES_MIN: Final = 2 << 10
+
+# The parser's buffer is freed after it has parsed a chunk above this size.
+PARSER_BUFFER_BYTES_MAX: Final = 4 << 10
 
 # Estimated total size of the replies that one connection is waiting for.
 PENDING_REPLY_BYTES_MAX: Final = 8 << 20
 
 # Estimated size of a reply on a connection that has not had a reply yet.
 INITIAL_REPLY_BYTES_ESTIMATE: Final = 64 << 10
-
-CONNECTIONS_MAX: Final = 10_000
 
 # The kernel starts TCP keepalive probes after a connection has been idle for this long.
 KEEPALIVE_S: Final = 300

@@ -77,7 +77,3 @@ SHUTDOWN_CHECKPOINT_MS: Final = 2_000
 
 # File descriptors that a node requests from the operating system.
 OPEN_FILES_MAX: Final = 65_536
-
-# File descriptors that are reserved for storage, peers and gRPC, and that Redis connections cannot
-# use.
-OPEN_FILES_RESERVED: Final = 512

@@ -11,6 +11,7 @@ Two rules keep some connections from starving the others:
 * A connection is *stalled* until it has released as many bytes as it held when the stall began, so
   sending or reading a few bytes at a time does not end a stall. Stalled connections are closed
   after a few seconds if the budget is short, the largest first, and after two minutes otherwise.
+  A connection that holds only its guaranteed kilobytes is never closed.
 """
 
 from collections.abc import Callable
@@ -59,15 +60,12 @@ class MemoryBudget:
             account
             for account in self.accounts
             if account.measure_stall(elapsed_ms) >= limits.listeners.STALL_MS_WHEN_SHORT
+            and account.held_bytes > _GUARANTEED_BYTES
         ]
         # A shortage is over when the largest message fits again.
         target_bytes = self.shared_bytes_max - limits.transport.MESSAGE_BYTES_MAX
         for account in sorted(stalled, key=attrgetter("held_bytes"), reverse=True):
-            is_needed = (
-                self._short_ms > 0
-                and self.used_bytes > target_bytes
-                and account.held_bytes > _GUARANTEED_BYTES
-            )
+            is_needed = self._short_ms > 0 and self.used_bytes > target_bytes
             if is_needed or account.stalled_ms >= limits.listeners.STALL_MS_MAX:
                 self.aborted_connections += 1
                 account.close()

@@ -40,6 +40,7 @@ from dynakv.node.messages.client import (
 )
 from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
 from dynakv.node.state.placement import Placement
+from dynakv.transport.listener import ListenerResources
 from tests.support.raft_groups import RaftGroups
 
 WALL_MS = 1_700_000_000_000
@@ -295,8 +296,10 @@ class Harness:
         self.now_ms = WALL_MS
         self._soon: deque[Callable[[], None]] = deque()
         self.timers: list[tuple[float, Callable[[], None]]] = []  # (delay in seconds, callback)
+        self.pool = ListenerResources().clients
         self.server = RedisServer(
             self.node,  # type: ignore[arg-type]
+            self.pool,
             wall_ms=lambda: self.now_ms,
             random=Random(1),
             call_soon=self._soon.append,
@@ -306,7 +309,11 @@ class Harness:
 
     def client(self) -> Client:
         """Connect a new client."""
-        return Client(self, self.server.create_connection())
+        slot = self.pool.take_slot()
+        assert slot is not None
+        client = Client(self, self.server.create_connection(slot))
+        slot.transport = client.transport  # type: ignore[assignment]
+        return client
 
     def run_callbacks(self) -> None:
         """Run the scheduled callbacks, without letting the node respond."""

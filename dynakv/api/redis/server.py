@@ -5,13 +5,13 @@ gets a `Connection` (`api/redis/protocol/connection.py`), which runs the client'
 """
 
 import asyncio
-import resource
 import time
 from collections.abc import Callable, Iterable
 from random import Random
 
 from dynakv import limits
 from dynakv.api.redis.commands import table
+from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.batching import BatchScheduler, CallLater, CallSoon, KeyspaceBatches
 from dynakv.api.redis.protocol.command import ClientState, Command
 from dynakv.api.redis.protocol.connection import Connection
@@ -23,7 +23,14 @@ from dynakv.core.topology.layout import (
     ConsistencyLevel,
 )
 from dynakv.interfaces import ClientHandler
-from dynakv.transport.listener import ConnectionSlot, Listener, ListenerResources, Purpose, listen
+from dynakv.transport.listener import (
+    ConnectionPool,
+    ConnectionSlot,
+    Listener,
+    ListenerResources,
+    Purpose,
+    listen,
+)
 
 
 class RedisServer:
@@ -36,6 +43,7 @@ class RedisServer:
     def __init__(
         self,
         node: ClientHandler,
+        pool: ConnectionPool,
         *,
         value_bytes_max: int = limits.defaults.VALUE_BYTES_MAX,
         clock_offset_ms_max: int = limits.defaults.CLOCK_OFFSET_MS_MAX,
@@ -48,6 +56,7 @@ class RedisServer:
 
         Args:
             node: The node that executes the requests.
+            pool: The connection limit and the memory budget that all of the node's clients share.
             value_bytes_max: Size of the largest value that a client may write.
             clock_offset_ms_max: The cluster's maximum clock offset. FLUSHDB uses it to decide which
                 values were written before the flush began.
@@ -57,6 +66,7 @@ class RedisServer:
             call_later: Default: `call_later` of the running event loop.
         """
         self.node = node
+        self.pool = pool
         self.keyspaces = KeyspaceCache(node)
         self.scheduler = BatchScheduler(
             node,
@@ -78,7 +88,7 @@ class RedisServer:
         self.address = ""
         self.port = 0
         self.connections_accepted = 0
-        self.connections_rejected = 0
+        self._rejected_at_reset = 0
         self.commands_received = 0
         self.error_replies = 0  # requests rejected as invalid
         self._last_client_id = 0
@@ -90,10 +100,10 @@ class RedisServer:
         """Look up a command by its name, ignoring case. Return None if it is unknown."""
         return self.commands.get(name) or self.commands.get(name.upper())
 
-    def create_connection(self, lease: ConnectionSlot | None = None) -> Connection:
+    def create_connection(self, slot: ConnectionSlot) -> Connection:
         """Create the asyncio protocol object for a new client."""
         self._last_client_id += 1
-        return Connection(self, self._last_client_id, lease)
+        return Connection(self, self._last_client_id, slot)
 
     @property
     def databases(self) -> dict[int, str]:
@@ -122,14 +132,10 @@ class RedisServer:
             batches = self._batches[cache_key] = KeyspaceBatches(*cache_key, self.scheduler)
         return batches
 
-    def register(self, connection: ClientState) -> bool:
-        """Register a new connection. Return False if the connection limit has been reached."""
+    def register(self, connection: ClientState) -> None:
+        """Register a new connection."""
         self.connections_accepted += 1
-        if len(self._connections) >= self.connections_max:
-            self.connections_rejected += 1
-            return False
         self._connections[connection.client_id] = connection
-        return True
 
     def unregister(self, connection: ClientState) -> None:
         """Unregister a connection that has closed."""
@@ -139,11 +145,13 @@ class RedisServer:
 
     @property
     def connections_max(self) -> int:
-        """The connection limit, which leaves enough file descriptors for storage and peers."""
-        files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if files == resource.RLIM_INFINITY:
-            return limits.redis.CONNECTIONS_MAX
-        return max(1, min(limits.redis.CONNECTIONS_MAX, files - limits.server.OPEN_FILES_RESERVED))
+        """The limit on the client connections of all listeners together."""
+        return self.pool.connections_max
+
+    @property
+    def connections_rejected(self) -> int:
+        """The number of clients that the node's listeners have rejected at that limit."""
+        return self.pool.rejected_connections - self._rejected_at_reset
 
     @property
     def connection_count(self) -> int:
@@ -156,7 +164,7 @@ class RedisServer:
 
     def reset_stats(self) -> None:
         """Reset the counters that INFO reports (CONFIG RESETSTAT)."""
-        self.connections_accepted = self.connections_rejected = 0
+        self.connections_accepted, self._rejected_at_reset = 0, self.pool.rejected_connections
         self.commands_received = self.error_replies = 0
         self.scheduler.reads = self.scheduler.misses = 0
 
@@ -206,15 +214,20 @@ async def serve(
     Raises:
         UsageError: The address cannot be bound.
     """
+    resources = resources or ListenerResources()
     server = RedisServer(
-        node, value_bytes_max=value_bytes_max, clock_offset_ms_max=clock_offset_ms_max
+        node,
+        resources.clients,
+        value_bytes_max=value_bytes_max,
+        clock_offset_ms_max=clock_offset_ms_max,
     )
     listener = await listen(
         address,
         Purpose.REDIS,
         server.create_connection,
-        resources or ListenerResources(),
-        handshake_timeout_ms=None,
+        resources,
+        handshake_timeout_ms=None,  # A connection pool may open connections long before their use.
+        rejection=replies.error("ERR max number of clients reached"),
     )
     server.port = listener.port
     server.address = format_address(parse_address(address)[0], server.port)

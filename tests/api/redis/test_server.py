@@ -1,12 +1,10 @@
 """Tests of the Redis listener: serving over a socket, stopping, and the connection limit."""
 
 import asyncio
-import resource
 from collections.abc import Awaitable, Callable
 
 import pytest
 
-from dynakv import limits
 from dynakv.api.redis import server as redis_server
 from dynakv.errors import UsageError
 from tests.support.redis import FakeNode, Harness, encoded
@@ -91,19 +89,6 @@ def test_the_error_for_a_port_in_use_names_the_address() -> None:
             await redis_server.serve(node, f"127.0.0.1:{server.port}")  # type: ignore[arg-type]
 
     run(scenario)
-
-
-def test_clients_above_the_connection_limit_get_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        resource, "getrlimit", lambda _: (limits.server.OPEN_FILES_RESERVED + 2, 9_999)
-    )
-    harness = Harness()
-    first, _, third = harness.client(), harness.client(), harness.client()
-    assert third.take_bytes() == b"-ERR max number of clients reached\r\n"
-    assert third.transport.closed
-    assert (harness.server.connection_count, harness.server.connections_rejected) == (2, 1)
-    first.connection.connection_lost(None)
-    assert harness.client().call("PING") == b"PONG"
 
 
 def test_the_default_keyspace_is_number_0() -> None:

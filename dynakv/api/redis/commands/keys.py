@@ -72,7 +72,7 @@ def exists(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
     def on_read(result: node_requests.Records | Failure) -> None:
         conn.set_reply(slot, _count_reply(result))
 
-    node_requests.read(conn, batches, list(map(check_key, request[1:])), on_read)
+    node_requests.read(conn, batches, list(map(check_key, request[1:])), on_read, values=False)
 
 
 def _count_reply(result: node_requests.Records | Failure) -> bytes:

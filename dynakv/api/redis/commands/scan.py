@@ -14,7 +14,7 @@ from dynakv import limits
 from dynakv.api.redis.commands.glob import after_prefix, matcher, prefix_of
 from dynakv.api.redis.protocol import node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_pattern
-from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.batching import NO_MEMORY, KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import AsyncHandler, ClientState, Command, CommandKind
 from dynakv.api.redis.protocol.cursors import CURSOR_MAX, END_CURSOR, cursor_matches, cursor_of
 from dynakv.api.redis.protocol.parser import Request
@@ -129,23 +129,32 @@ def keys(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: Re
     pattern = check_pattern(request[1])
     matches = matcher(pattern)
     found: list[bytes] = []
+    key_bytes = charged_bytes = 0
+    rejection: Failure | None = None
 
     def on_page(page: ListResponse) -> bool:
-        found.extend(record.key for record in page.records if matches(record.key))
-        return len(found) <= limits.redis.KEYS_REPLY_MAX
+        nonlocal key_bytes, charged_bytes, rejection
+        new = [record.key for record in page.records if matches(record.key)]
+        found.extend(new)
+        new_bytes = sum(map(len, new))
+        key_bytes += new_bytes
+        size = new_bytes + len(new) * limits.redis.ARGUMENT_OVERHEAD_BYTES
+        if len(found) > limits.redis.KEYS_REPLY_MAX or key_bytes > limits.redis.REPLY_BYTES_MAX:
+            rejection = Failure(
+                ErrorKind.INVALID,
+                f"more than {limits.redis.KEYS_REPLY_MAX} keys or {limits.redis.REPLY_BYTES_MAX}"
+                " bytes of keys match: use SCAN instead",
+            )
+        elif conn.memory.try_charge(size):
+            charged_bytes += size
+        else:
+            rejection = NO_MEMORY
+        return rejection is None
 
     def on_done(failure: Failure | None) -> None:
-        if failure is not None:
-            conn.set_reply(slot, replies.failure(failure))
-        elif len(found) > limits.redis.KEYS_REPLY_MAX:
-            conn.set_reply(
-                slot,
-                replies.error(
-                    f"ERR more than {limits.redis.KEYS_REPLY_MAX} keys match: use SCAN instead"
-                ),
-            )
-        else:
-            conn.set_reply(slot, replies.bulks(found))
+        conn.memory.release(charged_bytes)
+        failure = failure or rejection
+        conn.set_reply(slot, replies.bulks(found) if failure is None else replies.failure(failure))
 
     KeyPager(conn, batches.keyspace, on_page, on_done).start(range_for_pattern(pattern))
 

@@ -11,7 +11,7 @@ from dynakv.api.redis.commands import atomic
 from dynakv.api.redis.commands.key_info import slice_value
 from dynakv.api.redis.protocol import arguments, node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key, check_value
-from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.batching import NO_MEMORY, KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import (
     AsyncHandler,
     ClientState,
@@ -99,11 +99,14 @@ def getex(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
         reply = _value_reply(conn, result)
         if times_ms is None or isinstance(result, Failure) or reply == conn.null:
             conn.set_reply(slot, reply)
-        else:
+        elif conn.memory.try_charge(len(reply)):
             node_requests.expire(conn, batches, key, *times_ms, reply_after_expire(reply))
+        else:
+            conn.set_reply(slot, replies.failure(NO_MEMORY))
 
     def reply_after_expire(reply: bytes) -> node_requests.ExpireCallback:
         def on_changed(result: list[bool] | Failure) -> None:
+            conn.memory.release(len(reply))
             conn.set_reply(slot, replies.failure(result) if isinstance(result, Failure) else reply)
 
         return on_changed
@@ -118,16 +121,8 @@ def mget(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: Re
         if isinstance(result, Failure):
             conn.set_reply(slot, replies.failure(result))
             return
-        null = conn.null
-        conn.set_reply(
-            slot,
-            replies.array(
-                [
-                    null if record is None or record.value is None else replies.bulk(record.value)
-                    for record in result
-                ]
-            ),
-        )
+        values = [None if record is None else record.value for record in result]
+        conn.set_reply(slot, replies.bulks(values, conn.null))
 
     node_requests.read(conn, batches, list(map(check_key, request[1:])), on_read)
 

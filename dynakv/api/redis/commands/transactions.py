@@ -81,7 +81,7 @@ def watch(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
             watched.add(batches.keyspace, keys, result)
             conn.set_reply(slot, OK)
 
-    node_requests.read(conn, batches, keys, on_read)
+    node_requests.read(conn, batches, keys, on_read, values=False)
 
 
 def begin(conn: ClientState, queued: QueuedCommands) -> None:
@@ -110,7 +110,7 @@ def begin(conn: ClientState, queued: QueuedCommands) -> None:
                 "allowed inside a transaction"
             )
         keys.extend(command.keys(request))
-    conn.run_keyed(_EXEC, Transaction(queued.requests, watched, keys), queued.size_bytes)
+    conn.run_keyed(_EXEC, Transaction(queued.requests, watched, keys), queued.held_bytes)
 
 
 def _run(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:

@@ -3,8 +3,9 @@
 Read `connection.py` first. A request passes through `parser.py` (bytes to arguments),
 `connection.py` and `ordering.py` (when it may run), its handler in `commands/`, and `batching.py`
 or `node_requests.py` (the message to the node). `replies.py` encodes the result. `command.py`
-defines a command and the state that its handler may use.
+defines a command and the state that its handler may use. `memory.py` charges requests and replies
+to the node's memory budget.
 
-This package may import `interfaces`, `node`, `core`, `errors` and `limits`. It must not import
-`api/redis/commands` or `api/redis/server.py`.
+This package may import `transport`, `interfaces`, `node`, `core`, `errors` and `limits`. It must
+not import `api/redis/commands` or `api/redis/server.py`.
 """

@@ -47,6 +47,12 @@ OVERLOADED: Final = Failure(
     ErrorKind.EXHAUSTED,
     "overloaded: this node has too many unfinished requests; nothing was done, try again later",
 )
+NO_MEMORY: Final = Failure(
+    ErrorKind.EXHAUSTED,
+    "the node's memory for clients (limits.memory_bytes_max) is in use; nothing was done, try again"
+    " later",
+)
+_UNCHARGED_BYTES_MAX: Final = limits.redis.UNCHARGED_BYTES_MAX
 
 # Receives one result for each operation of an atomic list, or the failure of the whole list.
 ExecuteCallback = Callable[[Sequence[OperationResult] | Failure], None]
@@ -57,6 +63,11 @@ class ReplyReceiver(Protocol):
 
     dirty: bool  # a flush is already scheduled
     null: bytes  # the null reply in the connection's RESP version
+
+    def set_value(
+        self, slot: "ReplySlot", value: bytes, batches: "KeyspaceBatches", key: bytes
+    ) -> None:
+        """Reply to a GET with a large value, or arrange for the GET to be repeated."""
 
     def flush(self) -> None:
         """Send the replies that are ready, in order."""
@@ -75,6 +86,8 @@ class ReplySlot(Struct, gc=False):
     reply: bytes | None
     connection: ReplyReceiver
     batch: "PutBatch | None" = None
+    writes: bool = False  # The command may change data, so a discarded reply is not a rejection.
+    charged_bytes: int = 0  # The reply's share of the connection's memory account.
 
 
 class Batch:
@@ -164,8 +177,10 @@ class GetBatch(Batch):
             if record is None or record.value is None:
                 slot.reply = connection.null
                 misses += 1
-            else:
+            elif len(record.value) <= _UNCHARGED_BYTES_MAX:
                 slot.reply = bulk(record.value)
+            else:
+                connection.set_value(slot, record.value, self.owner, self.keys[i])
             if not connection.dirty:
                 schedule_flush(connection)
         scheduler.reads += len(response.entries)

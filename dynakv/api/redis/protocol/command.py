@@ -18,12 +18,14 @@ from dynakv import limits
 from dynakv.api.redis.protocol.batching import BatchScheduler, KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.cursors import CursorCache
 from dynakv.api.redis.protocol.keyspaces import KeyspaceCache
+from dynakv.api.redis.protocol.memory import requests_bytes
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import CommandError, printable
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Condition, IfAbsent, IfStamp
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.interfaces import ClientHandler
+from dynakv.transport.memory import MemoryAccount
 
 # Maximum length of the arguments that are quoted in the "unknown command" error.
 _ERROR_ARGUMENTS_CHARACTERS: Final = 128
@@ -154,12 +156,13 @@ def unknown_command(request: Request) -> CommandError:
 class QueuedCommands:
     """The commands that a client has queued since MULTI, which EXEC will run."""
 
-    __slots__ = ("aborted", "requests", "size_bytes")
+    __slots__ = ("aborted", "held_bytes", "requests", "size_bytes")
 
     def __init__(self) -> None:
         """Create an empty queue."""
         self.requests: list[Request] = []
-        self.size_bytes = 0
+        self.size_bytes = 0  # of the arguments
+        self.held_bytes = 0  # the memory that `requests` uses
         self.aborted = False  # a command was rejected, so EXEC will fail with EXECABORT
 
     def add(self, command: Command, request: Request) -> CommandError | None:
@@ -174,6 +177,7 @@ class QueuedCommands:
         error = command.subcommand_error(request)
         if error is None:
             self.requests.append(request)
+            self.held_bytes += requests_bytes([request])
         return error
 
 
@@ -184,17 +188,20 @@ class WatchedKeys:
     one Raft keyspace.
     """
 
-    __slots__ = ("conditions", "keyspace")
+    __slots__ = ("conditions", "keyspace", "size_bytes")
 
     def __init__(self) -> None:
         """Create an empty set of watched keys."""
         self.keyspace = ""  # the keyspace of the watched keys
         self.conditions: dict[bytes, Condition] = {}
+        self.size_bytes = 0  # the memory that `conditions` uses
 
     def add(self, keyspace: str, keys: Sequence[bytes], records: Sequence[Record | None]) -> None:
         """Watch keys, given their records. A key that is already watched keeps its condition."""
         self.keyspace = keyspace
         for key, record in zip(keys, records, strict=True):
+            if key not in self.conditions:
+                self.size_bytes += requests_bytes([[key]])
             if record is None or record.value is None:
                 self.conditions.setdefault(key, IfAbsent())
             else:
@@ -208,6 +215,7 @@ class WatchedKeys:
     def take(self) -> dict[bytes, Condition]:
         """Return the conditions and stop watching all keys."""
         conditions, self.conditions = self.conditions, {}
+        self.size_bytes = 0
         return conditions
 
 
@@ -228,6 +236,7 @@ class ClientState(Protocol):
     batches: KeyspaceBatches  # for the selected keyspace and consistency level
     queued: QueuedCommands | None  # set between MULTI and EXEC
     watched: WatchedKeys
+    memory: MemoryAccount  # for the values that a command collects before it replies
     closing: bool  # input is ignored, and the socket closes after the last reply
 
     @property
@@ -284,13 +293,16 @@ class ServerState(Protocol):
     port: int
     started_ms: int
     connections_accepted: int
-    connections_rejected: int
     commands_received: int
     error_replies: int
 
     @property
     def databases(self) -> dict[int, str]:
         """The current mapping from Redis database numbers to keyspace names."""
+
+    @property
+    def connections_rejected(self) -> int:
+        """The number of clients that the node's listeners have rejected at the connection limit."""
 
     @property
     def connections_max(self) -> int:
@@ -311,8 +323,8 @@ class ServerState(Protocol):
     ) -> KeyspaceBatches:
         """Return the shared batches of unsent commands for a keyspace and consistency level."""
 
-    def register(self, connection: ClientState) -> bool:
-        """Register a new connection. Return False if the connection limit has been reached."""
+    def register(self, connection: ClientState) -> None:
+        """Register a new connection."""
 
     def unregister(self, connection: ClientState) -> None:
         """Unregister a connection that has closed."""

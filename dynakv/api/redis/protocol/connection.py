@@ -17,6 +17,9 @@ by the total size of the waiting commands (`ordering.py`). Beyond these limits, 
 in a backlog and the connection stops reading from the socket. It also stops reading while the
 client does not read its replies. While a barrier runs, the connection does read a small amount, so
 that it notices if the client disconnects during a long command.
+
+These limits slow down one client. What all clients hold together is bounded by the node's memory
+budget (`memory.py`).
 """
 
 import asyncio
@@ -28,7 +31,7 @@ from typing import Final, cast
 from dynakv import limits
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.arguments import KEY_BYTES_MAX
-from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.batching import NO_MEMORY, KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import (
     Command,
     CommandKind,
@@ -38,24 +41,48 @@ from dynakv.api.redis.protocol.command import (
     unknown_command,
     wrong_arity,
 )
+from dynakv.api.redis.protocol.memory import (
+    InflightLimit,
+    PostponedGets,
+    RequestMemory,
+    requests_bytes,
+)
 from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommand, WaitingCommands
-from dynakv.api.redis.protocol.parser import Request, RequestReader
+from dynakv.api.redis.protocol.parser import REJECTED, Request, RequestReader
 from dynakv.api.redis.protocol.replies import CommandError
+from dynakv.errors import ErrorKind, Failure
 from dynakv.transport.listener import ConnectionSlot
 
 _GET: Final = (b"GET", b"get")
 _SET: Final = (b"SET", b"set")
 # Replaces a reply after it was sent. The slot still counts as answered, but frees the reply.
 _SENT: Final = b""
+_UNCHARGED_BYTES_MAX: Final = limits.redis.UNCHARGED_BYTES_MAX
+_NO_MEMORY_REPLY: Final = replies.failure(NO_MEMORY)
+_REPLY_DISCARDED: Final = replies.failure(
+    Failure(
+        ErrorKind.UNKNOWN,
+        "the command was executed, but its reply was discarded because the node's memory for"
+        " clients (limits.memory_bytes_max) is in use",
+    )
+)
 
 
 class Connection(asyncio.Protocol):
     """The asyncio protocol that parses and runs the commands of one Redis client."""
 
-    def __init__(self, server: ServerState, client_id: int, lease: ConnectionSlot | None) -> None:
+    def __init__(
+        self, server: ServerState, client_id: int, connection_slot: ConnectionSlot
+    ) -> None:
         """Create a connection of `server`. `client_id` is the number that CLIENT ID returns."""
         self.server = server
-        self._lease = lease
+        self._connection_slot = connection_slot
+        self.memory = connection_slot.memory
+        self._request_memory = RequestMemory(self.memory)
+        self._reply_bytes = 0  # charged for the replies in `_slots`
+        self._unsent_bytes = 0  # charged for the transport's write buffer
+        self._postponed = PostponedGets()
+        self._has_received = False
         self.scheduler = server.scheduler
         self.client_id = client_id
         self.batches = server.batches_for()
@@ -95,17 +122,14 @@ class Connection(asyncio.Protocol):
     # --- socket events -----------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register the client, or reject it if the server has too many connections."""
+        """Register the client."""
         # uvloop's transports have the methods of `asyncio.Transport`, but do not inherit from it.
         transport = cast("asyncio.Transport", transport)
         self._transport = transport
         peer = transport.get_extra_info("peername")
         self.peer = f"{peer[0]}:{peer[1]}" if peer else ""
         _configure_transport(transport)
-        if not self.server.register(self):
-            self.closing = True
-            transport.write(replies.error("ERR max number of clients reached"))
-            transport.close()
+        self.server.register(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Release all state. Responses that still arrive from the node are discarded."""
@@ -114,6 +138,7 @@ class Connection(asyncio.Protocol):
         self.closing = True
         for slot in self._slots:
             slot.batch = None
+            slot.reply = slot.reply and _SENT  # A batch may still refer to the slot.
         for order in self._orders.values():
             order.clear()
         self._slots.clear()
@@ -121,20 +146,34 @@ class Connection(asyncio.Protocol):
         self._backlog.clear()
         self._barrier = self._barrier_command = self._untracked = None
         self.server.unregister(self)
-        if self._lease is not None:
-            self._lease.release()
+        self._connection_slot.release()
+        # Reference cycles can keep this object alive until the next garbage collection.
+        self._reader, self._postponed, self.queued = RequestReader(), PostponedGets(), None
+        self.watched.take()
 
     def data_received(self, data: bytes) -> None:
         """Parse the data and run the requests that are now complete."""
         if self.closing:
             return
-        if self._lease is not None:
-            self._lease.finish_handshake()
+        if not self._has_received:
+            self._has_received = True
+            self._connection_slot.finish_handshake()
         reader, slots, backlog = self._reader, self._slots, self._backlog
         self._read_ahead_bytes = len(data) + (self._read_ahead_bytes if backlog else 0)
         requests = reader.feed(data)
         count, started = len(requests), 0
         self.server.commands_received += count
+        # One short request on an idle connection is the common case, and is not worth charging.
+        is_negligible = (
+            count == 1
+            and len(data) <= _UNCHARGED_BYTES_MAX
+            and not (slots or self.memory.held_bytes or reader.incomplete_bytes)
+        )
+        if not (is_negligible or self._request_memory.admit(reader, requests)):
+            self._reader = RequestReader()
+            self._final_error = _NO_MEMORY_REPLY
+            self.close_after_replies()
+            return
         if not (slots or backlog) and self.queued is None and 0 < count <= self._inflight.slots:
             _start_fast_path(self, requests, slots)
             started = len(slots)
@@ -159,6 +198,8 @@ class Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Resume sending replies and reading requests."""
         self._writing_paused = False
+        self.memory.release(self._unsent_bytes)
+        self._unsent_bytes = 0
         self.scheduler.schedule_flush(self)
 
     def close_after_replies(self) -> None:
@@ -184,10 +225,40 @@ class Connection(asyncio.Protocol):
     # --- replies -----------------------------------------------------------------------------
 
     def set_reply(self, slot: ReplySlot, reply: bytes) -> None:
-        """Store the reply to a command, and schedule a flush of this connection."""
+        """Store the reply to a command, and schedule a flush of this connection.
+
+        A reply that does not fit into the memory budget is replaced by an error.
+        """
+        if len(reply) > _UNCHARGED_BYTES_MAX and not self._charge_reply(slot, len(reply)):
+            reply = _REPLY_DISCARDED if slot.writes else _NO_MEMORY_REPLY
         slot.reply = reply
         if not self.dirty:
             self.scheduler.schedule_flush(self)
+
+    def set_value(
+        self, slot: ReplySlot, value: bytes, batches: KeyspaceBatches, key: bytes
+    ) -> None:
+        """Reply to a GET with a large value, or repeat the GET later if there is no memory for it.
+
+        The GET fails instead if no earlier reply is waiting to be sent.
+        """
+        if self._transport is None:
+            return
+        is_first = self._slots[0] is slot and not self._writing_paused
+        may_hold = is_first or self._reply_bytes < limits.redis.PENDING_REPLY_BYTES_MAX
+        if may_hold and self._charge_reply(slot, len(value)):
+            slot.reply = replies.bulk(value)
+        elif is_first:
+            slot.reply = _NO_MEMORY_REPLY
+        else:
+            self._postponed.add(slot, batches, key, len(value))
+
+    def _charge_reply(self, slot: ReplySlot, size: int) -> bool:
+        if not self.memory.try_charge(size):
+            return False
+        slot.charged_bytes = size
+        self._reply_bytes += size
+        return True
 
     def flush(self) -> None:
         """Send the ready replies in order, and start the commands that waited for them."""
@@ -195,27 +266,48 @@ class Connection(asyncio.Protocol):
         slots = self._slots
         if self._transport is None:
             return
-        if not self._writing_paused:
-            out: list[bytes] = []
-            while slots and (reply := slots[0].reply) is not None:
-                slot = slots.popleft()
-                slot.reply = _SENT
-                # The slot and its batch refer to each other. Python's garbage collector does not
-                # track slots, so it could not free this cycle.
-                slot.batch = None
-                out.append(reply)
-            if out:
-                data = out[0] if len(out) == 1 else b"".join(out)
-                self._transport.write(data)
-                self._inflight.record_replies(len(out), len(data))
+        while slots and slots[0].reply is not None and not self._writing_paused:
+            self._write_replies(self._transport)
+        if slots and not self._writing_paused:
+            self._postponed.repeat_next(slots)
         if self._untracked is None:
             self._start_unblocked()
         elif not slots:
             self._untracked = None
         if self._barrier_command is not None or self._backlog or not self._reading:
             self._resume()
+        if self.memory.held_bytes or self.queued is not None or self.watched.size_bytes:
+            retained_bytes = self.watched.size_bytes + (
+                self.queued.held_bytes if self.queued else 0
+            )
+            self._request_memory.release_answered(self.unanswered, retained_bytes)
         if self.closing and not slots and not self._backlog:
             self._close(self._transport)
+
+    def _write_replies(self, transport: asyncio.Transport) -> None:
+        """Write some of the leading replies that are ready. There must be at least one."""
+        slots, charged_bytes = self._slots, 0
+        out: list[bytes] = []
+        while slots and (reply := slots[0].reply) is not None:
+            slot = slots.popleft()
+            slot.reply = _SENT
+            # The slot and its batch refer to each other. Python's garbage collector does not
+            # track slots, so it could not free this cycle.
+            slot.batch = None
+            out.append(reply)
+            if slot.charged_bytes:
+                charged_bytes += slot.charged_bytes
+                if charged_bytes >= limits.redis.WRITE_BYTES_MAX:
+                    break
+        data = out[0] if len(out) == 1 else b"".join(out)
+        transport.write(data)
+        self._inflight.record_replies(len(out), len(data))
+        if charged_bytes:
+            self._reply_bytes -= charged_bytes
+            self.memory.release(charged_bytes)
+        if self._writing_paused:  # The transport keeps all of `data` until it has sent the rest.
+            self._unsent_bytes += len(data)
+            self.memory.charge(len(data))
 
     def _close(self, transport: asyncio.Transport) -> None:
         """Close the socket, after giving the client time to read the final error if there is one.
@@ -301,7 +393,9 @@ class Connection(asyncio.Protocol):
         if not request:
             return
         command = self._find(request[0]) or self._find(request[0].upper())
-        if command is None:
+        if request is REJECTED:
+            self._reject(CommandError(f"OVERLOADED {NO_MEMORY.reason}"))
+        elif command is None:
             self._reject(unknown_command(request))
         elif not command.accepts_arity(len(request)):
             self._reject(wrong_arity(command.name))
@@ -347,7 +441,7 @@ class Connection(asyncio.Protocol):
 
         Later commands wait until it has been answered.
         """
-        slot = ReplySlot(None, self)
+        slot = ReplySlot(None, self, writes=command.writes)
         self._slots.append(slot)
         self._barrier = slot
         if len(self._slots) == 1:
@@ -361,8 +455,10 @@ class Connection(asyncio.Protocol):
         `queued_bytes` is the memory that the command holds in addition to its arguments. EXEC
         passes the size of the queued commands.
         """
-        slot = ReplySlot(None, self)
+        slot = ReplySlot(None, self, None, command.writes)
         self._slots.append(slot)
+        if queued_bytes:
+            self._request_memory.add_transaction(queued_bytes)
         keys = command.keys(request)
         if command.writes:
             # Only a valid plain SET may skip waiting for an earlier SET in the same batch. An
@@ -430,6 +526,7 @@ class Connection(asyncio.Protocol):
 
     def run_next(self, requests: list[Request]) -> None:
         """Run these requests before any others that have not been started yet."""
+        self._request_memory.add_transaction(requests_bytes(requests))
         self._backlog.extendleft(reversed(requests))
 
     def reset(self) -> None:
@@ -505,41 +602,3 @@ def _track_fast_path(run: list[Request], slots: deque[ReplySlot], order: KeyOrde
             order.add_read(slot, request[1:2])
         else:
             order.add_write(slot, request[1:2], slot.batch)
-
-
-# --- the limit on unanswered commands ----------------------------------------------------------
-
-
-class InflightLimit:
-    """An adaptive limit on a connection's unanswered commands, which bounds its reply memory.
-
-    A thousand short requests can produce a gigabyte of replies, and the size of a reply is not
-    known in advance. The limit therefore follows the size of recent replies, like a congestion
-    window. It is low at first and after large replies, and rises to its maximum after
-    small ones. It cannot predict large replies that directly follow many small ones. In that case,
-    every command that was already accepted may produce a large reply.
-
-    Invariant: 1 <= slots <= limits.redis.UNANSWERED_MAX.
-    """
-
-    __slots__ = ("_reply_bytes", "slots")
-
-    def __init__(self) -> None:
-        """Start with a conservative estimate of the reply size."""
-        self._reply_bytes = limits.redis.INITIAL_REPLY_BYTES_ESTIMATE
-        self.slots = _slots_for(self._reply_bytes)
-
-    def record_replies(self, reply_count: int, size_bytes: int) -> None:
-        """Update the limit after sending `reply_count` replies of `size_bytes` in total."""
-        mean = size_bytes // reply_count
-        if mean < self._reply_bytes:
-            if self.slots == limits.redis.UNANSWERED_MAX:
-                return  # the common case: replies are small and the limit is at its maximum
-            mean = (self._reply_bytes + mean) // 2
-        self._reply_bytes = mean
-        self.slots = _slots_for(mean)
-
-
-def _slots_for(reply_bytes: int) -> int:
-    slots = limits.redis.PENDING_REPLY_BYTES_MAX // max(1, reply_bytes)
-    return min(limits.redis.UNANSWERED_MAX, max(1, slots))

@@ -10,8 +10,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Generic, TypeVar, cast
 
+from msgspec.structs import replace
+
 from dynakv import limits
 from dynakv.api.redis.protocol.batching import (
+    NO_MEMORY,
     OVERLOADED,
     ExecuteCallback,
     KeyspaceBatches,
@@ -49,6 +52,10 @@ SUBMIT_TRIES: Final = limits.defaults.REQUEST_TIMEOUT_MS // limits.redis.OVERLOA
 _OVERLOADED_MIDWAY: Final = Failure(
     ErrorKind.EXHAUSTED, "overloaded: this node has too many unfinished requests; try again later"
 )
+_REPLY_TOO_LARGE: Final = Failure(
+    ErrorKind.INVALID,
+    f"the values are larger than {limits.redis.REPLY_BYTES_MAX} bytes together; read fewer keys",
+)
 
 
 def read(
@@ -56,16 +63,21 @@ def read(
     batches: KeyspaceBatches,
     keys: Sequence[bytes],
     callback: Callable[[Records | Failure], None],
+    *,
+    values: bool = True,
 ) -> None:
-    """Read validated keys. `callback` receives each key's record, or None if it has no value."""
+    """Read validated keys. `callback` receives each key's record, or None if it has no value.
+
+    Without `values`, the value of each record is empty. Otherwise the read fails if its values
+    exceed `REPLY_BYTES_MAX` or do not fit into the memory budget.
+    """
 
     def message(start: int, end: int) -> GetRequest:
         return GetRequest(batches.keyspace, list(keys[start:end]), batches.level)
 
     defaults: Records = [None] * len(keys)
-    _ChunkedRequest(
-        conn, _split_into_chunks([len(key) for key in keys]), message, defaults, callback
-    ).send_next()
+    chunks = _split_into_chunks([len(key) for key in keys])
+    _ChunkedRequest(conn, chunks, message, defaults, callback, keeps_values=values).send_next()
 
 
 def write(
@@ -236,7 +248,9 @@ class _ChunkedRequest(Generic[T]):
         "_conn",
         "_failed",
         "_failure",
+        "_held_bytes",
         "_is_write",
+        "_keeps_values",
         "_missing",
         "_next",
         "_results",
@@ -252,11 +266,14 @@ class _ChunkedRequest(Generic[T]):
         ],
         defaults: list[T],
         callback: Callable[[list[T] | Failure], None],
+        *,
+        keeps_values: bool = True,
     ) -> None:
         """Prepare the command, which must have at least one key.
 
         Each of `chunks` is a (start, end) range of indexes into the keys, and `build_request` turns
-        such a range into a message. `defaults` has the initial result for each key.
+        such a range into a message. `defaults` has the initial result for each key. Without
+        `keeps_values`, the records that a read returns have empty values.
         """
         assert defaults
         self._conn = conn
@@ -270,6 +287,8 @@ class _ChunkedRequest(Generic[T]):
         self._failed = 0
         self._failure: Failure | None = None
         self._is_write = False
+        self._keeps_values = keeps_values
+        self._held_bytes = 0  # of the values in `_results`, which are charged to the connection
 
     def send_next(self, tries: int = 1) -> None:
         """Submit the next chunk of keys, trying up to `tries` times if the node is overloaded."""
@@ -289,7 +308,7 @@ class _ChunkedRequest(Generic[T]):
         results: Sequence[object]
         match response:
             case GetResponse():
-                results = response.records
+                results = self._hold(response.records)
             case PutResponse():
                 results = response.previous or ()
             case ExpireResponse():
@@ -309,12 +328,35 @@ class _ChunkedRequest(Generic[T]):
         for i, result in zip(response.entries, results, strict=False):
             self._results[self._start + i] = cast("T", result)
         self._missing -= len(response.entries)
-        if self._missing:
-            return
-        if self._failure is None and self._next < len(self._chunks):
-            self.send_next(SUBMIT_TRIES)
-        else:
+        if not self._missing:
+            self._finish_chunk()
+
+    def _finish_chunk(self) -> None:
+        if self._failure is not None or self._next == len(self._chunks):
+            self._conn.memory.release(self._held_bytes)
             self._callback(self._final_result())
+        elif not self._conn.closed:  # A lost connection's request is no longer in the budget.
+            self.send_next(SUBMIT_TRIES)
+
+    def _hold(self, records: Records) -> Records:
+        """Charge the values of a partial response, and return the records that are to be kept."""
+        if not self._keeps_values:
+            return [replace(r, value=b"") if r is not None and r.value else r for r in records]
+        if len(self._results) == 1:
+            return records  # The callback runs immediately.
+        size = sum([len(record.value or b"") for record in records if record is not None])
+        if self._failure is None:
+            if self._held_bytes + size > limits.redis.REPLY_BYTES_MAX:
+                self._failure = _REPLY_TOO_LARGE
+            elif self._conn.memory.try_charge(size):
+                self._held_bytes += size
+                return records
+            else:
+                self._failure = NO_MEMORY
+        self._results = [cast("T", None)] * len(self._results)
+        self._conn.memory.release(self._held_bytes)
+        self._held_bytes = 0
+        return []
 
     def _record_failure(self, entries: int, failure: Failure) -> None:
         self._failed += entries
@@ -323,7 +365,7 @@ class _ChunkedRequest(Generic[T]):
 
     def _final_result(self) -> list[T] | Failure:
         failure, entries = self._failure, len(self._results)
-        if failure is None or entries == 1:
+        if failure is None or entries == 1 or failure in (NO_MEMORY, _REPLY_TOO_LARGE):
             return failure or self._results
         failed = self._failed + entries - self._chunks[self._next - 1][1]
         if failed == entries:

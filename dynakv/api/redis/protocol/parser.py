@@ -27,6 +27,9 @@ from dynakv import limits
 
 Request = list[bytes]
 
+# Stands for a request that was discarded to save memory. Compare it by identity.
+REJECTED: Final[Request] = [b""]
+
 # An array header with six or more digits would make hiredis allocate a lot of memory before any
 # element has arrived. A match is usually just part of a value, which the strict parser handles.
 _find_large_array: Final = re.compile(rb"\*\d{6}").search
@@ -110,7 +113,9 @@ class RequestReader:
         "_length",
         "_missing",
         "_needed_bytes",
+        "_rejected",
         "error",
+        "incomplete_bytes",
     )
 
     def __init__(self) -> None:
@@ -122,7 +127,19 @@ class RequestReader:
         self._missing = 0  # number of arguments that are still to come
         self._length = -1  # of the current bulk string, or -1 if its header comes next
         self._needed_bytes = 0  # parsing cannot continue until the buffer has this size
+        self._rejected = False  # the arguments of the incomplete request are being discarded
         self.error: str | None = None
+        # The memory that the incomplete request needs, including all of its current argument.
+        self.incomplete_bytes = 0
+
+    def reject_incomplete(self) -> None:
+        """Discard the incomplete request and its remaining bytes, and return `REJECTED` for it.
+
+        This has no effect on an inline command.
+        """
+        if self._missing:
+            self._rejected, self._arguments, self._needed_bytes = True, [], 0
+            self._parse_strictly(b"")
 
     def feed(self, data: bytes) -> list[Request]:
         """Add received bytes, and return the requests that are now complete, in order."""
@@ -159,6 +176,8 @@ class RequestReader:
                 requests.append(request)
             if requests and requests.pop() == _SENTINEL_PARSED:
                 join(map(join, requests))  # TypeError unless all are lists of bytes
+                if len(data) > limits.redis.PARSER_BUFFER_BYTES_MAX:
+                    self._hiredis = hiredis.Reader()  # an idle reader would keep its buffer
                 return requests
         except (hiredis.ProtocolError, TypeError):
             pass
@@ -186,6 +205,10 @@ class RequestReader:
                 break
         del buffer[:position]
         self._needed_bytes = max(self._needed_bytes - position, 0)
+        self.incomplete_bytes = len(buffer)
+        if self._missing and not self._rejected:
+            overhead = (len(self._arguments) + 1) * limits.redis.ARGUMENT_OVERHEAD_BYTES
+            self.incomplete_bytes = self._argument_bytes + overhead
         return requests
 
     def _read_line(self, position: int, bytes_max: int, error_message: str) -> bytes | None:
@@ -263,14 +286,19 @@ class RequestReader:
     def _read_bulk(self, position: int, requests: list[Request]) -> int:
         end = position + self._length
         if len(self._buffer) < end + 2:
+            if self._rejected:
+                skipped = min(self._length, len(self._buffer) - position)
+                self._length -= skipped
+                return position + skipped
             self._needed_bytes = end + 2
             return position
-        self._arguments.append(bytes(self._buffer[position:end]))
+        if not self._rejected:
+            self._arguments.append(bytes(self._buffer[position:end]))
         self._length = -1
         self._missing -= 1
         if not self._missing:
-            requests.append(self._arguments)
-            self._arguments = []
+            requests.append(REJECTED if self._rejected else self._arguments)
+            self._arguments, self._rejected = [], False
         return end + 2
 
 

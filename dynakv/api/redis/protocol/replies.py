@@ -96,9 +96,17 @@ def array(items: Sequence[bytes]) -> bytes:
     return b"".join([b"*%d\r\n" % len(items), *items])  # one copy only, as it may be large
 
 
-def bulks(values: Sequence[bytes]) -> bytes:
-    """Encode an array of bulk strings."""
-    return array(list(map(bulk, values)))
+def bulks(values: Sequence[bytes | None], null: bytes = b"") -> bytes:
+    """Encode an array of bulk strings, with `null` for each None. Each value is copied once."""
+    pieces = [b"*%d\r\n" % len(values)]
+    for value in values:
+        if value is None:
+            pieces.append(null)
+        elif len(value) < _BULK_HEADER_COUNT:
+            pieces.append(_BULK_HEADERS[len(value)] + value + CRLF)
+        else:
+            pieces += (b"$%d\r\n" % len(value), value, CRLF)
+    return b"".join(pieces)
 
 
 def mapping(pairs: Iterable[tuple[bytes, bytes]], protocol: int) -> bytes:

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.api.redis.protocol.connection import InflightLimit
+from dynakv.api.redis.protocol.memory import InflightLimit
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import CountRequest, ExpireRequest, GetRequest, PutRequest
 from tests.support.raft_groups import entry_count
