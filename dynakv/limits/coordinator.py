@@ -27,6 +27,16 @@ READ_ALL_INTERVAL_MS: Final = 100
 # again.
 READ_RESPONSE_BYTES_MAX: Final = 4 << 20
 
+# Values that all quorum reads and lists of a node hold while they wait for other replicas or
+# shard groups.
+READ_BUDGET_BYTES: Final = 48 << 20
+
+# Values up to this size do not count towards that budget. Admission control bounds their number.
+UNCHARGED_VALUE_BYTES_MAX: Final = 1 << 10
+
+# A quorum read checks at this interval whether the budget has room for the values it still needs.
+READ_BUDGET_POLL_MS: Final = 20
+
 # Shard groups whose keys one reader task counts.
 COUNT_GROUPS_MAX: Final = 32
 

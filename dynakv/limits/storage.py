@@ -19,6 +19,9 @@ DEFERRED_ROWS_MAX: Final = 4_096
 # Keys in one SQL statement and in one reader task.
 READ_KEYS_MAX: Final = 256
 
+# A reader task ends early when it has read values of this total size.
+READ_TASK_BYTES_MAX: Final = 4 << 20
+
 # Read connections. Each has its own thread and runs one task at a time.
 READERS: Final = 2
 
@@ -58,6 +61,9 @@ COMMIT_LOG_BYTES_MAX: Final = 16 << 20
 # On a small disk, a commit log segment takes at most 1/N of the space that is kept free, because
 # its rows may need six times as much space in SQLite.
 COMMIT_LOG_RESERVE_DIVISOR: Final = 16
+
+# If no file descriptor is free, opening a commit log segment is tried again after this delay.
+OPEN_RETRY_MS: Final = 50
 
 # The writer checkpoints after SQLite's WAL has grown by this much.
 CHECKPOINT_BYTES: Final = 8 << 20

@@ -45,7 +45,7 @@ class Disk(Protocol):
         requests: list[ReadOperation],
         callback: Callable[[list[ReadOperationResult] | StorageError], None],
     ) -> None:
-        """Read committed rows, then pass one result per request to `callback`."""
+        """Read committed rows, then pass the results of the first requests to `callback`."""
 
     @property
     def commit_sequence(self) -> int:
@@ -170,18 +170,15 @@ class DiskQueue:
         self.pump()
 
     def _read(self, now_ms: int) -> None:
-        call_ids: list[int] = []
-        requests: list[ReadOperation] = []
+        task: list[tuple[int, ReadOperation, int]] = []
         keys = 0
         while self._skip_expired_reads(now_ms) and (
-            not call_ids or keys < limits.storage.READ_KEYS_MAX
+            not task or keys < limits.storage.READ_KEYS_MAX
         ):
-            if call_ids and isinstance(self._reads[0][1], CountLive):
+            if task and isinstance(self._reads[0][1], CountLive):
                 break  # Counting is slow, so the other reads of this task should not wait for it.
-            call_id, request, _ = self._reads.popleft()
-            keys += _read_cost(request)
-            call_ids.append(call_id)
-            requests.append(request)
+            task.append(self._reads.popleft())
+            keys += _read_cost(task[-1][1])
         self._reading += 1
 
         def done(results: list[ReadOperationResult] | StorageError) -> None:
@@ -189,10 +186,14 @@ class DiskQueue:
             if isinstance(results, StorageError):
                 self._on_failure(str(results))
                 return
-            self._on_results(list(zip(call_ids, results, strict=True)))
+            # A task ends early if its values are large. The other reads keep their place.
+            self._reads.extendleft(reversed(task[len(results) :]))
+            self._on_results(
+                [(read[0], result) for read, result in zip(task, results, strict=False)]
+            )
             self.pump()
 
-        self._disk.read_soon(requests, done)
+        self._disk.read_soon([request for _, request, _ in task], done)
 
 
 def _read_cost(request: ReadOperation) -> int:

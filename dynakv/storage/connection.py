@@ -22,7 +22,7 @@ from typing import Final, Generic, TypeVar, cast
 import aiosqlite
 
 from dynakv import limits
-from dynakv.core.record import Row, RowKey, take_rows
+from dynakv.core.record import Record, Row, RowKey, take_rows
 from dynakv.core.store.operations import (
     CountLive,
     CountRecords,
@@ -31,6 +31,7 @@ from dynakv.core.store.operations import (
     ReadOperationResult,
     ReadRecordsResult,
     ScanRecords,
+    ScanRecordsResult,
 )
 from dynakv.errors import StorageError
 from dynakv.storage import flush, queries, rows, scan, vacuum
@@ -102,36 +103,37 @@ class Reader(Connection):
         self._memtables = memtables
 
     def read(self, requests: Sequence[ReadOperation]) -> list[ReadOperationResult]:
-        """Return one result per request. Runs on this reader's thread. Raises sqlite3.Error."""
+        """Return the results of the first requests, and at least one. Raises sqlite3.Error.
+
+        This stops when the values exceed `READ_TASK_BYTES_MAX`. Runs on this reader's thread.
+        """
         results: list[ReadOperationResult] = []
+        size = 0
         for request in requests:
-            if isinstance(request, ScanRecords):
-                results.append(
-                    scan.scan_page(self._conn, request, self._memtables.unflushed_rows(request))
-                )
-                continue
-            # These queries ignore the memtables, so `Store.read_soon` flushes them first.
-            if isinstance(request, CountRecords):
-                results.append(queries.count_rows(self._conn, request.keyspace))
-                continue
-            if isinstance(request, CountLive):
-                results.append(queries.count_live(self._conn, request))
-                continue
-            if isinstance(request, FindOrphanedRows):
-                results.append(queries.find_orphaned_rows(self._conn, request))
-                continue
-            keyspace = request.keyspace
-            row_keys = [
-                (keyspace, group, key)
-                for group, key in zip(request.groups, request.keys, strict=True)
-            ]
-            if len(row_keys) == 1:
-                results.append(ReadRecordsResult([self._read_one(row_keys[0])]))
-            else:
-                results.append(
-                    ReadRecordsResult(take_rows(self._iter_rows(row_keys), request.bytes_max))
-                )
+            results.append(result := self._read(request))
+            if len(requests) > 1 and isinstance(result, ReadRecordsResult | ScanRecordsResult):
+                size += sum([len(r.value or b"") for r in result.rows if isinstance(r, Record)])
+                if size >= limits.storage.READ_TASK_BYTES_MAX:
+                    break
         return results
+
+    def _read(self, request: ReadOperation) -> ReadOperationResult:
+        if isinstance(request, ScanRecords):
+            return scan.scan_page(self._conn, request, self._memtables.unflushed_rows(request))
+        # These queries ignore the memtables, so `Store.read_soon` flushes them first.
+        if isinstance(request, CountRecords):
+            return queries.count_rows(self._conn, request.keyspace)
+        if isinstance(request, CountLive):
+            return queries.count_live(self._conn, request)
+        if isinstance(request, FindOrphanedRows):
+            return queries.find_orphaned_rows(self._conn, request)
+        keyspace = request.keyspace
+        row_keys = [
+            (keyspace, group, key) for group, key in zip(request.groups, request.keys, strict=True)
+        ]
+        if len(row_keys) == 1:
+            return ReadRecordsResult([self._read_one(row_keys[0])])
+        return ReadRecordsResult(take_rows(self._iter_rows(row_keys), request.bytes_max))
 
     def _iter_rows(self, row_keys: list[RowKey]) -> Iterator[Row]:
         """Yield the rows in order, reading a large value only when its row is reached."""

@@ -181,7 +181,8 @@ class Store:
     ) -> None:
         """Run the requests on a reader thread, then call `callback` in the event loop.
 
-        `callback` receives one result per request, or a StorageError. The reads see every
+        `callback` receives one result per request, or a StorageError. If the values are large, it
+        receives the results of only the first requests, but at least one. The reads see every
         transaction that was acknowledged before this call, and possibly later ones. Each row is
         consistent, but different rows may be read at different times.
         """

@@ -8,6 +8,8 @@ read again. A response therefore includes as many of these values as fit:
   itself keeps only a few large results for retries.
 * A leaderless keyspace has no request IDs. The pipeline's reads get an error to make space for the
   replaced values, because a read can be repeated.
+
+Values that exceed the whole message are discarded as they arrive (`ReadLimit`).
 """
 
 import asyncio
@@ -34,8 +36,8 @@ RESULT_TOO_LARGE: Final = Failure(
 )
 _READ_AGAIN: Final = Failure(
     ErrorKind.EXHAUSTED,
-    "the values that were read did not fit in the response together with the previous values of "
-    "the writes. Retry the read.",
+    "the values that were read did not fit in the response together with its other values. Retry "
+    "the read.",
 )
 # The total size of the values in a response. The rest of the message is left for stamps and errors.
 _VALUES_BYTES_MAX: Final = limits.transport.MESSAGE_BYTES_MAX - (1 << 20)
@@ -44,6 +46,35 @@ _RESULT_BYTES_MAX: Final = limits.api.REQUEST_BYTES_MAX
 
 # The keyspace, the first key of a batch, and the client ID and sequence number of its request ID.
 _ResultKey = tuple[str, bytes, int, int]
+
+
+class ReadLimit:
+    """The size of the values that the reads of one Pipeline call may still collect."""
+
+    __slots__ = ("_remaining_bytes",)
+
+    def __init__(self) -> None:
+        """Start with the size of one response."""
+        self._remaining_bytes = _VALUES_BYTES_MAX
+
+    def fit(self, part: ClientResponse) -> list[ClientResponse]:
+        """Return a partial response, with an error in place of the values that do not fit."""
+        if not isinstance(part, GetResponse):
+            return [part]
+        size = _value_bytes(part)
+        if size <= self._remaining_bytes:
+            self._remaining_bytes -= size
+            return [part]
+        kept, rejected = GetResponse([], [], part.leader), ErrorResponse([], _READ_AGAIN)
+        for entry, record in zip(part.entries, part.records, strict=True):
+            size = 0 if record is None else len(record.value or b"")
+            if size <= self._remaining_bytes:
+                self._remaining_bytes -= size
+                kept.entries.append(entry)
+                kept.records.append(record)
+            else:
+                rejected.entries.append(entry)
+        return [kept, rejected] if kept.entries else [rejected]
 
 
 class OverflowCache:

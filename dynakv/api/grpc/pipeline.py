@@ -25,7 +25,7 @@ from dynakv.api.grpc.handler import (
     submit,
     timeout_ms,
 )
-from dynakv.api.grpc.overflow import OverflowCache
+from dynakv.api.grpc.overflow import OverflowCache, ReadLimit
 from dynakv.api.grpc.steps import (
     StepMessage,
     count_entries,
@@ -143,7 +143,7 @@ async def run(
     responses: list[list[ClientResponse]] = [[] for _ in messages]
     running: list[tuple[int, ResponseCollector]] = []
     concurrent, failed, budget = _ConcurrentKeys(), _FailedKeys(), ResponseBudget()
-    started = False
+    read_limit, started = ReadLimit(), False
 
     async def wait_for_running() -> None:
         for position, collector in running:
@@ -167,7 +167,7 @@ async def run(
         known: list[ClientResponse] = [ErrorResponse(blocked, _BLOCKED)] if blocked else []
         if isinstance(message, ExecuteRequest):
             known += overflow.take(message, blocked)
-        collector = _submit(node, ready, known)
+        collector = _submit(node, ready, known, read_limit)
         if collector is None and not started:
             return QUEUE_FULL
         started = True
@@ -188,7 +188,7 @@ async def run(
 
 
 def _submit(
-    node: ClientHandler, message: StepMessage, known: list[ClientResponse]
+    node: ClientHandler, message: StepMessage, known: list[ClientResponse], read_limit: ReadLimit
 ) -> ResponseCollector | None:
     """Submit a request to the node, without the keys or batches that `known` already answers.
 
@@ -197,6 +197,14 @@ def _submit(
     time.
     """
     entries = count_entries(message)
+    if isinstance(message, GetRequest):
+        reads = ResponseCollector(entries)
+
+        def collect(part: ClientResponse) -> None:
+            for fitted in read_limit.fit(part):
+                reads.add(fitted)
+
+        return reads if node.submit(message, collect) else None
     if not known:
         return submit(node, message, entries)
     collector = _prefilled_collector(entries, known)

@@ -133,7 +133,11 @@ def read(
             ctx, replica, placement, keys, r, copies_required, deadline_ms, on_found, on_failed
         ).start()
         return
-    records: list[Record | None] = [None] * len(keys)
+
+    def on_part_found(entries: list[int], positions: list[int], found: list[Record | None]) -> None:
+        # A list that outlived the call would keep every value until the whole read has ended.
+        _report_success(entries, [None] * len(keys), on_found, positions, found)
+
     for part, entries in placement.split_by_quorums(keys):
         r, copies_required = consistency.read_quorums(part)
         QuorumRead(
@@ -144,7 +148,7 @@ def read(
             r,
             copies_required,
             deadline_ms,
-            partial(_report_success, entries, records, on_found),
+            partial(on_part_found, entries),
             partial(_report_failure, entries, on_failed),
         ).start()
 

@@ -11,17 +11,20 @@ response, and is repaired from the other replicas. `node/coordinator/read_repair
 these writes.
 
 Only one replica sends large values. The others send digests (`node/coordinator/digests.py`).
+`node/coordinator/read_memory.py` bounds the values that reads hold.
 """
 
 from collections.abc import Callable
 from functools import partial
 from itertools import repeat
 
+from dynakv import limits
 from dynakv.core.gc_watermark import merge_with_watermarks
 from dynakv.core.record import Record, is_intact, merge
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.digests import resolve_digests, select_entries
+from dynakv.node.coordinator.read_memory import ReadMemory
 from dynakv.node.coordinator.read_repair import ReadRepair, ReadResolver
 from dynakv.node.coordinator.replica_selection import by_preference, forced_hedge_at_ms
 from dynakv.node.messages.peer import FailureReason, PeerFailure
@@ -38,7 +41,8 @@ class QuorumRead:
 
     Each replica gets one request for all of its keys. Every key is reported exactly once, through
     either `on_found(entries, records)` or `on_failed(entries, failure)`. An *entry* is the index of
-    a key in the batch. The list `records` is parallel to all keys of the batch.
+    a key in the batch. The list `records` is parallel to all keys of the batch, and is valid only
+    for `entries` and during the call.
     """
 
     def __init__(
@@ -67,6 +71,7 @@ class QuorumRead:
         self._on_found = on_found
         self._on_failed = on_failed
         self._resolver = ReadResolver(keys)
+        self._memory = ReadMemory(ctx.read_budget, self._resolver)
         self._read_repair = ReadRepair(
             ctx,
             replica,
@@ -92,6 +97,8 @@ class QuorumRead:
         self._early_digests: list[tuple[NodeId, list[int], ReplicaReadResponse]] = []
         self._call_ids: list[int] = []
         self._in_flight = 0  # Read requests without a response so far.
+        # Responses that are being processed. The local replica can respond during another response.
+        self._processing = 0
         self._finished = False  # The read has completed or its deadline has passed.
 
     def start(self) -> None:
@@ -149,25 +156,63 @@ class QuorumRead:
             self._ctx.runtime.latency.record_read_latency(self._ctx.runtime.now.mono_ms - sent_ms)
         if self._finished:
             return
+        self._processing += 1
         if isinstance(response, PeerFailure):
             if response.reason is FailureReason.RECOVERING:
                 self._recovering.add(replica)
             self._record_failure(entries)
         else:
             assert isinstance(response, ReplicaReadResponse)
-            self._process_response(replica, entries, response)
+            entries, response, rejected = self._memory.admit(entries, response)
+            if entries:
+                self._process_response(replica, entries, response)
+            if rejected:
+                self._read_when_accepted(replica, rejected)
         if self._early_digests:
             early, self._early_digests = self._early_digests, []
             for sender, early_entries, digests in early:
-                self._process_digests(sender, early_entries, digests)
+                self._process_early_digests(sender, early_entries, digests)
         self._read_repair.repair_corrupt_rows()
+        self._processing -= 1
         self._in_flight -= 1
         self._release_if_done()
 
+    def _process_early_digests(
+        self, replica: NodeId, entries: list[int], response: ReplicaReadResponse
+    ) -> None:
+        entries, response = self._memory.without_freed(entries, response)
+        if entries:
+            self._process_digests(replica, entries, response)
+
+    def _read_when_accepted(self, replica: NodeId, entries: list[int]) -> None:
+        """Read keys from a replica again, each as soon as there is memory for its value."""
+        if self._finished:
+            return
+        ready: list[int] = []
+        waiting: list[int] = []
+        for i in filter(self._needs_response, entries):
+            (ready if self._memory.can_accept(i) else waiting).append(i)
+        if waiting:
+            runtime = self._ctx.runtime
+            runtime.call_at(
+                runtime.now.mono_ms + limits.coordinator.READ_BUDGET_POLL_MS,
+                partial(self._read_when_accepted, replica, waiting),
+            )
+        if ready:
+            self._send_read(replica, ready)
+
     def _release_if_done(self) -> None:
-        """Release the read's memory once all keys are reported and no request is in flight."""
+        """Release the read's memory once all keys are reported and no request is in flight.
+
+        Until then, it drops the large values of reported keys if the node is short of memory.
+        """
         if not (self._in_flight or self._read_repair.in_flight or self._open_count):
             self._release()
+        elif not self._processing and (reported := self._memory.reported_entries()):
+            reported = [i for i in reported if not self._read_repair.is_corrupt(i)]
+            self._uniform_count = None
+            self._memory.free(reported)
+            self._read_repair.drop_responses(reported)
 
     def _process_response(
         self, replica: NodeId, entries: list[int], response: ReplicaReadResponse
@@ -219,9 +264,7 @@ class QuorumRead:
     def _process_errors(self, replica: NodeId, statuses: list[tuple[int, KeyStatus]]) -> None:
         """Handle the keys for which a replica returned an error status instead of a record."""
         to_retry = [i for i, status in statuses if status is KeyStatus.RETRY]
-        needed_entries = [i for i in to_retry if self._needs_response(i)]
-        if needed_entries:
-            self._send_read(replica, needed_entries)
+        self._read_when_accepted(replica, to_retry)
         for i, status in statuses:
             self._read_repair.record_corruption(replica, i, status)
             if status is KeyStatus.RECOVERING:
@@ -435,6 +478,7 @@ class QuorumRead:
         """
         self._ctx.runtime.cancel_timer(self._deadline_ms, self._on_deadline)
         self._finished = True
+        self._memory.release()
         self._resolver.release()
         self._read_repair.release()
         self._on_found = self._on_failed = expect_no_entries

@@ -129,6 +129,15 @@ class ReadRepair:
             watermarks = None if watermarks is None else [watermarks[p] for p in good]
         self._responses.append((replica, entries, records, watermarks))
 
+    def drop_responses(self, entries: list[int]) -> None:
+        """Drop the records of keys that are reported and will not be repaired again."""
+        dropped, responses = set(entries), self._responses
+        self._responses = []
+        for replica, old_entries, records, watermarks in responses:
+            if not dropped.issuperset(old_entries):
+                unneeded = [i for i in old_entries if i in dropped]
+                self.record_response(replica, old_entries, records, watermarks, unneeded)
+
     def record_corruption(self, replica: NodeId, i: int, status: KeyStatus) -> None:
         """Record whether a replica's row for key `i` is corrupt, and may be overwritten yet."""
         if status in {KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE}:

@@ -30,7 +30,7 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
 )
 from dynakv.node.replica.replica import Replica
-from dynakv.node.replica.responses import make_page
+from dynakv.node.replica.responses import NO_MEMORY_FOR_PAGE, make_page, value_bytes
 from dynakv.node.request.timestamps import describe_clock_problem
 from dynakv.node.state.context import Context
 from dynakv.node.state.corrupt_rows import format_corruption_advice
@@ -80,6 +80,7 @@ class QuorumScan:
         self._failures_allowed = [0] * groups  # The number of replicas that may still fail.
         # Each response with its sender and the groups that it covers.
         self._responses: list[tuple[str, list[int], ReplicaScanResponse]] = []
+        self._held_bytes = 0  # The values in them, which count towards the node's read budget.
         self._corrupt_replicas: list[str] = []  # Replicas that found corrupt rows.
         self._call_ids: list[int] = []
         self._finished = False
@@ -147,6 +148,15 @@ class QuorumScan:
             self._needed[group] -= 1
         if max(self._needed) <= 0:
             self._finish()
+            return
+        size, budget = value_bytes(response.records), self._ctx.read_budget
+        if size > limits.coordinator.UNCHARGED_VALUE_BYTES_MAX and budget.is_used_up:
+            self._end()
+            self._ctx.metrics.failed_entries += 1
+            self._ctx.runtime.send_response(self._call_id, ErrorResponse([0], NO_MEMORY_FOR_PAGE))
+        else:
+            self._held_bytes += size
+            budget.used_bytes += size
 
     def _is_valid(self, replica: str, response: object) -> bool:
         """Verify the checksums in a remote response. That is impossible in a keys-only scan."""
@@ -270,4 +280,6 @@ class QuorumScan:
 
     def _end(self) -> None:
         self._finished = True
+        self._ctx.read_budget.used_bytes -= self._held_bytes
+        self._held_bytes = 0
         self._responses = []  # The deadline timer keeps this object alive until it fires.

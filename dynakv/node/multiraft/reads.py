@@ -132,8 +132,11 @@ class RaftReads:
         return -skew_ms <= age_ms <= max_age_ms - skew_ms
 
     def read_stale(self, group: RaftGroup, keys: list[bytes], callback: ReadCallback) -> None:
-        """Read keys from the locally applied state, without contacting the leader."""
-        self._enqueue(group, keys, callback, stale=True)
+        """Read keys from the locally applied state, without contacting the leader.
+
+        The callback may get only the first records, as many as fit in one message.
+        """
+        self._enqueue(group, keys, callback, stale=True, allow_partial=True)
 
     def _enqueue(
         self,

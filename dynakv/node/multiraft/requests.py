@@ -52,10 +52,10 @@ from dynakv.node.messages.client import (
     GetRequest,
     GetResponse,
     ListRequest,
+    ListResponse,
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.raft import RaftResult
 from dynakv.node.multiraft.group import GroupId
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.multiraft.router import (
@@ -65,11 +65,11 @@ from dynakv.node.multiraft.router import (
     Router,
     ScanRequest,
 )
-from dynakv.node.replica.responses import make_page
+from dynakv.node.replica.responses import NO_MEMORY_FOR_PAGE, make_page, value_bytes
 from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.node.request.response_router import ResponseRouter
 from dynakv.node.request.timestamps import describe_clock_problem
-from dynakv.node.state.context import Context
+from dynakv.node.state.context import Context, ReadBudget
 from dynakv.node.state.metrics import Metrics
 from dynakv.node.state.placement import Placement
 from dynakv.node.state.runtime import Runtime
@@ -323,8 +323,7 @@ class ReadBatch:
                 and member is not None
                 and self._reads.is_fresh_enough(member, max_age_ms)
             ):
-                callback = partial(self._on_stale_read, request, on_records, list(keys))
-                self._reads.read_stale(member, list(keys.values()), callback)
+                request.read_stale(member, partial(self._router.submit, request))
             else:
                 self._router.submit(request)
 
@@ -342,20 +341,6 @@ class ReadBatch:
     def _on_failure(self, entries: list[int], failure: Failure, leader: str) -> None:
         self._callers.fail(entries, failure, leader)
 
-    def _on_stale_read(
-        self,
-        request: ReadRequest,
-        on_records: Callable[[list[int], list[Record | None]], None],
-        entries: list[int],
-        status: RaftResult,
-        records: list[Record | None],
-    ) -> None:
-        """Respond with the result of a local stale read, or ask the leader if that read failed."""
-        if status is RaftResult.OK:
-            on_records(entries, records)
-        else:
-            self._router.submit(request)
-
 
 class RaftList:
     """Serves one `ListRequest` by scanning each group at its leader and merging the pages by key.
@@ -369,6 +354,7 @@ class RaftList:
         self,
         runtime: Runtime,
         metrics: Metrics,
+        budget: ReadBudget,
         router: Router,
         reads: RaftReads,
         call_id: int,
@@ -379,6 +365,7 @@ class RaftList:
         """Prepare to serve `message`, and to respond to `call_id` by a monotonic deadline."""
         self._runtime = runtime
         self._metrics = metrics
+        self._budget = budget
         self._router = router
         self._reads = reads
         self._call_id = call_id
@@ -390,7 +377,8 @@ class RaftList:
         )
         self._remaining_groups = 0
         self._records: list[Record] = []
-        self._page_ends: list[bytes] = []
+        self._held_bytes = 0  # The values in `_records`, which count towards the budget.
+        self._end: bytes | None = None  # The smallest last key of a group that has more rows.
         self._finished = False
 
     def start(self) -> None:
@@ -421,23 +409,44 @@ class RaftList:
             self._router.submit(request)
 
     def _on_page(self, records: list[Record], next_key: bytes | None) -> None:
+        if self._finished:
+            return
         self._records += records
-        if next_key is not None:
-            self._page_ends.append(next_key)
+        if next_key is not None and (self._end is None or next_key < self._end):
+            self._end = next_key
         self._remaining_groups -= 1
-        if not self._remaining_groups and not self._finished:
+        size = value_bytes(records)
+        if not self._remaining_groups:
             self._respond()
+        elif size > limits.coordinator.UNCHARGED_VALUE_BYTES_MAX and self._budget.is_used_up:
+            self._on_failure([0], NO_MEMORY_FOR_PAGE, "")
+        elif self._held_bytes + size > limits.storage.PAGE_BYTES_MAX:
+            page = self._make_page()  # Records beyond the end of the page are not needed.
+            self._records, self._end = page.records, page.next
+            self._hold(value_bytes(page.records))
+        else:
+            self._hold(self._held_bytes + size)
+
+    def _hold(self, size: int) -> None:
+        self._budget.used_bytes += size - self._held_bytes
+        self._held_bytes = size
+
+    def _make_page(self) -> ListResponse:
+        end = self._end
+        merged = sorted(self._records, key=lambda record: record.key)
+        return make_page([r for r in merged if end is None or r.key <= end], self._limit, end)
 
     def _respond(self) -> None:
-        self._finished = True
-        end = min(self._page_ends, default=None)
-        merged = sorted(self._records, key=lambda record: record.key)
-        page = [record for record in merged if end is None or record.key <= end]
-        self._runtime.send_response(self._call_id, make_page(page, self._limit, end))
+        self._runtime.send_response(self._call_id, self._make_page())
+        self._finish()
+
+    def _finish(self) -> None:
+        self._finished, self._records = True, []
+        self._hold(0)
 
     def _on_failure(self, entries: list[int], failure: Failure, leader: str) -> None:
         if not self._finished:
-            self._finished = True
+            self._finish()
             self._metrics.failed_entries += 1
             self._runtime.send_response(self._call_id, ErrorResponse(entries, failure, leader))
 
@@ -476,6 +485,7 @@ class RaftRequests:
                 RaftList(
                     self._ctx.runtime,
                     self._ctx.metrics,
+                    self._ctx.read_budget,
                     self._router,
                     self._reads,
                     call_id,

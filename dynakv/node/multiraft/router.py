@@ -228,9 +228,6 @@ class Router:
         if isinstance(response, ForwardProposeResponse) and self._is_far_ahead(response.time):
             self._future_group_times[request.group_id] = response.time
         status, leader = request.handle_response(response)
-        if status is RaftResult.OK and request.has_more:
-            self._attempt(request)
-            return
         if status is RaftResult.BUSY:
             request.retry_at_ms = self._ctx.runtime.now.mono_ms + request.backoff_ms
             longer_ms = 2 * max(request.backoff_ms, limits.raft.RETRY_MS)
@@ -249,10 +246,13 @@ class Router:
         The retry is immediate if the response redirected to another leader, up to a few times in a
         row.
         """
-        request.in_flight = False
+        has_more, request.has_more, request.in_flight = request.has_more, False, False
         if leader and self._informed_member(request.group_id) is None:
             self._leader_hints[request.group_id] = NodeId(leader)
         if request.finished:
+            return
+        if status is RaftResult.OK and has_more:
+            self._attempt(request)
             return
         if status is RaftResult.OK:
             request.finished = True
@@ -468,15 +468,40 @@ class ReadRequest(LeaderRequest):
         self._on_failure = on_failure
 
     def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
-        """Read the keys from the local leader."""
-        self._reads.read(group, self._keys, partial(self._on_local_read, on_done))
+        """Read the keys from the local leader. Another attempt reads those that do not fit."""
 
-    def _on_local_read(
-        self, on_done: AttemptCallback, status: RaftResult, records: list[Record | None]
+        def on_read(status: RaftResult, records: list[Record | None]) -> None:
+            if status is RaftResult.OK and not self.finished:
+                self._deliver(records)
+            on_done(status)
+
+        self._reads.read(group, self._keys, on_read, allow_partial=True)
+
+    def read_stale(self, member: RaftGroup, on_failed: Callable[[], None]) -> None:
+        """Read the keys from a local replica. Call `on_failed` if some keys remain unread."""
+        self._reads.read_stale(member, self._keys, partial(self._on_stale_read, member, on_failed))
+
+    def _on_stale_read(
+        self,
+        member: RaftGroup,
+        on_failed: Callable[[], None],
+        status: RaftResult,
+        records: list[Record | None],
     ) -> None:
-        if status is RaftResult.OK and not self.finished:
-            self._on_records(self._entries, records)
-        on_done(status)
+        if status is not RaftResult.OK:
+            on_failed()
+            return
+        self._deliver(records)
+        if self._keys:
+            self.read_stale(member, on_failed)
+
+    def _deliver(self, records: list[Record | None]) -> None:
+        """Pass on the records of the first unread keys, so that no values accumulate here."""
+        count = len(records)
+        entries, self._entries = self._entries[:count], self._entries[count:]
+        self._keys = self._keys[count:]
+        self._on_records(entries, records)
+        self.has_more = bool(self._keys)
 
     def build_message(self) -> ForwardReadRequest:
         """Return the message that forwards the keys that are still unread to the leader.
@@ -491,11 +516,7 @@ class ReadRequest(LeaderRequest):
         """Deliver the returned records. Those that did not fit are fetched by another attempt."""
         assert isinstance(response, ForwardReadResponse)
         if response.status is RaftResult.OK and not self.finished:
-            count = len(response.records)
-            entries, self._entries = self._entries[:count], self._entries[count:]
-            self._keys = self._keys[count:]
-            self._on_records(entries, response.records)
-            self.has_more = bool(self._keys)
+            self._deliver(response.records)
         return response.status, response.leader
 
     def fail(self, leader: str) -> None:

@@ -6,11 +6,23 @@ value. Keys that do not fit are left for another request.
 
 from collections.abc import Iterable
 from itertools import accumulate
+from typing import Final
 
 from dynakv import limits
 from dynakv.core.record import Record, make_digest
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ListResponse
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadResponse, ReplicaWriteResponse
+
+NO_MEMORY_FOR_PAGE: Final = Failure(
+    ErrorKind.EXHAUSTED,
+    "overloaded: this node is reading too many large values at once. Retry the request.",
+)
+
+
+def value_bytes(records: list[Record]) -> int:
+    """Return the total size of the records' values."""
+    return sum([len(record.value or b"") for record in records])
 
 
 def count_fitting(sizes: Iterable[int]) -> int:

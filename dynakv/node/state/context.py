@@ -6,6 +6,7 @@ its parts receives only those.
 
 from random import Random
 
+from dynakv import limits
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.layout import Layout, decode
@@ -20,6 +21,27 @@ from dynakv.node.state.tasks import Tasks
 from dynakv.node.state.topology import Topology
 
 
+class ReadBudget:
+    """The total size of the values that a node's unfinished reads and lists hold."""
+
+    __slots__ = ("bytes_max", "used_bytes")
+
+    def __init__(self) -> None:
+        """Start unused."""
+        self.bytes_max = limits.coordinator.READ_BUDGET_BYTES
+        self.used_bytes = 0
+
+    @property
+    def is_used_up(self) -> bool:
+        """True if reads must not accept further values."""
+        return self.used_bytes >= self.bytes_max
+
+    @property
+    def is_half_used(self) -> bool:
+        """True if reads should drop every value that they can do without."""
+        return 2 * self.used_bytes >= self.bytes_max
+
+
 class Context:
     """The shared state of one node. It is used by a single thread and needs no locks.
 
@@ -32,6 +54,7 @@ class Context:
         store: The in-memory state that describes the local disk.
         clock: The hybrid logical clock and the clock monitor.
         tasks: The progress of background work.
+        read_budget: The memory that unfinished reads hold.
         metrics: The counters that the node reports.
     """
 
@@ -51,6 +74,7 @@ class Context:
         self.store = LocalStore(persisted, config, self.runtime)
         self.clock = Clock(persisted, self.runtime, len(layout.members), config.clock_offset_ms_max)
         self.tasks = Tasks(repair_paused=not config.repair)
+        self.read_budget = ReadBudget()
         self.metrics = Metrics()
 
     def apply_layout(self, layout: Layout) -> None:

@@ -8,6 +8,7 @@ import grpc
 import pytest
 
 from dynakv import limits
+from dynakv.api.grpc.overflow import ReadLimit
 from dynakv.api.grpc.pipeline import _ConcurrentKeys, _FailedKeys, _select_entries
 from dynakv.api.grpc.server import serve_clients
 from dynakv.api.grpc.steps import decode_steps, keys_of
@@ -426,3 +427,13 @@ def test_selecting_entries_keeps_the_columns_parallel() -> None:
     part = _select_entries(execute(b"a", b"b", b"c"), [0, 2])
     assert isinstance(part, ExecuteRequest)
     assert (keys_of(part), part.sequences, part.clients) == ([b"a", b"c"], [0, 2], None)
+
+
+def test_reads_beyond_the_size_of_a_response_are_rejected_as_they_arrive() -> None:
+    large, limit = make_record(b"a", bytes(8 << 20), 0, 1, 1), ReadLimit()
+    first = GetResponse([0, 1], [large, large])
+    assert limit.fit(first) == [first]
+    kept, rejected = limit.fit(GetResponse([2, 3, 4], [large, large, None]))
+    assert kept == GetResponse([2, 4], [large, None])
+    assert isinstance(rejected, ErrorResponse)
+    assert (rejected.entries, rejected.failure.kind) == ([3], ErrorKind.EXHAUSTED)
