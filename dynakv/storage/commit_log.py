@@ -81,11 +81,12 @@ class Segment:
         header = _SEGMENT_HEADER.pack(_SEGMENT_MAGIC, FORMAT, incarnation, base)
         self.size = 0
         try:
-            flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
-            self._descriptor = os.open(self.path, flags, 0o600)
-            self._write(header + xxh3_64_intdigest(header).to_bytes(8, "little"))
+            # The directory is opened first, so that no file is left if no descriptor is free.
             directory_descriptor = os.open(directory, os.O_RDONLY)
             try:
+                flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
+                self._descriptor = os.open(self.path, flags, 0o600)
+                self._write(header + xxh3_64_intdigest(header).to_bytes(8, "little"))
                 os.fsync(directory_descriptor)
             finally:
                 os.close(directory_descriptor)

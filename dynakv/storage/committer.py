@@ -15,7 +15,9 @@ Large rows are therefore not prefetched with the others. Each one is read when t
 needs it, and the operation keeps only the parts that it uses.
 """
 
+import errno
 import sqlite3
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -157,7 +159,17 @@ class Committer(Connection):
         if self._deferred:
             self._append(self._deferred, {})
         self._memtables.wait_for_flush()
-        self._start_flush(self._memtables.freeze(self._new_segment()))
+        self._start_flush(self._memtables.freeze(self._wait_for_new_segment()))
+
+    def _wait_for_new_segment(self) -> Segment:
+        """Create a segment. If no file descriptor is free, commits wait until there is one."""
+        while True:
+            try:
+                return self._new_segment()
+            except StorageError as error:
+                if getattr(error.__cause__, "errno", None) not in (errno.EMFILE, errno.ENFILE):
+                    raise
+            time.sleep(limits.storage.OPEN_RETRY_MS / 1000)
 
     def _new_segment(self) -> Segment:
         return Segment(self._directory, self._incarnation, self._commit_sequence)

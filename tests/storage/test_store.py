@@ -37,7 +37,10 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
+from dynakv.server.disk_queue import DiskQueue
 from dynakv.storage.store import Store
+from tests.support.descriptors import no_free_descriptors
+from tests.support.processes import wait_until
 
 LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
 KEYSPACES = (1, (1 << 64) - 1)
@@ -401,3 +404,41 @@ def test_the_store_fails_if_free_space_cannot_be_measured(tmp_path: Path) -> Non
         assert "No such file or directory" in str(store.failure)
 
     with_store(tmp_path / "node", scenario)
+
+
+def test_the_store_works_on_after_the_process_ran_out_of_descriptors(tmp_path: Path) -> None:
+    def write(key: bytes) -> list[WriteOperation]:
+        return [MergeRecords(1, [0], [make_value_record(key, b"v", TIME, 1)])]
+
+    async def scenario(store: Store) -> None:
+        with no_free_descriptors():
+            await store.commit(write(b"a"))
+            for _ in range(limits.storage.READERS):
+                reads = [store.read(ReadRecords(1, [0], [b"x"])) for _ in range(4)]
+                await asyncio.gather(*reads)
+            store.flush_soon(lambda: None)  # This needs a new segment of the commit log.
+            waiting = asyncio.create_task(store.commit(write(b"b")))
+            await asyncio.wait([waiting], timeout=0.1)
+        await waiting
+        assert None not in (await store.read(ReadRecords(1, [0, 0], [b"a", b"b"]))).rows
+
+    with_store(tmp_path, scenario)
+
+
+def test_a_reader_task_ends_early_if_its_values_are_large(tmp_path: Path) -> None:
+    value = bytes(limits.storage.READ_TASK_BYTES_MAX // 4)
+
+    async def scenario(store: Store) -> None:
+        await store.commit([MergeRecords(1, [0], [make_value_record(b"a", value, TIME, 1)])])
+        tasks: list[list[int]] = []
+        queue = DiskQueue(
+            store, lambda results: tasks.append([call for call, _ in results]), print, pytest.fail
+        )
+        for call_id in range(20):
+            queue.append(call_id, ReadRecords(1, [0], [b"a"]))
+        queue.pump()
+        await wait_until(lambda: sum(map(len, tasks)) == 20, "all reads are answered")
+        assert sorted(call for task in tasks for call in task) == list(range(20))
+        assert max(map(len, tasks)) == 4
+
+    with_store(tmp_path, scenario)
