@@ -38,6 +38,10 @@ ACCEPT_RETRY_MS: Final = 100
 # A connection is closed if it has not finished its handshake after this time.
 HANDSHAKE_TIMEOUT_MS: Final = 10_000
 
+# Up to 1/N of the connections may stay without a handshake even at the limit, if their protocol
+# has no handshake timeout. A Redis client's pool opens connections before it needs them.
+UNUSED_CONNECTIONS_DIVISOR: Final = 8
+
 # The node looks for unfinished handshakes and stalled connections at this interval.
 CHECK_INTERVAL_MS: Final = 500
 

@@ -96,6 +96,19 @@ class QueueStats(Struct, frozen=True):
     client_keys_max: int
 
 
+class ConnectionStats(Struct, frozen=True):
+    """The use of a connection limit and its memory budget. The last four fields count events."""
+
+    connections: int = 0
+    connections_max: int = 0
+    memory_bytes: int = 0
+    memory_bytes_max: int = 0
+    rejected_connections: int = 0
+    unfinished_handshakes: int = 0
+    memory_rejections: int = 0
+    stalled_connections: int = 0
+
+
 class StoreStats(Struct, frozen=True):
     """The size of the data on disk.
 
@@ -138,6 +151,8 @@ class ServerStatus(Struct, frozen=True):
     node: NodeStatus
     uptime_ms: int
     queues: QueueStats
+    clients: ConnectionStats = ConnectionStats()
+    peers: ConnectionStats = ConnectionStats()
 
 
 def build_node_status(

@@ -9,6 +9,7 @@ from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, StoreStats
 from dynakv.server.disk_queue import Disk
 from dynakv.server.driver import Driver
+from dynakv.transport.listener import ListenerResources
 
 
 class AdminService:
@@ -19,16 +20,25 @@ class AdminService:
     event loop.
     """
 
-    def __init__(self, node: Node, disk: Disk, driver: Driver) -> None:
-        """Administer `node`, which `driver` runs on `disk`."""
+    def __init__(
+        self, node: Node, disk: Disk, driver: Driver, resources: ListenerResources | None = None
+    ) -> None:
+        """Administer `node`, which `driver` runs on `disk` and whose listeners use `resources`."""
+        self._resources = resources or ListenerResources()
         self._node = node
         self._disk = disk
         self._driver = driver
 
     def status(self) -> ServerStatus:
-        """Return the node's status, uptime and queue lengths."""
+        """Return the node's status, uptime, queue lengths and connections."""
         driver = self._driver
-        return ServerStatus(self._node.status(), driver.uptime_ms(), driver.queue_stats())
+        return ServerStatus(
+            self._node.status(),
+            driver.uptime_ms(),
+            driver.queue_stats(),
+            self._resources.clients.stats(),
+            self._resources.peers.stats(),
+        )
 
     async def store_stats(self) -> StoreStats:
         """Return the store's disk usage. Raises StorageError if the store cannot be read."""

@@ -186,8 +186,8 @@ async def _serve_with(
     random = Random(secrets.randbits(64))  # noqa: S311 - not used for secrets
     node = Node(store.persisted, _node_config(config), random, read_clocks())
     driver = Driver(node, store)
-    resources = ListenerResources()
-    admin = AdminService(node, store, driver)
+    resources = ListenerResources(config.limits.connections_max, config.limits.memory_bytes_max)
+    admin = AdminService(node, store, driver, resources)
     snapshots = SnapshotService(
         store,
         config.snapshots,

@@ -19,6 +19,7 @@ from typing import Final
 from dynakv import limits
 from dynakv.core.address import parse_address
 from dynakv.errors import UsageError
+from dynakv.node.status import ConnectionStats
 from dynakv.transport.memory import MemoryBudget
 
 _BIND_REASONS: Final[dict[int | None, str]] = {
@@ -46,6 +47,8 @@ class ConnectionPool:
         self.rejected_connections = 0
         self.unfinished_handshakes = 0  # connections that were closed for this reason
         self.handshaking: dict[ConnectionSlot, None] = {}  # oldest first
+        # Connections without a handshake that are never replaced, because pools open them early.
+        self.unused: set[ConnectionSlot] = set()
 
     def take_slot(self, handshake_timeout_ms: int | None = None) -> "ConnectionSlot | None":
         """Return a slot for a new connection, or None if the limit has been reached.
@@ -60,7 +63,11 @@ class ConnectionPool:
             self._abort_handshake(next(iter(self.handshaking)))
         slot = ConnectionSlot(self, handshake_timeout_ms)
         self.connections += 1
-        self.handshaking[slot] = None
+        unused_max = self.connections_max // limits.listeners.UNUSED_CONNECTIONS_DIVISOR
+        if handshake_timeout_ms is None and len(self.unused) < unused_max:
+            self.unused.add(slot)
+        else:
+            self.handshaking[slot] = None
         return slot
 
     def abort_stalled(self, elapsed_ms: int) -> None:
@@ -71,6 +78,19 @@ class ConnectionPool:
                 if slot.handshake_remaining_ms < 0:
                     self._abort_handshake(slot)
         self.memory.abort_stalled(elapsed_ms)
+
+    def stats(self) -> ConnectionStats:
+        """Return the current usage and the numbers of rejections."""
+        return ConnectionStats(
+            connections=self.connections,
+            connections_max=self.connections_max,
+            memory_bytes=self.memory.used_bytes,
+            memory_bytes_max=self.memory.bytes_max,
+            rejected_connections=self.rejected_connections,
+            unfinished_handshakes=self.unfinished_handshakes,
+            memory_rejections=self.memory.rejections,
+            stalled_connections=self.memory.aborted_connections,
+        )
 
     def _abort_handshake(self, slot: "ConnectionSlot") -> None:
         self.unfinished_handshakes += 1
@@ -95,6 +115,7 @@ class ConnectionSlot:
     def finish_handshake(self) -> None:
         """Exempt the connection from the handshake timeout. Later calls have no effect."""
         self._pool.handshaking.pop(self, None)
+        self._pool.unused.discard(self)
 
     def release(self) -> None:
         """Return the slot and all its memory to the pool. Later calls have no effect."""
@@ -280,7 +301,8 @@ async def listen(
         protocol_factory: Creates the protocol of an accepted connection from its slot.
         resources: The node's connection limits and memory budgets.
         handshake_timeout_ms: A connection is closed unless it calls `finish_handshake` within this
-            time. With None, it is closed only when a new connection needs its slot.
+            time. With None, it is closed only when a new connection needs its slot, and the first
+            such connections not even then.
         rejection: Sent to a caller that is rejected because the limit has been reached.
 
     Raises:

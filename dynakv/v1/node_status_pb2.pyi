@@ -163,14 +163,38 @@ class PeerStatus(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., up: bool = ..., clock_offset_ms: _Optional[int] = ..., silent_ms: _Optional[int] = ...) -> None: ...
 
 class LoadStatus(_message.Message):
-    __slots__ = ("client_keys", "peer_keys", "client_keys_max")
+    __slots__ = ("client_keys", "peer_keys", "client_keys_max", "clients", "peers")
     CLIENT_KEYS_FIELD_NUMBER: _ClassVar[int]
     PEER_KEYS_FIELD_NUMBER: _ClassVar[int]
     CLIENT_KEYS_MAX_FIELD_NUMBER: _ClassVar[int]
+    CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    PEERS_FIELD_NUMBER: _ClassVar[int]
     client_keys: int
     peer_keys: int
     client_keys_max: int
-    def __init__(self, client_keys: _Optional[int] = ..., peer_keys: _Optional[int] = ..., client_keys_max: _Optional[int] = ...) -> None: ...
+    clients: ConnectionStatus
+    peers: ConnectionStatus
+    def __init__(self, client_keys: _Optional[int] = ..., peer_keys: _Optional[int] = ..., client_keys_max: _Optional[int] = ..., clients: _Optional[_Union[ConnectionStatus, _Mapping]] = ..., peers: _Optional[_Union[ConnectionStatus, _Mapping]] = ...) -> None: ...
+
+class ConnectionStatus(_message.Message):
+    __slots__ = ("connections", "connections_max", "memory_bytes", "memory_bytes_max", "rejected_connections", "unfinished_handshakes", "memory_rejections", "stalled_connections")
+    CONNECTIONS_FIELD_NUMBER: _ClassVar[int]
+    CONNECTIONS_MAX_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    REJECTED_CONNECTIONS_FIELD_NUMBER: _ClassVar[int]
+    UNFINISHED_HANDSHAKES_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_REJECTIONS_FIELD_NUMBER: _ClassVar[int]
+    STALLED_CONNECTIONS_FIELD_NUMBER: _ClassVar[int]
+    connections: int
+    connections_max: int
+    memory_bytes: int
+    memory_bytes_max: int
+    rejected_connections: int
+    unfinished_handshakes: int
+    memory_rejections: int
+    stalled_connections: int
+    def __init__(self, connections: _Optional[int] = ..., connections_max: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_bytes_max: _Optional[int] = ..., rejected_connections: _Optional[int] = ..., unfinished_handshakes: _Optional[int] = ..., memory_rejections: _Optional[int] = ..., stalled_connections: _Optional[int] = ...) -> None: ...
 
 class CacheStatus(_message.Message):
     __slots__ = ("bytes", "bytes_max", "entries", "hits", "misses")

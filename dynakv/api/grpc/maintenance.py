@@ -9,6 +9,8 @@ import contextlib
 from collections.abc import Callable
 from typing import Any, Final
 
+from msgspec.structs import asdict
+
 from dynakv import limits
 from dynakv.api.grpc.handler import QUEUE_FULL, Context, Method, timeout_ms, unary
 from dynakv.core.record import Record, is_expired
@@ -401,6 +403,8 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
             client_keys=queues.client_keys,
             peer_keys=queues.peer_keys,
             client_keys_max=queues.client_keys_max,
+            clients=pb.ConnectionStatus(**asdict(status.clients)),
+            peers=pb.ConnectionStatus(**asdict(status.peers)),
         ),
         cache=pb.CacheStatus(
             bytes=node.cache_bytes,

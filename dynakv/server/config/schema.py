@@ -115,11 +115,17 @@ class PeersSection(Section):
 
 
 class LimitsSection(Section):
-    """The `[limits]` table: limits on client requests."""
+    """The `[limits]` table: limits on client requests and connections."""
 
     value_bytes_max: Annotated[Int, Field(ge=1, le=limits.api.VALUE_BYTES_HARD_MAX)] = (
         limits.defaults.VALUE_BYTES_MAX
     )
+    connections_max: Annotated[
+        Int, Field(ge=limits.listeners.CONNECTIONS_MIN, le=limits.listeners.CONNECTIONS_HARD_MAX)
+    ] = limits.defaults.CONNECTIONS_MAX
+    memory_bytes_max: Annotated[
+        Int, Field(ge=limits.listeners.MEMORY_BYTES_MIN, le=limits.listeners.MEMORY_BYTES_HARD_MAX)
+    ] = limits.defaults.MEMORY_BYTES_MAX
 
 
 class StorageSection(Section):

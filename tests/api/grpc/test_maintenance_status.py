@@ -117,7 +117,13 @@ def test_the_status_contains_every_field(run: Run) -> None:
             pb.PeerStatus(node_id="n2", up=True, clock_offset_ms=-3),
             pb.PeerStatus(node_id="n3", up=False, silent_ms=4_000),
         ],
-        load=pb.LoadStatus(client_keys=10, peer_keys=11, client_keys_max=12),
+        load=pb.LoadStatus(
+            client_keys=10,
+            peer_keys=11,
+            client_keys_max=12,
+            clients=pb.ConnectionStatus(),
+            peers=pb.ConnectionStatus(),
+        ),
         cache=pb.CacheStatus(bytes=1, bytes_max=2, entries=3, hits=4, misses=5),
         store=pb.StoreStatus(
             rows_written=21, database_bytes=22, wal_bytes=23, disk_free_share=0.25

@@ -17,7 +17,7 @@ from dynakv.cli.admin.status.outage import format_percent
 from dynakv.cli.common import formats
 from dynakv.cli.common.fanout import ClusterReplies, NodeReply
 from dynakv.v1 import ring_pb2
-from dynakv.v1.node_status_pb2 import GetNodeStatusResponse
+from dynakv.v1.node_status_pb2 import ConnectionStatus, GetNodeStatusResponse
 
 
 class PendingHints(Struct, frozen=True):
@@ -61,6 +61,9 @@ class NodeReport(Struct, frozen=True):
     recovering_groups: int = 0  # Leaderless shard groups for which the node serves no reads yet.
     pending_client_keys: int | None = None
     pending_peer_keys: int | None = None
+    # The use of the connection limits and memory budgets, with the fields of `ConnectionStatus`.
+    client_connections: dict[str, int] = {}
+    peer_connections: dict[str, int] = {}
     cache_hit_share: float | None = None  # Also None before the first lookup.
     cache_bytes: int | None = None
     uptime_ms: int | None = None
@@ -227,6 +230,8 @@ def _add_statistics(
         clock_jumps=status.clock.jumps,
         pending_client_keys=status.load.client_keys,
         pending_peer_keys=status.load.peer_keys,
+        client_connections=_connection_stats(status.load.clients),
+        peer_connections=_connection_stats(status.load.peers),
         cache_hit_share=round(status.cache.hits / lookups, 4) if lookups else None,
         cache_bytes=status.cache.bytes,
         uptime_ms=status.uptime_ms,
@@ -385,6 +390,10 @@ def _is_down(name: str, reply: NodeReply) -> bool:
     assert reply.state is not None
     down = ring_pb2.MEMBER_STATE_DOWN
     return any(m.node_id == name and m.state == down for m in reply.state.members)
+
+
+def _connection_stats(status: ConnectionStatus) -> dict[str, int]:
+    return {field.name: getattr(status, field.name) for field in status.DESCRIPTOR.fields}
 
 
 def _clock_offset_ms(name: str, replies: dict[str, NodeReply]) -> int | None:
