@@ -227,8 +227,8 @@ def test_a_connection_lost_during_a_response_logs_no_error(node: Any, proxy: Any
             await exchange.read()
             await exchange.read()
             proxy.cut()
-            with pytest.raises(grpc.aio.AioRpcError):
-                await exchange.read()
+            with pytest.raises(grpc.aio.AioRpcError):  # The client may have read ahead.
+                _ = [await exchange.read() for _ in range(5)]
         await server.stop()
         assert failures == []
 
