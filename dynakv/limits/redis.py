@@ -51,8 +51,10 @@ REPLY_BYTES_MAX: Final = 32 << 20
 # An argument uses this much memory in addition to its bytes.
 ARGUMENT_OVERHEAD_BYTES: Final = 48
 
-# A reply up to this size is not charged to the memory budget, because its request already is. Nor
-# is a request of this size that arrives on an idle connection.
+# A single request up to this size is not charged to the memory budget on an idle connection.
+UNCHARGED_REQUEST_BYTES_MAX: Final = 2 << 10
+
+# A reply up to this size is not charged either, because it is hardly larger than its request.
 UNCHARGED_BYTES_MAX: Final = 256
 
 # When the memory budget is short, requests above this size are rejected individually.

@@ -58,6 +58,7 @@ _SET: Final = (b"SET", b"set")
 # Replaces a reply after it was sent. The slot still counts as answered, but frees the reply.
 _SENT: Final = b""
 _UNCHARGED_BYTES_MAX: Final = limits.redis.UNCHARGED_BYTES_MAX
+_UNCHARGED_REQUEST_BYTES_MAX: Final = limits.redis.UNCHARGED_REQUEST_BYTES_MAX
 _NO_MEMORY_REPLY: Final = replies.failure(NO_MEMORY)
 _REPLY_DISCARDED: Final = replies.failure(
     Failure(
@@ -166,7 +167,7 @@ class Connection(asyncio.Protocol):
         # One short request on an idle connection is the common case, and is not worth charging.
         is_negligible = (
             count == 1
-            and len(data) <= _UNCHARGED_BYTES_MAX
+            and len(data) <= _UNCHARGED_REQUEST_BYTES_MAX
             and not (slots or self.memory.held_bytes or reader.incomplete_bytes)
         )
         if not (is_negligible or self._request_memory.admit(reader, requests)):
