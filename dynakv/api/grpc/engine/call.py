@@ -106,7 +106,8 @@ class Call:
 
     Attributes:
         handler: The receiver of the call's events, if any.
-        headers: The request's headers, including its metadata.
+        headers: The request's headers, including its metadata. They are discarded once the call has
+            finished, or has been started without a handler.
         finished: True once the status has been sent or the client has gone.
     """
 
@@ -166,20 +167,20 @@ class Call:
         elif method is None:
             path = headers[b":path"].decode(errors="replace")
             self.finish(StatusCode.UNIMPLEMENTED, f"this port has no method {path:.200}")
-        elif self._hold_headers() and (
-            (timeout := headers.get(b"grpc-timeout")) is None or self._set_deadline(timeout)
-        ):
+        elif (timeout := headers.get(b"grpc-timeout")) is None or self._set_deadline(timeout):
             if type(method) is UnaryRequestMethod:
                 self._start = method.start
             else:
                 assert isinstance(method, StreamRequestMethod)
                 self.handler = method.open(self)
 
-    def _hold_headers(self) -> bool:
+    def hold_headers(self) -> None:
+        """Charge large headers to the memory budget, or fail the call."""
         headers = self.headers
         size = len(b"".join(headers)) + len(b"".join(headers.values()))
         size += len(headers) * limits.api.HEADER_OVERHEAD_BYTES
-        return size <= _UNCHARGED_BYTES_MAX or self.hold(size)
+        if size > _UNCHARGED_BYTES_MAX:
+            self.hold(size)
 
     def _set_deadline(self, timeout: bytes) -> bool:
         match = _TIMEOUT.fullmatch(timeout)
@@ -329,6 +330,8 @@ class Call:
         if self._start is not None:
             self._wants_input, self._input = False, None
             self._start(message, self)
+            if self.handler is None:
+                self.headers = _NO_HEADERS
         elif self.handler is not None:
             self.handler.handle_message(message)
 

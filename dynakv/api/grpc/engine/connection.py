@@ -64,6 +64,7 @@ class ServerConnection(http2.Http2Protocol):
     def handle_events(self, events: list[http2.Event]) -> None:
         """Pass each event to its call."""
         calls = self._calls
+        opened: list[int] = []
         for event in events:
             if type(event) is http2.DataReceived:
                 if (call := calls.get(event.stream_id)) is not None:
@@ -73,6 +74,7 @@ class ServerConnection(http2.Http2Protocol):
                         self.session.acknowledge_received_data(len(event.data), event.stream_id)
             elif type(event) is http2.RequestReceived:
                 self._open_call(event)
+                opened.append(event.stream_id)
             elif type(event) is http2.StreamClosed:
                 if (call := calls.pop(event.stream_id, None)) is not None:
                     self._server.open_calls -= 1
@@ -80,6 +82,9 @@ class ServerConnection(http2.Http2Protocol):
                         call.close()
             else:
                 self._handle_rare_event(event)
+        for stream_id in opened:  # The calls of the fast path have discarded their headers by now.
+            if (call := calls.get(stream_id)) is not None and call.headers:
+                call.hold_headers()
 
     def _open_call(self, event: http2.RequestReceived) -> None:
         server, stream_id = self._server, event.stream_id

@@ -11,6 +11,7 @@ import pytest
 from grpc import StatusCode
 
 from dynakv import limits
+from dynakv.api.grpc.engine import servicer
 from dynakv.api.grpc.engine.call import Call, UnaryRequestMethod
 from dynakv.api.grpc.engine.server import Nghttp2Server
 from dynakv.transport import http2
@@ -285,7 +286,7 @@ def test_large_headers_and_messages_stay_charged_while_a_call_holds_them(run: Ru
     async def scenario() -> None:
         async with connected() as client:
             large = http2.frame_message(bytes(10_000))
-            client.call("Hold", padding="x" * 10_000)
+            client.call("Sleep", padding="x" * 10_000)
             client.call("Hold", large)
             client.call("Read", large, end=False)
             while not client.read:
@@ -305,16 +306,22 @@ def test_a_handler_ends_when_its_next_message_is_malformed(run: Run) -> None:
     run(scenario())
 
 
-def test_a_protocol_error_behind_a_request_is_no_internal_error(run: Run) -> None:
+def test_a_protocol_error_behind_a_request_is_no_internal_error(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario() -> None:
         faults: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, fault: faults.append(fault))
+        monkeypatch.setattr(f"{servicer.__name__}.log_fault", lambda _, fault: faults.append(fault))
         async with connected() as client:
-            client.call("Echo")
+            # Frame two arrives while the call is paused. It is acknowledged after the error.
+            client.call("Read", EMPTY + http2.frame_message(bytes(20_000)), end=False)
             ping_without_data = b"\0\0\0\6\0\0\0\0\0"
             client.writer.write(client.session.data_to_send() + ping_without_data)
             client.session.receive_data(await client.reader.read())
             assert any(isinstance(e, http2.GoAwayReceived) for e in client.session.events())
+            for _ in range(10):
+                await asyncio.sleep(0)
         assert faults == []
 
     run(scenario())
