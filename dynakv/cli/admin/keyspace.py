@@ -52,7 +52,8 @@ def send_change(endpoints: str | None, method: str, request: Any, timeout: str) 
         return terminal.report_error("dynakv-admin", error, {UnknownOutcomeError: EXIT_UNKNOWN})
     print(
         f"keyspace {request.name} {_PAST_TENSE[method]}: layout epoch {response.epoch},"
-        f" ID {response.keyspace_id:016x}"
+        f" ID {response.keyspace_id:016x}",
+        flush=True,  # A note on stderr may follow.
     )
     return 0
 
