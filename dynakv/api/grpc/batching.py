@@ -50,10 +50,12 @@ Write = tuple[bytes, bytes | None, int, int, int, int]
 def batch_timeout_ms(call: UnaryCall) -> int:
     """Return a call's timeout, rounded down so that calls with similar deadlines share a batch."""
     exact_ms = timeout_ms(call)
-    step_ms = limits.api.DEADLINE_BUCKET_MS
-    if exact_ms < 10 * step_ms:  # A timeout must lose at most a tenth.
-        step_ms = 5 if exact_ms >= 50 else 1
-    return exact_ms - exact_ms % step_ms
+    # Keeping five significant bits loses at most 6%. Decimal steps would split the calls with a
+    # common timeout such as 5 s, whose remaining time lies on both sides of a step.
+    dropped_bits = exact_ms.bit_length() - 5
+    if dropped_bits <= 0 or exact_ms == limits.api.DEADLINE_MS_MAX:
+        return exact_ms
+    return exact_ms >> dropped_bits << dropped_bits
 
 
 class _Operation(NamedTuple):

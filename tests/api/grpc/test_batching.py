@@ -159,3 +159,8 @@ def test_a_fault_in_a_response_leaves_no_call_of_the_batch_waiting(node: Any, ru
 def test_rounding_never_extends_a_timeout_and_hardly_shortens_it(remaining_s: float) -> None:
     call = FakeCall(remaining_s)
     assert 0.9 * timeout_ms(call) <= batch_timeout_ms(call) <= timeout_ms(call)
+
+
+@pytest.mark.parametrize("timeout_s", [1, 2, 3, 5, 10, 15, 30, 60])
+def test_calls_with_a_common_timeout_share_a_batch_despite_delays(timeout_s: int) -> None:
+    assert len({batch_timeout_ms(FakeCall(timeout_s - ms / 1000)) for ms in range(10)}) == 1
