@@ -205,6 +205,17 @@ def _parse(raw: bytes, request_type: type[Request]) -> Request:
         raise UsageError(f"the {len(raw)} bytes of the request are not a valid {name}") from None
 
 
+async def parse_or_abort(raw: bytes, request_type: type[Request], context: Context) -> Request:
+    """Parse a request of a streaming method, or abort the call with INVALID_ARGUMENT.
+
+    If grpcio parsed the request, it would log a traceback for every malformed one.
+    """
+    try:
+        return _parse(raw, request_type)
+    except UsageError as error:
+        await context.abort(*status_of(_failure_of(error)))
+
+
 def _failure_of(error: Exception) -> Failure:
     """Return the failure that reports an exception of a method. An unexpected one is logged."""
     if isinstance(error, UsageError | PeerError):

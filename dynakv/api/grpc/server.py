@@ -8,12 +8,12 @@ connection limit and memory budget, or the asyncio server of `grpcio`. The peer 
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterable, Callable, Mapping
 from functools import partial
 from typing import Any, Final, Literal
 
 import grpc
-from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+from grpc_health.v1 import health, health_pb2
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from dynakv import limits
@@ -21,9 +21,8 @@ from dynakv.api.grpc import cluster, kv, maintenance, node_internal
 from dynakv.api.grpc.engine.call import StreamRequestMethod
 from dynakv.api.grpc.engine.server import Nghttp2Server
 from dynakv.api.grpc.exchange import ExchangeStream
-from dynakv.api.grpc.handler import Context, Method
+from dynakv.api.grpc.handler import Context, Method, parse_or_abort, unary
 from dynakv.api.grpc.join import JoinRequests
-from dynakv.codec.parsing import parse
 from dynakv.core.address import format_address, parse_address
 from dynakv.interfaces import NodeAdmin, NodeHandle, SnapshotManager
 from dynakv.transport.listener import ListenerResources, Purpose, bind_error, check_address
@@ -74,7 +73,16 @@ class _Health:
             return response(status=response.SERVICE_UNKNOWN)
         return response(status=response.SERVING if self._serving else response.NOT_SERVING)
 
-    async def Check(  # noqa: N802
+    def handlers(self) -> dict[str, Method]:
+        """Return the gRPC handler of each method, by method name."""
+        return {
+            "Check": unary(self._check, health_pb2.HealthCheckRequest),
+            "Watch": grpc.unary_stream_rpc_method_handler(
+                self._watch, response_serializer=health_pb2.HealthCheckResponse.SerializeToString
+            ),
+        }
+
+    async def _check(
         self, request: health_pb2.HealthCheckRequest, context: Context
     ) -> health_pb2.HealthCheckResponse:
         response = self._response(request.service)
@@ -82,7 +90,8 @@ class _Health:
             await context.abort(grpc.StatusCode.NOT_FOUND)
         return response
 
-    async def Watch(self, request: health_pb2.HealthCheckRequest, context: Context) -> None:  # noqa: N802
+    async def _watch(self, raw: bytes, context: Context) -> None:
+        request = await parse_or_abort(raw, health_pb2.HealthCheckRequest, context)
         sent = None
         while True:
             changed, response = self._changed, self._response(request.service)
@@ -158,7 +167,7 @@ async def serve_clients(
         maintenance.handlers(node, admin, wall_ms, snapshots),
     )
     health_servicer = _Health()
-    health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
+    _add_service(server, health.SERVICE_NAME, health_servicer.handlers())
     _add_reflection(server, *_CLIENT_SERVICES, health.SERVICE_NAME)
     if isinstance(server, Nghttp2Server):
         port = await server.start(address, Purpose.CLIENTS, resources)
@@ -203,13 +212,14 @@ def _add_service(server: Any, service: str, handlers: Mapping[str, Method]) -> N
 
 def _add_reflection(server: object, *services: str) -> None:
     servicer = reflection.aio.ReflectionServicer((*services, reflection.SERVICE_NAME))
-    handler = grpc.stream_stream_rpc_method_handler(
-        servicer.ServerReflectionInfo,
-        lambda raw: parse(
-            raw, reflection_pb2.ServerReflectionRequest, limits.api.REQUEST_FIELDS_MAX
-        ),
-        reflection_pb2.ServerReflectionResponse.SerializeToString,
-    )
+
+    async def serve(messages: AsyncIterable[bytes], context: Context) -> None:
+        request_type = reflection_pb2.ServerReflectionRequest
+        requests = (await parse_or_abort(raw, request_type, context) async for raw in messages)
+        async for response in servicer.ServerReflectionInfo(requests, context):
+            await context.write(response.SerializeToString())
+
+    handler: Method = grpc.stream_stream_rpc_method_handler(serve)
     _add_service(server, reflection.SERVICE_NAME, {"ServerReflectionInfo": handler})
 
 

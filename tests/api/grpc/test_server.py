@@ -90,3 +90,26 @@ def test_reflection_lists_only_the_client_services(node: Any, run: Run) -> None:
         await server.stop()
 
     run(scenario())
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/grpc.health.v1.Health/Check",
+        "/grpc.health.v1.Health/Watch",
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+    ],
+)
+def test_the_standard_services_reject_unparsable_requests_without_logging(
+    node: Any, run: Run, path: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario() -> None:
+        server = await serve_clients(node, node, "127.0.0.1:0")
+        async with channel_to(server.port) as channel:
+            call: Any = channel.unary_stream(path)(b"\xff")
+            code = await call.code()
+        await server.stop()
+        assert code == grpc.StatusCode.INVALID_ARGUMENT
+
+    run(scenario())
+    assert caplog.records == []
