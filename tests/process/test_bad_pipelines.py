@@ -104,7 +104,7 @@ INCONSISTENT_PIPELINES: dict[str, tuple[list[pb.Step], str]] = {
     "1001-keys": ([get(*keys(1000))], r"the pipeline has 1001 keys, but at most 1000 are allowed"),
     "1001-steps": (
         [get(K) for _ in range(1000)],
-        r"the pipeline has 1001 keys, but at most 1000 are allowed",
+        r"the pipeline has 1001 steps, but at most 1000 are allowed",
     ),
 }
 

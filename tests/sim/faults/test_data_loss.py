@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from dynakv.node.multiraft.transport import PeerIncarnations
 from dynakv.sim.env.params import draw_raft
 from dynakv.sim.scenarios.base import run_simulation
 from dynakv.sim.scenarios.raft import RaftSimulation
@@ -30,5 +31,9 @@ def test_wiped_members_are_replaced_without_a_violation() -> None:
 
 
 @pytest.mark.slow
-def test_no_node_is_wiped_before_all_incarnations_are_known() -> None:
+def test_no_node_is_wiped_before_all_incarnations_are_known(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # Followers send each other no Raft messages, so they now never learn each other's incarnation.
+    monkeypatch.setattr(PeerIncarnations, "bind_known_peers", lambda _: None)
     assert "wipe" not in run(3).faults.counts
