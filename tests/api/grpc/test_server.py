@@ -106,7 +106,8 @@ def test_the_standard_services_reject_unparsable_requests_without_logging(
     async def scenario() -> None:
         server = await serve_clients(node, node, "127.0.0.1:0")
         async with channel_to(server.port) as channel:
-            call: Any = channel.unary_stream(path)(b"\xff")
+            method: Any = channel.unary_stream(path)
+            call = method(b"\xff")
             code = await call.code()
         await server.stop()
         assert code == grpc.StatusCode.INVALID_ARGUMENT
