@@ -225,7 +225,14 @@ class AtomicMethods:
         part = await self._run(message)
         if isinstance(part, ErrorResult):
             return part
-        result = part.results[0][0]
+        result, *others = part.results[0]
+        has_no_condition = isinstance(operation, Append | Increment)
+        if others or (has_no_condition and isinstance(result, ConditionFailed)):
+            # These are the stored results of an earlier request, which cannot have been this one.
+            raise UsageError(
+                f"nothing was done: request_id (client {request_id.client}, sequence"
+                f" {request_id.sequence}) was already used for a different request"
+            )
         match result:
             case Applied() | ConditionFailed():
                 return result, part.leader

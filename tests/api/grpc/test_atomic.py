@@ -141,6 +141,22 @@ def test_a_retry_with_the_same_request_id_returns_the_original_result(
     run(scenario())
 
 
+def test_a_request_id_whose_result_belongs_to_another_request_is_rejected(
+    node: FakeNodeHandle, groups: RaftGroups, run: Run
+) -> None:
+    async def scenario() -> None:
+        async with serving(node) as stub:
+            swap = pb.Condition(value=b"other")
+            put = pb.PutRequest(keyspace="r", key=b"k", condition=swap, request_id=request_id(1))
+            assert (await stub.Put(put)).condition_failed
+            append = pb.AppendRequest(keyspace="r", key=b"k", request_id=request_id(1))
+            code, text, _ = await error_of(stub.Append(append))
+            assert code == CODES.INVALID_ARGUMENT
+            assert "sequence 1" in text
+
+    run(scenario())
+
+
 def test_an_expiry_changes_only_if_its_condition_holds(
     node: FakeNodeHandle, groups: RaftGroups, run: Run
 ) -> None:
