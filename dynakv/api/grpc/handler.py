@@ -7,8 +7,8 @@ instead, which avoids the cost of a task for each call.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar, cast
 
 from google.protobuf.message import DecodeError, Message
@@ -107,7 +107,8 @@ def unary(method: Serve[Request], request_type: type[Request]) -> Method:
         return await method(_parse(raw, request_type), context)
 
     async def serve(raw: bytes, context: Context) -> bytes:
-        return await _send_result(context, await _result_of(run(raw, context)))
+        with cancel_if_ended():
+            return await _send_result(context, await _result_of(run(raw, context)))
 
     return unary_unary_rpc_method_handler(serve)
 
@@ -141,7 +142,8 @@ class CallbackHandler(Generic[Request]):
         """Serve a call through grpcio."""
         call = _FutureCall(context)
         self.start(raw, call)
-        return await _send_result(context, await call.result)
+        with cancel_if_ended():
+            return await _send_result(context, await call.result)
 
 
 def callback_unary(
@@ -230,7 +232,7 @@ async def _result_of(work: Awaitable[Message | ErrorResult]) -> bytes | ErrorRes
     """Wait for a method, and return its serialized response or its error."""
     try:
         result = await work
-    except AbortError:
+    except (AbortError, InternalError):  # The method has ended its call itself.
         raise
     except Exception as error:  # noqa: BLE001
         result = _failure_of(error)
@@ -241,11 +243,21 @@ async def _result_of(work: Awaitable[Message | ErrorResult]) -> bytes | ErrorRes
 
 async def _send_result(context: Context, result: bytes | ErrorResponse) -> bytes:
     if isinstance(result, ErrorResponse):
-        # grpcio fails to send the status of a call that has just expired, and would log that.
-        with suppress(InternalError):
-            await context.abort(*status_of(result.failure, result.leader))
-        return b""
+        await context.abort(*status_of(result.failure, result.leader))
     return result
+
+
+@contextmanager
+def cancel_if_ended() -> Iterator[None]:
+    """Cancel a handler that tries to send something on a call that has just ended.
+
+    grpcio raises an exception in such a handler. It would log that exception, and it also logs an
+    error if the handler returns normally afterwards. It accepts a cancellation silently.
+    """
+    try:
+        yield
+    except InternalError:
+        raise asyncio.CancelledError from None
 
 
 def require_room(context: Context, size: int, *, read_only: bool) -> None:

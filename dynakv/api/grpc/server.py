@@ -21,7 +21,7 @@ from dynakv.api.grpc import cluster, kv, maintenance, node_internal
 from dynakv.api.grpc.engine.call import StreamRequestMethod
 from dynakv.api.grpc.engine.server import Nghttp2Server
 from dynakv.api.grpc.exchange import ExchangeStream
-from dynakv.api.grpc.handler import Context, Method, parse_or_abort, unary
+from dynakv.api.grpc.handler import Context, Method, cancel_if_ended, parse_or_abort, unary
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.core.address import format_address, parse_address
 from dynakv.interfaces import NodeAdmin, NodeHandle, SnapshotManager
@@ -91,10 +91,14 @@ class _Health:
         return response
 
     async def _watch(self, raw: bytes, context: Context) -> None:
-        request = await parse_or_abort(raw, health_pb2.HealthCheckRequest, context)
+        with cancel_if_ended():
+            request = await parse_or_abort(raw, health_pb2.HealthCheckRequest, context)
+            await self._send_changes(request.service, context)
+
+    async def _send_changes(self, service: str, context: Context) -> None:
         sent = None
         while True:
-            changed, response = self._changed, self._response(request.service)
+            changed, response = self._changed, self._response(service)
             if response != sent:
                 await context.write(sent := response)
             elif self._stopped:
@@ -216,8 +220,9 @@ def _add_reflection(server: object, *services: str) -> None:
     async def serve(messages: AsyncIterable[bytes], context: Context) -> None:
         request_type = reflection_pb2.ServerReflectionRequest
         requests = (await parse_or_abort(raw, request_type, context) async for raw in messages)
-        async for response in servicer.ServerReflectionInfo(requests, context):
-            await context.write(response.SerializeToString())
+        with cancel_if_ended():
+            async for response in servicer.ServerReflectionInfo(requests, context):
+                await context.write(response.SerializeToString())
 
     handler: Method = grpc.stream_stream_rpc_method_handler(serve)
     _add_service(server, reflection.SERVICE_NAME, {"ServerReflectionInfo": handler})
