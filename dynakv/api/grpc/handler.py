@@ -7,8 +7,7 @@ instead, which avoids the cost of a task for each call.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar, cast
 
 from google.protobuf.message import DecodeError, Message
@@ -107,8 +106,7 @@ def unary(method: Serve[Request], request_type: type[Request]) -> Method:
         return await method(_parse(raw, request_type), context)
 
     async def serve(raw: bytes, context: Context) -> bytes:
-        with cancel_if_ended():
-            return await _send_result(context, await _result_of(run(raw, context)))
+        return await _send_result(context, await _result_of(run(raw, context)))
 
     return unary_unary_rpc_method_handler(serve)
 
@@ -142,8 +140,7 @@ class CallbackHandler(Generic[Request]):
         """Serve a call through grpcio."""
         call = _FutureCall(context)
         self.start(raw, call)
-        with cancel_if_ended():
-            return await _send_result(context, await call.result)
+        return await _send_result(context, await call.result)
 
 
 def callback_unary(
@@ -245,19 +242,6 @@ async def _send_result(context: Context, result: bytes | ErrorResponse) -> bytes
     if isinstance(result, ErrorResponse):
         await context.abort(*status_of(result.failure, result.leader))
     return result
-
-
-@contextmanager
-def cancel_if_ended() -> Iterator[None]:
-    """Cancel a handler that tries to send something on a call that has just ended.
-
-    grpcio raises an exception in such a handler. It would log that exception, and it also logs an
-    error if the handler returns normally afterwards. It accepts a cancellation silently.
-    """
-    try:
-        yield
-    except InternalError:
-        raise asyncio.CancelledError from None
 
 
 def require_room(context: Context, size: int, *, read_only: bool) -> None:

@@ -7,6 +7,7 @@ connection limit and memory budget, or the asyncio server of `grpcio`. The peer 
 """
 
 import asyncio
+import logging
 import time
 from collections.abc import AsyncIterable, Callable, Mapping
 from functools import partial
@@ -21,7 +22,7 @@ from dynakv.api.grpc import cluster, kv, maintenance, node_internal
 from dynakv.api.grpc.engine.call import StreamRequestMethod
 from dynakv.api.grpc.engine.server import Nghttp2Server
 from dynakv.api.grpc.exchange import ExchangeStream
-from dynakv.api.grpc.handler import Context, Method, cancel_if_ended, parse_or_abort, unary
+from dynakv.api.grpc.handler import Context, Method, parse_or_abort, unary
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.core.address import format_address, parse_address
 from dynakv.interfaces import NodeAdmin, NodeHandle, SnapshotManager
@@ -91,14 +92,10 @@ class _Health:
         return response
 
     async def _watch(self, raw: bytes, context: Context) -> None:
-        with cancel_if_ended():
-            request = await parse_or_abort(raw, health_pb2.HealthCheckRequest, context)
-            await self._send_changes(request.service, context)
-
-    async def _send_changes(self, service: str, context: Context) -> None:
+        request = await parse_or_abort(raw, health_pb2.HealthCheckRequest, context)
         sent = None
         while True:
-            changed, response = self._changed, self._response(service)
+            changed, response = self._changed, self._response(request.service)
             if response != sent:
                 await context.write(sent := response)
             elif self._stopped:
@@ -220,15 +217,23 @@ def _add_reflection(server: object, *services: str) -> None:
     async def serve(messages: AsyncIterable[bytes], context: Context) -> None:
         request_type = reflection_pb2.ServerReflectionRequest
         requests = (await parse_or_abort(raw, request_type, context) async for raw in messages)
-        with cancel_if_ended():
-            async for response in servicer.ServerReflectionInfo(requests, context):
-                await context.write(response.SerializeToString())
+        async for response in servicer.ServerReflectionInfo(requests, context):
+            await context.write(response.SerializeToString())
 
     handler: Method = grpc.stream_stream_rpc_method_handler(serve)
     _add_service(server, reflection.SERVICE_NAME, {"ServerReflectionInfo": handler})
 
 
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """Return False for the traceback that grpcio logs when it sends on a call that has just ended.
+
+    Any client can cause that by cancelling a call or by disconnecting at the right moment.
+    """
+    return not (record.exc_info and isinstance(record.exc_info[1], grpc.aio.InternalError))
+
+
 def _create_grpcio_server(resources: ListenerResources) -> grpc.aio.Server:
+    logging.getLogger("grpc._cython.cygrpc").addFilter(_is_worth_logging)
     connections = ("grpc.max_allowed_incoming_connections", resources.reserve_client_connections())
     return grpc.aio.server(
         options=(*_GRPCIO_OPTIONS, connections),

@@ -60,14 +60,14 @@ def test_a_method_that_refuses_is_reported_as_unavailable() -> None:
     assert context.abort.call_args.args[:2] == (grpc.StatusCode.UNAVAILABLE, "not now")
 
 
-def test_a_call_that_grpcio_has_just_ended_counts_as_cancelled() -> None:
+def test_a_call_that_grpcio_has_just_ended_is_not_aborted_twice() -> None:
     async def method(request: Any, context: Any) -> Any:
         await context.abort(grpc.StatusCode.NOT_FOUND)
 
     context = AsyncMock(**{"abort.side_effect": grpc.aio.InternalError})
     handler: Any = unary(method, raft_pb2.TakeLeadershipRequest)
     for raw in (b"", b"\xff"):
-        with pytest.raises(asyncio.CancelledError):
+        with pytest.raises(grpc.aio.InternalError):
             asyncio.run(handler.unary_unary(raw, context))
     assert context.abort.call_count == 2
 

@@ -1,5 +1,7 @@
 """The client and peer servers: binding, separation of services, health and reflection."""
 
+import asyncio
+import logging
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -114,3 +116,15 @@ def test_the_standard_services_reject_unparsable_requests_without_logging(
 
     run(scenario())
     assert caplog.records == []
+
+
+def test_grpcio_does_not_log_a_send_on_a_call_that_has_ended(
+    node: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario() -> None:
+        await (await serve_clients(node, node, "127.0.0.1:0", engine="grpcio")).stop()
+
+    asyncio.run(scenario())
+    for error in (grpc.aio.InternalError(), ValueError()):
+        logging.getLogger("grpc._cython.cygrpc").error(type(error).__name__, exc_info=error)
+    assert caplog.messages == ["ValueError"]
