@@ -173,8 +173,8 @@ def counting_listener() -> Iterator[tuple[str, Callable[[], int]]]:
         with suppress(OSError):
             while True:
                 accepted, _ = listener.accept()
+                dials.append(1)  # This comes first, because closing lets the client return.
                 accepted.close()
-                dials.append(1)
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = threading.Thread(target=accept, args=(listener,))
