@@ -65,6 +65,10 @@ class StorageError(DynaKVError):
     """
 
 
+class CorruptionError(StorageError):
+    """Stored data failed verification, or one of the node's files was removed or replaced."""
+
+
 class ErrorKind(Enum):
     """The category of a `Failure`, which determines its exception class and API status code."""
 

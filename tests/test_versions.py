@@ -18,7 +18,7 @@ from dynakv.core.statemachine.schema import GroupState, ReplacementMember
 from dynakv.core.statemachine.sessions import ClientSession
 from dynakv.core.topology.layout import Layout
 from dynakv.node.messages.peer import PROTOCOL_VERSION, Header, PeerRequest, PeerResponse
-from dynakv.storage.schema import FORMAT
+from dynakv.storage.sqlite.schema import FORMAT
 
 # These types are both sent to peers and stored on disk.
 LOGGED: Final = (RaftCommand, ConfChange, ReplacementMember, Layout)

@@ -31,7 +31,7 @@ from dynakv.node.write_queue import DEADLINE_MISSED, WriteQueue
 
 
 class Disk(Protocol):
-    """The part of `storage/store.py` that the driver uses. Callbacks run in the event loop."""
+    """The part of the storage engine that the driver uses. Callbacks run in the event loop."""
 
     def commit_soon(
         self,

@@ -17,7 +17,7 @@ This is safe because a peer identifies itself when it answers.
 
 A removed node receives the layout that removes it from the leader of the metadata Raft group, or
 from any member that it can still reach. It then drains and exits, and its data directory cannot be
-started again (`storage/identity.py`).
+started again (`storage/sqlite/identity.py`).
 """
 
 import asyncio

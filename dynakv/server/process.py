@@ -49,10 +49,10 @@ from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.server.logs import configure_logs
 from dynakv.server.membership import LayoutWatcher, check_no_duplicate, peer_addresses
-from dynakv.storage.directory import check_usable, is_new
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite.directory import check_usable, is_new
+from dynakv.storage.sqlite.store import Store
 from dynakv.transport.listener import ListenerResources, Purpose, check_address
 from dynakv.transport.peers import PeerTransport
 from dynakv.version import __version__

@@ -1,27 +1,11 @@
-"""The storage engine of one node: a commit log and memtables in front of an SQLite database.
+"""The storage of one node, and the tools that work on its data directory.
 
-A write is appended to the commit log, synced, and added to the active memtable; at that point it is
-durable and can be acknowledged. A background thread later flushes full memtables into SQLite and
-deletes their log segments. A read checks the memtables first and SQLite second. The meaning of each
-storage operation is defined without I/O in `core/store/operations.py`.
+The meaning of each storage operation is defined without I/O in `core/store/operations.py`. This
+package carries the operations out.
 
-Read `store.py` first; it is the interface that the server uses. The other modules are:
-
-    committer.py        the thread that applies transactions and appends them to the commit log
-    commit_log.py       the file format of the commit log
-    memtable.py         committed rows that are still held in memory
-    flush.py            flushing memtables into SQLite, and replaying the commit log at startup
-    connection.py       the SQLite connections and their threads
-    schema.py           the tables and the data format number
-    rows.py             reading and writing rows by key
-    scan.py             range scans
-    queries.py          counts, statistics and the search for orphaned rows
-    index_check.py      detection of corrupt index entries
-    vacuum.py           returning free pages to the file system
-    directory.py        the files of a data directory and its lock
-    identity.py         the check that a directory belongs to this node and cluster
-    unsafe_recovery.py  rewriting a stopped node's directory after a permanent loss of quorum
+    sqlite/             the storage engine: a commit log and memtables in front of a database
     snapshot/           snapshots and restore
+    unsafe_recovery.py  rewriting a stopped node's directory after a permanent loss of quorum
 
 This package may import `core`, `node`, `errors` and `limits`.
 """

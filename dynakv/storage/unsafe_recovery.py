@@ -52,9 +52,9 @@ from dynakv.core.topology.unsafe_recovery import UnsafeRecovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.node.multiraft.startup import bootstrap_state, initial_membership, member_id
-from dynakv.storage import commit_log, flush, rows, schema
-from dynakv.storage import directory as directories
-from dynakv.storage.directory import RECOVERY_PREFIX, Directory
+from dynakv.storage.sqlite import commit_log, flush, rows, schema
+from dynakv.storage.sqlite import directory as directories
+from dynakv.storage.sqlite.directory import RECOVERY_PREFIX, Directory
 
 _MAGIC: Final = b"DYNKREC1"
 _FROM_GROUP: Final = "FROM records WHERE keyspace = ? AND grp = ?"

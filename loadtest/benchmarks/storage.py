@@ -41,7 +41,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout, group_shift, token_of
 from dynakv.server.disk_queue import DiskQueue
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite.store import Store
 from loadtest.harness.generator import percentile_ms
 
 KEYSPACE = 0xF00D_F00D_F00D_F00D

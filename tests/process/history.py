@@ -26,8 +26,8 @@ from typing import Any, Final, Self
 import grpc.aio
 
 from dynakv.core.topology.layout import decode
-from dynakv.storage import flush
-from dynakv.storage.schema import signed
+from dynakv.storage.sqlite import flush
+from dynakv.storage.sqlite.schema import signed
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
 from tests.support.processes import (

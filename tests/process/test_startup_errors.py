@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.storage.schema import FORMAT
+from dynakv.storage.sqlite.schema import FORMAT
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.process.history import stamps_on_disk
 from tests.support.processes import (

@@ -14,7 +14,7 @@ from dynakv import AsyncClient
 from dynakv.core.topology.layout import Keyspace, group_shift, token_of
 from dynakv.errors import RefusedError
 from dynakv.storage import unsafe_recovery
-from dynakv.storage.schema import signed
+from dynakv.storage.sqlite.schema import signed
 from dynakv.v1 import keyspaces_pb2
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.process import ring

@@ -44,10 +44,10 @@ from dynakv.core.topology.unsafe_recovery import UnsafeRecovery, plan_unsafe_rec
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.multiraft.startup import bootstrap_state, member_id
 from dynakv.storage import unsafe_recovery
-from dynakv.storage.directory import lock
-from dynakv.storage.store import Store
-from tests.storage.test_schema import set_format
-from tests.storage.test_store import put
+from dynakv.storage.sqlite.directory import lock
+from dynakv.storage.sqlite.store import Store
+from tests.storage.sqlite.test_schema import set_format
+from tests.storage.sqlite.test_store import put
 
 MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 6)]
 SETTINGS = [

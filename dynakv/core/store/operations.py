@@ -3,7 +3,7 @@
 A row is identified by (keyspace ID, shard group, key). Write operations run in batches, with one
 transaction per batch: `read_set` lists the rows that the engine must fetch, and `apply` computes
 the rows to write and the result of each operation. Both functions are pure, so the real engine
-(`storage/store.py`) and the simulated disk run the same code. Read operations are only declared
+(`storage/sqlite/`) and the simulated disk run the same code. Read operations are only declared
 here; each engine implements them.
 
 A row that fails its checksum is passed in as `CORRUPT`. Its version is unknown, so an ordinary

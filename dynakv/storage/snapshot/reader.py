@@ -10,9 +10,9 @@ from typing import Final
 
 from dynakv.core.record import CORRUPT
 from dynakv.errors import StorageError
-from dynakv.storage import schema
-from dynakv.storage.directory import check_header
-from dynakv.storage.rows import INTEGER_COLUMNS_SQL, build_verified_record
+from dynakv.storage.sqlite import schema
+from dynakv.storage.sqlite.directory import check_header
+from dynakv.storage.sqlite.rows import INTEGER_COLUMNS_SQL, build_verified_record
 
 _SELECT_RECORDS: Final = (
     f"SELECT CAST(key AS BLOB), CAST(value AS BLOB), {INTEGER_COLUMNS_SQL} "  # noqa: S608

@@ -41,10 +41,10 @@ from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.errors import StorageError, UsageError
-from dynakv.storage import commit_log, flush, schema
-from dynakv.storage import directory as directories
-from dynakv.storage.directory import REPLACED_PREFIX, Directory
 from dynakv.storage.snapshot import reader
+from dynakv.storage.sqlite import commit_log, flush, schema
+from dynakv.storage.sqlite import directory as directories
+from dynakv.storage.sqlite.directory import REPLACED_PREFIX, Directory
 
 RECOVERY_REASON: Final = "restored from a snapshot"
 _SELECT_METADATA: Final = "SELECT value FROM metadata WHERE key = ?"

@@ -23,7 +23,6 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotState, SnapshotStatus
-from dynakv.storage.directory import SNAPSHOTS, free_bytes
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.detached import run_detached
 from dynakv.storage.snapshot.writer import (
@@ -34,6 +33,7 @@ from dynakv.storage.snapshot.writer import (
     file_size,
     unfinished_path,
 )
+from dynakv.storage.sqlite.directory import SNAPSHOTS, free_bytes
 
 SUFFIX: Final = ".db"
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")

@@ -32,17 +32,17 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.store.disk_space import reserve_bytes
 from dynakv.errors import StorageError
-from dynakv.storage import flush, schema
-from dynakv.storage.connection import connect_reader
-from dynakv.storage.directory import free_bytes, sync
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.detached import run_detached
+from dynakv.storage.sqlite import flush, schema
+from dynakv.storage.sqlite.connection import connect_reader
+from dynakv.storage.sqlite.directory import free_bytes, sync
 
 UNFINISHED_SUFFIX: Final = ".unfinished"
 
 
 class SnapshotSource(Protocol):
-    """The part of `Store` (`storage/store.py`) that is needed to take a snapshot."""
+    """The part of `Store` (`storage/sqlite/store.py`) that is needed to take a snapshot."""
 
     @property
     def database(self) -> Path:

@@ -8,7 +8,7 @@ import pytest
 from dynakv.cli.server.restore import run_restore
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.storage.snapshot.service import SnapshotService
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite.store import Store
 
 ACCEPT = "dynakv-admin accept-data-loss --node n1"
 

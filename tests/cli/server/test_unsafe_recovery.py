@@ -20,7 +20,7 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.errors import UsageError
 from dynakv.storage import unsafe_recovery
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite.store import Store
 
 MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 6)]
 SETTINGS = [

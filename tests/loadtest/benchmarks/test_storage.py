@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 from random import Random
 
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite.store import Store
 from loadtest.benchmarks.storage import (
     LAYOUT,
     TASKS,

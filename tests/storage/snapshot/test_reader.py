@@ -8,9 +8,9 @@ import pytest
 from dynakv.core.store.operations import MergeRecords
 from dynakv.errors import StorageError
 from dynakv.storage.snapshot.service import SnapshotService
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite.store import Store
 from tests.storage.snapshot.test_service import verify_snapshot, wait_for_snapshot
-from tests.storage.test_store import puts, with_store
+from tests.storage.sqlite.test_store import puts, with_store
 
 
 def test_verification_detects_an_index_that_does_not_match_the_rows(tmp_path: Path) -> None:

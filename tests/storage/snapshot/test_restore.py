@@ -24,13 +24,13 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import StorageError, UsageError
-from dynakv.storage import schema
-from dynakv.storage.directory import lock
 from dynakv.storage.snapshot.restore import restore
 from dynakv.storage.snapshot.service import SnapshotService
-from dynakv.storage.store import Store
-from tests.storage.test_schema import set_format
-from tests.storage.test_store import put
+from dynakv.storage.sqlite import schema
+from dynakv.storage.sqlite.directory import lock
+from dynakv.storage.sqlite.store import Store
+from tests.storage.sqlite.test_schema import set_format
+from tests.storage.sqlite.test_store import put
 
 MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 5)]
 LAYOUT = first_layout(MEMBERS, [KeyspaceSettings("default", groups=16)])

@@ -14,8 +14,8 @@ from dynakv.node.status import SnapshotState, SnapshotStatus
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
-from dynakv.storage.store import Store
-from tests.storage.test_store import put, puts, with_store
+from dynakv.storage.sqlite.store import Store
+from tests.storage.sqlite.test_store import put, puts, with_store
 
 
 async def wait_for_snapshot(snapshots: SnapshotService) -> SnapshotStatus:

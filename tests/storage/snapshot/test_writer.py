@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from dynakv.node.status import SnapshotState
-from dynakv.storage import flush, schema
 from dynakv.storage.snapshot.detached import run_detached
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite import flush, schema
+from dynakv.storage.sqlite.store import Store
 from tests.storage.snapshot.test_service import Mount, wait_for_snapshot
-from tests.storage.test_store import put, puts, with_store
+from tests.storage.sqlite.test_store import put, puts, with_store
 
 
 class HangingSource:

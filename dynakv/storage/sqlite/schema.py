@@ -6,7 +6,7 @@
     node_state   One row: the commit up to which the database is complete, the HLC upper bound, and
                  the total number of rows written.
     commit_log   One row: 1 from a node's start until its clean shutdown. During that time the
-                 database must not be opened without its commit log (`storage/commit_log.py`).
+                 database must not be opened without its commit log (`commit_log.py`).
     identity     One row that rarely changes: the node that owns the directory, and its layout.
     metadata     The node's metadata entries (`core/store/metadata.py`), such as Merkle checkpoints
                  and GC watermarks.

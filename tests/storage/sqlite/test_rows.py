@@ -16,7 +16,7 @@ from dynakv.core.record import (
     make_record,
     make_value_record,
 )
-from dynakv.storage import rows, schema
+from dynakv.storage.sqlite import rows, schema
 
 KEYSPACE = (1 << 64) - 2  # does not fit into a signed 64-bit integer
 TIME = 5 << 16

@@ -20,10 +20,10 @@ from pathlib import Path
 from dynakv import limits
 from dynakv.core.record import Record, RowKey
 from dynakv.errors import StorageError
-from dynakv.storage import commit_log, rows
-from dynakv.storage.commit_log import Batch
-from dynakv.storage.directory import DATABASE, sync
-from dynakv.storage.schema import checkpoint, unsigned
+from dynakv.storage.sqlite import commit_log, rows
+from dynakv.storage.sqlite.commit_log import Batch
+from dynakv.storage.sqlite.directory import DATABASE, sync
+from dynakv.storage.sqlite.schema import checkpoint, unsigned
 
 
 def write_to_database(

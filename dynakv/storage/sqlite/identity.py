@@ -24,9 +24,9 @@ from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.errors import StorageError
-from dynakv.storage import schema
-from dynakv.storage.directory import Directory
-from dynakv.storage.schema import unsigned
+from dynakv.storage.sqlite import schema
+from dynakv.storage.sqlite.directory import Directory
+from dynakv.storage.sqlite.schema import unsigned
 
 
 def create_database(directory: Directory, node_id: str, layout: bytes) -> None:

@@ -34,9 +34,9 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
 )
 from dynakv.errors import StorageError
-from dynakv.storage import flush, queries, rows, scan, vacuum
-from dynakv.storage.memtable import Memtable, Memtables
-from dynakv.storage.schema import PAGE_BYTES
+from dynakv.storage.sqlite import flush, queries, rows, scan, vacuum
+from dynakv.storage.sqlite.memtable import Memtable, Memtables
+from dynakv.storage.sqlite.schema import PAGE_BYTES
 
 _FRAME_BYTES: Final = PAGE_BYTES + 24  # a WAL frame is a page with a header
 _WAL_INDEX_VERSION: Final = 3007000  # https://sqlite.org/walformat.html, section 2.1

@@ -3,7 +3,7 @@
 SQLite writes whole pages, so a row of 100 bytes dirties two or three pages of 4 KiB, which are
 written first to SQLite's write-ahead log (WAL) and then to the database. Logging the rows
 themselves costs one append and one fdatasync per transaction. The rows are flushed into the
-database later, in bulk, and only the newest version of each (`storage/flush.py`). The log stores
+database later, in bulk, and only the newest version of each (`flush.py`). The log stores
 the resulting rows rather than the operations, so replaying it is idempotent.
 
 A *batch* is the changes of one transaction, and is numbered by its commit sequence number. The
@@ -38,7 +38,7 @@ from xxhash import xxh3_64_intdigest
 
 from dynakv.core.record import Record, RowKey
 from dynakv.errors import StorageError
-from dynakv.storage.directory import format_advice
+from dynakv.storage.sqlite.directory import format_advice
 
 FORMAT: Final = 1
 _SEGMENT_MAGIC: Final = b"DYNKLOG\n"

@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from dynakv import limits
-from dynakv.storage.schema import signed
+from dynakv.storage.sqlite.schema import signed
 
 T = TypeVar("T")
 

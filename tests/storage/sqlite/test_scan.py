@@ -12,9 +12,9 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
     strip_values,
 )
-from dynakv.storage import rows
-from dynakv.storage.scan import scan_page
-from tests.storage.test_rows import KEYSPACE, TIME, batch, connection
+from dynakv.storage.sqlite import rows
+from dynakv.storage.sqlite.scan import scan_page
+from tests.storage.sqlite.test_rows import KEYSPACE, TIME, batch, connection
 
 __all__ = ["connection"]
 

@@ -20,8 +20,8 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import StorageError
-from dynakv.storage.identity import find_mismatch
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite.identity import find_mismatch
+from dynakv.storage.sqlite.store import Store
 
 
 def layout_of(

@@ -19,7 +19,7 @@ from dynakv import limits
 from dynakv.core.record import Record, Row, RowKey
 from dynakv.core.store.operations import ScanRecords
 from dynakv.errors import StorageError
-from dynakv.storage.commit_log import Batch, Segment
+from dynakv.storage.sqlite.commit_log import Batch, Segment
 
 RowMap = dict[RowKey, Record | None]  # None marks a deleted row
 

@@ -38,7 +38,7 @@ from dynakv.core.store.operations import (
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
 from dynakv.server.disk_queue import DiskQueue
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite.store import Store
 from tests.support.descriptors import no_free_descriptors
 from tests.support.processes import wait_until
 

@@ -21,7 +21,7 @@ from dynakv.core.store.operations import (
     FindOrphanedRowsResult,
 )
 from dynakv.node.status import StoreStats
-from dynakv.storage.schema import signed, unsigned
+from dynakv.storage.sqlite.schema import signed, unsigned
 
 _PROGRESS_STEPS: Final = 1_000  # SQLite VM instructions between two checks of the time limit
 # This is `is_live` from `core/record.py` in SQL. The mask is needed because timestamps from the

@@ -12,8 +12,8 @@ import pytest
 from dynakv import limits
 from dynakv.core.record import RowKey, make_record
 from dynakv.errors import StorageError
-from dynakv.storage import commit_log, flush, rows, schema
-from dynakv.storage.commit_log import Batch, Segment
+from dynakv.storage.sqlite import commit_log, flush, rows, schema
+from dynakv.storage.sqlite.commit_log import Batch, Segment
 
 ROWS = 2 * limits.storage.TRANSACTION_ROWS_MAX + 500
 

@@ -10,9 +10,9 @@ import pytest
 
 from dynakv.core.record import Row, make_record
 from dynakv.core.store.operations import ReadRecords, ScanRecords, strip_values
-from dynakv.storage import index_check, rows, scan, schema
-from dynakv.storage.store import Store
-from tests.storage.test_store import put, storage_error_of, with_store
+from dynakv.storage.sqlite import index_check, rows, scan, schema
+from dynakv.storage.sqlite.store import Store
+from tests.storage.sqlite.test_store import put, storage_error_of, with_store
 
 KEYSPACE, GROUPS = 0x1122334455667788, [2, 3, 4]
 KEYS = [b"%03d" % (7 * n) + b"-" * 40 for n in range(120)]  # fills two leaf pages and a root page

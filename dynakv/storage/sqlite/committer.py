@@ -27,10 +27,10 @@ from dynakv.core.record import Record, Row, RowKey
 from dynakv.core.store import operations as store_operations
 from dynakv.core.store.operations import PersistedState, WriteOperation, WriteOperationResult
 from dynakv.errors import StorageError
-from dynakv.storage import rows
-from dynakv.storage.commit_log import Batch, Segment
-from dynakv.storage.connection import Connection, connect_reader
-from dynakv.storage.memtable import Memtable, Memtables
+from dynakv.storage.sqlite import rows
+from dynakv.storage.sqlite.commit_log import Batch, Segment
+from dynakv.storage.sqlite.connection import Connection, connect_reader
+from dynakv.storage.sqlite.memtable import Memtable, Memtables
 
 
 class Committer(Connection):

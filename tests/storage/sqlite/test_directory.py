@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from dynakv.errors import StorageError
-from dynakv.storage import directory as directories
-from dynakv.storage import schema
+from dynakv.storage.sqlite import directory as directories
+from dynakv.storage.sqlite import schema
 
 
 def create_directory(path: Path) -> Path:
@@ -135,7 +135,7 @@ READ_ONLY = """
 import os, sys
 from pathlib import Path
 from dynakv.errors import StorageError
-from dynakv.storage import directory
+from dynakv.storage.sqlite import directory
 if os.getuid() == 0:
     os.setuid(65534)  # root may write anywhere
 try:

@@ -9,7 +9,7 @@ compared with 9,000 for a cursor over the same join; on an idle machine both are
 values are fetched one at a time, because hexadecimal would double their size.
 
 Every record that is read is verified against its checksum. A record that fails the check or cannot
-be parsed is returned as CORRUPT. The absence of a key is verified too (`storage/index_check.py`).
+be parsed is returned as CORRUPT. The absence of a key is verified too (`index_check.py`).
 """
 
 import sqlite3
@@ -20,8 +20,8 @@ import msgspec
 
 from dynakv import limits
 from dynakv.core.record import CORRUPT, Record, Row, RowKey, is_intact
-from dynakv.storage import index_check
-from dynakv.storage.schema import UINT64_MAX, signed
+from dynakv.storage.sqlite import index_check
+from dynakv.storage.sqlite.schema import UINT64_MAX, signed
 
 T = TypeVar("T")
 

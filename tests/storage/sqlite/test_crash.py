@@ -11,7 +11,7 @@ import pytest
 from dynakv.core.record import Record
 from dynakv.core.store.operations import ReadRecords
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite.store import Store
 
 LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
 
@@ -21,7 +21,7 @@ import asyncio, sys
 from pathlib import Path
 from dynakv.core.record import make_record
 from dynakv.core.store.operations import MergeRecords
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite.store import Store
 
 async def main(path, layout):
     store = await Store.open(path, "n1", layout, log_bytes_max=200_000)

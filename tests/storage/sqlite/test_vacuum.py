@@ -11,9 +11,9 @@ from dynakv.core.store.operations import (
     RemoveRows,
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
-from dynakv.storage import vacuum
-from dynakv.storage.schema import PAGE_BYTES
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite import vacuum
+from dynakv.storage.sqlite.schema import PAGE_BYTES
+from dynakv.storage.sqlite.store import Store
 
 LAYOUT = first_layout([Member(NodeId("n1"), "127.0.0.1:1")], [])
 ROWS, VALUE_BYTES = 400, 16 << 10  # each value takes 4 overflow pages

@@ -8,8 +8,8 @@ from dynakv import limits
 from dynakv.core.record import Record, RowKey, make_record
 from dynakv.core.store.operations import ScanRecords
 from dynakv.errors import StorageError
-from dynakv.storage.commit_log import Batch, Segment
-from dynakv.storage.memtable import Memtables
+from dynakv.storage.sqlite.commit_log import Batch, Segment
+from dynakv.storage.sqlite.memtable import Memtables
 
 
 @pytest.fixture

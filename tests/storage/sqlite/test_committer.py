@@ -35,8 +35,8 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
-from dynakv.storage import commit_log
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite import commit_log
+from dynakv.storage.sqlite.store import Store
 
 LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
 SMALL_SEGMENT_BYTES = 3_000  # a segment size in bytes at which most commits cause a flush

@@ -27,9 +27,9 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
-from dynakv.storage import queries, rows, schema
-from dynakv.storage.store import Store
-from tests.storage.test_store import with_store
+from dynakv.storage.sqlite import queries, rows, schema
+from dynakv.storage.sqlite.store import Store
+from tests.storage.sqlite.test_store import with_store
 
 LAYOUT = first_layout([Member(NodeId("n1"), "127.0.0.1:1")], [])
 

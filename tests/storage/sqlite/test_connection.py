@@ -15,7 +15,7 @@ from dynakv.core.record import Record, Row, make_record
 from dynakv.core.store.operations import MergeRecords, ReadRecords, ScanRecords
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
-from dynakv.storage.store import Store
+from dynakv.storage.sqlite.store import Store
 
 LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
 TIME = 1 << 58

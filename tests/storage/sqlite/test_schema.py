@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dynakv.errors import StorageError
-from dynakv.storage import schema
+from dynakv.storage.sqlite import schema
 
 EDGES = [0, 1, (1 << 63) - 1, 1 << 63, (1 << 63) + 1, (1 << 64) - 1]
 

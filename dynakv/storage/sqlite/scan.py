@@ -3,7 +3,7 @@
 The index is sorted by group first, so consecutive keys are spread over all of it. Three statements
 list a page. The first reads a few keys per group from the index alone. The second reads the row
 headers (everything except the value) of the smallest of these keys. The third checks that no
-corrupt index entry hides a row (`storage/index_check.py`). The unflushed rows from the memtables
+corrupt index entry hides a row (`index_check.py`). The unflushed rows from the memtables
 are then merged into the page.
 """
 
@@ -19,15 +19,15 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
     strip_values,
 )
-from dynakv.storage.index_check import (
+from dynakv.storage.sqlite.index_check import (
     ENTRY_SQL,
     CorruptIndexError,
     IndexEntry,
     decode_entries,
     find_suspects,
 )
-from dynakv.storage.rows import INTEGER_COLUMNS_SQL, fetch, verify_entries
-from dynakv.storage.schema import signed, unsigned
+from dynakv.storage.sqlite.rows import INTEGER_COLUMNS_SQL, fetch, verify_entries
+from dynakv.storage.sqlite.schema import signed, unsigned
 
 _NO_ROWS: Final[Mapping[RowKey, Record | None]] = {}
 _AFTER_ALL_KEYS: Final = b"\xff" * (limits.api.KEY_BYTES_MAX + 1)

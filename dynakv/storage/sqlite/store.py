@@ -11,7 +11,7 @@ it performs no further reads or writes, and all pending and future requests fail
 StorageError. A write that was not acknowledged may or may not be on disk.
 
 No method blocks the event loop. Run the process with `sys.setswitchinterval(0.0001)`, or a busy
-event loop will starve the storage threads (see `storage/rows.py`).
+event loop will starve the storage threads (see `rows.py`).
 """
 
 import asyncio
@@ -43,13 +43,13 @@ from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.errors import StorageError
 from dynakv.node.status import StoreStats
-from dynakv.storage import directory as directories
-from dynakv.storage import flush, identity, schema
-from dynakv.storage.committer import Committer
-from dynakv.storage.connection import Reader, Writer
-from dynakv.storage.directory import Directory
-from dynakv.storage.memtable import Memtables
-from dynakv.storage.queries import read_stats
+from dynakv.storage.sqlite import directory as directories
+from dynakv.storage.sqlite import flush, identity, schema
+from dynakv.storage.sqlite.committer import Committer
+from dynakv.storage.sqlite.connection import Reader, Writer
+from dynakv.storage.sqlite.directory import Directory
+from dynakv.storage.sqlite.memtable import Memtables
+from dynakv.storage.sqlite.queries import read_stats
 
 T = TypeVar("T")
 Callback = Callable[[T | StorageError], None]
@@ -99,7 +99,7 @@ class Store:
             path: The data directory.
             node_id: The ID of the node that must own the directory.
             layout: The encoded initial cluster metadata from the configuration. It is stored in a
-                new directory, and checked against an existing one (`storage/identity.py`).
+                new directory, and checked against an existing one (`identity.py`).
             create: Initialize a missing or empty directory, instead of rejecting it.
             log_bytes_max: The size limit of a commit log segment, which its last transaction may
                 exceed. There are at most two segments. The limit is lowered on small disks.

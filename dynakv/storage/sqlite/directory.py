@@ -2,7 +2,7 @@
 
     lock              locked with flock by the process that uses the directory; contains its PID
     dynakv.db         the database; SQLite adds -wal and -shm files while it is open
-    commitlog-*.log   the commit log (`storage/commit_log.py`); it exists while the node runs and
+    commitlog-*.log   the commit log (`commit_log.py`); it exists while the node runs and
                       after a crash, and a copy of the directory is incomplete without it
     snapshots/        snapshots (`storage/snapshot/`), unless they are configured to go elsewhere
     recovery-*        the cluster metadata from an unsafe recovery (`storage/unsafe_recovery.py`),
@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from dynakv.errors import StorageError
-from dynakv.storage.schema import APPLICATION_ID, PAGE_BYTES
+from dynakv.storage.sqlite.schema import APPLICATION_ID, PAGE_BYTES
 
 DATABASE: Final = "dynakv.db"
 LOCK: Final = "lock"

@@ -1,0 +1,22 @@
+"""The SQLite storage engine: a commit log and memtables in front of an SQLite database.
+
+A write is appended to the commit log, synced, and added to the active memtable; at that point it is
+durable and can be acknowledged. A background thread later flushes full memtables into the database
+and deletes their part of the log. A read checks the memtables first and the database second.
+
+Read `store.py` first; it is the interface that the server uses. The other modules are:
+
+    committer.py        the thread that applies transactions and appends them to the commit log
+    commit_log.py       the file format of the commit log
+    memtable.py         committed rows that are still held in memory
+    flush.py            flushing memtables into SQLite, and replaying the commit log at startup
+    connection.py       the SQLite connections and their threads
+    schema.py           the tables and the data format number
+    rows.py             reading and writing rows by key
+    scan.py             range scans
+    queries.py          counts, statistics and the search for orphaned rows
+    index_check.py      detection of corrupt index entries
+    vacuum.py           returning free pages to the file system
+    directory.py        the files of a data directory and its lock
+    identity.py         the check that a directory belongs to this node and cluster
+"""
