@@ -19,7 +19,21 @@ Rule 2 can also discard the expiry register of a value that was written after th
 belonged to a tombstone or had already passed, so it does not affect the newer value.
 """
 
+from msgspec import Struct
+
 from dynakv.core.record import Record, covers, is_purgeable, keep_above, merge
+
+
+class GCState(Struct, frozen=True, array_like=True):
+    """The persisted progress of tombstone GC in one shard group, as three HLC timestamps.
+
+    The replica rejects new writes at or below `fence`, may purge tombstones at or below
+    `watermark`, and has finished purging up to `purged`. Invariant: purged <= watermark <= fence.
+    """
+
+    fence: int
+    watermark: int
+    purged: int  # All records that are purgeable under this watermark have been purged.
 
 
 def replica_covers(replica_record: Record | None, watermark: int, record: Record) -> bool:

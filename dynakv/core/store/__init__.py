@@ -3,7 +3,8 @@
 Start with `operations.py`, which defines the reads and writes that a node sends to its storage
 engine, and their effect on rows. `metadata.py` lists the node's small persistent values, `cache.py`
 is the in-memory row cache, `merkle.py` keeps the Merkle trees for anti-entropy, and `disk_space.py`
-decides which writes a full or almost full disk accepts. The engine itself is in `dynakv/storage/`.
+decides which writes a full or almost full disk accepts. `salvage.py` decides which groups
+must recover after corruption or a restore. The engine itself is in `dynakv/storage/`.
 
 This package is pure. It may import `core.topology`, `core.statemachine`, `core.raft` and the
 top-level modules of `core`.

@@ -20,24 +20,13 @@ This module only holds the state. `node/replica/gc_fence.py` makes it durable, a
 
 from collections.abc import Callable, Iterator, Mapping
 
-from msgspec import Struct, msgpack
+from msgspec import msgpack
 
+from dynakv.core.gc_watermark import GCState
 from dynakv.core.record import Record, is_purgeable
 from dynakv.core.store import metadata
 
 GroupId = tuple[int, int]  # A keyspace ID and a shard group.
-
-
-class GCState(Struct, frozen=True, array_like=True):
-    """The persisted progress of tombstone GC in one shard group, as three HLC timestamps.
-
-    The replica rejects new writes at or below `fence`, may purge tombstones at or below
-    `watermark`, and has finished purging up to `purged`. Invariant: purged <= watermark <= fence.
-    """
-
-    fence: int
-    watermark: int
-    purged: int  # All records that are purgeable under this watermark have been purged.
 
 
 _INITIAL_STATE = GCState(0, 0, 0)

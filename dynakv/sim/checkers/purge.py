@@ -12,9 +12,9 @@ from collections.abc import Sequence
 
 from msgspec import msgpack
 
+from dynakv.core.gc_watermark import GCState
 from dynakv.core.record import Record, RowKey, covers, is_purgeable, keep_above
 from dynakv.core.store import metadata
-from dynakv.node.state.gc_watermarks import GCState
 from dynakv.sim.checkers.history import Violation, expiry_stamp, record_text, value_stamp
 from dynakv.sim.env.placement import PlacementView
 
