@@ -16,6 +16,7 @@ from dynakv.core.gossip.suspicion import Liveness
 from dynakv.node.hints.store import HintStats
 from dynakv.node.multiraft.group import RaftGroup
 from dynakv.node.multiraft.host import RaftHost
+from dynakv.node.multiraft.service import MultiRaft
 from dynakv.node.repair.tombstone_gc import TombstoneGC
 from dynakv.node.state.clock import Clock
 from dynakv.node.state.config import NodeConfig
@@ -81,6 +82,9 @@ class NodeStatus(Struct, frozen=True):
     # Groups that may have lost data. They serve no reads until they are repaired from other
     # replicas.
     recovering_groups: int = 0
+    # Raft groups, including the meta group, in which this replica lost data and is not a voter
+    # again yet. `RaftStatus.reason` gives the reasons.
+    recovering_raft_groups: int = 0
     corrupt_rows: int = 0  # Rows that were found corrupt and have not been repaired yet.
     exchanges: list[ExchangeStatus] = []  # Sorted by keyspace, then by node ID.
     tree_drifts: int = 0  # The number of times that a Merkle tree was found not to match its rows.
@@ -160,6 +164,7 @@ def build_node_status(
     commit_sequence: int,
     hints: Sequence[HintStats] = (),
     tombstone_gc: TombstoneGC | None = None,
+    raft: MultiRaft | None = None,
 ) -> NodeStatus:
     """Return a node's status report, built from its in-memory state.
 
@@ -168,6 +173,7 @@ def build_node_status(
         commit_sequence: The sequence number of the last transaction that the disk has committed.
         hints: The statistics of the stored hints, one item per peer.
         tombstone_gc: The source of the tombstone GC statistics. If None, they are left empty.
+        raft: The source of the state of the Raft groups. If None, it is left empty.
     """
     cache, clock_monitor = ctx.store.cache, ctx.clock.monitor
     waiting = {} if tombstone_gc is None else tombstone_gc.tombstones_waiting()
@@ -181,6 +187,7 @@ def build_node_status(
         clock_jumps=clock_monitor.jumps,
         disk_full=ctx.store.is_low_on_space,
         recovering_groups=len(ctx.store.recovering),
+        recovering_raft_groups=0 if raft is None else len(raft.host.recovering()),
         corrupt_rows=len(ctx.store.corrupt_rows),
         peers=[
             PeerStatus(

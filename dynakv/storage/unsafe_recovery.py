@@ -328,13 +328,19 @@ def _abandoned_recoveries(
 ) -> list[tuple[int, int]]:
     """Return the shard groups whose repair after data loss cannot finish without the lost nodes.
 
-    After the unsafe recovery, the remaining replicas of these groups merge their data instead. A
-    group that lost no replica is not included, and continues its normal repair.
+    After the unsafe recovery, the remaining replicas of these groups merge their data instead, or
+    re-bootstrap their Raft group. A group that lost no replica is not included, and continues its
+    normal repair.
     """
     merging = {
         (int(keyspace.keyspace_id), transition.group)
         for keyspace in recovery.layout.keyspaces
         for transition in keyspace.transitions
+    }
+    merging |= {
+        (int(keyspace), group)
+        for keyspace, groups in recovery.rebootstrapped.items()
+        for group in groups
     }
     unaffected = (
         metadata.replicated_groups(recovery.layout.keyspaces, stored.node_id).keys() - merging

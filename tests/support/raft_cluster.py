@@ -1,7 +1,8 @@
 """An in-memory cluster of real nodes whose `default` keyspace uses Raft."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
+from dynakv.core.store import metadata
 from dynakv.core.topology.layout import Mode
 from dynakv.node.messages.client import GetRequest, GetResponse, PutRequest
 from dynakv.node.multiraft.group import RaftGroup
@@ -71,6 +72,26 @@ class RaftNodes(Cluster):
             if not self.responses_to(call):
                 self.pass_ms(100)
         put_response_of(self.responses_to(call))
+
+    def mark_recovering(self, node_id: str, group_id: tuple[int, int]) -> str:
+        """Restart a node with a group marked as salvage would, and return the key of the mark."""
+        mark = metadata.group_key(metadata.RECOVERING, *group_id)
+        self.disks[node_id].metadata[mark] = b"a damaged page"
+        self.restart(node_id, starts=self.nodes[node_id].status().starts + 1)
+        return mark
+
+    def wait_until(self, condition: Callable[[], object]) -> None:
+        """Advance time until the condition is true, for at most a minute."""
+        for _ in range(600):
+            if condition():
+                return
+            self.pass_ms(100)
+        raise AssertionError("the condition did not become true within a minute")
+
+    def wait_until_recovered(self) -> None:
+        """Advance time until no node has a Raft member that is stopped or rejoining."""
+        hosts = [node.raft.host for node in self.nodes.values()]
+        self.wait_until(lambda: not any(host.stopped for host in hosts))
 
     def cut_off(self, node_id: str) -> None:
         """Partition a node from all other nodes, in both directions."""

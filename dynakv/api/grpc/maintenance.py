@@ -416,6 +416,7 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
         counters=node.counters,
         disk_full=node.disk_full,
         recovering_groups=node.recovering_groups,
+        recovering_raft_groups=node.recovering_raft_groups,
         corrupt_rows=node.corrupt_rows,
         shared_settings={"protocol version": header.version, **node.shared_settings},
         hints=[

@@ -88,6 +88,21 @@ class RaftHost:
         """
         return self._layout is self._ctx.topology.layout and not self.loader.in_progress
 
+    def recovering(self) -> dict[GroupId, str]:
+        """Return the groups in which this replica lost data and is not a voter again yet.
+
+        Each group maps to the reason. Groups that have moved to other nodes are left out.
+        """
+        return {
+            (keyspace, number): reason
+            for (keyspace, number), reason in (
+                self.stopped | self._ctx.store.raft_recovering
+            ).items()
+            if reason != JOINING_REASON
+            and (placement := self.placement(keyspace)) is not None
+            and placement.is_replica[number]
+        }
+
     def placement(self, keyspace: int) -> Placement | None:
         """Return the placement of the Raft keyspace with this ID, or None if there is none."""
         placement = self._ctx.topology.by_id.get(keyspace)
@@ -336,6 +351,11 @@ class RaftHost:
         for group in list(self.groups.values()):
             if not group.state.uninitialized:
                 self._stop_member(group, reason, lost_state=True)
+
+    def mark_recovering(self, group: RaftGroup, reason: str) -> None:
+        """Stop a member whose rows cannot be trusted, so that it rejoins with a new copy."""
+        self._ctx.store.mark_raft_group(group.id, reason)
+        self._stop_member(group, reason, lost_state=True)
 
     def start_uninitialized(self, group_id: GroupId, member: MemberId) -> RaftGroup | None:
         """Start an empty Raft member that will get its state from the leader, and return it.

@@ -8,10 +8,11 @@ members share, with the replicas that the cluster metadata lists. This is allowe
 group of the keyspace has ever moved (`core/topology/transition.py`). After that, a node without a
 state row must join the existing members (`node/multiraft/membership/rejoin.py`).
 
-A member is not started if its state or log is corrupt, or if the data directory was restored from a
-backup, because it may have lost votes or log entries that it acknowledged. For the same reason, a
-group is not bootstrapped on a restored directory that may be older than the group
-(`Topology.restored`).
+A member is not started if its group is marked as recovering (`RECOVERING` in
+`core/store/metadata.py`), if its log is incomplete, or if the data directory was restored from a
+backup, because it may have lost votes, log entries or rows that it acknowledged. For the same
+reason, a group is not bootstrapped if it is marked, or on a restored directory that may be older
+than the group (`Topology.restored`).
 """
 
 from collections.abc import Callable, Iterable
@@ -145,7 +146,11 @@ class GroupLoader:
 
     def _handle_state_row(self, placement: Placement, group_id: GroupId, row: Row) -> None:
         """Load, bootstrap or stop a group, based on its stored Raft state (None if absent)."""
-        if row is None and placement.keyspace.initial_members:
+        mark = self._ctx.store.raft_recovering.get(group_id)
+        if mark is not None:
+            generation = state_from_row(row).generation if isinstance(row, Record) else 0
+            self._report_stopped(group_id, mark, generation)
+        elif row is None and placement.keyspace.initial_members:
             self._report_stopped(group_id, JOINING_REASON)
         elif row is None and self._ctx.topology.restored:
             self._report_stopped(

@@ -71,7 +71,7 @@ class Context:
         run_id = make_run_id(persisted, now)
         self.runtime = Runtime(config, [config.node_id, *peer_ids], run_id, random, now)
         self.peers = Peers(peer_ids, self.runtime, config.suspect_timeout_ms)
-        self.store = LocalStore(persisted, config, self.runtime)
+        self.store = LocalStore(persisted, config, self.runtime, self.topology.by_id)
         self.clock = Clock(persisted, self.runtime, len(layout.members), config.clock_offset_ms_max)
         self.tasks = Tasks(repair_paused=not config.repair)
         self.read_budget = ReadBudget()

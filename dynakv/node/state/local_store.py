@@ -11,7 +11,7 @@ from dynakv.core.store import metadata
 from dynakv.core.store.cache import RecordCache
 from dynakv.core.store.disk_space import DiskSpace, DiskUsage
 from dynakv.core.store.merkle import MerkleTrees
-from dynakv.core.store.operations import PersistedState
+from dynakv.core.store.operations import PersistedState, PutMetadata
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
 from dynakv.node.state.config import NodeConfig
@@ -35,6 +35,8 @@ class LocalStore:
         corrupt_rows: The rows that failed their checksum and have not been repaired yet.
         recovering: The shard groups that may have lost acknowledged data and therefore serve no
             reads. Each maps to the replicas whose data has been merged since then.
+        raft_recovering: The Raft groups that are marked as recovering on disk, each with the
+            reason. Their members must not be started from the local rows.
         former_groups: The shard groups that this node no longer replicates.
         count_queue: Runs the key counts on disk one at a time.
         disk_space: The last measurement of the disk, which gossip publishes.
@@ -42,7 +44,13 @@ class LocalStore:
         disk_backlogged: True while so many writes wait for the disk that new ones are rejected.
     """
 
-    def __init__(self, persisted: PersistedState, config: NodeConfig, runtime: Runtime) -> None:
+    def __init__(
+        self,
+        persisted: PersistedState,
+        config: NodeConfig,
+        runtime: Runtime,
+        placements: Mapping[int, Placement],
+    ) -> None:
         """Start with the state that was read from the data directory."""
         self._runtime = runtime
         self.persisted = persisted
@@ -51,10 +59,14 @@ class LocalStore:
         self.gc_watermarks = GCWatermarks(persisted.metadata)
         self.pending_writes = PendingWrites(self._send_to_store)
         self.corrupt_rows = CorruptRows(config.corruption_repair_delay_ms)
-        entries = metadata.group_entries(persisted.metadata, metadata.RECOVERING)
-        self.recovering: dict[GroupId, dict[NodeId, None]] = {
-            (keyspace, group): {} for keyspace, group, _ in entries
-        }
+        self.recovering: dict[GroupId, dict[NodeId, None]] = {}
+        self.raft_recovering: dict[GroupId, str] = {}
+        marks = metadata.group_entries(persisted.metadata, metadata.RECOVERING)
+        for keyspace, group, reason in marks:
+            if keyspace in placements and placements[keyspace].raft:
+                self.raft_recovering[keyspace, group] = reason.decode(errors="replace")
+            else:
+                self.recovering[keyspace, group] = {}
         self.former_groups = FormerGroups(self.recovering)
         self.count_queue = SerialQueue()
         self.disk_space = DiskSpace()
@@ -89,6 +101,20 @@ class LocalStore:
         """Let a shard group serve reads again, because its recovery from data loss has ended."""
         del self.recovering[group_id]
 
+    def mark_raft_group(self, group_id: GroupId, reason: str) -> None:
+        """Mark a Raft group as recovering. The disk stores the mark before any later write."""
+        self.raft_recovering[group_id] = reason
+        self._write_mark(group_id, reason.encode())
+
+    def unmark_raft_group(self, group_id: GroupId) -> None:
+        """Remove a Raft group's mark, if it has one. The disk does so before any later write."""
+        if self.raft_recovering.pop(group_id, None) is not None:
+            self._write_mark(group_id, None)
+
+    def _write_mark(self, group_id: GroupId, value: bytes | None) -> None:
+        write = PutMetadata({metadata.group_key(metadata.RECOVERING, *group_id): value})
+        self._send_to_store(write, lambda _: None, 0)
+
     def update_keyspaces(self, old: Mapping[int, Placement], new: Mapping[int, Placement]) -> None:
         """Add and release the in-memory state of keyspaces after the cluster layout has changed.
 
@@ -106,6 +132,8 @@ class LocalStore:
                 self.trees.drop(keyspace)
                 self.corrupt_rows.remove_keyspace(keyspace)
                 self.pending_writes.remove_keyspace(keyspace)
+                for group in range(len(old[keyspace].replicas)):
+                    self.raft_recovering.pop((keyspace, group), None)
 
     def _invalidate_new_trees(self, old: Placement, new: Placement) -> None:
         """Schedule a Merkle tree rebuild for each newly assigned group whose tree is unknown."""

@@ -165,7 +165,9 @@ class LayoutSync:
             ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms,
             self._poll_restored_single_node,
         )
-        if not ctx.peers.ids and not ctx.store.recovering:
+        # The meta group is re-bootstrapped only after this, so its mark does not count.
+        marked = [*ctx.store.recovering, *ctx.store.raft_recovering]
+        if not ctx.peers.ids and all(ctx.topology.is_meta(keyspace) for keyspace, _ in marked):
             self._clear_restored_if_confirmed()
 
     @property
@@ -290,7 +292,8 @@ class LayoutSync:
         """Return the (keyspace ID, group) pairs for which this restored node may have lost data.
 
         They are its groups in keyspaces that it does not know, and the groups that appear to be
-        moving to it, because it may have held those under a layout that it has lost.
+        moving to it, because it may have held those under a layout that it has lost. Raft groups
+        need no mark, because a restored node never bootstraps one (`node/multiraft/startup.py`).
         """
         if not self._ctx.topology.restored:
             return []
@@ -298,6 +301,7 @@ class LayoutSync:
         return [
             (int(keyspace.keyspace_id), group)
             for keyspace in layout.keyspaces
+            if keyspace.settings.mode is topology_layout.Mode.LEADERLESS
             for group, replicas in enumerate(keyspace.placement)
             if self._ctx.node_id in replicas
             and (

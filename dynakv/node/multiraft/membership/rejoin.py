@@ -6,7 +6,8 @@ a new replica joins in the same way:
 1. The node generates a new member ID and repeatedly asks the group's leader to admit it.
 2. The leader adds the new ID as a learner.
 3. The node deletes its rows of the group and receives the leader's state. It waits for step 2
-   before it deletes anything, because that step proves that a majority works without it.
+   before it deletes anything, because that step proves that a majority works without it. If the
+   group is marked as recovering, the mark is removed as soon as the old rows are gone.
 4. When the learner has caught up, one joint configuration change promotes it to voter and
    removes the old member.
 
@@ -38,6 +39,7 @@ from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import RaftJoinRequest, RaftJoinResponse, RaftJoinResult
 from dynakv.node.multiraft.group import GroupId, RaftGroup, encode_replacement
 from dynakv.node.multiraft.host import RaftHost
+from dynakv.node.multiraft.repair.progress import RejoinProgress
 from dynakv.node.multiraft.snapshot_transfer import GenerationCleanup
 from dynakv.node.state.context import Context
 
@@ -67,6 +69,7 @@ class MemberRejoin:
         self.cleanup = GenerationCleanup(ctx)
         self._attempts: dict[GroupId, _JoinAttempt] = {}
         self._retry_scheduled = False
+        self._progress = RejoinProgress(ctx.runtime, ctx.tasks)
         host.on_stopped = self._on_member_stopped
         host.on_learner = self._resume_learner
 
@@ -89,6 +92,8 @@ class MemberRejoin:
     def _on_member_stopped(self, group_id: GroupId, lost_state: bool, generation: int) -> None:
         attempt = _JoinAttempt(MemberId(1 + self._ctx.runtime.random.getrandbits(63)), generation)
         self._attempts[group_id] = attempt
+        if not self._retry_scheduled:
+            self._progress.update(self._host.recovering())
 
         def on_written(_: object) -> None:
             attempt.old_id_retired = True
@@ -138,6 +143,7 @@ class MemberRejoin:
                 self._host.stopped.pop(group_id, None)
             elif placement.is_replica[group_id[1]]:
                 pending.append(group_id)
+        self._progress.update(self._host.recovering())
         # An admitted member is included every time until it is a voter. The other groups rotate,
         # because some of them may be waiting for nodes that never return.
         admitted = [group_id for group_id in pending if self._attempts[group_id].admitted]
@@ -200,6 +206,8 @@ class MemberRejoin:
 
         def start_member() -> None:
             if self._attempts.get(group_id) is attempt:
+                # The state row now prevents a start from local rows, and those rows are gone.
+                self._ctx.store.unmark_raft_group(group_id)
                 new_group = self._host.start_uninitialized(group_id, attempt.member)
                 if new_group is not None:
                     new_group.bypass_cache = True

@@ -227,6 +227,7 @@ class MemberRemoval:
 
     def _on_rows_deleted(self, group_id: GroupId) -> None:
         ctx = self._ctx
+        ctx.store.unmark_raft_group(group_id)
 
         def on_marker_deleted(_: object) -> None:
             del self._deleting[group_id]
