@@ -34,6 +34,9 @@ RETURNED_PEER_DELAY_DIVISOR: Final = 100
 # A queued shard group whose repair failed is retried after 1/N of the repair interval.
 RETRY_DELAY_DIVISOR: Final = 10
 
+# Two replicas are reported as diverging if they still differ after this many repairs in a row.
+FAILED_REPAIRS_MAX: Final = 3
+
 # Shard groups in the repair queue wait while this many sessions are in progress.
 ACTIVE_SESSIONS_MAX: Final = 16
 

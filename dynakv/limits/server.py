@@ -60,6 +60,10 @@ PEER_KEYS_MAX: Final = 50_000
 # When this many bytes are waiting to be written, the replica rejects further writes.
 DISK_WAITING_BYTES_MAX: Final = 64 << 20
 
+# A disk is reported as stalled if a commit or a read has been running for this long. Requests with
+# the default timeout have failed by then.
+DISK_STALL_MS: Final = 3_000
+
 # An unexpected exception from one source line is logged at most once in this time.
 FAULT_LOG_INTERVAL_MS: Final = 10_000
 

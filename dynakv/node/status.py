@@ -5,24 +5,28 @@ other nodes. The server adds the values that only it has: the uptime of the proc
 its queues, and the statistics of the disk.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum
 
 from msgspec import Struct
 
+from dynakv import limits
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.gossip.stats import StatsReport
 from dynakv.core.gossip.suspicion import Liveness
+from dynakv.core.hlc import wall_ms_of
 from dynakv.node.hints.store import HintStats
 from dynakv.node.multiraft.group import RaftGroup
 from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.service import MultiRaft
 from dynakv.node.repair.tombstone_gc import TombstoneGC
+from dynakv.node.request.validation import check_restored_without_peers
 from dynakv.node.state.clock import Clock
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.metrics import Metrics
 from dynakv.node.state.peers import Peers
+from dynakv.node.state.problems import Problem, ProblemKind
 from dynakv.node.state.runtime import Runtime
 from dynakv.node.state.tasks import Tasks
 from dynakv.node.state.topology import Topology
@@ -90,6 +94,7 @@ class NodeStatus(Struct, frozen=True):
     tree_drifts: int = 0  # The number of times that a Merkle tree was found not to match its rows.
     downtime_ms_max: int = 0  # A member that was down for longer must recover from other replicas.
     shared_settings: dict[str, int] = {}  # The settings that must be equal on all nodes.
+    problems: list[Problem] = []
 
 
 class QueueStats(Struct, frozen=True):
@@ -216,7 +221,56 @@ def build_node_status(
         tree_drifts=ctx.store.trees.drifts,
         downtime_ms_max=ctx.config.downtime_ms_max,
         shared_settings=ctx.config.shared_settings,
+        problems=[*_find_request_problems(ctx), *ctx.problems.current()],
     )
+
+
+def _find_request_problems(ctx: Context) -> Iterator[Problem]:
+    """Yield the reasons in the node's shared state for which it rejects reads or writes."""
+    clock, store = ctx.clock, ctx.store
+    accept_loss = f"'dynakv-admin accept-data-loss --node {ctx.node_id}'"
+    if not clock.monitor.in_sync:
+        yield Problem(ProblemKind.CLOCK_OUT_OF_SYNC, _describe_clock_out_of_sync(ctx))
+    elif not clock.hlc.within_max_offset(clock.wall_now_ms()):
+        yield Problem(
+            ProblemKind.CLOCK_BEHIND,
+            "rejects writes because its wall clock is"
+            f" {wall_ms_of(clock.hlc.last) - clock.wall_now_ms():,} ms behind timestamps that it"
+            " has already issued (see 'Clocks' in docs/guarantees.md)",
+        )
+    if store.recovering:
+        yield Problem(
+            ProblemKind.RECOVERING,
+            f"is recovering {len(store.recovering):,} shard groups and serves no reads for them"
+            " until it has repaired them from other replicas"
+            f" (if those are permanently lost, run {accept_loss})",
+        )
+    if check_restored_without_peers(ctx.topology, ctx.peers, ctx.node_id):
+        yield Problem(
+            ProblemKind.RESTORED_ALONE,
+            "rejects writes because it was restored and has no other members in its layout"
+            f" (if it really is the only node, run {accept_loss})",
+        )
+    if store.is_low_on_space:
+        yield Problem(
+            ProblemKind.DISK_FULL,
+            "is low on disk space and rejects writes, except possibly deletes: free up space",
+        )
+    if store.disk_backlogged:
+        yield Problem(
+            ProblemKind.DISK_BACKLOGGED,
+            "rejects writes because more than"
+            f" {limits.server.DISK_WAITING_BYTES_MAX >> 20} MiB are waiting for its disk",
+        )
+
+
+def _describe_clock_out_of_sync(ctx: Context) -> str:
+    """Explain why a node rejects requests: its clock is off, or was compared with too few peers."""
+    monitor, peers = ctx.clock.monitor, sorted(ctx.peers.ids)
+    unknown = [peer for peer in peers if monitor.peer_offset_ms(peer) is None]
+    if monitor.jumps or len(peers) - len(unknown) >= (len(peers) + 1) // 2:
+        return "rejects requests because its clock is out of sync"
+    return f"rejects requests until it can compare its clock with {', '.join(unknown)}"
 
 
 def build_member_views(

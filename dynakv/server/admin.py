@@ -4,6 +4,8 @@ The gRPC Maintenance and Cluster services call these methods on behalf of `dynak
 client and peer requests, they bypass the driver's queues, so they also work on an overloaded node.
 """
 
+from msgspec.structs import replace
+
 from dynakv.node.node import Node
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, StoreStats
@@ -32,8 +34,9 @@ class AdminService:
     def status(self) -> ServerStatus:
         """Return the node's status, uptime, queue lengths and connections."""
         driver = self._driver
+        node = self._node.status()
         return ServerStatus(
-            self._node.status(),
+            replace(node, problems=[*driver.find_problems(), *node.problems]),
             driver.uptime_ms(),
             driver.queue_stats(),
             self._resources.clients.stats(),

@@ -8,7 +8,7 @@ backlog longer than the clients' timeouts would make every later read late too, 
 
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
 from dynakv import limits
@@ -26,6 +26,7 @@ from dynakv.core.store.operations import (
     WriteOperationResult,
 )
 from dynakv.errors import StorageError
+from dynakv.node.state.problems import Problem, ProblemKind
 from dynakv.node.status import StoreStats
 from dynakv.node.write_queue import DEADLINE_MISSED, WriteQueue
 
@@ -94,7 +95,7 @@ class DiskQueue:
         self._reads: deque[tuple[int, ReadOperation, int]] = deque()
         self._writing = False
         self._write_started_ms = 0  # Start time of the transaction in flight.
-        self._reading = 0
+        self._reads_started_ms: list[int] = []  # Start times of the read tasks in flight.
 
     def append(self, call_id: int, message: object, deadline_ms: int = 0) -> None:
         """Queue a storage operation. The next call of `pump` passes it to the storage engine.
@@ -126,13 +127,31 @@ class DiskQueue:
         self._usage = classify_disk_usage(free, space.total_bytes, self._usage)
         return self._usage
 
+    def find_problems(self) -> Iterator[Problem]:
+        """Yield a problem if a commit or a read has been running for `DISK_STALL_MS` or longer."""
+        running = [(started_ms, "read") for started_ms in self._reads_started_ms]
+        if self._writing:
+            running.append((self._write_started_ms, "commit"))
+        if running:
+            started_ms, operation = min(running)
+            running_ms = self._mono_ms() - started_ms
+            if running_ms >= limits.server.DISK_STALL_MS:
+                yield Problem(
+                    ProblemKind.DISK_STALLED,
+                    f"has a stalled disk: a {operation} has been running for"
+                    f" {running_ms // 1000:,} s",
+                )
+
     def pump(self) -> None:
         """Start the next transaction if none is in flight, and give reads to idle readers."""
         if self._writes and not self._writing:
             self._write()
         if self._reads:
             now_ms = self._mono_ms()
-            while self._skip_expired_reads(now_ms) and self._reading < limits.storage.READERS:
+            while (
+                self._skip_expired_reads(now_ms)
+                and len(self._reads_started_ms) < limits.storage.READERS
+            ):
                 self._read(now_ms)
 
     def _skip_expired_reads(self, now_ms: int) -> bool:
@@ -179,10 +198,10 @@ class DiskQueue:
                 break  # Counting is slow, so the other reads of this task should not wait for it.
             task.append(self._reads.popleft())
             keys += _read_cost(task[-1][1])
-        self._reading += 1
+        self._reads_started_ms.append(now_ms)
 
         def done(results: list[ReadOperationResult] | StorageError) -> None:
-            self._reading -= 1
+            self._reads_started_ms.remove(now_ms)
             if isinstance(results, StorageError):
                 self._on_failure(str(results))
                 return

@@ -39,6 +39,7 @@ from dynakv.node.messages.effects import (
 from dynakv.node.messages.events import WARNINGS
 from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerRequest, PeerResponse
 from dynakv.node.node import Node
+from dynakv.node.state.problems import Problem, ProblemKind
 from dynakv.node.status import QueueStats
 from dynakv.server.disk_queue import Disk, DiskQueue
 from dynakv.server.inbox import ClientQueue, PeerQueue, QueuedRequest
@@ -217,6 +218,12 @@ class Driver:
         """Return the numbers of client keys and peer keys that are waiting for a response."""
         peer_keys = self._peers.unanswered()
         return QueueStats(self.unanswered(), peer_keys, limits.server.CLIENT_KEYS_MAX)
+
+    def find_problems(self) -> Iterator[Problem]:
+        """Yield the problems that the node itself cannot see: a stalled disk and a shutdown."""
+        yield from self._disk_queue.find_problems()
+        if self._draining:
+            yield Problem(ProblemKind.SHUTTING_DOWN, "rejects requests because it is shutting down")
 
     def unanswered(self) -> int:
         """Return the number of unanswered client keys. Large values count as additional keys."""

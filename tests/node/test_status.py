@@ -1,7 +1,9 @@
 """The status reports of a node and of its Raft groups reflect the node's current state."""
 
+from dynakv.core.store import metadata
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.node.state.metrics import Metrics
+from dynakv.node.state.problems import Problem, ProblemKind
 from dynakv.node.status import RaftStatus, build_node_status
 from tests.support.cluster import Cluster
 from tests.support.raft_cluster import RaftNodes
@@ -58,6 +60,58 @@ def test_the_status_counts_merkle_trees_that_did_not_match_their_rows() -> None:
     ctx = Cluster().nodes["n1"].context
     ctx.store.trees.drifts = 3
     assert build_node_status(ctx, 0).tree_drifts == 3
+
+
+def problems_of(cluster: Cluster) -> dict[ProblemKind, str]:
+    return {problem.kind: problem.message for problem in cluster.nodes["n1"].status().problems}
+
+
+def test_a_problem_is_reported_for_as_long_as_its_check_finds_it() -> None:
+    cluster = Cluster()
+    found = [Problem(ProblemKind.REPLICAS_DIVERGE, "diverges")]
+    cluster.nodes["n1"].context.problems.add_check(lambda: found)
+    assert problems_of(cluster) == {ProblemKind.REPLICAS_DIVERGE: "diverges"}
+    found.clear()
+    assert problems_of(cluster) == {}
+
+
+def test_the_state_of_the_disk_is_reported_as_problems() -> None:
+    cluster = Cluster()
+    node = cluster.nodes["n1"]
+    node.set_disk_usage(DiskUsage.ALMOST_FULL)
+    node.set_disk_backlogged(backlogged=True)
+    node.recovery.mark_recovering([(cluster.keyspace_id, 3)], "a test")
+    assert list(problems_of(cluster)) == [
+        ProblemKind.RECOVERING,
+        ProblemKind.DISK_FULL,
+        ProblemKind.DISK_BACKLOGGED,
+    ]
+
+
+def test_a_clock_bound_in_the_future_is_a_problem_until_the_clock_reaches_it() -> None:
+    cluster = Cluster()
+    cluster.disks["n1"].hlc_upper_bound_ms = cluster.now.wall_ms + 1_500
+    cluster.restart("n1")
+    assert "1,500 ms behind" in problems_of(cluster)[ProblemKind.CLOCK_BEHIND]
+    cluster.pass_ms(1_100)
+    assert problems_of(cluster) == {}
+
+
+def test_a_clock_that_is_out_of_sync_is_distinguished_from_an_unchecked_one() -> None:
+    cluster = Cluster()
+    cluster.skew_ms["n1"] = 60_000
+    cluster.pass_ms(100)
+    assert problems_of(cluster)[ProblemKind.CLOCK_OUT_OF_SYNC].endswith("is out of sync")
+    cluster.unreachable |= {"n2", "n3"}
+    cluster.restart("n1")
+    assert problems_of(cluster)[ProblemKind.CLOCK_OUT_OF_SYNC].endswith("clock with n2, n3")
+
+
+def test_a_restored_node_without_peers_reports_that_it_rejects_writes() -> None:
+    cluster = Cluster(1)
+    cluster.disks["n1"].metadata[metadata.RESTORED] = b""
+    cluster.restart("n1")
+    assert list(problems_of(cluster)) == [ProblemKind.RESTORED_ALONE]
 
 
 def default_groups(nodes: RaftNodes, node_id: str) -> list[RaftStatus]:

@@ -42,7 +42,7 @@ def test_status_includes_queue_lengths_and_uptime() -> None:
         harness.driver.submit(get(4), ignore)
         await run_iterations()
         status = harness.admin.status()
-        assert status.node is NODE
+        assert status.node == NODE
         assert (status.queues.client_keys, status.queues.peer_keys) == (7, 0)
         assert status.uptime_ms == 5_000
 

@@ -66,3 +66,25 @@ def test_expired_writes_are_skipped_and_later_writes_are_committed() -> None:
         assert [replies[0][0], replies[-1][0]] == ["reply to 1", "reply to 12"]
 
     run(test)
+
+
+def test_a_commit_or_read_that_runs_for_too_long_is_reported_as_a_stalled_disk() -> None:
+    async def test() -> None:
+        harness, loop = DriverHarness(), asyncio.get_running_loop()
+        assert isinstance(loop, VirtualTimeLoop)
+
+        def problems() -> list[str]:
+            return [problem.message for problem in harness.driver.find_problems()]
+
+        await harness.emit(merge(1))
+        loop.seconds += limits.server.DISK_STALL_MS / 1000 - 1
+        await harness.emit(read(2, 1))
+        assert problems() == []
+        loop.seconds += 10
+        assert problems() == ["has a stalled disk: a commit has been running for 12 s"]
+        harness.disk.commit()
+        assert problems() == ["has a stalled disk: a read has been running for 10 s"]
+        harness.disk.read()
+        assert problems() == []
+
+    run(test)

@@ -61,6 +61,8 @@ def status(node: str, **fields: Any) -> pb.GetNodeStatusResponse:
             response.ClearField("store")
         elif name in ("clock", "load", "cache", "store"):
             getattr(response, name).CopyFrom(value)
+        elif name == "problems":
+            response.problems.extend(pb.Problem(kind=k, message=m) for k, m in value.items())
         elif name == "counters":
             response.counters.update(value)
         else:

@@ -429,6 +429,7 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
             )
             for r in node.exchanges
         ],
+        problems=[pb.Problem(kind=p.kind.value, message=p.message) for p in node.problems],
         tree_drifts=node.tree_drifts,
         downtime_ms_max=node.downtime_ms_max,
         gc=pb.GCStatus(tombstones_waiting=node.tombstones_waiting, waits_for=node.gc_waits_for),

@@ -7,6 +7,7 @@ Read `session.py` first. It compares one shard group with one peer and repairs t
     anti_entropy.py       queues sessions and limits their concurrency
     scheduler.py          decides when to compare with which peer
     exchange.py           compares all shard groups that two nodes share
+    divergence.py         reports replicas that still differ after several repairs
     tombstone_gc.py       drives tombstone GC: fence, repair twice, raise the watermark
     recovery.py           rebuilds replicas that have lost acknowledged data
     corruption.py         repairs rows that fail their checksum

@@ -22,6 +22,7 @@ from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.repair import MerkleCompareRequest, MerkleCompareResponse, TreeComparison
 from dynakv.node.repair.anti_entropy import AntiEntropy
+from dynakv.node.repair.divergence import DivergenceAlarm
 from dynakv.node.repair.responder import differing_leaves
 from dynakv.node.repair.session import RepairOutcome, RepairResult
 from dynakv.node.state.context import Context
@@ -41,6 +42,7 @@ class Exchange:
         self,
         ctx: Context,
         anti_entropy: AntiEntropy,
+        divergence: DivergenceAlarm,
         peer: NodeId,
         groups: GroupIds,
         task: Task,
@@ -49,6 +51,7 @@ class Exchange:
         """Prepare the exchange. `groups` are shared with the peer and ordered by keyspace."""
         self._ctx = ctx
         self._anti_entropy = anti_entropy
+        self._divergence = divergence
         self.peer = peer
         self._groups = groups
         self._task = task
@@ -124,6 +127,7 @@ class Exchange:
         for group_id, comparison in zip(batch, response.comparisons, strict=True):
             if comparison is TreeComparison.EQUAL:
                 self._ctx.metrics.groups_compared += 1
+                self._divergence.record_equal((*group_id, self.peer))
                 self._record_equal(group_id[0])
             elif comparison is TreeComparison.DIFFERS:
                 start = len(differing) * LEAVES
@@ -159,10 +163,13 @@ class Exchange:
         before = self._first_pass_leaves.get(group_id, leaves)
         leaves = {leaf: None for leaf in leaves if leaf in before}
         if leaves:
-            callback = partial(self._on_session_end, keyspace)
+            differences = {leaf: local[leaf] ^ remote[leaf] for leaf in leaves}
+            self._divergence.record_difference((keyspace, group, self.peer), differences)
+            callback = partial(self._on_session_end, keyspace, group)
             self._anti_entropy.repair_group(keyspace, group, self.peer, callback, leaves)
         else:
             self._ctx.metrics.groups_compared += 1
+            self._divergence.record_equal((keyspace, group, self.peer))
             self._record_equal(keyspace)
             self._finish_group()
 
@@ -194,8 +201,10 @@ class Exchange:
             last = LastExchange(now_ms, now_ms - self._started_ms[keyspace])
             self._ctx.tasks.record_exchange(keyspace, self.peer, last)
 
-    def _on_session_end(self, keyspace: int, result: RepairResult) -> None:
+    def _on_session_end(self, keyspace: int, group: int, result: RepairResult) -> None:
         self._task.bytes += result.bytes_in + result.bytes_out
+        failure = result.reason if result.outcome is RepairOutcome.FAILED else ""
+        self._divergence.record_repair((keyspace, group, self.peer), failure)
         if result.outcome is RepairOutcome.DONE:
             # `AntiEntropy` has already counted the session.
             self._record_equal(keyspace)

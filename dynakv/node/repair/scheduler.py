@@ -6,6 +6,7 @@ ranges) that two nodes share. An exchange with a peer starts:
 * every `repair_interval_ms`, on the node with the smaller ID;
 * immediately when this node has started and first reaches the peer;
 * soon after the peer comes back, unless the peer has started an exchange in the meantime;
+* soon after an exchange that did not remove a difference (`node/repair/divergence.py`);
 * when an operator requests a repair.
 
 Only one exchange runs at a time. One that becomes due while another with the same peer is running
@@ -14,6 +15,7 @@ repair session directly.
 """
 
 from functools import partial
+from typing import Final
 
 from msgspec import Struct
 
@@ -21,10 +23,13 @@ from dynakv import limits
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.repair import MerkleCompareRequest
 from dynakv.node.repair.anti_entropy import AntiEntropy
+from dynakv.node.repair.divergence import DivergenceAlarm
 from dynakv.node.repair.exchange import Exchange, GroupIds
 from dynakv.node.repair.session import RepairOutcome, RepairResult
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import TaskKind
+
+_NEVER_MS: Final = 1 << 63  # As `since_ms`, this keeps an exchange from being skipped.
 
 
 class _PlannedExchange(Struct, frozen=True):
@@ -49,6 +54,7 @@ class RepairScheduler:
         """Create the scheduler. It runs anti-entropy with each peer as soon as that peer is up."""
         self._ctx = ctx
         self._anti_entropy = anti_entropy
+        self._divergence = DivergenceAlarm(ctx)
         self._exchanges: list[Exchange] = []  # The first one is running, and the others are queued.
         self._queue_check_scheduled = False  # A check of the repair queue is scheduled.
         # Failed queue entries with a scheduled retry.
@@ -143,6 +149,14 @@ class RepairScheduler:
             due_ms = ctx.runtime.now.mono_ms + interval_ms - jitter_ms
             self._plans[peer] = _PlannedExchange(due_ms, due_ms + 1)
 
+    def _plan_recheck(self, peer: NodeId) -> None:
+        """Plan an early exchange, which either confirms or clears a suspected divergence."""
+        ctx = self._ctx
+        delay_ms = ctx.config.repair_interval_ms // limits.repair.RETRY_DELAY_DIVISOR
+        due_ms = ctx.runtime.now.mono_ms + delay_ms
+        if peer not in self._plans or due_ms < self._plans[peer].due_ms:
+            self._plans[peer] = _PlannedExchange(due_ms, _NEVER_MS)
+
     def _shared_groups(self, peer: NodeId) -> GroupIds:
         """Return the groups that both nodes replicate. This is linear in the number of groups."""
         return [
@@ -157,7 +171,9 @@ class RepairScheduler:
     ) -> int:
         ctx = self._ctx
         task = ctx.tasks.begin(kind, f"with {peer}", len(groups), ctx.runtime.now.mono_ms)
-        exchange = Exchange(ctx, self._anti_entropy, peer, groups, task, self._on_exchange_end)
+        exchange = Exchange(
+            ctx, self._anti_entropy, self._divergence, peer, groups, task, self._on_exchange_end
+        )
         exchange.covers_keyspaces = covers_keyspaces
         self._exchanges.append(exchange)
         if len(self._exchanges) == 1:
@@ -166,7 +182,9 @@ class RepairScheduler:
 
     def _on_exchange_end(self) -> None:
         self._ctx.metrics.repair_rounds += 1
-        del self._exchanges[0]
+        peer = self._exchanges.pop(0).peer
+        if self._divergence.needs_recheck(peer):
+            self._plan_recheck(peer)
         if self._exchanges:
             self._exchanges[0].start()
 

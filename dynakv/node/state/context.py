@@ -16,6 +16,7 @@ from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.local_store import LocalStore
 from dynakv.node.state.metrics import Metrics
 from dynakv.node.state.peers import Peers
+from dynakv.node.state.problems import Problems
 from dynakv.node.state.runtime import Runtime, make_run_id
 from dynakv.node.state.tasks import Tasks
 from dynakv.node.state.topology import Topology
@@ -54,6 +55,7 @@ class Context:
         store: The in-memory state that describes the local disk.
         clock: The hybrid logical clock and the clock monitor.
         tasks: The progress of background work.
+        problems: The checks whose findings make the cluster's status DEGRADED.
         read_budget: The memory that unfinished reads hold.
         metrics: The counters that the node reports.
     """
@@ -74,6 +76,7 @@ class Context:
         self.store = LocalStore(persisted, config, self.runtime, self.topology.by_id)
         self.clock = Clock(persisted, self.runtime, len(layout.members), config.clock_offset_ms_max)
         self.tasks = Tasks(repair_paused=not config.repair)
+        self.problems = Problems()
         self.read_budget = ReadBudget()
         self.metrics = Metrics()
 

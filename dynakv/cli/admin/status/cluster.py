@@ -68,16 +68,19 @@ def build_status(cluster: ClusterReplies) -> ClusterStatus:
     layout = _most_common_layout(states)
     nodes = build_node_reports(cluster, layout)
     down = frozenset(node.node for node in nodes if node.state == "down")
-    full = frozenset(node.node for node in nodes if node.disk_full)
+    read_only = frozenset(node.node for node in nodes if not _stores_writes(node))
     recovering = frozenset(node.node for node in nodes if node.recovering_groups)
     fully_recovering = frozenset(node.node for node in nodes if _is_fully_recovering(node, layout))
-    impacts = outage.compute_impacts(layout, down, full, fully_recovering)
-    worst_case = outage.compute_impacts(layout, down, full, recovering)
+    impacts = outage.compute_impacts(layout, down, read_only, fully_recovering)
+    worst_case = outage.compute_impacts(layout, down, read_only, recovering)
     leaderless = describe_leaderless_groups(cluster, layout)
     problems = [*leaderless, *describe_stopped_members(cluster, layout)]
     problems += [f"{node.node} {problem}" for node in nodes for problem in node.problems]
     if not any(n.clock_in_sync is not False for n in nodes if n.state == "up"):
         problems.insert(0, _describe_clock_outage(nodes))
+        health = Health.UNAVAILABLE
+    elif not any(_coordinates_writes(node) for node in nodes if node.state == "up"):
+        problems.insert(0, "no node accepts writes")
         health = Health.UNAVAILABLE
     elif leaderless or any(impact.loses_a_quorum for impact in impacts):
         health = Health.UNAVAILABLE
@@ -102,6 +105,16 @@ def build_status(cluster: ClusterReplies) -> ClusterStatus:
         repairs=build_repair_statuses(layout, nodes),
         change=change,
     )
+
+
+def _stores_writes(node: NodeReport) -> bool:
+    """Return False if the node's disk keeps it from counting towards write quorums."""
+    return not node.disk_full and "disk_stalled" not in node.problem_kinds
+
+
+def _coordinates_writes(node: NodeReport) -> bool:
+    """Return False if the node rejects the writes that clients send to it."""
+    return {"clock_out_of_sync", "clock_behind", "restored_alone"}.isdisjoint(node.problem_kinds)
 
 
 def _is_fully_recovering(node: NodeReport, layout: ring_pb2.GetRingStateResponse) -> bool:

@@ -48,6 +48,7 @@ class NodeReport(Struct, frozen=True):
     zone: str
     error: str  # The reason why a response is missing.
     problems: list[str]
+    problem_kinds: list[str] = []  # The stable names of the problems that the node itself reports.
     latency_ms: float | None = None
     rows_written: int | None = None
     database_bytes: int | None = None
@@ -218,6 +219,7 @@ def _add_statistics(
         report.zone,
         report.error,
         report.problems,
+        problem_kinds=_problem_kinds(status),
         latency_ms=None if latency_ms is None else round(latency_ms, 2),
         rows_written=store.rows_written if store else None,
         database_bytes=store.database_bytes if store else None,
@@ -318,15 +320,12 @@ def _find_problems(
     if status is None:
         yield f"did not report its status: {reply.error}"
         return
-    if not status.clock.in_sync:
-        yield _describe_clock_problem(status)
+    yield from (problem.message for problem in status.problems)
     offset_ms = _clock_offset_ms(name, replies)
     if offset_ms is not None and abs(offset_ms) > limits.clock.OFFSET_WARNING_MS:
         yield f"has a clock offset of {offset_ms:+,} ms"
     yield from _data_problems(name, status)
-    if status.disk_full:
-        yield "is low on disk space and rejects writes, except possibly deletes: free up space"
-    if not status.HasField("store"):
+    if not status.HasField("store") and "disk_stalled" not in _problem_kinds(status):
         yield "has an unresponsive disk"
     keys_max = status.load.client_keys_max
     if keys_max and status.load.client_keys > keys_max // 2:
@@ -364,12 +363,6 @@ def _setting_mismatches(
 def _data_problems(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
     """Yield messages about a node's lost or corrupt data, with the remedy for each."""
     command = f"dynakv-admin accept-data-loss --node {name}"
-    if status.recovering_groups:
-        yield (
-            f"is recovering {status.recovering_groups:,} shard groups and serves no reads for them"
-            " until it has repaired them from other replicas"
-            f" (if those are permanently lost, run '{command}')"
-        )
     if status.corrupt_rows:
         yield (
             f"has corrupt rows: {status.corrupt_rows:,}; it repairs them from other replicas within"
@@ -377,12 +370,8 @@ def _data_problems(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
         )
 
 
-def _describe_clock_problem(status: GetNodeStatusResponse) -> str:
-    """Explain why a node rejects requests: its clock is off, or was compared with too few peers."""
-    unknown = [peer.node_id for peer in status.peers if not peer.HasField("clock_offset_ms")]
-    if status.clock.jumps or len(status.peers) - len(unknown) >= (len(status.peers) + 1) // 2:
-        return "rejects requests because its clock is out of sync"
-    return f"rejects requests until it can compare its clock with {', '.join(unknown)}"
+def _problem_kinds(status: GetNodeStatusResponse) -> list[str]:
+    return sorted({problem.kind for problem in status.problems})
 
 
 def _is_down(name: str, reply: NodeReply) -> bool:

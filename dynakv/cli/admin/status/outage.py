@@ -64,7 +64,7 @@ def compute_impacts(
     Args:
         state: The cluster's members, keyspaces and replica placement.
         down: Nodes that serve neither reads nor writes.
-        full: Nodes with a full disk, which serve reads but no writes.
+        full: Nodes with a full or stalled disk, which serve reads but no writes.
         recovering: Nodes that serve writes, but no reads in leaderless keyspaces.
     """
     names = [member.node_id for member in state.members]

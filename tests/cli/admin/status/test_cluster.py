@@ -7,6 +7,7 @@ import pytest
 from dynakv.cli.admin.status.cluster import ClusterStatus, Health, build_status
 from dynakv.cli.admin.status.render import format_json, format_table
 from dynakv.cli.common.fanout import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply
+from dynakv.node.state.problems import ProblemKind
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import ring_pb2
 from tests.support.admin_nodes import cluster_replies, healthy, state, status
@@ -87,11 +88,8 @@ def test_a_peer_port_is_distinguished_from_a_timeout() -> None:
 @pytest.mark.parametrize(
     ("reply", "problem"),
     [
-        (status("n2", clock=pb.ClockStatus()), "rejects requests because its clock is out of sync"),
-        (
-            status("n2", disk_full=True),
-            "is low on disk space and rejects writes, except possibly deletes: free up space",
-        ),
+        (status("n2", problems={"from_a_newer_version": "has a problem"}), "has a problem"),
+        (status("n2", store=None, problems={"disk_stalled": "is stalled"}), "is stalled"),
         (status("n2", store=None), "has an unresponsive disk"),
         (
             status("n2", load=pb.LoadStatus(client_keys=15_000, client_keys_max=20_000)),
@@ -243,14 +241,43 @@ def test_a_full_disk_and_a_dead_node_lose_the_write_quorum() -> None:
         n2=NodeReply(state(3, "n2"), status("n2", disk_full=True), 1.0), n3=TIMED_OUT
     )
     assert result.health is Health.UNAVAILABLE
-    assert "100 % of keys have no write quorum;" in result.summary
+    assert result.summary.endswith("100 % of keys have no write quorum")
+
+
+@pytest.mark.parametrize(
+    ("kind", "count", "health"),
+    [
+        (ProblemKind.DISK_STALLED, 1, Health.DEGRADED),
+        (ProblemKind.DISK_STALLED, 2, Health.UNAVAILABLE),
+        (ProblemKind.CLOCK_BEHIND, 2, Health.DEGRADED),
+        (ProblemKind.CLOCK_BEHIND, 3, Health.UNAVAILABLE),
+        (ProblemKind.RESTORED_ALONE, 3, Health.UNAVAILABLE),
+        (ProblemKind.REPLICAS_DIVERGE, 3, Health.DEGRADED),
+    ],
+)
+def test_the_cluster_is_unavailable_if_problems_prevent_writes(
+    kind: ProblemKind, count: int, health: Health
+) -> None:
+    names = ["n1", "n2", "n3"][:count]
+    problems = {kind.value: "has a problem"}
+    result = status_with(
+        **{name: NodeReply(state(3, name), status(name, problems=problems), 1.0) for name in names}
+    )
+    assert result.health is health
+    assert [node.node for node in result.nodes if node.problem_kinds == [kind]] == names
 
 
 def status_while_recovering(**groups: int) -> ClusterStatus:
     """Return the status while each given node is recovering that many of its 256 shard groups."""
     return status_with(
         **{
-            name: NodeReply(state(3, name), status(name, recovering_groups=count), 1.0)
+            name: NodeReply(
+                state(3, name),
+                status(
+                    name, recovering_groups=count, problems={"recovering": f"is recovering {count}"}
+                ),
+                1.0,
+            )
             for name, count in groups.items()
         }
     )
@@ -283,7 +310,13 @@ def test_read_quorums_are_uncertain_if_a_node_is_partly_recovering() -> None:
 
 def test_the_cluster_is_unavailable_if_all_clocks_are_out_of_sync() -> None:
     out_of_sync = {
-        f"n{i}": NodeReply(state(3, f"n{i}"), status(f"n{i}", clock=pb.ClockStatus()), 1.0)
+        f"n{i}": NodeReply(
+            state(3, f"n{i}"),
+            status(
+                f"n{i}", clock=pb.ClockStatus(), problems={"clock_out_of_sync": "is out of sync"}
+            ),
+            1.0,
+        )
         for i in (1, 2, 3)
     }
     result = status_with(**out_of_sync)
@@ -294,13 +327,11 @@ def test_the_cluster_is_unavailable_if_all_clocks_are_out_of_sync() -> None:
 
 def test_a_cluster_without_a_majority_names_the_nodes_to_start() -> None:
     first = status("n1", clock=pb.ClockStatus())
-    first.peers.extend(pb.PeerStatus(node_id=name) for name in ("n2", "n3"))
     result = status_with(n1=NodeReply(state(3, "n1"), first, 1.0), n2=TIMED_OUT, n3=TIMED_OUT)
     assert result.health is Health.UNAVAILABLE
     assert result.problems[0] == (
         "no node accepts requests until a majority of the 3 nodes is up: start n2, n3"
     )
-    assert "n1 rejects requests until it can compare its clock with n2, n3" in result.problems
     assert "out of sync" not in result.summary
 
 
@@ -375,9 +406,10 @@ def test_a_node_found_under_two_addresses_counts_once() -> None:
 
 
 def test_the_table_of_a_degraded_cluster() -> None:
+    problems = {"clock_out_of_sync": "rejects requests because its clock is out of sync"}
     result = status_with(
         n2=TIMED_OUT,
-        n3=NodeReply(state(3, "n3"), status("n3", clock=pb.ClockStatus()), 12.3),
+        n3=NodeReply(state(3, "n3"), status("n3", clock=pb.ClockStatus(), problems=problems), 12.3),
     )
     assert (
         format_table(result, color=False)
