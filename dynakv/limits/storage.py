@@ -106,6 +106,9 @@ DISK_RESERVE_BYTES: Final = 256 << 20
 # The reserve is at most this fraction of the disk, which matters on disks below 1 GiB.
 DISK_RESERVE_SHARE_MAX: Final = 0.25
 
+# The memory that the `memory` engine needs for a row, in addition to its key and value.
+IN_MEMORY_ROW_BYTES: Final = 500
+
 # The free disk space is measured at this interval.
 FREE_SPACE_POLL_MS: Final = 100
 

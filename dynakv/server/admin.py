@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from dynakv.node.node import Node
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, StoreStats
-from dynakv.server.disk_queue import Disk
 from dynakv.server.driver import Driver
+from dynakv.storage.engine import StorageEngine
 from dynakv.transport.listener import ListenerResources
 
 
@@ -23,7 +23,11 @@ class AdminService:
     """
 
     def __init__(
-        self, node: Node, disk: Disk, driver: Driver, resources: ListenerResources | None = None
+        self,
+        node: Node,
+        disk: StorageEngine,
+        driver: Driver,
+        resources: ListenerResources | None = None,
     ) -> None:
         """Administer `node`, which `driver` runs on `disk` and whose listeners use `resources`."""
         self._resources = resources or ListenerResources()

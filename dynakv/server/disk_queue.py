@@ -9,7 +9,6 @@ backlog longer than the clients' timeouts would make every later read late too, 
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import Protocol
 
 from dynakv import limits
 from dynakv.core.store.disk_space import DiskSpace, DiskUsage, classify_disk_usage
@@ -22,44 +21,12 @@ from dynakv.core.store.operations import (
     ReadRecords,
     ReadRecordsResult,
     ScanRecords,
-    WriteOperation,
     WriteOperationResult,
 )
 from dynakv.errors import StorageError
 from dynakv.node.state.problems import Problem, ProblemKind
-from dynakv.node.status import StoreStats
 from dynakv.node.write_queue import DEADLINE_MISSED, WriteQueue
-
-
-class Disk(Protocol):
-    """The part of the storage engine that the driver uses. Callbacks run in the event loop."""
-
-    def commit_soon(
-        self,
-        operations: list[WriteOperation],
-        callback: Callable[[list[WriteOperationResult] | StorageError], None],
-    ) -> None:
-        """Apply the operations in one durable transaction; pass their results to `callback`."""
-
-    def read_soon(
-        self,
-        requests: list[ReadOperation],
-        callback: Callable[[list[ReadOperationResult] | StorageError], None],
-    ) -> None:
-        """Read committed rows, then pass the results of the first requests to `callback`."""
-
-    @property
-    def commit_sequence(self) -> int:
-        """The number of transactions committed so far."""
-
-    def disk_space(self) -> DiskSpace:
-        """Return the size of the database, and the free and the total size of the disk.
-
-        The same object is returned until the disk is measured again.
-        """
-
-    async def stats(self) -> StoreStats:
-        """Return the store's disk usage. Raises StorageError if the store cannot be read."""
+from dynakv.storage.engine import StorageEngine
 
 
 class DiskQueue:
@@ -67,7 +34,7 @@ class DiskQueue:
 
     def __init__(
         self,
-        disk: Disk,
+        disk: StorageEngine,
         on_results: Callable[[Sequence[tuple[int, object]]], None],
         on_commit: Callable[[int], None],
         on_failure: Callable[[str], None],
@@ -76,7 +43,7 @@ class DiskQueue:
         """Create an empty queue.
 
         Args:
-            disk: The store.
+            disk: The storage engine.
             on_results: Receives (call ID, result) pairs.
             on_commit: Receives the commit sequence number, before the results of that transaction.
             on_failure: Receives the message of a storage error, which must halt the node.

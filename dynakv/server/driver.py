@@ -41,8 +41,9 @@ from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerRe
 from dynakv.node.node import Node
 from dynakv.node.state.problems import Problem, ProblemKind
 from dynakv.node.status import QueueStats
-from dynakv.server.disk_queue import Disk, DiskQueue
+from dynakv.server.disk_queue import DiskQueue
 from dynakv.server.inbox import ClientQueue, PeerQueue, QueuedRequest
+from dynakv.storage.engine import StorageEngine
 
 log = structlog.get_logger()
 
@@ -73,7 +74,9 @@ class Driver:
     It implements `interfaces.NodeHandle`.
     """
 
-    def __init__(self, node: Node, disk: Disk, clocks: Callable[[], Now] = read_clocks) -> None:
+    def __init__(
+        self, node: Node, disk: StorageEngine, clocks: Callable[[], Now] = read_clocks
+    ) -> None:
         """Take ownership of the node. Call `start` before any queued message is processed."""
         self._node = node
         self._clocks = clocks

@@ -3,7 +3,9 @@
 The meaning of each storage operation is defined without I/O in `core/store/operations.py`. This
 package carries the operations out.
 
-    sqlite/             the storage engine: a commit log and memtables in front of a database
+    engine.py           the interface through which the server uses an engine
+    memory.py           the engine for tests and demos, which writes no files
+    sqlite/             the durable engine: a commit log and memtables in front of a database
     snapshot/           snapshots and restore
     unsafe_recovery.py  rewriting a stopped node's directory after a permanent loss of quorum
 

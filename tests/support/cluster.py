@@ -15,10 +15,10 @@ from types import FunctionType, ModuleType
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynakv.core.record import CORRUPT, Record, Row, RowKey, is_intact, take_rows
+from dynakv.core.record import CORRUPT, Record, Row, RowKey, is_intact
 from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store import metadata, operations
-from dynakv.core.store.operations import CountLive, count_live
+from dynakv.core.store.sorted_rows import SortedRows, apply_changes
 from dynakv.core.topology.layout import (
     ConsistencyLevel,
     KeyspaceSettings,
@@ -49,8 +49,8 @@ class Disk:
     """The in-memory disk of one node, with its rows and its metadata entries."""
 
     def __init__(self) -> None:
-        self.rows: dict[RowKey, Row] = {}
-        self.removed: dict[RowKey, None] = {}
+        self._store = SortedRows(lambda row: row if is_intact(row) else CORRUPT)
+        self.rows = self._store.rows
         self.metadata: dict[str, bytes] = {}
         self.hlc_upper_bound_ms = 0
         self.commits = 0
@@ -63,78 +63,26 @@ class Disk:
 
     def serve(self, message: object) -> object:
         """Execute one read or write operation and return its result."""
-        if isinstance(message, operations.ReadRecords):
-            locations = zip(message.groups, message.keys, strict=True)
-            requested = [self.row((message.keyspace, g, k)) for g, k in locations]
-            rows = take_rows(requested, message.bytes_max)
-            self.bytes_read += sum(len(r.value or b"") for r in rows if isinstance(r, Record))
-            return operations.ReadRecordsResult(rows)
-        if isinstance(message, operations.ScanRecords):
-            return self.page(message)
-        if isinstance(message, operations.CountRecords):
-            found = [
-                r for (keyspace_id, _, _), r in self.rows.items() if keyspace_id == message.keyspace
-            ]
-            sizes = [len(r.key) + len(r.value or b"") for r in found if isinstance(r, Record)]
-            return operations.CountRecordsResult(len(found), sum(sizes))
-        if isinstance(message, CountLive):
-            keyspace, items = message.keyspace, self.rows.items()
-            return count_live(
-                [[r for w, r in items if w[:2] == (keyspace, g)] for g in message.groups],  # type: ignore[misc]
-                message.now_ms,
-            )
-        if isinstance(message, operations.FindOrphanedRows):
-            orphans = [row_key for row_key in self.rows if row_key[0] not in message.keyspaces]
-            batch = [w for w in orphans if w[0] == orphans[0][0]][: message.rows_max]
-            keyspace = batch[0][0] if batch else 0
-            return operations.FindOrphanedRowsResult(
-                keyspace, [g for _, g, _ in batch], [key for _, _, key in batch]
-            )
+        if isinstance(message, operations.ReadOperation):
+            result = self._store.read(message)
+            if isinstance(result, operations.ReadRecordsResult):
+                rows = result.rows
+                self.bytes_read += sum(len(r.value or b"") for r in rows if isinstance(r, Record))
+            return result
         assert isinstance(message, operations.WriteOperation)
         self.commits += 1
-        current = {row_key: self.row(row_key) for row_key in operations.read_set([message])}
+        current = self._store.fetch(operations.read_set([message]))
         writes, replies = operations.apply([message], current)
-        for row_key, row in writes.items():
-            if row is None:
-                if self.rows.pop(row_key, None) is not None:
-                    self.removed[row_key] = None
-            else:
-                self.rows[row_key] = row
-        for name, value in operations.metadata_changes([message]).items():
-            if value is None:
-                self.metadata.pop(name, None)
-            else:
-                self.metadata[name] = value
+        removed = [row_key for row_key, row in writes.items() if not row and row_key in self.rows]
+        self._store.removed.update(dict.fromkeys(removed))
+        apply_changes(self.rows, writes)
+        apply_changes(self.metadata, operations.metadata_changes([message]))
         if isinstance(message, operations.RaiseClockBound):
             self.hlc_upper_bound_ms = message.upper_bound_ms
         return replies[0]
 
-    def page(self, scan: operations.ScanRecords) -> operations.ScanRecordsResult:
-        keys = sorted(
-            (key, group)
-            # As in the real database, a recently removed row still takes a slot in a page.
-            for keyspace, group, key in {**self.rows, **self.removed}
-            if keyspace == scan.keyspace
-            and group in scan.groups
-            and key >= scan.start
-            and (scan.after is None or key > scan.after)
-            and (scan.end is None or key < scan.end)
-        )
-        row_key = [(scan.keyspace, group, key) for key, group in keys[: scan.rows_max]]
-        if scan.for_purge or not scan.keys_only:
-            found = take_rows((self.rows.get(candidate) for candidate in row_key), scan.bytes_max)
-            row_key = row_key[: len(found)]
-        covered = keys[: len(row_key)]
-        row_key = [candidate for candidate in row_key if candidate in self.rows]
-        rows = [self.row(candidate) for candidate in row_key]
-        if scan.keys_only:
-            rows = operations.strip_values([self.rows[candidate] for candidate in row_key])
-        end = covered[-1][0] if len(covered) < len(keys) else None
-        return operations.ScanRecordsResult([key for _, _, key in row_key], rows, end)
-
     def row(self, row_key: RowKey) -> Row:
-        row = self.rows.get(row_key)
-        return CORRUPT if isinstance(row, Record) and not is_intact(row) else row
+        return self._store.get(row_key)
 
 
 class Cluster:

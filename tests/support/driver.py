@@ -5,10 +5,11 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from dynakv.core.record import Row, RowKey, make_record
+from dynakv.core.record import make_record
 from dynakv.core.store import operations as store_operations
 from dynakv.core.store.disk_space import DiskSpace, DiskUsage
-from dynakv.core.store.operations import MergeRecords, ReadRecords, ReadRecordsResult
+from dynakv.core.store.operations import MergeRecords, ReadRecords
+from dynakv.core.store.sorted_rows import SortedRows, apply_changes
 from dynakv.node.messages.client import GetRequest
 from dynakv.node.messages.effects import STORE, Effect, Now, SendRequest
 from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
@@ -60,7 +61,8 @@ class FakeDisk:
     """An in-memory store whose operations stay pending until the test completes them."""
 
     def __init__(self) -> None:
-        self.rows: dict[RowKey, Row] = {}
+        self._store = SortedRows()
+        self.rows = self._store.rows
         self.commits: deque[tuple[list[Any], Callable[[Any], None]]] = deque()
         self.reads: deque[tuple[list[Any], Callable[[Any], None]]] = deque()
         self.commit_sequence = 0
@@ -79,7 +81,7 @@ class FakeDisk:
         """Complete the oldest transaction and return its operations."""
         operations, done = self.commits.popleft()
         writes, replies = store_operations.apply(operations, self.rows)
-        self.rows.update(writes)
+        apply_changes(self.rows, writes)
         self.commit_sequence += 1
         done(replies)
         return operations
@@ -87,11 +89,7 @@ class FakeDisk:
     def read(self) -> list[Any]:
         """Complete the oldest read task and return its requests."""
         requests, done = self.reads.popleft()
-        found = [
-            [self.rows.get((r.keyspace, g, k)) for g, k in zip(r.groups, r.keys, strict=True)]
-            for r in requests
-        ]
-        done([ReadRecordsResult(rows) for rows in found])
+        done([self._store.read(request) for request in requests])
         return requests
 
 

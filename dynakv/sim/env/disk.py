@@ -1,8 +1,9 @@
 """A simulated disk that keeps rows in a dictionary and loses unsynced writes in a crash.
 
-The disk runs the same functions of `core/store/operations.py` as the real storage engine. At most
-one transaction is open, and `sync` makes it durable. A crash before that either loses the
-transaction or keeps all of it, because a real disk can do either before it acknowledges a write.
+The disk runs the same code as the `memory` engine: `core/store/operations.py` for writes and
+`core/store/sorted_rows.py` for reads. At most one transaction is open, and `sync` makes it durable.
+A crash before that either loses the transaction or keeps all of it, because a real disk can do
+either before it acknowledges a write.
 
 Some transactions need no fsync of their own. Such a transaction becomes visible when it commits,
 but a crash undoes it unless a later transaction was synced. Latency and the order of responses are
@@ -10,37 +11,27 @@ simulated in `sim/env/store.py`.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
 
 from msgspec import Struct, structs
 
 from dynakv.core import record as records
-from dynakv.core.record import CORRUPT, Record, Row, RowKey, take_rows
+from dynakv.core.record import CORRUPT, Record, Row, RowKey
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import (
-    CountLive,
-    CountRecords,
-    CountRecordsResult,
-    FindOrphanedRows,
-    FindOrphanedRowsResult,
     PersistedState,
     PurgeRecords,
     PurgeRecordsResult,
     RaiseClockBound,
     ReadOperation,
     ReadOperationResult,
-    ReadRecordsResult,
-    ScanRecords,
-    ScanRecordsResult,
     WriteOperation,
     WriteOperationResult,
     apply,
     can_defer_sync,
-    count_live,
     metadata_changes,
     read_set,
-    strip_values,
 )
+from dynakv.core.store.sorted_rows import SortedRows, apply_changes
 
 _REMOVED_KEYS_MAX = 100  # number of removed rows after which the simulated commit log is flushed
 
@@ -82,9 +73,8 @@ class Disk:
 
     def __init__(self, node_id: str, incarnation: int, layout: bytes) -> None:
         """Create an empty data directory with the random ID `incarnation` and an initial layout."""
-        self.rows: dict[RowKey, Record] = {}
-        # The keys of `rows`, indexed by (keyspace, group).
-        self._keys: dict[tuple[int, int], dict[bytes, None]] = {}
+        self._store = SortedRows(_verify)
+        self.rows = self._store.rows
         self.metadata: dict[str, bytes] = {}
         self._written = False  # true once any row has been written, even if it was removed later
         self._initial_state = PersistedState(
@@ -100,11 +90,6 @@ class Disk:
         self._clock_bound_ms = 0
         self.commit_sequence = 0
         self._open: Transaction | None = None
-        # Keys that were removed but that the database still lists until the commit log is flushed,
-        # by (keyspace, group). They count towards the row limit of a scan, so a page can be empty
-        # and still have a continuation.
-        self._removed_keys: dict[tuple[int, int], dict[bytes, None]] = {}
-        self._removed_count = 0
         # the last synced state of rows whose sync was deferred
         self._undo: dict[RowKey, Record | None] = {}
         self.rollback_count = 0
@@ -125,7 +110,7 @@ class Disk:
     def start(self) -> PersistedState:
         """Increment the durable start counter and return the state from which a node starts."""
         assert self._open is None
-        self._flush()
+        self._store.removed.clear()
         self._starts += 1
         return structs.replace(
             self._initial_state,
@@ -152,8 +137,7 @@ class Disk:
     def begin(self, operations: Sequence[WriteOperation]) -> None:
         """Apply operations in a transaction that `sync` will make durable."""
         assert self._open is None, "one transaction is in flight at a time"
-        fetched = {row_key: self._row(row_key) for row_key in read_set(operations)}
-        writes, responses = apply(operations, fetched)
+        writes, responses = apply(operations, self._store.fetch(read_set(operations)))
         clock_bounds = [o.upper_bound_ms for o in operations if isinstance(o, RaiseClockBound)]
         clock_bound_ms = max(clock_bounds, default=0)
         self._open = Transaction(writes, metadata_changes(operations), clock_bound_ms, responses)
@@ -190,7 +174,7 @@ class Disk:
             self._undo = {}
             self.commit_sequence += 1
         self._apply_writes(transaction.writes)
-        _update(self.metadata, transaction.metadata)
+        apply_changes(self.metadata, transaction.metadata)
         if metadata.LAYOUT in transaction.metadata:
             self.on_layout(self.layout)
         if any(name.startswith(metadata.RECOVERING) for name in transaction.metadata):
@@ -204,19 +188,11 @@ class Disk:
 
     def _apply_writes(self, writes: dict[RowKey, Record | None]) -> None:
         self.on_sync(writes)
-        _update(self.rows, writes)
-        for (keyspace, group, key), row in writes.items():
-            keys = self._keys.setdefault((keyspace, group), {})
-            if row is not None:
-                keys[key] = None
-            elif keys.pop(key, self) is not self:
-                self._removed_keys.setdefault((keyspace, group), {})[key] = None
-                self._removed_count += 1
-        if self._removed_count > _REMOVED_KEYS_MAX:
-            self._flush()
-
-    def _flush(self) -> None:
-        self._removed_keys, self._removed_count = {}, 0
+        removed = self._store.removed
+        removed.update({key: None for key, row in writes.items() if not row and key in self.rows})
+        if len(removed) > _REMOVED_KEYS_MAX:
+            removed.clear()
+        apply_changes(self.rows, writes)
 
     @property
     def incarnation(self) -> int:
@@ -245,10 +221,8 @@ class Disk:
 
     def _load_image(self, image: DiskImage) -> None:
         assert self._open is None
-        self.rows = dict(image.rows)
-        self._keys = {}
-        for keyspace, group, key in self.rows:
-            self._keys.setdefault((keyspace, group), {})[key] = None
+        self.rows.clear()
+        self.rows.update(image.rows)
         self.commit_sequence = image.commit_sequence
         self._written = image.written
         self.rollback_count += 1
@@ -272,7 +246,8 @@ class Disk:
         """
         assert self._open is None
         self.on_sync(dict.fromkeys(self.rows))
-        self.rows, self._keys, self.metadata = {}, {}, {}
+        self.rows.clear()
+        self.metadata = {}
         self._written = False
         first = layout or self._initial_state.layout
         self._initial_state = structs.replace(
@@ -307,24 +282,7 @@ class Disk:
 
     def read(self, message: ReadOperation) -> ReadOperationResult:
         """Run a read operation against the last committed state."""
-        if isinstance(message, FindOrphanedRows):
-            return self._find_orphaned_rows(message)
-        keyspace = message.keyspace
-        if isinstance(message, CountRecords):
-            found = [row for (of, _, _), row in self.rows.items() if of == keyspace]
-            return CountRecordsResult(
-                len(found), sum(len(r.key) + len(r.value or b"") for r in found)
-            )
-        if isinstance(message, CountLive):
-            groups = [self._keys.get((keyspace, group), ()) for group in message.groups]
-            rows = zip(message.groups, groups, strict=True)
-            live = [[self.rows[keyspace, group, key] for key in keys] for group, keys in rows]
-            return count_live(live, message.now_ms)
-        if isinstance(message, ScanRecords):
-            return self._scan(message)
-        row_keys = zip(message.groups, message.keys, strict=True)
-        wanted = (self._row((keyspace, group, key)) for group, key in row_keys)
-        return ReadRecordsResult(take_rows(wanted, message.bytes_max))
+        return self._store.read(message)
 
     def corrupt_row(self, row_key: RowKey, bit: int) -> None:
         """Flip one bit of a stored row: in its value, or in its timestamp if it has no value."""
@@ -346,59 +304,6 @@ class Disk:
         """Return true if any row fails its checksum. This reads all rows."""
         return any(not records.is_intact(row) for row in self.rows.values())
 
-    def _find_orphaned_rows(self, request: FindOrphanedRows) -> FindOrphanedRowsResult:
-        others = [row_key for row_key in self.rows if row_key[0] not in request.keyspaces]
-        found = [row_key for row_key in others if row_key[0] == others[0][0]][: request.rows_max]
-        keyspace = found[0][0] if found else 0
-        return FindOrphanedRowsResult(
-            keyspace, [group for _, group, _ in found], [key for _, _, key in found]
-        )
 
-    def _scan(self, scan: ScanRecords) -> ScanRecordsResult:
-        """Return one page of rows in key order. This sorts all keys of the shard groups."""
-        begin = scan.start if scan.after is None else max(scan.start, scan.after + b"\0")
-        found = sorted(
-            (key, group)
-            for group in dict.fromkeys(scan.groups)
-            for key in {
-                **self._keys.get((scan.keyspace, group), {}),
-                **self._removed_keys.get((scan.keyspace, group), {}),
-            }
-            if key >= begin and (scan.end is None or key < scan.end)
-        )
-        keys: list[bytes] = []
-        rows: list[Row] = []
-        size = 0
-        for index, (key, group) in enumerate(found):
-            row_key = (scan.keyspace, group, key)
-            if index == scan.rows_max:
-                return ScanRecordsResult(keys, rows, found[index - 1][0])
-            if row_key not in self.rows:
-                continue
-            row = strip_values([self.rows[row_key]])[0] if scan.keys_only else self._row(row_key)
-            sized_row = self.rows[row_key] if scan.for_purge else row
-            size += len(key) + (len(sized_row.value or b"") if isinstance(sized_row, Record) else 0)
-            if keys and size > scan.bytes_max:
-                return ScanRecordsResult(keys, rows, keys[-1])
-            keys.append(key)
-            rows.append(row)
-        return ScanRecordsResult(keys, rows, None)
-
-    def _row(self, row_key: RowKey) -> Row:
-        row = self.rows.get(row_key)
-        if row is None or records.is_intact(row):
-            return row
-        return CORRUPT
-
-
-_K = TypeVar("_K")
-_V = TypeVar("_V")
-
-
-def _update(state: dict[_K, _V], changes: dict[_K, _V | None]) -> None:
-    """Apply changes to a dictionary. A value of None removes the entry."""
-    for name, value in changes.items():
-        if value is None:
-            state.pop(name, None)
-        else:
-            state[name] = value
+def _verify(row: Record) -> Row:
+    return row if records.is_intact(row) else CORRUPT

@@ -25,7 +25,8 @@ def recovering(cluster: Cluster, node: str) -> int:
 
 def copy_of(disk: Disk) -> Disk:
     copied = Disk()
-    copied.rows, copied.metadata = dict(disk.rows), dict(disk.metadata)
+    copied.rows.update(disk.rows)
+    copied.metadata = dict(disk.metadata)
     copied.hlc_upper_bound_ms, copied.commits = disk.hlc_upper_bound_ms, disk.commits
     return copied
 

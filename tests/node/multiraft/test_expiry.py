@@ -98,7 +98,7 @@ def test_rows_that_an_outgoing_snapshot_needs_are_not_removed() -> None:
     assert isinstance(lock(b"c", 60_000), Applied)
     nodes.pass_ms(500)
     for disk in nodes.disks.values():
-        stored = {row.value for (*_, key), row in disk.rows.items() if key == b"lock"}  # type: ignore[union-attr]
+        stored = {row.value for (*_, key), row in disk.rows.items() if key == b"lock"}
         assert stored == {b"c"}
 
 

@@ -84,7 +84,7 @@ def test_a_group_with_many_pages_is_purged_completely() -> None:
 
 
 def test_large_values_are_purged_a_few_at_a_time() -> None:
-    value = bytes(limits.storage.REPLACED_BYTES_MAX // 3)
+    value = bytes(limits.storage.REPLACED_BYTES_MAX // 3 - len(b"t0"))  # Keys count too.
     gc = _with_rows([make_record(b"t%d" % i, value, OLD_MS + 1_000, T_OLD, 9) for i in range(7)])
     gc.run_gc("n1")
     assert _remaining_keys(gc.cluster) == []

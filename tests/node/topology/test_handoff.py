@@ -127,7 +127,7 @@ def test_a_corrupt_row_does_not_block_the_handoff() -> None:
 def test_a_row_without_a_readable_key_digest_does_not_block_the_handoff() -> None:
     cluster = blocked_handoff()
     rows = cluster.disks["n3"].rows
-    rows[next(iter(rows))] = CORRUPT
+    rows[next(iter(rows))] = CORRUPT  # type: ignore[assignment]
     finish(cluster)
     assert not rows
 
