@@ -49,7 +49,9 @@ class Disk:
     """The in-memory disk of one node, with its rows and its metadata entries."""
 
     def __init__(self) -> None:
-        self._store = SortedRows(lambda row: row if is_intact(row) else CORRUPT)
+        self._store = SortedRows(
+            lambda row: row if isinstance(row, Record) and is_intact(row) else CORRUPT
+        )
         self.rows = self._store.rows
         self.metadata: dict[str, bytes] = {}
         self.hlc_upper_bound_ms = 0
