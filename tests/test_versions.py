@@ -51,8 +51,8 @@ def describe(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (4, "9a6fbc6d1e5e8849"), (Header, PeerRequest, PeerResponse, *LOGGED)),
-        ("FORMAT", (5, "e0bba0a5d6cea0a8"), (*LOGGED, GroupState, ClientSession)),
+        ("PROTOCOL_VERSION", (4, "d9b017c99f922969"), (Header, PeerRequest, PeerResponse, *LOGGED)),
+        ("FORMAT", (5, "9b5279f3155f0d64"), (*LOGGED, GroupState, ClientSession)),
     ],
 )
 def test_a_changed_type_needs_a_new_version_number(

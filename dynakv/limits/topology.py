@@ -57,6 +57,10 @@ UNKNOWN_KEYSPACE_REQUESTS_MAX: Final = 1_000
 # to be persisted.
 QUEUED_CHANGES_MAX: Final = 16
 
+# If a peer supplies no valid layout for the epoch that it reports, that epoch is ignored for this
+# long. The layout is then fetched again, because it may have been damaged only in transit.
+REJECTED_LAYOUT_RETRY_MS: Final = 10_000
+
 # Rows of dropped keyspaces that one transaction removes.
 CLEANUP_ROWS_MAX: Final = 1_000
 

@@ -58,7 +58,9 @@ from dynakv.node.messages.effects import Effect, Now
 from dynakv.node.messages.membership import MembershipRequest
 from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
+    FailureReason,
     Header,
+    PeerFailure,
     PeerRequest,
 )
 from dynakv.node.messages.raft import (
@@ -87,6 +89,7 @@ from dynakv.node.repair.under_replication import UnderReplicationAlarm
 from dynakv.node.replica.gc_fence import GCFenceService
 from dynakv.node.replica.purge import Purger
 from dynakv.node.replica.replica import Replica
+from dynakv.node.replica.watermarks import highest_watermark
 from dynakv.node.request.timestamps import TimestampAllocator
 from dynakv.node.request.unknown_keyspace import UnknownKeyspaceResolver
 from dynakv.node.request.validation import validate_request
@@ -280,7 +283,12 @@ class Node:
     def handle_response(self, call_id: int, response: object, now: Now) -> None:
         """Process the response to a `SendRequest`. It is dropped if the request was cancelled."""
         self._set_time(now)
-        self._ctx.peers.handle_response(call_id, response)
+        ctx = self._ctx
+        watermark = highest_watermark(response)
+        if watermark and ctx.clock.is_in_future(watermark):
+            ctx.metrics.rejected_timestamps += 1
+            response = PeerFailure(FailureReason.RECOVERING)
+        ctx.peers.handle_response(call_id, response)
 
     def tick(self, now: Now) -> None:
         """Run the timers that are due."""

@@ -13,7 +13,8 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.codec.layout import encode_member_changes
-from dynakv.core.topology.layout import Layout, Member, MemberChange, decode
+from dynakv.core.topology.layout import Layout, Member, MemberChange
+from dynakv.core.topology.validation import decode_verified
 from dynakv.errors import PeerError, RefusedError
 from dynakv.node.messages.peer import PROTOCOL_VERSION
 from dynakv.v1 import cluster_pb2_grpc, node_internal_pb2_grpc, ring_changes_pb2, ring_pb2
@@ -70,9 +71,9 @@ async def request_join(
         except grpc.aio.AioRpcError as error:
             return _describe_error(address, error)
     try:
-        return JoinResponse(decode(response.layout), response.waits_for)
+        return JoinResponse(decode_verified(response.layout), response.waits_for)
     except msgspec.DecodeError as error:
-        raise PeerError(f"{address} returned a layout that cannot be decoded: {error}") from None
+        raise PeerError(f"{address} returned an invalid layout: {error}") from None
 
 
 async def fetch_identity(address: str, timeout_s: float) -> tuple[str, int]:

@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec import msgpack
 
-from dynakv.core.topology.layout import Keyspace, Layout
+from dynakv.core.topology.layout import Keyspace, Layout, NodeId
 
 # Per group: the leaves of its Merkle tree, saved while the group received no writes.
 MERKLE_CHECKPOINT: Final = "merkle_checkpoint"
@@ -47,6 +47,8 @@ FORMER_CLUSTERS: Final = "former_clusters"
 
 # The current layout, encoded, if it differs from the one with which the directory was created.
 LAYOUT: Final = "layout"
+# The keyspaces that may have rows in this directory, and the peers that may have hints in it.
+STORED_KEYSPACES: Final = "stored_keyspaces"
 # The directory was restored from a snapshot, so the node may have applied a newer layout before.
 # Until it has heard from all members, it must not assume that an unknown keyspace is new and empty.
 RESTORED: Final = "restored"
@@ -85,6 +87,17 @@ def group_key(kind: str, keyspace: int, group: int) -> str:
 def peer_key(kind: str, node_id: str) -> str:
     """Return the key of the metadata entry of this kind for a peer."""
     return f"{kind}/{node_id}"
+
+
+def stored_keyspaces(entries: Mapping[str, bytes]) -> tuple[dict[int, int], list[NodeId]]:
+    """Return the keyspaces that may have rows on this node, and the peers that may have hints.
+
+    The keyspaces are a mapping from the keyspace ID to `Keyspace.number`.
+    """
+    value = entries.get(STORED_KEYSPACES)
+    if value is None:
+        return {}, []
+    return msgpack.decode(value, type=tuple[dict[int, int], list[NodeId]])
 
 
 def former_clusters(entries: Mapping[str, bytes]) -> dict[int, int]:

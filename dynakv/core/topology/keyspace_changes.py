@@ -5,7 +5,8 @@ members and the placement of the other keyspaces are unchanged, so requests for 
 whichever of the two layouts a node has.
 
 A keyspace's name can be reused after a drop, but its ID never is. The mode, replicas, groups and
-hash_tags settings cannot be changed after creation.
+hash_tags settings cannot be changed after creation. A drop is recorded in `Layout.dropped`, and
+nodes delete a keyspace's rows only because of that record.
 """
 
 import re
@@ -116,18 +117,32 @@ def apply_keyspace_change(
     """
     epoch = layout.epoch + 1
     by_name = {k.settings.name: k for k in layout.keyspaces}
+    dropped = layout.dropped
     match change:
         case CreateKeyspace():
             settings = change.settings
+            used = [*(k.number for k in layout.keyspaces), *(last for _, last in dropped)]
             by_name[settings.name] = topology_layout.place_keyspace(
-                layout.members, settings, keyspace_id, epoch
+                layout.members, settings, keyspace_id, epoch, max(used) + 1
             )
         case AlterKeyspace():
             old = by_name[change.keyspace]
             by_name[change.keyspace] = replace(old, settings=_alter_settings(old.settings, change))
         case DropKeyspace():
-            del by_name[change.keyspace]
-    return replace(layout, epoch=epoch, keyspaces=tuple(by_name[name] for name in sorted(by_name)))
+            dropped = _add_to_ranges(dropped, by_name.pop(change.keyspace).number)
+    keyspaces = tuple(by_name[name] for name in sorted(by_name))
+    return replace(layout, epoch=epoch, keyspaces=keyspaces, dropped=dropped)
+
+
+def _add_to_ranges(ranges: tuple[tuple[int, int], ...], number: int) -> tuple[tuple[int, int], ...]:
+    """Add a number to ascending (first, last) ranges, and merge the ranges that become adjacent."""
+    merged: list[tuple[int, int]] = []
+    for first, last in sorted((*ranges, (number, number))):
+        if merged and merged[-1][1] + 1 == first:
+            merged[-1] = (merged[-1][0], last)
+        else:
+            merged.append((first, last))
+    return tuple(merged)
 
 
 def check_layout_size(layout: Layout) -> Failure | None:

@@ -11,6 +11,9 @@ The cluster ID and the IDs of the initial keyspaces are hashes of the member lis
 name, so all members compute the same first layout independently. Later keyspaces get random IDs.
 Only a keyspace's defaults and its Redis database number can be changed after its creation (see
 `core/topology/keyspace_changes.py`).
+
+An encoded layout starts with its *digest*, a hash of the rest. The node that creates a layout
+computes the digest, and `decode` verifies it wherever the layout is loaded or received.
 """
 
 from collections import Counter
@@ -20,7 +23,7 @@ from typing import NewType
 
 from msgspec import UNSET, DecodeError, Struct, UnsetType, msgpack
 from msgspec.structs import replace
-from xxhash import xxh3_64_intdigest
+from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
 from dynakv import limits
 from dynakv.core.topology import ring
@@ -31,6 +34,7 @@ KeyspaceId = NewType("KeyspaceId", int)
 
 DEFAULT_KEYSPACE = "default"
 META_NAME = "(meta)"  # shown to operators; it is not a valid keyspace name
+_DIGEST_BYTES = 8
 
 
 class Mode(Enum):
@@ -164,6 +168,9 @@ class Keyspace(Struct, frozen=True):
     # For a Raft keyspace: the members with which each group was bootstrapped. It is empty until the
     # first group moves (see `node/multiraft/startup.py`).
     initial_members: tuple[tuple[NodeId, ...], ...] = ()
+    # Keyspaces are numbered from 1 in the order of their creation, and `Layout.dropped` refers to
+    # these numbers. The meta group has number 0.
+    number: int = 0
 
 
 class Destination(Struct, frozen=True, array_like=True):
@@ -215,6 +222,19 @@ class Layout(Struct, frozen=True):
     # The IDs of the meta groups that were replaced by a re-bootstrap, each with the newest epoch
     # that was known at that time.
     lost_meta_groups: tuple[tuple[KeyspaceId, int], ...] = ()
+    # The numbers of all keyspaces that were ever dropped, as ascending (first, last) ranges. Two
+    # ranges are always separated by an existing keyspace, so there is at most one range more than
+    # there are keyspaces.
+    dropped: tuple[tuple[int, int], ...] = ()
+
+    def has_dropped(self, keyspace_id: int, number: int) -> bool:
+        """Return True if this layout records that a keyspace was dropped or a meta group replaced.
+
+        Only such a record permits deleting a keyspace's rows. Its absence from the layout does not.
+        """
+        return any(first <= number <= last for first, last in self.dropped) or any(
+            lost == keyspace_id for lost, _ in self.lost_meta_groups
+        )
 
     def has_majority_without(self, unavailable: Collection[NodeId]) -> bool:
         """Return True if a majority of the members is left without the `unavailable` ones.
@@ -250,7 +270,7 @@ class Layout(Struct, frozen=True):
 
     def digest(self) -> int:
         """Return a 64-bit hash of the layout, which nodes compare to detect conflicting layouts."""
-        return xxh3_64_intdigest(encode(self))
+        return xxh3_64_intdigest(msgpack.encode(self))
 
 
 def first_layout(
@@ -272,8 +292,8 @@ def first_layout(
         cluster_id=cluster_id,
         members=tuple(members),
         keyspaces=tuple(
-            place_keyspace(members, named[name], _initial_keyspace_id(named[name], identity), 1)
-            for name in sorted(named)
+            place_keyspace(members, settings, _initial_keyspace_id(settings, identity), 1, number)
+            for number, (_, settings) in enumerate(sorted(named.items()), start=1)
         ),
         meta=new_meta_group(members, meta_id, 1),
         name=name,
@@ -289,11 +309,16 @@ def _initial_keyspace_id(settings: KeyspaceSettings, identity: bytes) -> Keyspac
 
 
 def place_keyspace(
-    members: Sequence[Member], settings: KeyspaceSettings, keyspace_id: KeyspaceId, epoch: int
+    members: Sequence[Member],
+    settings: KeyspaceSettings,
+    keyspace_id: KeyspaceId,
+    epoch: int,
+    number: int,
 ) -> Keyspace:
     """Return a new keyspace with its shard groups placed on `members`.
 
-    `epoch` is the epoch of the layout that will first contain the keyspace.
+    `epoch` is the epoch of the layout that will first contain the keyspace, and `number` is its
+    position in the order of creation.
     """
     n = min(settings.replicas, sum(m.weight > 0 for m in members))
     read_quorum, write_quorum = quorums_of(n)
@@ -310,6 +335,7 @@ def place_keyspace(
         ),
         epoch=epoch,
         oldest_accepted_epoch=epoch,
+        number=number,
     )
 
 
@@ -356,14 +382,22 @@ def quorums_of(n: int) -> tuple[int, int]:
 
 
 def encode(layout: Layout) -> bytes:
-    """Serialise a layout as MessagePack. Equal layouts produce equal bytes."""
-    return msgpack.encode(layout)
+    """Serialise a layout as its digest and MessagePack. Equal layouts produce equal bytes."""
+    content = msgpack.encode(layout)
+    return xxh3_64_digest(content) + content
 
 
 def decode(raw: bytes) -> Layout:
-    """Deserialise a layout. Raises `msgspec.DecodeError` if `raw` is not an encoded layout."""
+    """Verify the digest of an encoded layout, and deserialise it.
+
+    Raises:
+        msgspec.DecodeError: `raw` does not match its digest, or is not an encoded layout.
+    """
+    content = raw[_DIGEST_BYTES:]
+    if raw[:_DIGEST_BYTES] != xxh3_64_digest(content):
+        raise DecodeError("the content does not match its digest")
     try:
-        return msgpack.decode(raw, type=Layout)
+        return msgpack.decode(content, type=Layout)
     except RecursionError:
         raise DecodeError("the data is nested too deeply") from None
 

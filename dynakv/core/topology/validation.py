@@ -1,23 +1,46 @@
-"""Check a layout that another process has sent, before the node stores and applies it.
+"""Verify a layout that was loaded from disk or sent by another process, before it is used.
 
 A node relies on the invariants of a layout without testing them again. A stored layout that breaks
-one of them would stop the node, and would stop it again after every restart. The checks cannot
-show that the meta group really committed the layout.
+one of them would stop the node, and would stop it again after every restart. The digest shows that
+a layout is unchanged since its creation. No check can show that the meta group really committed it.
 """
 
 from collections.abc import Iterable
 from itertools import pairwise
 
+from msgspec import DecodeError
+
 from dynakv import limits
 from dynakv.core.address import parse_address
-from dynakv.core.topology.layout import Keyspace, Layout, Member, Mode, NodeId
+from dynakv.core.topology.layout import Keyspace, Layout, Member, Mode, NodeId, decode
+
+
+def decode_verified(raw: bytes) -> Layout:
+    """Decode a layout, and verify its digest and the invariants that need no earlier layout.
+
+    Raises:
+        msgspec.DecodeError: The layout fails a check. The message says which one.
+    """
+    layout = decode(raw)
+    defect = find_layout_defect(layout, layout)
+    if defect is not None:
+        raise DecodeError(defect)
+    return layout
 
 
 def find_layout_defect(layout: Layout, current: Layout) -> str | None:
-    """Return an invariant that `layout` breaks as a successor of `current`, or None."""
+    """Return an invariant that `layout` breaks as a successor of `current`, or None.
+
+    Any number of epochs may lie between the two layouts.
+    """
     if not 1 <= layout.epoch < 1 << 63:
         return f"epoch {layout.epoch} is out of range"
-    return _check_members(layout) or _check_keyspaces(layout, current) or _check_change(layout)
+    return (
+        _check_members(layout)
+        or _check_keyspaces(layout, current)
+        or _check_drops(layout, current)
+        or _check_change(layout)
+    )
 
 
 def _check_members(layout: Layout) -> str | None:
@@ -42,7 +65,21 @@ def _check_keyspaces(layout: Layout, current: Layout) -> str | None:
             return f"keyspace {keyspace.settings.name!r} has invalid settings or replicas"
     for old in current.all_keyspaces:
         if _fixed_settings(by_id.get(old.keyspace_id, old)) != _fixed_settings(old):
-            return f"keyspace {old.settings.name!r} has changed its mode, groups or hash tags"
+            return (
+                f"keyspace {old.settings.name!r} has changed its mode, groups, hash tags or number"
+            )
+    return None
+
+
+def _check_drops(layout: Layout, current: Layout) -> str | None:
+    existing = {keyspace.keyspace_id for keyspace in layout.all_keyspaces}
+    for keyspace in (*current.all_keyspaces, *layout.all_keyspaces):
+        name = keyspace.settings.name
+        is_dropped = layout.has_dropped(keyspace.keyspace_id, keyspace.number)
+        if keyspace.keyspace_id not in existing and not is_dropped:
+            return f"keyspace {name!r} is missing, but the layout does not record a drop"
+        if keyspace.keyspace_id in existing and is_dropped:
+            return f"keyspace {name!r} exists, but the layout records a drop"
     return None
 
 
@@ -102,6 +139,6 @@ def _has_groups(keyspace: Keyspace, groups: Iterable[int]) -> bool:
     return all(0 <= group < keyspace.settings.groups for group in groups)
 
 
-def _fixed_settings(keyspace: Keyspace) -> tuple[Mode, int, bool]:
+def _fixed_settings(keyspace: Keyspace) -> tuple[Mode, int, bool, int]:
     settings = keyspace.settings
-    return settings.mode, settings.groups, settings.hash_tags
+    return settings.mode, settings.groups, settings.hash_tags, keyspace.number

@@ -7,7 +7,7 @@ settings. It also carries the data for `node/membership/rollback_detection.py` a
 """
 
 from dynakv import limits
-from dynakv.core.topology.layout import NodeId, encode
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.membership.max_downtime import DowntimeCheck
 from dynakv.node.membership.rollback_detection import RollbackDetector
 from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
@@ -158,7 +158,7 @@ class Heartbeat:
         ):
             until_ms = ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms
             ctx.runtime.send_request(
-                peer, PushLayoutRequest(encode(ctx.topology.layout)), until_ms, lambda _: None
+                peer, PushLayoutRequest(ctx.topology.encoded_layout), until_ms, lambda _: None
             )
 
     def _record_response(self, peer: NodeId, response: PeerHeartbeatResponse, sent_ms: int) -> None:

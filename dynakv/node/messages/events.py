@@ -15,8 +15,10 @@ WARNINGS: Final = frozenset(
         "data_loss_detected",
         "disk_almost_full",
         "disk_full",
+        "gc_fence_lowered",
         "hint_store_full",
         "layout_conflict",
+        "layout_rejected",
         "meta_group_rebootstrapped",
         "peer_incompatible",
         "raft_group_stopped",
@@ -25,5 +27,6 @@ WARNINGS: Final = frozenset(
         "raft_snapshot_corrupt",
         "recovering",
         "under_replicated_version",
+        "unknown_rows_kept",
     }
 )

@@ -388,10 +388,20 @@ class RaftHost:
                 self.on_leader_change(group.id)
 
     def stop_stale_members(self, stale: StaleMembers, reason: str) -> None:
-        """Stop local Raft members that a peer reports as removed or as having lost their data."""
+        """Stop local Raft members that a peer reports as removed or as having lost their data.
+
+        A removal is expected if the group has moved to other nodes, and `MemberRemoval` then
+        deletes the member. A node with an outdated layout cannot tell whether the group has moved,
+        so it waits for the peer to repeat the report. The peer drops its messages meanwhile.
+        """
+        topology = self._ctx.topology
+        if topology.newest_epoch > topology.layout.epoch:
+            return
         for keyspace, number, member in stale:
-            group = self.groups.get((keyspace, number))
-            if group is not None and group.raft.member.id == member:
+            group, placement = self.groups.get((keyspace, number)), self.placement(keyspace)
+            if group is None or placement is None or not placement.is_replica[number]:
+                continue
+            if group.raft.member.id == member:
                 self._stop_member(group, reason, lost_state=True)
 
     # --- time --------------------------------------------------------------------------------

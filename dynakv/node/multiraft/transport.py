@@ -128,7 +128,9 @@ class RaftTransport:
                 self._report_unreachable(batch)
             elif isinstance(response, RaftBatchResponse) and response.stale_members:
                 self._on_stale_members(
-                    response.stale_members, "this node's data directory was lost"
+                    response.stale_members,
+                    "a peer reports that this replica was removed from the Raft group, or that"
+                    " it was created in an earlier data directory",
                 )
 
         election_ms = limits.raft.ELECTION_TICKS * self._config.raft_tick_ms

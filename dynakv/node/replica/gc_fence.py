@@ -9,6 +9,10 @@ A new fence is rejected if it is more recent than half of this node's GC grace p
 the sender's clock or settings are wrong, and the fence would block recent writes. A new watermark
 is rejected if this replica's fence is below it, because the replica then did not take part in the
 GC attempt that established the watermark.
+
+A node that gains a shard group sets the group's fence from its own clock (`node/topology/sync.py`),
+possibly before the peers have confirmed that clock. Once they have, the node lowers any fence that
+lies in the future, because such a fence would reject every write.
 """
 
 from collections.abc import Callable
@@ -50,6 +54,18 @@ class GCFenceService:
         self._ctx = ctx
         self._on_watermark_raised = on_watermark_raised
         ctx.store.gc_watermarks.subscribe(self._schedule_adoption)
+        self._lower_future_fences()
+
+    def _lower_future_fences(self) -> None:
+        ctx = self._ctx
+        if not ctx.clock.monitor.ever_in_sync:
+            retry_ms = ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms
+            ctx.runtime.call_at(retry_ms, self._lower_future_fences)
+            return
+        entries = ctx.store.gc_watermarks.lower_fences(ctx.clock.is_in_future, gc_cutoff_max(ctx))
+        if entries:
+            ctx.runtime.log_event("gc_fence_lowered", groups=len(entries))
+            ctx.runtime.send_request(STORE, PutMetadata(entries), 0, lambda _: None)
 
     def raise_fences(self, message: GCFenceRequest, respond: Respond) -> None:
         """Make shard groups reject new writes at or below the request's cutoff, for tombstone GC.
@@ -63,7 +79,7 @@ class GCFenceService:
         if placement is None:
             return
         keyspace = placement.keyspace_id
-        cutoff_max = make_timestamp(ctx.clock.wall_now_ms() - ctx.config.gc_grace_ms // 2)
+        cutoff_max = gc_cutoff_max(ctx)
         accepted: list[bool] = []
         changed: dict[str, bytes | None] = {}
         for group in message.groups:
@@ -179,6 +195,11 @@ class GCFenceService:
         ctx = self._ctx
         is_replica = placement.replicates(group)
         return is_replica and (placement.keyspace_id, group) not in ctx.store.recovering
+
+
+def gc_cutoff_max(ctx: Context) -> int:
+    """Return the highest GC fence that this node accepts now, as an HLC timestamp."""
+    return make_timestamp(ctx.clock.wall_now_ms() - ctx.config.gc_grace_ms // 2)
 
 
 def push_watermark(

@@ -9,13 +9,32 @@ are two exceptions while the group's replica set is changing:
 * While the surviving replicas merge their data after an unsafe recovery
   (`core/topology/unsafe_recovery.py`), each may lack rows that another one has. They report 0
   for absent keys only.
+
+A reader relies on the watermarks that it receives, so it discards a response whose watermark lies
+in the future. Such a watermark would hide the rows of all other replicas.
 """
 
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 from dynakv.core.topology.layout import NodeId
+from dynakv.node.messages.repair import KeyDigestsResponse, MerkleCompareResponse
+from dynakv.node.messages.replica import ReplicaReadResponse, ReplicaScanResponse
 from dynakv.node.state.local_store import LocalStore
 from dynakv.node.state.placement import Placement
+
+_RESPONSES_WITH_WATERMARKS: Final = (
+    ReplicaReadResponse,
+    ReplicaScanResponse,
+    MerkleCompareResponse,
+)
+
+
+def highest_watermark(response: object) -> int:
+    """Return the highest GC watermark in a response of any type, or 0 if it has none."""
+    if isinstance(response, _RESPONSES_WITH_WATERMARKS):
+        return max(response.watermarks) if response.watermarks else 0
+    return response.watermark if isinstance(response, KeyDigestsResponse) else 0
 
 
 def watermarks_for_keys(

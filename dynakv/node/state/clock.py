@@ -1,7 +1,7 @@
 """The node's hybrid logical clock, the monitor of its wall clock, and the ID in its writes."""
 
 from dynakv.core.clock_monitor import ClockMonitor
-from dynakv.core.hlc import HybridClock
+from dynakv.core.hlc import HybridClock, wall_ms_of
 from dynakv.core.store.operations import PersistedState
 from dynakv.node.state.runtime import Runtime
 
@@ -32,6 +32,15 @@ class Clock:
     def wall_now_ms(self) -> int:
         """Return the Unix time to use for timestamps and expiry, as the clock monitor gives it."""
         return self.monitor.wall_now_ms(self._runtime.now.mono_ms)
+
+    def is_in_future(self, timestamp: int) -> bool:
+        """Return True if no node with a correct clock can have reached an HLC timestamp yet.
+
+        The HLC counts as well as the wall clock, because all wall clocks may have been set back.
+        The result is False until the peers have confirmed this node's clock.
+        """
+        now_ms = max(self.wall_now_ms(), wall_ms_of(self.hlc.last))
+        return self.monitor.ever_in_sync and timestamp > self.hlc.latest_accepted(now_ms)
 
     def use_new_writer_id(self) -> None:
         """Switch to a new writer ID for this node's writes, because the node has lost data.

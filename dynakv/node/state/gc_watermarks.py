@@ -1,8 +1,8 @@
 """The GC fence and the GC watermark of each shard group on this node.
 
 Tombstone GC must ensure that a deleted key cannot come back once its tombstone has been purged. It
-uses two HLC timestamps per group. Both start at 0, never decrease, and are stored as metadata
-entries (`GC_STATE` in `core/store/metadata.py`).
+uses two HLC timestamps per group. Both start at 0 and are stored as metadata entries (`GC_STATE` in
+`core/store/metadata.py`). They never decrease, except for a fence that came from a wrong clock.
 
 * The GC fence keeps old writes out. A record has two registers, its value and its expiry, each with
   its own timestamp. The replica rejects a register at or below the fence unless it already has that
@@ -197,6 +197,21 @@ class GCWatermarks:
             return None
         self._set_in_list(self._fence_lists, keyspace, group, fence)
         return self._set_state(keyspace, group, GCState(fence, state.watermark, state.purged))
+
+    def lower_fences(self, is_wrong: Callable[[int], bool], fence: int) -> dict[str, bytes | None]:
+        """Lower each GC fence for which `is_wrong` is true to `fence`, or to its group's watermark.
+
+        Returns the metadata entries that the caller must write to disk.
+        """
+        entries: dict[str, bytes | None] = {}
+        for (keyspace, group), state in list(self._states.items()):
+            lowered = max(fence, state.watermark)
+            if is_wrong(state.fence) and lowered < state.fence:
+                self._set_in_list(self._fence_lists, keyspace, group, lowered)
+                entries[metadata.group_key(metadata.GC_STATE, keyspace, group)] = self._set_state(
+                    keyspace, group, GCState(lowered, state.watermark, state.purged)
+                )
+        return entries
 
     def request_watermark(self, keyspace: int, group: int, watermark: int) -> bytes | None:
         """Start raising the timestamp up to which a shard group's tombstones may be purged.

@@ -7,7 +7,7 @@ read it.
 
 from collections.abc import Callable
 
-from dynakv.core.topology.layout import Keyspace, Layout, NodeId
+from dynakv.core.topology.layout import Keyspace, Layout, NodeId, encode
 from dynakv.node.state.placement import Placement
 
 
@@ -18,6 +18,7 @@ class Topology:
 
     Attributes:
         layout: The current layout. It is always durable on this node.
+        encoded_layout: `layout` with its digest, as the node sends it to peers.
         layout_digest: The digest of `layout`.
         by_id: The placement of every keyspace by its ID, including the meta group's keyspace.
         by_name: The placement of every keyspace that clients can use, by its name.
@@ -30,6 +31,7 @@ class Topology:
         """Start with the layout that was read from the data directory of node `node_id`."""
         self._node_id = node_id
         self.layout = layout
+        self.encoded_layout = encode(layout)
         self.layout_digest = layout.digest()
         self.newest_epoch = layout.epoch
         self.restored = restored
@@ -100,6 +102,7 @@ class Topology:
         """Replace the layout. Use `Context.apply_layout`, which also updates the other state."""
         assert layout.epoch > self.layout.epoch
         self.layout = layout
+        self.encoded_layout = encode(layout)
         self.layout_digest = layout.digest()
         self.observe_epoch(layout.epoch)
         self._build_placements()

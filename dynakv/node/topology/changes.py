@@ -139,7 +139,7 @@ class LayoutChanges:
             case PushLayoutRequest():
                 self._layouts.receive(message.layout, respond)
             case FetchLayoutRequest():
-                respond(FetchLayoutResponse(encode(self._ctx.topology.layout)))
+                respond(FetchLayoutResponse(self._ctx.topology.encoded_layout))
 
     # --- executing changes -------------------------------------------------------------------
 

@@ -45,6 +45,7 @@ from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.repair import KeyDigestsRequest, KeyDigestsResponse
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
+from dynakv.node.replica.gc_fence import gc_cutoff_max
 from dynakv.node.replica.purge import purge_rows
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
@@ -309,15 +310,17 @@ class _PageHandoff:
         """Mark the rows that the replica did not accept, so that they are not deleted here.
 
         A row that it rejected as too old for tombstone GC (`GC_FENCED`) is obsolete, and is
-        deleted.
+        deleted. If the row is too recent for any GC, the fence is wrong and the row stays.
         """
         if isinstance(response, PeerFailure):
             self._handoff.schedule_next_page(failed=True)
             return
         assert isinstance(response, ReplicaWriteResponse)
         outcomes = response.statuses or [KeyStatus.OK] * len(records)
+        cutoff_max = gc_cutoff_max(self._ctx)
         for record, outcome in zip(records, outcomes, strict=True):
-            if outcome not in (KeyStatus.OK, KeyStatus.GC_FENCED):
+            is_old = 0 < record.value_time <= cutoff_max or 0 < record.expiry_time <= cutoff_max
+            if outcome is not KeyStatus.OK and not (outcome is KeyStatus.GC_FENCED and is_old):
                 self._keys_to_keep[record.key] = None
         self._finish_replica()
 

@@ -17,6 +17,8 @@ layout cannot change, but nothing else is affected.
 from collections.abc import Callable
 from functools import partial
 
+from msgspec import DecodeError
+
 from dynakv.core.raft.member import Role
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Applied, OperationResult, RaftCommand
@@ -164,9 +166,15 @@ class MetaGroup:
         raw = None if record is None else record.value
         if raw is None:
             self._on_layout_applied(term, 0)
-        else:
+            return
+        try:
             epoch = decode(raw).epoch
-            self._layouts.receive(raw, lambda _: self._on_layout_applied(term, epoch))
+        except DecodeError as error:
+            self._layouts.log_rejection(str(error))
+            self._reading = False
+            self._schedule_catch_up()
+            return
+        self._layouts.receive(raw, lambda _: self._on_layout_applied(term, epoch))
 
     def _on_layout_applied(self, term: _Term, epoch: int) -> None:
         self._reading = False
@@ -264,10 +272,10 @@ class MetaRebootstrap:
     member that has been admitted no longer reports that ID.
 
     Every node of the cluster must respond, including those outside the meta group. An unreachable
-    node may be the only one that knows a keyspace, and it would delete that keyspace when it
-    received a layout with a higher epoch. Fewer responses would be enough in a large cluster in
-    which few nodes lost data, but that case does not justify a separate rule. A node that is
-    permanently gone has to be started with an empty data directory.
+    node may be the only one that knows a keyspace, and it would have to reject every layout that
+    lacks that keyspace. Fewer responses would be enough in a large cluster in which few nodes lost
+    data, but that case does not justify a separate rule. A node that is permanently gone has to be
+    started with an empty data directory.
     """
 
     def __init__(self, ctx: Context, raft: MultiRaft, layouts: LayoutSync) -> None:

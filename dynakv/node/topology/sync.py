@@ -7,6 +7,11 @@ completes any change whose distribution was interrupted. Gossip messages take ea
 nodes that the meta leader cannot reach (`node/membership/gossip.py`). New layouts are created in
 `node/topology/changes.py`.
 
+A received layout is rejected if it fails its digest or an invariant
+(`core/topology/validation.py`), for example if it lacks a keyspace without recording a drop. The
+epoch of a peer that cannot supply a valid layout for it is ignored for a while, so that one node's
+wrong epoch does not make the others consider their layouts outdated.
+
 A data directory that was restored from a backup may have lost a newer layout. The node therefore
 stays marked as *restored* until enough cluster members have responded since it started, and none
 has a newer layout. While it is marked, it does not assume that a keyspace that is new to it is
@@ -83,6 +88,10 @@ class LayoutSync:
         self._fetching = False
         # The incarnation of each peer whose layout conflicts with this node's.
         self._conflicting_peers: dict[str, int] = {}
+        # For each peer that supplied no valid layout for its epoch: that epoch, and the monotonic
+        # time until which it is ignored.
+        self._ignored_epochs: dict[str, tuple[int, int]] = {}
+        self._logged_rejection = ""
         if ctx.topology.restored:
             ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._poll_restored_single_node)
 
@@ -101,13 +110,14 @@ class LayoutSync:
     def handle_header(self, header: Header) -> None:
         """Record the cluster metadata version in a peer's message, and fetch newer metadata."""
         ctx = self._ctx
-        if self._has_conflicting_layout(header):
+        if self._has_rejected_layout(header):
             return
+        progressed = ctx.peers.record_epoch(header.node_id, header.incarnation, header.epoch)
         if header.epoch > ctx.topology.layout.epoch:
             ctx.topology.observe_epoch(header.epoch)
-            if header.epoch > self._newest_epoch:
-                self._fetch_from(header.node_id)
-        if ctx.peers.record_epoch(header.node_id, header.incarnation, header.epoch):
+        if self.peer_has_epoch(header.node_id, self._newest_epoch + 1):
+            self._fetch_from(header.node_id)
+        if progressed:
             self.on_peer_progress()
         if ctx.topology.restored:
             self._clear_restored_if_confirmed()
@@ -120,11 +130,14 @@ class LayoutSync:
         """
         if (
             header.cluster_id == self._ctx.topology.layout.cluster_id
-            and not self._has_conflicting_layout(header)
+            and not self._has_rejected_layout(header)
         ):
             self._ctx.topology.observe_epoch(header.epoch)
 
-    def _has_conflicting_layout(self, header: Header) -> bool:
+    def _has_rejected_layout(self, header: Header) -> bool:
+        epoch, until_ms = self._ignored_epochs.get(header.node_id, (0, 0))
+        if header.epoch == epoch and self._ctx.runtime.now.mono_ms < until_ms:
+            return True
         return self._conflicting_peers.get(header.node_id) == header.incarnation
 
     def lagging_members(self) -> list[str]:
@@ -189,11 +202,12 @@ class LayoutSync:
         if self._fetching:
             return
         self._fetching = True
+        claimed_epoch = ctx.peers[peer].epoch or 0
 
         def on_response(response: object) -> None:
             self._fetching = False
             if isinstance(response, FetchLayoutResponse):
-                self.receive(response.layout, partial(self._check_for_conflict, peer))
+                self.receive(response.layout, partial(self._on_fetched, peer, claimed_epoch))
                 return
             tried = (*failed, peer)
             for other in ctx.peers.ids:
@@ -209,17 +223,25 @@ class LayoutSync:
             on_response,
         )
 
-    def _check_for_conflict(self, peer: str, response: PeerResponse) -> None:
-        """If a peer's cluster metadata was rejected as conflicting, log that and stop fetching it.
-
-        The peer's metadata versions are ignored until its data directory is replaced or restored.
-        """
+    def _on_fetched(self, peer: str, claimed_epoch: int, response: PeerResponse) -> None:
+        """Discard the epoch that a peer has claimed, unless its layout has confirmed that epoch."""
         ctx = self._ctx
-        if response != PeerFailure(FailureReason.CLUSTER_MISMATCH) or ctx.peers[peer].epoch is None:
+        if ctx.peers[peer].epoch is None or response == PeerFailure(FailureReason.OVERLOADED):
             return
-        self._conflicting_peers[peer] = ctx.peers[peer].incarnation
+        if response == PeerFailure(FailureReason.CLUSTER_MISMATCH):
+            self._record_conflict(peer)
+        elif self.epoch < claimed_epoch:
+            until_ms = ctx.runtime.now.mono_ms + limits.topology.REJECTED_LAYOUT_RETRY_MS
+            self._ignored_epochs[peer] = (claimed_epoch, until_ms)
+        else:
+            return
         ctx.peers.clear_epoch(peer)
         ctx.topology.reset_newest_epoch(ctx.peers.newest_epoch())
+
+    def _record_conflict(self, peer: str) -> None:
+        """Ignore a peer's epochs until its data directory is replaced or restored, and log that."""
+        ctx = self._ctx
+        self._conflicting_peers[peer] = ctx.peers[peer].incarnation
         ctx.runtime.log_event(
             "layout_conflict",
             peer=peer,
@@ -237,7 +259,8 @@ class LayoutSync:
         ctx = self._ctx
         try:
             layout = topology_layout.decode(raw)
-        except msgspec.DecodeError:
+        except msgspec.DecodeError as error:
+            self.log_rejection(str(error))
             respond(PeerFailure(FailureReason.UNSUPPORTED))
             return
         compatible = layout.cluster_id == ctx.topology.layout.cluster_id
@@ -249,12 +272,19 @@ class LayoutSync:
             respond(PeerFailure(FailureReason.CLUSTER_MISMATCH))
         elif layout.epoch <= self.epoch:
             respond(PushLayoutResponse(self.epoch))
-        elif find_layout_defect(layout, ctx.topology.layout) is not None:
+        elif (defect := find_layout_defect(layout, ctx.topology.layout)) is not None:
+            self.log_rejection(f"in layout {layout.epoch}, {defect}")
             respond(PeerFailure(FailureReason.UNSUPPORTED))
         elif len(self._persist_queue) >= limits.topology.QUEUED_CHANGES_MAX:
             respond(PeerFailure(FailureReason.OVERLOADED))
         else:
             self.install(layout, lambda: respond(PushLayoutResponse(self.epoch)))
+
+    def log_rejection(self, reason: str) -> None:
+        """Log that a received layout is invalid, unless the last one had the same defect."""
+        if reason != self._logged_rejection:
+            self._logged_rejection = reason
+            self._ctx.runtime.log_event("layout_rejected", reason=reason)
 
     def install(self, layout: Layout, callback: Callable[[], None]) -> None:
         """Persist and apply new cluster metadata, unless it is outdated by then. Then call back."""
@@ -279,6 +309,7 @@ class LayoutSync:
                         _metadata_keys(metadata.RECOVERING, suspect_groups),
                         _RESTORED_REASON.encode(),
                     ),
+                    **self.cleanup.record_keyspaces(layout),
                     **self._former_group_markers(layout),
                     **self._raise_gc_fences(layout),
                 }

@@ -1,14 +1,20 @@
 """Tests of the checks on a layout that another process has sent."""
 
+from random import Random
 from typing import Any
 
 import pytest
+from msgspec import DecodeError
 from msgspec.structs import replace
 
 from dynakv.core.topology.changes import ChangeRing
-from dynakv.core.topology.keyspace_changes import DropKeyspace
-from dynakv.core.topology.layout import Layout, Mode
-from dynakv.core.topology.validation import find_layout_defect
+from dynakv.core.topology.keyspace_changes import (
+    CreateKeyspace,
+    DropKeyspace,
+    apply_keyspace_change,
+)
+from dynakv.core.topology.layout import KeyspaceId, KeyspaceSettings, Layout, Mode, encode
+from dynakv.core.topology.validation import decode_verified, find_layout_defect
 from tests.core.topology.test_changes import LAYOUT, NEW, after
 
 MOVING = after(LAYOUT, ChangeRing((NEW,), apply=True))
@@ -47,8 +53,32 @@ def test_the_layouts_of_real_changes_have_no_defect() -> None:
         (with_keyspace(placement=FIRST.placement[1:]), "invalid settings"),
         (with_keyspace(placement=(("x",),) * 4), "invalid settings"),
         (with_keyspace(settings=replace(FIRST.settings, mode=Mode.RAFT)), "changed its mode"),
+        (replace(LAYOUT, keyspaces=(FIRST,)), "does not record a drop"),
+        (with_keyspace(keyspace_id=FIRST.keyspace_id ^ 1), "does not record a drop"),
+        (replace(LAYOUT, dropped=((SECOND.number, SECOND.number),)), "records a drop"),
+        (with_keyspace(number=9), "hash tags or number"),
         (with_destination(groups=(4,), replicas=((),), original_replicas=((),)), "do not exist"),
     ],
 )
 def test_a_broken_invariant_is_found(layout: Layout, defect: str) -> None:
     assert defect in (find_layout_defect(layout, LAYOUT) or "")
+
+
+def test_every_flipped_bit_of_an_encoded_layout_is_detected() -> None:
+    raw = encode(LAYOUT)
+    assert decode_verified(raw) == LAYOUT
+    for bit in range(8 * len(raw)):
+        flipped = (int.from_bytes(raw, "big") ^ 1 << bit).to_bytes(len(raw), "big")
+        with pytest.raises(DecodeError, match="digest"):
+            decode_verified(flipped)
+
+
+def test_the_record_of_drops_stays_small_and_is_valid_for_every_earlier_layout() -> None:
+    random, history = Random(1), [LAYOUT]
+    for step in range(1, 300):
+        layout, name = history[-1], f"k{random.randrange(6)}"
+        create = CreateKeyspace(KeyspaceSettings(name, groups=1))
+        change = DropKeyspace(name) if layout.keyspace(name) else create
+        history.append(apply_keyspace_change(layout, change, KeyspaceId(step)))
+        assert len(history[-1].dropped) <= len(history[-1].keyspaces) + 1
+    assert [find_layout_defect(history[-1], earlier) for earlier in history] == [None] * 300

@@ -1,5 +1,9 @@
 """Tests that the rows of dropped keyspaces are deleted in small steps, also across restarts."""
 
+from copy import deepcopy
+
+from msgspec import msgpack
+
 from dynakv import limits
 from dynakv.core.record import make_record
 from dynakv.core.statemachine.schema import system_keyspaces
@@ -128,11 +132,61 @@ def test_the_system_keyspaces_of_existing_raft_keyspaces_are_kept() -> None:
             disk.rows[system_keyspace, unloaded, b"kept"] = make_record(
                 b"kept", b"v", 0, 1 << 40, 1
             )
-        disk.rows[7, 0, b"stray"] = make_record(b"stray", b"v", 0, 1 << 40, 1)
     for node in cluster.nodes:
         cluster.restart(node)
     cluster.pass_ms(5 * limits.topology.CLEANUP_PAUSE_MS)
     for disk in cluster.disks.values():
         kept = {where[0] for where in disk.rows if where[2] == b"kept"}
         assert kept == set(system_keyspaces(cluster.keyspace_id))
-        assert [where for where in disk.rows if where[2] == b"stray"] == []
+
+
+def test_rows_are_kept_if_the_layout_lacks_their_keyspace_without_a_drop() -> None:
+    cluster, keyspace = filled_cluster()
+    disk = cluster.disks["n3"]
+    gc_state = metadata.group_key(metadata.GC_STATE, keyspace, 2)
+    disk.metadata[gc_state] = b"\x93\x00\x00\x00"
+    del disk.metadata[metadata.LAYOUT]  # The node starts with the layout from before the creation.
+    cluster.hold("n1")
+    cluster.hold("n2")
+    cluster.restart("n3")
+    cluster.pass_ms(5 * limits.topology.CLEANUP_PAUSE_MS)
+    assert "x" not in cluster.nodes["n3"].context.topology.by_name
+    assert row_counts(cluster, keyspace) == [ROWS] * 3
+    assert gc_state in disk.metadata
+
+
+def test_unknown_rows_are_reported_and_do_not_block_the_cleanup() -> None:
+    cluster, keyspace = filled_cluster()
+    for unknown in (7, (1 << 64) - 1):
+        cluster.disks["n1"].rows[unknown, 0, b"k"] = make_record(b"k", b"v", 0, 1 << 40, 1)
+    cluster.request(DropKeyspace("x"))
+    cluster.pass_ms(5 * limits.topology.CLEANUP_PAUSE_MS)
+    assert row_counts(cluster, keyspace) == [0, 0, 0]
+    assert row_counts(cluster, 7) == row_counts(cluster, (1 << 64) - 1) == [1, 0, 0]
+    assert sum(entry.event == "unknown_rows_kept" for entry in cluster.events) == 2
+
+
+def test_rows_are_deleted_after_a_restore_has_skipped_the_layout_of_the_drop() -> None:
+    cluster, keyspace = filled_cluster()
+    snapshot = deepcopy(cluster.disks["n3"])
+    cluster.request(DropKeyspace("x"))
+    cluster.request(CreateKeyspace(KeyspaceSettings("y", groups=4)))
+    snapshot.metadata[metadata.LAYOUT] = cluster.disks["n3"].metadata[metadata.LAYOUT]
+    cluster.disks["n3"] = snapshot
+    cluster.restart("n3")
+    cluster.pass_ms(5 * limits.topology.CLEANUP_PAUSE_MS)
+    assert row_counts(cluster, keyspace) == [0, 0, 0]
+    assert keyspace not in metadata.stored_keyspaces(snapshot.metadata)[0]
+
+
+def test_hints_for_a_node_that_is_no_longer_a_member_are_deleted_at_startup() -> None:
+    cluster = warm_cluster()
+    disk = cluster.disks["n1"]
+    numbers, peers = metadata.stored_keyspaces(disk.metadata)
+    disk.metadata[metadata.STORED_KEYSPACES] = msgpack.encode((numbers, [*peers, "n9"]))
+    hints = hint_keyspace_id(NodeId("n9"), cluster.keyspace_id)
+    disk.rows[hints, 0, b"h"] = make_record(b"h", b"v", 0, 1 << 40, 1)
+    cluster.restart("n1")
+    cluster.pass_ms(2 * limits.topology.CLEANUP_PAUSE_MS)
+    assert row_counts(cluster, hints) == [0, 0, 0]
+    assert metadata.stored_keyspaces(disk.metadata) == (numbers, peers)

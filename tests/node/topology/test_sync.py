@@ -1,6 +1,7 @@
 """Tests for fetching and applying layouts, and for the behaviour of restored nodes."""
 
 from msgspec.structs import replace
+from xxhash import xxh3_64_digest
 
 from dynakv import limits
 from dynakv.core.store import metadata
@@ -8,7 +9,7 @@ from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId, Replace, decode, encode
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import GetRequest, PutRequest
-from dynakv.node.messages.effects import SendResponse
+from dynakv.node.messages.effects import LogEvent, SendResponse
 from dynakv.node.messages.membership import PeerHeartbeatRequest
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.repair import KeyDigestsRequest
@@ -42,10 +43,14 @@ def test_an_invalid_layout_is_rejected_and_not_stored() -> None:
     cluster = warm_cluster()
     node = cluster.nodes["n1"]
     without_members = encode(replace(node.layout, epoch=2, members=()))
-    deeply_nested = b"\x81\xa1x" + b"\x91" * 100_000
-    for raw in (without_members, deeply_nested):
+    nested = b"\x81\xa1x" + b"\x91" * 100_000
+    wrong_digest = bytes(8) + encode(replace(node.layout, epoch=2))[8:]
+    for raw in (without_members, xxh3_64_digest(nested) + nested, wrong_digest):
         node.handle_request(1, PushLayoutRequest(raw), node.context.runtime.now, "n9")
-        assert node.take_effects() == [SendResponse(1, PeerFailure(FailureReason.UNSUPPORTED))]
+        event, response = node.take_effects()
+        assert isinstance(event, LogEvent)
+        assert event.event == "layout_rejected"
+        assert response == SendResponse(1, PeerFailure(FailureReason.UNSUPPORTED))
 
 
 def test_a_failed_fetch_is_retried() -> None:

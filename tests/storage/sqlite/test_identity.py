@@ -171,7 +171,7 @@ def execute_sql(path: Path, statement: str) -> None:
             "UPDATE identity SET layout = x'00'",
             (
                 "data directory {path} is corrupt: its layout cannot be decoded: "
-                "Expected `object`, got `int`"
+                "the content does not match its digest"
             ),
         ),
     ],

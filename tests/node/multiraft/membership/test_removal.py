@@ -269,3 +269,15 @@ def test_a_group_that_moves_back_during_deletion_starts_only_afterwards() -> Non
     cluster.release_disk(node)
     cluster.pass_ms(10_000)
     assert_members_are_replicas(cluster, next(other for other in cluster.nodes if other != node))
+
+
+def test_an_ordinary_ring_change_logs_no_warning_about_lost_data() -> None:
+    cluster = filled_cluster()
+    apply(cluster, Join(new_member("n4")))
+    cluster.admit("n4")
+    finish(cluster)
+    apply(cluster, Leave(NodeId("n2")))
+    finish(cluster)
+    cluster.pass_ms(2_000)
+    losses = ("raft_group_stopped", "raft_member_lost_state", "data_loss_detected", "recovering")
+    assert [entry for entry in cluster.events if entry.event in losses] == []
