@@ -53,6 +53,9 @@ DOWNTIME_MS_MAX: Final = 10 * 24 * 3_600_000
 # after every read that began before then has ended. Each takes at most DEADLINE_MS_MAX.
 CORRUPTION_REPAIR_DELAY_MS: Final = 2 * DEADLINE_MS_MAX
 
+# The size limit of the `memory` storage engine.
+IN_MEMORY_BYTES_MAX: Final = 256 << 20
+
 # A node that lost data starts to recover this long after its start. By then, every request has
 # ended that may have counted an acknowledgement from before the restart.
 RECOVERY_DELAY_MS: Final = DEADLINE_MS_MAX + 1_000

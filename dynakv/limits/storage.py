@@ -106,6 +106,13 @@ DISK_RESERVE_BYTES: Final = 256 << 20
 # The reserve is at most this fraction of the disk, which matters on disks below 1 GiB.
 DISK_RESERVE_SHARE_MAX: Final = 0.25
 
+# The lowest allowed `storage.in_memory_bytes_max` setting. A quarter of it is kept free, which must
+# be enough for the largest value.
+IN_MEMORY_BYTES_MIN: Final = 64 << 20
+
+# The highest allowed setting. More than 1 TiB is almost certainly given in the wrong unit.
+IN_MEMORY_BYTES_HARD_MAX: Final = 1 << 40
+
 # The memory that the `memory` engine needs for a row, in addition to its key and value.
 IN_MEMORY_ROW_BYTES: Final = 500
 

@@ -20,10 +20,15 @@ from typing import Final
 import structlog
 
 from dynakv import limits
-from dynakv.core.topology.layout import Layout, Member
+from dynakv.core.topology.layout import Layout, Member, describe_engine_mismatch
 from dynakv.errors import RefusedError
 from dynakv.server.config.schema import ServerConfig
-from dynakv.transport.join_client import JoinResponse, fetch_identity, request_join
+from dynakv.transport.join_client import (
+    JoinResponse,
+    fetch_identity,
+    fetch_ring_state,
+    request_join,
+)
 
 LOG_REPEAT_S: Final = 10.0  # Interval at which an unchanged waiting message is logged again.
 # Timeout of a join request, which may include a cluster-wide layout change.
@@ -60,6 +65,21 @@ async def join_cluster(config: ServerConfig, stop: asyncio.Event) -> Layout | No
     return None
 
 
+async def check_same_engine(config: ServerConfig) -> None:
+    """Raise RefusedError if a running member in the configured list has another storage engine.
+
+    Nodes that start at the same moment can all pass this check. They still never form one cluster,
+    because the cluster ID depends on the engine.
+    """
+    peers = [member for member in config.cluster.members if member.id != config.node_id]
+    addresses = [config.peers.via.get(member.id, member.address) for member in peers]
+    states = await asyncio.gather(*(fetch_ring_state(a, PROBE_TIMEOUT_S) for a in addresses))
+    for peer, state in zip(peers, states, strict=True):
+        if state and state.answered_by == peer.id and state.in_memory != config.in_memory:
+            reason = describe_engine_mismatch(config.node_id, node_in_memory=config.in_memory)
+            raise RefusedError(f"according to {peer.id}, {reason}")
+
+
 async def check_same_cluster(config: ServerConfig, cluster_id: int) -> None:
     """Raise RefusedError if a seed belongs to another cluster than the data directory.
 
@@ -89,7 +109,8 @@ async def fetch_newer_layout(config: ServerConfig, known: Layout) -> Layout | No
     if member is None:
         return None
     requests = [
-        request_join(a, member, admit=False, timeout_s=PROBE_TIMEOUT_S) for a in config.cluster.join
+        request_join(a, member, admit=False, timeout_s=PROBE_TIMEOUT_S, in_memory=config.in_memory)
+        for a in config.cluster.join
     ]
     answers = await asyncio.gather(*requests, return_exceptions=True)
     layouts = [answer.layout for answer in answers if isinstance(answer, JoinResponse)]
@@ -126,7 +147,11 @@ class _Joiner:
         answers = await asyncio.gather(
             *(
                 request_join(
-                    address, self._member, admit=auto and not index, timeout_s=JOIN_TIMEOUT_S
+                    address,
+                    self._member,
+                    admit=auto and not index,
+                    timeout_s=JOIN_TIMEOUT_S,
+                    in_memory=self._config.in_memory,
                 )
                 for index, address in enumerate(addresses)
             )

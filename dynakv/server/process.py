@@ -49,6 +49,8 @@ from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.server.logs import configure_logs
 from dynakv.server.membership import LayoutWatcher, check_no_duplicate, peer_addresses
+from dynakv.storage.engine import StorageEngine
+from dynakv.storage.memory import MemoryEngine, NoSnapshots
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
 from dynakv.storage.sqlite.directory import check_usable, is_new
@@ -113,13 +115,15 @@ async def serve(config: ServerConfig, *, until_stdin_closes: bool = False) -> in
     _install_stop_handlers(stop, until_stdin_closes=until_stdin_closes)
     layout = config.layout()
     with _startup_errors(config):
-        is_first_start = is_new(config.node.data_dir)
+        is_first_start = config.in_memory or is_new(config.node.data_dir)
     if is_first_start:
         # Fail before a data directory is created and before a cluster admits this node.
         _check_ports(config)
+        await join.check_same_engine(config)
     if is_first_start and config.cluster.join:
-        with _startup_errors(config):
-            check_usable(config.node.data_dir)
+        if not config.in_memory:
+            with _startup_errors(config):
+                check_usable(config.node.data_dir)
         joined_layout = await join.join_cluster(config, stop)
         if joined_layout is None:
             return 0
@@ -128,9 +132,7 @@ async def serve(config: ServerConfig, *, until_stdin_closes: bool = False) -> in
     elif is_first_start and len(layout.members) == 1:
         layout = replace(layout, cluster_id=secrets.randbits(64) or 1)
     with _startup_errors(config):
-        store = await Store.open(
-            config.node.data_dir, config.node_id, topology_layout.encode(layout)
-        )
+        store = await _open_engine(config, topology_layout.encode(layout))
     try:
         stored_layout = topology_layout.decode(store.persisted.layout)
         config = resume_at_stored_address(config, stored_layout)
@@ -142,6 +144,23 @@ async def serve(config: ServerConfig, *, until_stdin_closes: bool = False) -> in
         await store.close()
     log.info("stopped", node_id=config.node_id)
     return 0
+
+
+async def _open_engine(config: ServerConfig, layout: bytes) -> StorageEngine:
+    """Open the configured storage engine. `layout` is used only if the engine has no data yet."""
+    if config.in_memory:
+        log.warning(
+            "not_durable", reason="storage.engine is 'memory', so no data is written to disk"
+        )
+        return MemoryEngine(config.node_id, layout, config.storage.in_memory_bytes_max)
+    return await Store.open(config.node.data_dir, config.node_id, layout)
+
+
+def _snapshot_service(store: StorageEngine, config: ServerConfig) -> SnapshotService | NoSnapshots:
+    if not isinstance(store, Store):
+        return NoSnapshots()
+    options = SnapshotOptions(wal_bytes_max=config.storage.snapshot_wal_bytes_max)
+    return SnapshotService(store, config.snapshots, options)
 
 
 def _raise_file_limit() -> None:
@@ -177,7 +196,7 @@ def _check_ports(config: ServerConfig) -> None:
 
 
 async def _serve_with(
-    store: Store, config: ServerConfig, stop: asyncio.Event, newer: Layout | None
+    store: StorageEngine, config: ServerConfig, stop: asyncio.Event, newer: Layout | None
 ) -> None:
     """Open the listeners, serve until `stop` is set, and shut down gracefully.
 
@@ -188,11 +207,7 @@ async def _serve_with(
     driver = Driver(node, store)
     resources = ListenerResources(config.limits.connections_max, config.limits.memory_bytes_max)
     admin = AdminService(node, store, driver, resources)
-    snapshots = SnapshotService(
-        store,
-        config.snapshots,
-        SnapshotOptions(wal_bytes_max=config.storage.snapshot_wal_bytes_max),
-    )
+    snapshots = _snapshot_service(store, config)
     async with AsyncExitStack() as cleanup:
         cleanup.callback(_ignore_later_halts, driver)
         cleanup.push_async_callback(snapshots.stop)
@@ -331,7 +346,7 @@ def _advertised_client_address(config: ServerConfig) -> str:
     return format_address(host, port) if port else ""
 
 
-def _log_ready(config: ServerConfig, store: Store, driver: Driver, port: int) -> None:
+def _log_ready(config: ServerConfig, store: StorageEngine, driver: Driver, port: int) -> None:
     """Log the `ready` event, which scripts and tests wait for."""
     layout = driver.layout()
     log.info(
@@ -340,7 +355,7 @@ def _log_ready(config: ServerConfig, store: Store, driver: Driver, port: int) ->
         client=format_address(parse_address(config.listen.client)[0], port),
         peer=config.peer_address,
         redis=config.listen.redis,
-        data_dir=str(config.node.data_dir),
+        data_dir=None if config.in_memory else str(config.node.data_dir),
         incarnation=f"{store.persisted.incarnation:016x}",
         starts=store.persisted.starts,
         cluster_id=f"{layout.cluster_id:016x}",

@@ -25,8 +25,8 @@ from dynakv.core.store.operations import (
     WriteOperationResult,
 )
 from dynakv.core.store.sorted_rows import SortedRows, apply_changes
-from dynakv.errors import StorageError
-from dynakv.node.status import StoreStats
+from dynakv.errors import StorageError, UsageError
+from dynakv.node.status import SnapshotStatus, StoreStats
 
 
 class MemoryEngine:
@@ -113,6 +113,29 @@ class MemoryEngine:
     async def close(self) -> None:
         """Reject all further requests."""
         self._failure = self._failure or StorageError("the memory engine is closed")
+
+
+class NoSnapshots:
+    """The `SnapshotManager` of a node with the memory engine, which has no database to copy."""
+
+    _REASON = "snapshots need storage.engine = 'sqlite', but this node uses the memory engine"
+
+    def begin(self, name: str) -> SnapshotStatus:
+        """Raise UsageError."""
+        del name
+        raise UsageError(self._REASON)
+
+    async def list_snapshots(self) -> list[SnapshotStatus]:
+        """Return an empty list."""
+        return []
+
+    async def delete(self, name: str) -> None:
+        """Raise UsageError."""
+        del name
+        raise UsageError(self._REASON)
+
+    async def stop(self) -> None:
+        """Do nothing, because no snapshot can be running."""
 
 
 def _size(row: Record | None) -> int:

@@ -37,7 +37,7 @@ class JoinResponse(Struct, frozen=True):
 
 
 async def request_join(
-    address: str, member: Member, *, admit: bool, timeout_s: float
+    address: str, member: Member, *, admit: bool, timeout_s: float, in_memory: bool = False
 ) -> JoinResponse | str:
     """Send a join request to one member of a cluster.
 
@@ -46,13 +46,14 @@ async def request_join(
         member: The node that wants to join.
         admit: Add the node immediately, without an operator's approval.
         timeout_s: Timeout of the call.
+        in_memory: True if the node uses the `memory` storage engine.
 
     Returns:
         The member's response, or the error message of a failure that is worth retrying.
 
     Raises:
         RefusedError: A retry would not help. The node's ID or address is taken, the protocol
-            versions differ, or the address is not a peer port.
+            versions or storage engines differ, or the address is not a peer port.
         PeerError: The member returned a layout that cannot be decoded.
     """
     request = pb.AddNodeRequest(
@@ -63,6 +64,7 @@ async def request_join(
         weight=member.weight,
         admit=admit,
         version=PROTOCOL_VERSION,
+        in_memory=in_memory,
     )
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)
@@ -76,15 +78,23 @@ async def request_join(
         raise PeerError(f"{address} returned an invalid layout: {error}") from None
 
 
-async def fetch_identity(address: str, timeout_s: float) -> tuple[str, int]:
-    """Return the node ID and cluster ID of the node at a peer address, or ("", 0) on failure."""
+async def fetch_ring_state(address: str, timeout_s: float) -> ring_pb2.GetRingStateResponse | None:
+    """Return the ring state of the node at a peer address, or None if it does not respond."""
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)
         try:
-            state = await stub.GetRingState(ring_pb2.GetRingStateRequest(), timeout=timeout_s)
+            state: ring_pb2.GetRingStateResponse = await stub.GetRingState(
+                ring_pb2.GetRingStateRequest(), timeout=timeout_s
+            )
         except grpc.aio.AioRpcError:
-            return "", 0
-    return state.answered_by, state.cluster_id
+            return None
+    return state
+
+
+async def fetch_identity(address: str, timeout_s: float) -> tuple[str, int]:
+    """Return the node ID and cluster ID of the node at a peer address, or ("", 0) on failure."""
+    state = await fetch_ring_state(address, timeout_s)
+    return ("", 0) if state is None else (state.answered_by, state.cluster_id)
 
 
 async def fetch_run_id(address: str, node_id: str, cluster_id: int, timeout_s: float) -> int | None:

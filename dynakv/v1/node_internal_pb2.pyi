@@ -135,7 +135,7 @@ class Pong(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[int] = ..., run_id: _Optional[int] = ..., epoch: _Optional[int] = ..., version: _Optional[int] = ...) -> None: ...
 
 class AddNodeRequest(_message.Message):
-    __slots__ = ("node_id", "address", "zone", "region", "weight", "admit", "version")
+    __slots__ = ("node_id", "address", "zone", "region", "weight", "admit", "version", "in_memory")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
@@ -143,6 +143,7 @@ class AddNodeRequest(_message.Message):
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
     ADMIT_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
+    IN_MEMORY_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     address: str
     zone: str
@@ -150,7 +151,8 @@ class AddNodeRequest(_message.Message):
     weight: int
     admit: bool
     version: int
-    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., region: _Optional[str] = ..., weight: _Optional[int] = ..., admit: bool = ..., version: _Optional[int] = ...) -> None: ...
+    in_memory: bool
+    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., region: _Optional[str] = ..., weight: _Optional[int] = ..., admit: bool = ..., version: _Optional[int] = ..., in_memory: bool = ...) -> None: ...
 
 class AddNodeResponse(_message.Message):
     __slots__ = ("epoch", "layout", "waits_for")

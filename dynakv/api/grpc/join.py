@@ -13,7 +13,14 @@ from dynakv.api.grpc.cluster import change_layout
 from dynakv.api.grpc.handler import Context
 from dynakv.core.address import parse_address
 from dynakv.core.topology.changes import ChangeRing
-from dynakv.core.topology.layout import Join, Layout, Member, NodeId, encode
+from dynakv.core.topology.layout import (
+    Join,
+    Layout,
+    Member,
+    NodeId,
+    describe_engine_mismatch,
+    encode,
+)
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import ClientHandler
 from dynakv.v1 import node_internal_pb2 as pb
@@ -56,6 +63,10 @@ class JoinRequests:
                 f"cluster uses version {version}. Run the same DynaKV version on all nodes."
             )
         member = _decode_member(request)
+        if request.in_memory != self._node.layout().in_memory:
+            return _precondition(
+                describe_engine_mismatch(member.node_id, node_in_memory=request.in_memory)
+            )
         conflict = _find_conflict(self._node.layout(), member, self._is_up)
         if conflict is not None:
             return conflict

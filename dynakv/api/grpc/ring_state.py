@@ -75,6 +75,7 @@ def _encode_layout(layout: Layout) -> ring_pb2.GetRingStateResponse:
         digest=layout.digest(),
         members=[encode_member(member) for member in layout.members],
         staged=encode_member_changes(layout.staged),
+        in_memory=layout.in_memory,
     )
     for keyspace in layout.keyspaces:
         message = response.keyspaces.add()

@@ -135,7 +135,7 @@ HELP: Final = f"""\
   ring                    show how the data is distributed over the nodes
   leaders                 show the leaders of the Raft groups (for Raft keyspaces)
   kill N                  crash a node (SIGKILL)
-  restart N               start a node again with its data, stopping it first if needed
+  restart N               start a node again, stopping it first if needed
   pause N, resume N       freeze a node (SIGSTOP), or let it continue (SIGCONT)
   add                     add a node to the cluster and move its share of the data to it
   remove N                remove a running or dead node permanently; the others take over

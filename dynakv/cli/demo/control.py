@@ -43,6 +43,7 @@ from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.cli.demo.process import NodeProcess, ProcessState
 from dynakv.cli.demo.status import (
     Views,
+    fetch_recovering,
     fetch_view,
     fetch_views,
     format_status,
@@ -144,8 +145,11 @@ class DemoController:
     async def _show(self, command: Status | Ring | Leaders) -> str:
         match command:
             case Status():
-                views = await fetch_views(self.children.values())
-                return format_status(list(self.children.values()), views, self._network)
+                children = list(self.children.values())
+                views, recovering = await asyncio.gather(
+                    fetch_views(children), fetch_recovering(children)
+                )
+                return format_status(children, views, self._network, recovering)
             case Ring():
                 view = structs.replace(await self._any_view(), groups=None)
                 return format_table(view, color=False)
@@ -199,7 +203,8 @@ class DemoController:
         pid = child.pid
         await child.kill()
         await self._poll_views(lambda views: not _seen_as_up(views, name), FAILURE_NOTICE_MS)
-        return f"killed {name} (pid {pid}); 'restart {name}' brings it back with its data"
+        data = "empty, because its data was in memory" if child.in_memory else "with its data"
+        return f"killed {name} (pid {pid}); 'restart {name}' brings it back {data}"
 
     async def _restart(self, child: NodeProcess) -> str:
         name = child.node.node_id
@@ -208,8 +213,24 @@ class DemoController:
         )
         if child.state in (ProcessState.RUNNING, ProcessState.PAUSED):
             await child.stop()
+        note = self._prepare_empty_restart(child) if child.in_memory else ""
         duration_ms = await self._start_node(child)
-        return f"restarted {name} (pid {child.pid}) in {duration_ms:.0f} ms"
+        return f"restarted {name} (pid {child.pid}) in {duration_ms:.0f} ms{note}"
+
+    def _prepare_empty_restart(self, child: NodeProcess) -> str:
+        """Choose how a node without data finds its cluster. Return a note for the user.
+
+        The node must fetch the layout from its peers, because the members may have changed.
+        """
+        alive = [other for other in self._children if other.is_alive]
+        seeds = [other for other in alive if other.state is ProcessState.RUNNING] or alive
+        child.join_address = ",".join(other.node.peer for other in seeds)
+        if not seeds:
+            return "; no other node was running, so the cluster starts again without any data"
+        return (
+            "; it starts empty, and recovers from the other replicas in about a minute (see"
+            " 'status')"
+        )
 
     async def _start_node(self, child: NodeProcess) -> float:
         """Start a node, wait until it responds, and return the startup time in milliseconds."""

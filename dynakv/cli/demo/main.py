@@ -53,6 +53,7 @@ class DemoOptions(Struct, frozen=True):
     links: bool | None = None  # By default, proxies are used if there is a prompt.
     load: demo_load.Distribution | None = None
     load_rate: int | None = None  # Operations per second.
+    in_memory: bool = False  # Run the nodes with the `memory` storage engine.
 
 
 def run_demo(options: DemoOptions) -> int:
@@ -70,6 +71,8 @@ def run_demo(options: DemoOptions) -> int:
             raise UsageError(f"--load-rate = {options.load_rate}: {text}")
     if options.once and (options.load or options.prompt or options.links):
         raise UsageError("--once cannot be used with --prompt, --links or --with-load")
+    if options.in_memory and options.persist is not None:
+        raise UsageError("--in-memory cannot be used with --persist, because it keeps no data")
     plan = cluster.make_plan(options.nodes, options.base_port, options.persist)
     cluster.check_ports(plan)
     with _directory(plan, options.persist) as directory, repl.restored_terminal():
@@ -117,7 +120,12 @@ class _Demo:
                 peers = {node.node_id: node.peer for node in all_nodes}
                 network = await cleanup.enter_async_context(ProxyNetwork(peers))
             membership = DemoMembership(
-                self._plan, self._directory, network, self._children, self._on_node_exit
+                self._plan,
+                self._directory,
+                network,
+                self._children,
+                self._on_node_exit,
+                in_memory=self._options.in_memory,
             )
             await cleanup.enter_async_context(self._run_nodes())
             control = DemoController(self._children, network, membership)
@@ -263,7 +271,11 @@ class _Demo:
             found = await _verify_sample(reader, started)
         views = await control.wait_for_convergence()
         view = views[first.node_id]
-        print(f"Started a {len(nodes)}-node cluster. Data and logs are in {self._directory}")
+        if self._options.in_memory:
+            print(f"Started a {len(nodes)}-node cluster in memory. Logs are in {self._directory}")
+            print("Nothing is durable: a node that stops loses all of its data.")
+        else:
+            print(f"Started a {len(nodes)}-node cluster. Data and logs are in {self._directory}")
         for node in nodes:
             print(f"  {node.node_id}  clients {node.client}  peers {node.peer}  redis {node.redis}")
         print("\nTo connect with dynakv-cli or dynakv-admin, first run this in another terminal:")

@@ -43,6 +43,8 @@ class DemoMembership:
         network: ProxyNetwork | None,
         children: list[NodeProcess],
         on_exit: Callable[[NodeExitedError], None],
+        *,
+        in_memory: bool = False,
     ) -> None:
         """Append the plan's nodes to `children`, without starting them.
 
@@ -53,10 +55,18 @@ class DemoMembership:
         self._network = network
         self._children = children
         self._on_exit = on_exit
+        self._in_memory = in_memory
         children.extend(map(self._make_process, plan.nodes))
 
     def _make_process(self, node: DemoNode) -> NodeProcess:
-        return NodeProcess(node, self._plan, self._directory, self._network, self._handle_exit)
+        return NodeProcess(
+            node,
+            self._plan,
+            self._directory,
+            self._network,
+            self._handle_exit,
+            in_memory=self._in_memory,
+        )
 
     def add_node(self) -> NodeProcess:
         """Add a spare node to the demo and return it. It joins the cluster when it is started.
@@ -112,7 +122,7 @@ class DemoMembership:
     async def _handle_exit(self, child: NodeProcess, error: NodeExitedError) -> None:
         """Discard a node that exited because it left the cluster, and report any other exit.
 
-        A node that failed to join is not a member either, but it has no data directory yet.
+        A node that failed to join is not a member either, but its exit is reported.
         """
         name = child.node.node_id
         try:
@@ -121,7 +131,7 @@ class DemoMembership:
             has_left = False
         if child.state is not ProcessState.DIED:
             return  # The node was restarted in the meantime, or the demo is stopping.
-        if has_left and (self._directory / name).exists():
+        if has_left and child.has_joined:
             self._discard(child)
             terminal.print_stderr(f"\n{_left_message(child.node)}")
         else:

@@ -11,6 +11,7 @@ so the children do not get sessions of their own.
 
 import asyncio
 import contextlib
+import os
 import signal
 import sys
 from asyncio.subprocess import PIPE, STDOUT, Process
@@ -56,11 +57,14 @@ class NodeProcess:
         directory: Path,
         network: ProxyNetwork | None,
         on_exit: Callable[["NodeProcess", NodeExitedError], Awaitable[None]],
+        *,
+        in_memory: bool = False,
     ) -> None:
         """Prepare the node without starting it. `on_exit` is called after an unexpected exit."""
         self.node = node
         self.state = ProcessState.KILLED
-        self.join_address = ""  # Peer address for --join; empty for an initial member.
+        self.in_memory = in_memory  # The node uses the `memory` storage engine.
+        self.join_address = ""  # Peer addresses for --join; empty to use the member list.
         self._plan = plan
         self._directory = directory
         self._network = network
@@ -79,9 +83,17 @@ class NodeProcess:
         """True if the process has been started and has not exited."""
         return self._process is not None and self._process.returncode is None
 
+    @property
+    def has_joined(self) -> bool:
+        """False if the process has exited without ever becoming a member of the cluster."""
+        if self.in_memory:  # A rejected join request ends the process with an error.
+            return self._process is not None and not self._process.returncode
+        return (self._directory / self.node.node_id).exists()
+
     async def start(self) -> None:
         """Start the process, with the same ports and data directory as before."""
         assert self.state in (ProcessState.KILLED, ProcessState.DIED)
+        engine = "memory" if self.in_memory else "sqlite"
         with self._log_path().open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-m", "dynakv", "start", "--until-stdin-closes"),
@@ -90,6 +102,7 @@ class NodeProcess:
                 stdout=log,
                 stderr=STDOUT,
                 process_group=0,
+                env={**os.environ, "DYNAKV__STORAGE__ENGINE": engine},
             )
         self.state = ProcessState.RUNNING
         self._watch = asyncio.create_task(self._watch_for_exit(self._process))

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 from dynakv.cli.admin.ring.report import RingReport, build_report
+from dynakv.cli.common import fanout
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.cli.demo.process import NodeProcess, ProcessState
@@ -43,6 +44,17 @@ async def fetch_views(children: Iterable[NodeProcess]) -> dict[str, RingReport |
     return {node.node_id: view for node, view in zip(running, views, strict=True)}
 
 
+async def fetch_recovering(children: Iterable[NodeProcess]) -> frozenset[str]:
+    """Return the IDs of the running nodes that are recovering from the loss of their data."""
+    running = {c.node.node_id: c.node.client for c in children if c.state is ProcessState.RUNNING}
+    statuses = await fanout.call_each(running, AdminConnection.node_status, RESPONSE_TIMEOUT_MS)
+    return frozenset(
+        node
+        for node, status in statuses.items()
+        if not isinstance(status, str) and status.recovering_groups
+    )
+
+
 def up_nodes(view: RingReport) -> list[str]:
     """Return the IDs of the nodes that are up according to one node's view of the ring."""
     return [n.node for n in view.nodes if n.state == "up"]
@@ -71,20 +83,28 @@ def quorum_share(view: RingReport, up: frozenset[str]) -> float:
     return served / len(view.groups)
 
 
-def quorum_shares(views: Views, network: ProxyNetwork | None) -> dict[str, float]:
-    """Return the fraction of keys that each responding node can serve at quorum."""
+def quorum_shares(
+    views: Views, network: ProxyNetwork | None, recovering: frozenset[str] = frozenset()
+) -> dict[str, float]:
+    """Return the fraction of keys that each responding node can serve at quorum.
+
+    The replicas on the nodes in `recovering` do not count, because they serve no reads yet.
+    """
     answering = {name: view for name, view in views.items() if view is not None}
     return {
-        name: quorum_share(view, reachable_nodes(name, answering, network))
+        name: quorum_share(view, reachable_nodes(name, answering, network) - recovering)
         for name, view in answering.items()
     }
 
 
 def format_status(
-    children: Sequence[NodeProcess], views: Views, network: ProxyNetwork | None
+    children: Sequence[NodeProcess],
+    views: Views,
+    network: ProxyNetwork | None,
+    recovering: frozenset[str] = frozenset(),
 ) -> str:
     """Format the status as a health summary, one row per node, and a list of the slowed nodes."""
-    shares = quorum_shares(views, network)
+    shares = quorum_shares(views, network, recovering)
     rows = [["NODE", "PROCESS", "CLIENTS", "SEES UP", "KEYS WITH A QUORUM"]]
     for child in children:
         node = child.node
@@ -102,6 +122,7 @@ def format_status(
     problems = {
         c.node.node_id: c.state.value for c in children if c.state is not ProcessState.RUNNING
     }
+    problems |= dict.fromkeys(sorted(recovering), "recovering")
     problems |= {node: "unresponsive" for node, view in views.items() if view is None}
     lines = [
         summarize_health(

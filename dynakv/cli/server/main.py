@@ -331,6 +331,10 @@ def demo(
             help="Keep the data in this directory and reuse it on the next run.",
         ),
     ] = None,
+    in_memory: Annotated[
+        bool,
+        typer.Option("--in-memory", help="Write no data files. Nothing is durable."),
+    ] = False,
     base_port: Annotated[
         int | None,
         typer.Option(
@@ -357,8 +361,9 @@ def demo(
     nodes. Type 'help' there for the list of commands.
     """
     if ctx.invoked_subcommand is not None:
-        # An omitted flag is None, except for --once, which is False.
-        given = [p for p in ctx.params if ctx.params[p] is not (False if p == "once" else None)]
+        # An omitted flag is None, except for the switches, which are False.
+        switches = ("once", "in_memory")
+        given = [p for p in ctx.params if ctx.params[p] is not (False if p in switches else None)]
         if given:
             flag = "--" + given[0].replace("_", "-")
             raise UsageError(
@@ -369,7 +374,9 @@ def demo(
     from dynakv.cli.demo.main import DemoOptions, run_demo
 
     load = None if with_load is None else Distribution(with_load.value)
-    options = DemoOptions(nodes, persist, base_port, once, prompt, links, load, load_rate)
+    options = DemoOptions(
+        nodes, persist, base_port, once, prompt, links, load, load_rate, in_memory
+    )
     raise typer.Exit(run_demo(options))
 
 

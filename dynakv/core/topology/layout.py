@@ -219,6 +219,7 @@ class Layout(Struct, frozen=True):
     change: RingChange | None = None
     staged: tuple[MemberChange, ...] = ()  # member changes that have not been applied yet
     name: str = ""  # distinguishes clusters that started with the same members
+    in_memory: bool = False  # All members use the `memory` storage engine. This never changes.
     # The IDs of the meta groups that were replaced by a re-bootstrap, each with the newest epoch
     # that was known at that time.
     lost_meta_groups: tuple[tuple[KeyspaceId, int], ...] = ()
@@ -274,7 +275,11 @@ class Layout(Struct, frozen=True):
 
 
 def first_layout(
-    members: Sequence[Member], keyspaces: Sequence[KeyspaceSettings], name: str = ""
+    members: Sequence[Member],
+    keyspaces: Sequence[KeyspaceSettings],
+    name: str = "",
+    *,
+    in_memory: bool = False,
 ) -> Layout:
     """Return a new cluster's initial metadata, which is the same on every node that computes it.
 
@@ -285,6 +290,8 @@ def first_layout(
     named = {settings.name: settings for settings in keyspaces}
     named.setdefault(DEFAULT_KEYSPACE, KeyspaceSettings(DEFAULT_KEYSPACE))
     identity = msgpack.encode(members) + name.encode()
+    if in_memory:  # Nodes with different storage engines must never form one cluster.
+        identity += b"\0memory"
     cluster_id = xxh3_64_intdigest(identity)
     meta_id = KeyspaceId(xxh3_64_intdigest(b"meta\0" + msgpack.encode((cluster_id, members))))
     return Layout(
@@ -297,6 +304,16 @@ def first_layout(
         ),
         meta=new_meta_group(members, meta_id, 1),
         name=name,
+        in_memory=in_memory,
+    )
+
+
+def describe_engine_mismatch(node_id: str, *, node_in_memory: bool) -> str:
+    """Return the error message for a node whose storage engine differs from its cluster's."""
+    own, other = ("memory", "sqlite") if node_in_memory else ("sqlite", "memory")
+    return (
+        f"node {node_id} has storage.engine = {own!r}, but the cluster uses {other!r}. All nodes"
+        " of a cluster must use the same storage engine."
     )
 
 

@@ -213,7 +213,7 @@ class Heartbeat:
     def _mark_incompatible(
         self,
         peer: str,
-        reason: str = "its cluster ID, members or keyspaces differ from this node's",
+        reason: str = "it has another cluster ID, member list, keyspaces or storage engine",
     ) -> None:
         """Stop using a peer for requests, and log the reason once."""
         if self._ctx.peers.mark_incompatible(peer, reason):

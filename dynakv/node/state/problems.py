@@ -12,7 +12,7 @@ from msgspec import Struct
 
 
 class ProblemKind(StrEnum):
-    """The kinds of problem. The values are stable names for scripts, listed in docs/recovery.md."""
+    """The kinds of problem. The values are stable names for scripts, listed in docs/status.md."""
 
     CLOCK_OUT_OF_SYNC = "clock_out_of_sync"
     CLOCK_BEHIND = "clock_behind"

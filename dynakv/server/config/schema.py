@@ -129,7 +129,14 @@ class LimitsSection(Section):
 
 
 class StorageSection(Section):
-    """The `[storage]` table: the row cache and backup snapshots."""
+    """The `[storage]` table: the storage engine, its caches and backup snapshots."""
+
+    engine: Literal["sqlite", "memory"] = "sqlite"  # With "memory", nothing is durable.
+    # The size limit of the memory engine, which takes the place of the size of the disk.
+    in_memory_bytes_max: Annotated[
+        Int,
+        Field(ge=limits.storage.IN_MEMORY_BYTES_MIN, le=limits.storage.IN_MEMORY_BYTES_HARD_MAX),
+    ] = limits.defaults.IN_MEMORY_BYTES_MAX
 
     cache_bytes_max: Annotated[Int, Field(ge=0, le=limits.storage.CACHE_BYTES_HARD_MAX)] = (
         limits.defaults.CACHE_BYTES_MAX
@@ -262,6 +269,11 @@ class ServerConfig(BaseSettings):
         return NodeId(self.node.id)
 
     @property
+    def in_memory(self) -> bool:
+        """True if the node uses the `memory` storage engine and has no data directory."""
+        return self.storage.engine == "memory"
+
+    @property
     def peer_address(self) -> str:
         """The address on which this node listens for peers."""
         return self.listen.peer or DEFAULT_PEER_ADDRESS
@@ -318,7 +330,9 @@ class ServerConfig(BaseSettings):
         All members derive the same layout from the same configuration.
         """
         settings = self.keyspace_settings()
-        return first_layout(self.members(), settings, self.cluster.name or "")
+        return first_layout(
+            self.members(), settings, self.cluster.name or "", in_memory=self.in_memory
+        )
 
     def with_derived_values(self) -> Self:
         """Return a copy in which the node ID, the member list and the peer address are filled in.

@@ -363,3 +363,18 @@ def test_the_load_keeps_printing_statistics_when_a_node_dies(tmp: str) -> None:
         prompt.until(r".*errors [1-9]\d* \(total: \d+ UNAVAILABLE")
         prompt.until(line)
         assert prompt.end() == 0
+
+
+def test_an_in_memory_demo_writes_no_data_files_and_restarts_nodes_empty(tmp: str) -> None:
+    with running_demo(tmp, "--in-memory") as demo:
+        assert "Nothing is durable: a node that stops loses all of its data." in demo.output
+        assert "joined" in demo.run("add")  # The member list now differs from the initial one.
+        assert "brings it back empty" in demo.run("kill n2")
+        assert "it starts empty" in demo.run("restart n2")
+        demo.run_until("status", lambda status: status.startswith("DEGRADED: n2 recovering"))
+        demo.run_until("get demo:hello via n2", lambda found: found.startswith("world"))
+        files = [path for path in Path(tmp).rglob("*") if path.is_file()]
+        assert {path.suffix for path in files} == {".log"}
+        demo.run("kill n1 n2 n3 n4")
+        assert "starts again without any data" in demo.run("restart n2 n3 n4")
+        demo.run_until("get demo:hello", lambda found: found.startswith("(no value)"))

@@ -16,6 +16,8 @@ from dynakv.cli.server.main import app
         (["--once", "--with-load", "zipf"], "cannot be used with --prompt, --links or --with-load"),
         (["--once", "--prompt"], "cannot be used with --prompt, --links or --with-load"),
         (["--once", "--links"], "cannot be used with --prompt, --links or --with-load"),
+        (["--in-memory", "--persist", "x"], "--in-memory cannot be used with --persist"),
+        (["--in-memory", "attach"], "--in-memory is an option of"),
         (["--load-rate", "5"], "--load-rate = 5: requires --with-load"),
     ],
 )

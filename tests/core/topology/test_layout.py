@@ -215,3 +215,10 @@ def test_the_digest_covers_the_epoch_and_the_join_epochs_of_members() -> None:
     rejoined = replace(layout, members=(replace(layout.members[0], joined_epoch=7),))
     assert rejoined.digest() != layout.digest()
     assert replace(layout, epoch=2).digest() != layout.digest()
+
+
+def test_nodes_with_different_storage_engines_derive_different_clusters() -> None:
+    members = [Member(NodeId("n1"), "127.0.0.1:1"), Member(NodeId("n2"), "127.0.0.1:2")]
+    durable, volatile = first_layout(members, []), first_layout(members, [], in_memory=True)
+    assert durable.cluster_id != volatile.cluster_id
+    assert (durable.in_memory, volatile.in_memory) == (False, True)

@@ -69,9 +69,9 @@ def status(
     """Show the health of the cluster and of each node.
 
     The command queries all nodes. It waits 1.2 s for a node that the others report as down, and up
-    to 5 s for one that may only be busy. The health depends on which replicas are up and which Raft
-    groups have a leader, not on whether the replicas have the same data. Below the tables, "!"
-    marks a problem and "-" marks a note.
+    to 5 s for one that may only be busy. The health depends on which replicas are up, which Raft
+    groups have a leader, and the problems that the nodes report, such as corruption, diverging
+    replicas or a stalled disk. Below the tables, "!" marks a problem and "-" marks a note.
 
     \b
     Health and exit code:

@@ -53,6 +53,7 @@ class ClusterStatus(Struct, frozen=True):
     problems: list[str]
     repairs: list[RepairStatus] = []  # One for each leaderless keyspace.
     change: ChangeProgress | None = None  # The running ring change, if any.
+    in_memory: bool = False  # The nodes use the `memory` storage engine, so nothing is durable.
 
     @property
     def exit_code(self) -> int:
@@ -93,9 +94,10 @@ def build_status(cluster: ClusterReplies) -> ClusterStatus:
     ]
     change = change_progress(layout)
     changing = [] if change is None else [change.summary]
+    volatile = ["all data is in memory only"] if layout.in_memory else []
     return ClusterStatus(
         health=health,
-        summary=_summarize(health, nodes, [*effects, *changing], problems),
+        summary=_summarize(health, nodes, [*effects, *changing, *volatile], problems),
         layout_agreement=_describe_agreement(layout, nodes),
         cluster_id=f"{layout.cluster_id:016x}",
         epoch=layout.epoch,
@@ -104,6 +106,7 @@ def build_status(cluster: ClusterReplies) -> ClusterStatus:
         problems=problems,
         repairs=build_repair_statuses(layout, nodes),
         change=change,
+        in_memory=layout.in_memory,
     )
 
 
