@@ -51,8 +51,8 @@ def describe(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (4, "392cadf45b8da68d"), (Header, PeerRequest, PeerResponse, *LOGGED)),
-        ("FORMAT", (5, "9df113df6117edfb"), (*LOGGED, GroupState, ClientSession)),
+        ("PROTOCOL_VERSION", (5, "392cadf45b8da68d"), (Header, PeerRequest, PeerResponse, *LOGGED)),
+        ("FORMAT", (6, "9df113df6117edfb"), (*LOGGED, GroupState, ClientSession)),
     ],
 )
 def test_a_changed_type_needs_a_new_version_number(

@@ -18,12 +18,12 @@ restarts from that data.
 """
 
 import os
-import sqlite3
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+import apsw
 import msgspec
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
@@ -52,7 +52,7 @@ from dynakv.core.topology.unsafe_recovery import UnsafeRecovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.node.multiraft.startup import bootstrap_state, initial_membership, member_id
-from dynakv.storage.sqlite import commit_log, flush, rows, schema
+from dynakv.storage.sqlite import commit_log, flush, pages, rows, schema
 from dynakv.storage.sqlite import directory as directories
 from dynakv.storage.sqlite.directory import RECOVERY_PREFIX, Directory
 
@@ -153,9 +153,8 @@ def apply_plan(data_dir: Path, recovery: UnsafeRecovery) -> RecoveryResult:
         _check_applicable(directory.path, stored, recovery)
         if stored.layout.cluster_id == recovery.layout.cluster_id:
             return RecoveryResult(stored.node_id, already_applied=True)
-        connection = sqlite3.connect(directory.database, isolation_level=None)
+        connection = pages.connect(directory.database, "write")
         try:
-            connection.execute("PRAGMA synchronous = FULL")
             flush.replay(connection, directory.path)
             connection.execute("BEGIN IMMEDIATE")
             _write_changes(connection, stored, recovery)
@@ -172,9 +171,9 @@ def apply_plan(data_dir: Path, recovery: UnsafeRecovery) -> RecoveryResult:
 def _lock_directory(data_dir: Path) -> Iterator[Directory]:
     directory = directories.lock(data_dir, create=False)
     try:
-        directories.check_header(directory.database)
+        pages.reject_plain_database(directory.database)
         yield directory
-    except (OSError, sqlite3.Error, msgspec.MsgspecError) as error:
+    except (OSError, apsw.Error, msgspec.MsgspecError) as error:
         raise StorageError(
             f"data directory {directory.path}: unsafe recovery failed: {error}"
         ) from error
@@ -184,11 +183,9 @@ def _lock_directory(data_dir: Path) -> Iterator[Directory]:
 
 def _read_state(directory: Directory) -> DirectoryState:
     """Read the node's state from the database and the commit log, without changing either."""
-    connection = sqlite3.connect(f"{directory.database.as_uri()}?mode=ro", uri=True)
+    connection = pages.connect(directory.database, "read")
     try:
-        reason = schema.find_problem(connection)
-        if reason is not None:
-            raise StorageError(f"database {directory.database} {reason}")
+        schema.verify(connection, f"database {directory.database}")
         identity = connection.execute(
             "SELECT node_id, incarnation, layout FROM identity"
         ).fetchone()
@@ -219,7 +216,7 @@ def _read_state(directory: Directory) -> DirectoryState:
 
 
 def _groups_without_raft_state(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
     logged: Mapping[RowKey, Record | None],
     layout: Layout,
     node_id: NodeId,
@@ -281,7 +278,7 @@ def _check_applicable(path: Path, stored: DirectoryState, recovery: UnsafeRecove
 
 
 def _write_changes(
-    connection: sqlite3.Connection, stored: DirectoryState, recovery: UnsafeRecovery
+    connection: apsw.Connection, stored: DirectoryState, recovery: UnsafeRecovery
 ) -> None:
     """Write the new layout, metadata and Raft states in the caller's transaction."""
     layout, execute = recovery.layout, connection.execute
@@ -351,7 +348,7 @@ def _abandoned_recoveries(
     ]
 
 
-def _has_rows(connection: sqlite3.Connection, keyspace_id: int, group: int) -> bool:
+def _has_rows(connection: apsw.Connection, keyspace_id: int, group: int) -> bool:
     cursor = connection.execute(
         f"SELECT 1 {_FROM_GROUP} LIMIT 1", (schema.signed(keyspace_id), group)
     )
@@ -359,7 +356,7 @@ def _has_rows(connection: sqlite3.Connection, keyspace_id: int, group: int) -> b
 
 
 def _rebootstrap_group(
-    connection: sqlite3.Connection, stored: DirectoryState, keyspace: Keyspace, group: int
+    connection: apsw.Connection, stored: DirectoryState, keyspace: Keyspace, group: int
 ) -> None:
     """Make this node an initial member of a re-bootstrapped Raft group, keeping usable data."""
     assert keyspace.settings.mode is Mode.RAFT

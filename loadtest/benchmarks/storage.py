@@ -19,7 +19,6 @@ import asyncio
 import os
 import random
 import shutil
-import sqlite3
 import sys
 import tempfile
 import time
@@ -30,6 +29,8 @@ from itertools import product
 from pathlib import Path
 from random import Random
 from typing import Any, Final
+
+import apsw
 
 from dynakv.core.record import Record, make_record
 from dynakv.core.store.cache import MISS, RecordCache
@@ -337,7 +338,7 @@ async def measure_commits_under_gets(
 async def run_benchmark(
     directory: Path, value_bytes: int, seconds: float, *, mix_only: bool
 ) -> None:
-    print(f"SQLite {sqlite3.sqlite_version}, values of {value_bytes} bytes")
+    print(f"SQLite {apsw.sqlite_lib_version()}, values of {value_bytes} bytes")
     print(f"bare 4 KiB write + fdatasync: {measure_fsync_us(directory, seconds):.0f} us")
     keys = RequestFactory(value_bytes)
     store = await Store.open(directory / "node", "bench", LAYOUT)

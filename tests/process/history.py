@@ -12,7 +12,6 @@ import asyncio
 import itertools
 import shutil
 import signal
-import sqlite3
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
@@ -26,7 +25,7 @@ from typing import Any, Final, Self
 import grpc.aio
 
 from dynakv.core.topology.layout import decode
-from dynakv.storage.sqlite import flush
+from dynakv.storage.sqlite import flush, pages
 from dynakv.storage.sqlite.schema import signed
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
@@ -346,16 +345,18 @@ def rows_on_disk(data_dir: Path, scratch: Path) -> dict[bytes, tuple[object, ...
     must leave that to the node.
     """
     shutil.copytree(data_dir, scratch, ignore=shutil.ignore_patterns("*-shm"))
-    connection = sqlite3.connect(scratch / "dynakv.db", isolation_level=None)
+    connection = pages.connect(scratch / "dynakv.db", "create")
     try:
         flush.replay(connection, scratch)
-        (layout,) = connection.execute("SELECT layout FROM identity").fetchone()
+        layout = connection.execute("SELECT layout FROM identity").get
         (keyspace,) = decode(layout).keyspaces  # This excludes system keyspaces, such as hints.
-        rows = connection.execute(
-            "SELECT key, value_time, value_writer, value, expiry_ms, expiry_time, expiry_writer,"
-            " checksum FROM records WHERE keyspace = ?",
-            (signed(keyspace.keyspace_id),),
-        ).fetchall()
+        rows = list(
+            connection.execute(
+                "SELECT key, value_time, value_writer, value, expiry_ms, expiry_time,"
+                " expiry_writer, checksum FROM records WHERE keyspace = ?",
+                (signed(keyspace.keyspace_id),),
+            )
+        )
     finally:
         connection.close()
     return {key: tuple(rest) for key, *rest in rows}

@@ -2,7 +2,6 @@
 
 import asyncio
 import signal
-import sqlite3
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -13,6 +12,7 @@ import pytest
 
 from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.topology.layout import decode
+from dynakv.storage.sqlite import pages
 from dynakv.v1 import keyspaces_pb2, node_status_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.support.processes import (
@@ -191,9 +191,9 @@ async def sees_down(clients: Clients, index: int, node_id: str) -> bool:
 
 def meta_keyspace_ids(cluster: Cluster) -> set[int]:
     """Return the IDs of the keyspaces in which the meta group stores its rows."""
-    connection = sqlite3.connect(f"file:{cluster[0].data_dir / 'dynakv.db'}?mode=ro", uri=True)
+    connection = pages.connect(cluster[0].data_dir / "dynakv.db", "read")
     try:
-        ((raw,),) = connection.execute("SELECT layout FROM identity").fetchall()
+        raw = connection.execute("SELECT layout FROM identity").get
     finally:
         connection.close()
     meta = decode(raw).meta
@@ -207,9 +207,9 @@ async def keyspaces_on_disk(cluster: Cluster, clients: Clients, index: int) -> s
     request = node_status_pb2.GetNodeStatusRequest()
     await eventually(lambda: clients[index].GetNodeStatus(request, timeout=5))
     database = cluster[index].data_dir / "dynakv.db"
-    connection = sqlite3.connect(f"file:{database}?mode=ro", uri=True)
+    connection = pages.connect(database, "read")
     try:
-        found = connection.execute("SELECT DISTINCT keyspace FROM records").fetchall()
+        found = list(connection.execute("SELECT DISTINCT keyspace FROM records"))
     finally:
         connection.close()
     return {keyspace % (1 << 64) for (keyspace,) in found}

@@ -2,7 +2,6 @@
 
 import asyncio
 import signal
-import sqlite3
 import time
 from collections import Counter
 from pathlib import Path
@@ -10,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from dynakv.storage.sqlite import pages
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import node_status_pb2
 from tests.process.history import Load
@@ -44,12 +44,12 @@ def rows_of(data_dir: Path, scratch: Path) -> dict[bytes, tuple[Any, ...]]:
     for name in ("dynakv.db", "dynakv.db-wal"):
         if (data_dir / name).exists():
             (scratch / name).write_bytes((data_dir / name).read_bytes())
-    connection = sqlite3.connect(scratch / "dynakv.db")
+    connection = pages.connect(scratch / "dynakv.db", "create")
     try:
         columns = [row[1] for row in connection.execute("PRAGMA table_info(records)")]
         wanted = [name for name in columns if name not in {"id", "rowid"}]
         key_column, keyspace_column = wanted.index("key"), wanted.index("keyspace")
-        rows = connection.execute(f"SELECT {', '.join(wanted)} FROM records").fetchall()
+        rows = list(connection.execute(f"SELECT {', '.join(wanted)} FROM records"))
     finally:
         connection.close()
     ((largest, _),) = Counter(row[keyspace_column] for row in rows).most_common(1)

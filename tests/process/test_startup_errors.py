@@ -3,12 +3,12 @@
 import os
 import re
 import shutil
-import sqlite3
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import pytest
 
+from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.schema import FORMAT
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.process.history import stamps_on_disk
@@ -112,7 +112,7 @@ async def test_a_database_in_a_newer_format_is_rejected_and_left_unchanged(tmp_p
         before = database.read_bytes()
         pattern = (
             rf"dynakv: node n1 cannot start: database {re.escape(str(database))} has format 99, "
-            rf"and this version of DynaKV reads up to format {FORMAT}"
+            rf"and this version of DynaKV reads only format {FORMAT}"
         )
         await assert_start_fails(node, FAILED, pattern)
         assert database.read_bytes() == before
@@ -123,7 +123,7 @@ async def test_a_database_in_a_newer_format_is_rejected_and_left_unchanged(tmp_p
 
 
 def set_format(database: Path, number: int) -> None:
-    connection = sqlite3.connect(database)
+    connection = pages.connect(database, "create")
     connection.execute(f"PRAGMA user_version = {number}")
     connection.close()
 

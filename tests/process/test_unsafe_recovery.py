@@ -3,7 +3,6 @@
 import asyncio
 import functools
 import shutil
-import sqlite3
 import sys
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from dynakv import AsyncClient
 from dynakv.core.topology.layout import Keyspace, group_shift, token_of
 from dynakv.errors import RefusedError
 from dynakv.storage import unsafe_recovery
+from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.schema import signed
 from dynakv.v1 import keyspaces_pb2
 from dynakv.v1 import kvstore_pb2 as pb
@@ -69,13 +69,13 @@ async def run_recover(node: NodeProcess, *arguments: str) -> str:
 
 def rows_of(node: NodeProcess, keyspace: Keyspace) -> dict[bytes, bytes]:
     """Return a keyspace's keys and values from a database whose commit log has been replayed."""
-    connection = sqlite3.connect(node.data_dir / "dynakv.db")
+    connection = pages.connect(node.data_dir / "dynakv.db", "create")
     try:
         found = connection.execute(
             "SELECT key, value FROM records WHERE keyspace = ? AND value IS NOT NULL",
             (signed(int(keyspace.keyspace_id)),),
         )
-        return dict(found.fetchall())
+        return dict(found)
     finally:
         connection.close()
 

@@ -4,7 +4,6 @@ import asyncio
 import re
 import resource
 import signal
-import sqlite3
 import subprocess
 import sys
 import time
@@ -19,6 +18,7 @@ from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.demo import cluster
 from dynakv.cli.demo.cluster import DemoNode
 from dynakv.errors import DynaKVError, UnknownOutcomeError
+from dynakv.storage.sqlite import pages
 from dynakv.v1 import kvstore_pb2
 
 pytestmark = pytest.mark.slow
@@ -256,7 +256,7 @@ def test_a_node_whose_clock_was_ahead_rejects_writes_but_its_data_can_be_exporte
         assert cli(first.endpoint, "put", "k", "v").returncode == 0
         first.process.terminate()
         assert first.ended() == 0
-    with closing(sqlite3.connect(tmp_path / "old" / "dynakv.db")) as connection, connection:
+    with closing(pages.connect(tmp_path / "old" / "dynakv.db", "create")) as connection, connection:
         ahead_ms = time.time_ns() // 1_000_000 + YEAR_MS
         connection.execute("UPDATE node_state SET hlc_upper_bound_ms = ?", (ahead_ms,))
     with node(tmp_path / "old") as ahead:

@@ -27,11 +27,11 @@ import contextlib
 import os
 import secrets
 import shutil
-import sqlite3
 import time
 from pathlib import Path
 from typing import Final
 
+import apsw
 import msgspec
 from msgspec import Struct
 
@@ -42,7 +42,7 @@ from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage.snapshot import reader
-from dynakv.storage.sqlite import commit_log, flush, schema
+from dynakv.storage.sqlite import commit_log, flush, pages, schema
 from dynakv.storage.sqlite import directory as directories
 from dynakv.storage.sqlite.directory import REPLACED_PREFIX, Directory
 
@@ -94,7 +94,7 @@ def restore(data_dir: Path, source: Path, *, discard: bool = False) -> RestoreRe
     directory = directories.lock(data_dir, create=True, for_restore=True)
     try:
         return _restore(directory, source.absolute(), rows, discard=discard)
-    except (OSError, sqlite3.Error) as error:
+    except (OSError, apsw.Error) as error:
         raise StorageError(f"data directory {directory.path}: restore failed: {error}") from error
     finally:
         directory.release()
@@ -119,7 +119,7 @@ def _verify_snapshot(source: Path) -> int:
             connection.close()
     except StorageError as error:
         raise UsageError(str(error)) from None
-    except sqlite3.Error as error:
+    except apsw.Error as error:
         raise UsageError(f"snapshot {source} cannot be read: {error}") from None
     if in_use == (1,):
         raise UsageError(
@@ -204,7 +204,7 @@ def _former_group_entries(snapshot: _Identity, layout: Layout) -> dict[str, byte
 
 
 def _read_identity(path: Path) -> _Identity:
-    """Read the node's identity from a database file. Raises StorageError or sqlite3.Error."""
+    """Read the node's identity from a database file. Raises StorageError or apsw.Error."""
     connection = reader.open_snapshot(path)
     try:
         row = connection.execute(
@@ -246,7 +246,7 @@ def _read_old_identity(directory: Directory) -> _Identity | None:
         return None
     try:
         identity = _read_identity(directory.database)
-    except (StorageError, sqlite3.Error):
+    except (StorageError, apsw.Error):
         return None
     with contextlib.suppress(StorageError, msgspec.DecodeError):
         batches = commit_log.read_batches(directory.path, identity.incarnation)
@@ -307,10 +307,9 @@ def _rewrite(
     `entries` are the metadata entries to add. `incarnation` is the new ID of the data directory,
     and `starts` is the number of times that the node has started.
     """
-    connection = sqlite3.connect(path, isolation_level=None)
+    connection = pages.connect(path, "write")
     try:
-        connection.execute("PRAGMA journal_mode = WAL")
-        connection.execute("PRAGMA synchronous = FULL")
+        connection.pragma("journal_mode", "WAL")
         execute = connection.execute
         execute("BEGIN IMMEDIATE")
         execute("UPDATE identity SET incarnation = ?", (schema.signed(incarnation),))

@@ -10,7 +10,6 @@ it, and both starting a snapshot and shutting down the node wait for it only bri
 
 import asyncio
 import re
-import sqlite3
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
@@ -18,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+import apsw
 from msgspec.structs import replace
 
 from dynakv import limits
@@ -260,7 +260,7 @@ def _read_status(path: Path) -> SnapshotStatus:
     sequence, error = 0, ""
     try:
         sequence = reader.read_commit_sequence(path)
-    except (sqlite3.Error, StorageError) as problem:
+    except (apsw.Error, StorageError) as problem:
         error = str(problem)
     return SnapshotStatus(
         path.name.removesuffix(SUFFIX),

@@ -20,13 +20,13 @@ monitor thread access the directory, and the writer thread pauses for at most
 
 import asyncio
 import os
-import sqlite3
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
+import apsw
 from msgspec import Struct
 
 from dynakv import limits
@@ -34,7 +34,7 @@ from dynakv.core.store.disk_space import reserve_bytes
 from dynakv.errors import StorageError
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.detached import run_detached
-from dynakv.storage.sqlite import flush, schema
+from dynakv.storage.sqlite import flush, pages, schema
 from dynakv.storage.sqlite.connection import connect_reader
 from dynakv.storage.sqlite.directory import free_bytes, sync
 
@@ -86,7 +86,7 @@ class SnapshotWriter:
         self._read_started = threading.Event()
         self._ended = threading.Event()
         # The connection in use, which `abort` interrupts.
-        self._connection: sqlite3.Connection | None = None
+        self._connection: apsw.Connection | None = None
 
     def run(self) -> int:
         """Write, verify and publish the snapshot. Return its size in bytes. Raises StorageError."""
@@ -101,7 +101,7 @@ class SnapshotWriter:
             with self._interruptible(reader.open_snapshot(self._unfinished)) as copy:
                 reader.verify(copy, self._unfinished)
             return _publish(self._unfinished, self._target)
-        except (OSError, sqlite3.Error, StorageError) as error:
+        except (OSError, apsw.Error, StorageError) as error:
             with suppress(OSError):  # the next snapshot deletes the file otherwise
                 self._unfinished.unlink(missing_ok=True)
             raise StorageError(self._abort_reason or str(error)) from error
@@ -119,11 +119,11 @@ class SnapshotWriter:
         self._read_started.set()
         connection = self._connection
         if connection is not None:
-            with suppress(sqlite3.ProgrammingError):  # the connection has just been closed
+            with suppress(apsw.ConnectionClosedError):  # the connection has just been closed
                 connection.interrupt()
 
     @contextmanager
-    def _interruptible(self, connection: sqlite3.Connection) -> Iterator[sqlite3.Connection]:
+    def _interruptible(self, connection: apsw.Connection) -> Iterator[apsw.Connection]:
         """Let `abort` interrupt a connection during the block, and close it afterwards."""
         self._connection = connection
         try:
@@ -207,17 +207,15 @@ def file_size(path: Path) -> int:
         return 0
 
 
-def _vacuum_into(
-    connection: sqlite3.Connection, target: Path, on_started: Callable[[], None]
-) -> None:
+def _vacuum_into(connection: apsw.Connection, target: Path, on_started: Callable[[], None]) -> None:
     """Copy the database to `target`. Call `on_started` once the read transaction has started.
 
     `on_started` may be called many times, and is also called if the copy ends or fails early.
     """
 
-    def step() -> int:
+    def step() -> bool:
         on_started()
-        return 0
+        return False
 
     # Attaching the new file takes a few dozen SQLite VM instructions. After that the transaction
     # starts, and copying takes several instructions per row, so the first progress callback comes
@@ -231,7 +229,7 @@ def _vacuum_into(
 
 def _mark_self_contained(path: Path) -> None:
     """Mark the snapshot as complete without a commit log, unlike the database that it copies."""
-    connection = sqlite3.connect(path, isolation_level=None)
+    connection = pages.connect(path, "write")
     try:
         flush.set_log_in_use(connection, in_use=False)
         schema.checkpoint(connection, path)

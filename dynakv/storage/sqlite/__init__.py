@@ -10,12 +10,12 @@ Read `store.py` first; it is the interface that the server uses. The other modul
     commit_log.py       the file format of the commit log
     memtable.py         committed rows that are still held in memory
     flush.py            flushing memtables into SQLite, and replaying the commit log at startup
+    pages.py            opening a database, and the authentication of its pages
     connection.py       the SQLite connections and their threads
     schema.py           the tables and the data format number
     rows.py             reading and writing rows by key
     scan.py             range scans
     queries.py          counts, statistics and the search for orphaned rows
-    index_check.py      detection of corrupt index entries
     vacuum.py           returning free pages to the file system
     directory.py        the files of a data directory and its lock
     identity.py         the check that a directory belongs to this node and cluster

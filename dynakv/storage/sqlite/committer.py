@@ -16,11 +16,12 @@ needs it, and the operation keeps only the parts that it uses.
 """
 
 import errno
-import sqlite3
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
+
+import apsw
 
 from dynakv import limits
 from dynakv.core.record import Record, Row, RowKey
@@ -129,8 +130,8 @@ class Committer(Connection):
         if not missing:
             return prefetched
         large: set[RowKey] = set()
-        prefetched.update(zip(missing, rows.fetch_small(self._conn, missing, large), strict=True))
-        return _LazyRows(self._conn, prefetched, large) if large else prefetched
+        prefetched.update(zip(missing, rows.fetch_small(self._sqlite, missing, large), strict=True))
+        return _LazyRows(self._sqlite, prefetched, large) if large else prefetched
 
     def _append(
         self, writes: dict[RowKey, Record | None], metadata: dict[str, bytes | None]
@@ -179,7 +180,7 @@ class _LazyRows(Mapping[RowKey, Row]):
     """A mapping of rows that reads each large row from the database whenever it is accessed."""
 
     def __init__(
-        self, connection: sqlite3.Connection, prefetched: dict[RowKey, Row], large: set[RowKey]
+        self, connection: apsw.Connection, prefetched: dict[RowKey, Row], large: set[RowKey]
     ) -> None:
         self._connection = connection
         self._prefetched = prefetched

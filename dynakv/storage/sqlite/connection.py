@@ -12,14 +12,14 @@ then calls `done` and either `set_result` or `set_exception` in the event loop.
 
 import asyncio
 import os
-import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from struct import unpack
-from typing import Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, TypeVar, cast
 
 import aiosqlite
+import apsw
 
 from dynakv import limits
 from dynakv.core.record import Record, Row, RowKey, take_rows
@@ -34,11 +34,10 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
 )
 from dynakv.errors import StorageError
-from dynakv.storage.sqlite import flush, queries, rows, scan, vacuum
+from dynakv.storage.sqlite import flush, pages, queries, rows, scan, vacuum
 from dynakv.storage.sqlite.memtable import Memtable, Memtables
-from dynakv.storage.sqlite.schema import PAGE_BYTES
 
-_FRAME_BYTES: Final = PAGE_BYTES + 24  # a WAL frame is a page with a header
+_FRAME_BYTES: Final = pages.PAGE_BYTES + 24  # a WAL frame is a page with a header
 _WAL_INDEX_VERSION: Final = 3007000  # https://sqlite.org/walformat.html, section 2.1
 
 T = TypeVar("T")
@@ -71,20 +70,25 @@ class _Callback(Generic[T]):
 class Connection(aiosqlite.Connection):
     """An SQLite connection with its own thread, which runs jobs in the order of submission."""
 
-    def __init__(self, connect: Callable[[], sqlite3.Connection]) -> None:
-        super().__init__(connect, iter_chunk_size=limits.storage.PAGE_ROWS_MAX)
+    def __init__(self, connect: Callable[[], apsw.Connection]) -> None:
+        # aiosqlite only creates and closes the connection, which works the same with APSW.
+        super().__init__(cast("Any", connect), iter_chunk_size=limits.storage.PAGE_ROWS_MAX)
         # A thread that is blocked on a failing disk must not keep the process from exiting.
         self._thread.daemon = True
+
+    @property
+    def _sqlite(self) -> apsw.Connection:
+        return cast("apsw.Connection", self._conn)
 
     def submit(self, job: Callable[[], T], deliver: Callable[[T | BaseException], None]) -> None:
         """Run `job` on the thread, then pass its result or exception to `deliver` in the loop."""
         callback = _Callback(asyncio.get_running_loop(), deliver)
         self._tx.put_nowait((cast("asyncio.Future[T]", callback), job))
 
-    async def run(self, job: Callable[[sqlite3.Connection], T]) -> T:
+    async def run(self, job: Callable[[apsw.Connection], T]) -> T:
         """Run `job` with the SQLite connection on the thread, and return its result."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self._tx.put_nowait((future, partial(job, self._conn)))
+        self._tx.put_nowait((future, partial(job, self._sqlite)))
         return await future
 
     async def close(self) -> None:
@@ -103,7 +107,7 @@ class Reader(Connection):
         self._memtables = memtables
 
     def read(self, requests: Sequence[ReadOperation]) -> list[ReadOperationResult]:
-        """Return the results of the first requests, and at least one. Raises sqlite3.Error.
+        """Return the results of the first requests, and at least one. Raises apsw.Error.
 
         This stops when the values exceed `READ_TASK_BYTES_MAX`. Runs on this reader's thread.
         """
@@ -119,14 +123,14 @@ class Reader(Connection):
 
     def _read(self, request: ReadOperation) -> ReadOperationResult:
         if isinstance(request, ScanRecords):
-            return scan.scan_page(self._conn, request, self._memtables.unflushed_rows(request))
+            return scan.scan_page(self._sqlite, request, self._memtables.unflushed_rows(request))
         # These queries ignore the memtables, so `Store.read_soon` flushes them first.
         if isinstance(request, CountRecords):
-            return queries.count_rows(self._conn, request.keyspace)
+            return queries.count_rows(self._sqlite, request.keyspace)
         if isinstance(request, CountLive):
-            return queries.count_live(self._conn, request)
+            return queries.count_live(self._sqlite, request)
         if isinstance(request, FindOrphanedRows):
-            return queries.find_orphaned_rows(self._conn, request)
+            return queries.find_orphaned_rows(self._sqlite, request)
         keyspace = request.keyspace
         row_keys = [
             (keyspace, group, key) for group, key in zip(request.groups, request.keys, strict=True)
@@ -142,24 +146,22 @@ class Reader(Connection):
             in_memory, missing = self._memtables.lookup(chunk)
             large: set[RowKey] = set()
             in_memory.update(
-                zip(missing, rows.fetch_small(self._conn, missing, large), strict=True)
+                zip(missing, rows.fetch_small(self._sqlite, missing, large), strict=True)
             )
             for row_key in chunk:
                 yield (
-                    rows.fetch_one(self._conn, row_key) if row_key in large else in_memory[row_key]
+                    rows.fetch_one(self._sqlite, row_key)
+                    if row_key in large
+                    else in_memory[row_key]
                 )
 
     def _read_one(self, row_key: RowKey) -> Row:
         in_memory, missing = self._memtables.lookup([row_key])
-        return rows.fetch(self._conn, missing)[0] if missing else in_memory[row_key]
+        return rows.fetch(self._sqlite, missing)[0] if missing else in_memory[row_key]
 
 
 class Writer(Connection):
-    """The only connection that writes to the database; it flushes memtables and checkpoints.
-
-    There must be only one, because SQLite before 3.51.3 can corrupt a database when two connections
-    write and checkpoint at the same time.
-    """
+    """The only connection that writes to the database; it flushes memtables and checkpoints."""
 
     def __init__(
         self, database: Path, memtables: Memtables, on_failure: Callable[[BaseException], object]
@@ -190,8 +192,8 @@ class Writer(Connection):
         (version,) = unpack("=I", os.pread(self._wal_index, 4, 0))
         if version != _WAL_INDEX_VERSION:
             raise StorageError(
-                f"SQLite {sqlite3.sqlite_version} writes WAL index version {version}, but DynaKV "
-                f"supports only version {_WAL_INDEX_VERSION}"
+                f"SQLite {apsw.sqlite_lib_version()} writes WAL index version {version}, but "
+                f"DynaKV supports only version {_WAL_INDEX_VERSION}"
             )
 
     def flush_soon(self, memtable: Memtable) -> None:
@@ -208,7 +210,7 @@ class Writer(Connection):
         try:
             if memtable.last_batch is not None:
                 for _ in flush.write_to_database(
-                    self._conn, memtable.rows, memtable.metadata, memtable.last_batch
+                    self._sqlite, memtable.rows, memtable.metadata, memtable.last_batch
                 ):
                     if self._is_checkpoint_due():
                         self._checkpoint()
@@ -219,7 +221,7 @@ class Writer(Connection):
                 self._memtables.fail()
         self._memtables.finish_flush()
         self._flush_incomplete = False
-        if vacuum.is_needed(self._conn, disk_almost_full=self.disk_almost_full):
+        if vacuum.is_needed(self._sqlite, disk_almost_full=self.disk_almost_full):
             self._loop.call_soon_threadsafe(self._schedule_vacuum)
 
     def run_after_flush(self, job: Callable[[], None]) -> None:
@@ -241,7 +243,7 @@ class Writer(Connection):
         """Start an incremental vacuum if it would free space on an almost full disk."""
         if self._vacuum_timer is None and not self._closing:
             self.submit(
-                partial(vacuum.is_needed, self._conn, disk_almost_full=True),
+                partial(vacuum.is_needed, self._sqlite, disk_almost_full=True),
                 self._on_vacuum_checked,
             )
 
@@ -265,7 +267,7 @@ class Writer(Connection):
         """
         if self._flush_incomplete or self.long_read_running:
             return self.long_read_running  # retry later: moved pages would accumulate in the WAL
-        more = vacuum.run_step(self._conn, disk_almost_full=self.disk_almost_full)
+        more = vacuum.run_step(self._sqlite, disk_almost_full=self.disk_almost_full)
         if not more or self._is_checkpoint_due():
             self._checkpoint()
         return more
@@ -285,16 +287,16 @@ class Writer(Connection):
         method waits for them and truncates the file. It does not wait while a long read, such as a
         snapshot, is running.
         """
-        execute = self._conn.execute
+        execute = self._sqlite.execute
         if (
             self.long_read_running
             or self.wal_frames() * _FRAME_BYTES < limits.storage.WAL_BYTES_MAX
         ):
-            _, frames, _ = execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+            _, frames, _ = execute("PRAGMA wal_checkpoint(PASSIVE)").get
         else:
-            execute(f"PRAGMA busy_timeout = {limits.storage.WAL_RESTART_WAIT_MS}")
-            _, frames, _ = execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
-            execute(f"PRAGMA busy_timeout = {limits.storage.BUSY_TIMEOUT_MS}")
+            self._sqlite.set_busy_timeout(limits.storage.WAL_RESTART_WAIT_MS)
+            _, frames, _ = execute("PRAGMA wal_checkpoint(TRUNCATE)").get
+            self._sqlite.set_busy_timeout(limits.storage.BUSY_TIMEOUT_MS)
         self._frames_at_checkpoint = frames
 
     def wal_frames(self) -> int:
@@ -307,7 +309,7 @@ class Writer(Connection):
         return int(frames)
 
     async def finish(self, *, checkpoint: bool) -> None:
-        """Close the connection. Raises sqlite3.Error.
+        """Close the connection. Raises apsw.Error.
 
         With `checkpoint`, first mark the database as complete without a commit log and checkpoint
         it, unless a flush has failed.
@@ -342,35 +344,28 @@ class Writer(Connection):
             self._on_failure(outcome)
 
 
-def _connect_writer(database: Path) -> sqlite3.Connection:
-    connection = sqlite3.connect(
-        f"{database.as_uri()}?mode=rw",  # fail instead of creating a missing database
-        uri=True,
-        isolation_level=None,
-        timeout=limits.storage.BUSY_TIMEOUT_MS / 1000,
-        cached_statements=limits.storage.STATEMENTS_MAX,
-    )
-    connection.execute("PRAGMA journal_mode = WAL")
-    connection.execute("PRAGMA synchronous = FULL")
-    connection.execute("PRAGMA wal_autocheckpoint = 0")
-    connection.execute("PRAGMA temp_store = MEMORY")
-    connection.execute(f"PRAGMA cache_size = -{limits.storage.WRITER_CACHE_BYTES >> 10}")
+def _connect_writer(database: Path) -> apsw.Connection:
+    connection = pages.connect(database, "write")
+    try:
+        connection.pragma("journal_mode", "WAL")
+        connection.pragma("wal_autocheckpoint", 0)
+        connection.pragma("cache_size", -(limits.storage.WRITER_CACHE_BYTES >> 10))
+    except BaseException:
+        connection.close()
+        raise
     return connection
 
 
-def connect_reader(database: Path) -> sqlite3.Connection:
-    """Open a read-only connection to the database. Raises sqlite3.Error."""
-    connection = sqlite3.connect(
-        f"{database.as_uri()}?mode=ro",
-        uri=True,
-        isolation_level=None,
-        timeout=limits.storage.BUSY_TIMEOUT_MS / 1000,
-        cached_statements=limits.storage.STATEMENTS_MAX,
-    )
-    connection.execute("PRAGMA temp_store = MEMORY")
-    connection.execute(f"PRAGMA cache_size = -{limits.storage.READER_CACHE_BYTES >> 10}")
+def connect_reader(database: Path) -> apsw.Connection:
+    """Open a read-only connection to the database. Raises apsw.Error."""
+    connection = pages.connect(database, "read")
+    try:
+        connection.pragma("cache_size", -(limits.storage.READER_CACHE_BYTES >> 10))
+    except BaseException:
+        connection.close()
+        raise
     return connection
 
 
-def _truncate_wal(connection: sqlite3.Connection) -> None:
-    connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+def _truncate_wal(connection: apsw.Connection) -> None:
+    connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()

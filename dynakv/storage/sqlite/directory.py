@@ -17,13 +17,13 @@ because it probably belongs to another application.
 import errno
 import fcntl
 import os
-import sqlite3
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+import apsw
+
 from dynakv.errors import StorageError
-from dynakv.storage.sqlite.schema import APPLICATION_ID, PAGE_BYTES
 
 DATABASE: Final = "dynakv.db"
 LOCK: Final = "lock"
@@ -34,7 +34,6 @@ RECOVERY_PREFIX: Final = "recovery-"
 # A restore moves the old database into a directory with this prefix, for the operator to inspect or
 # delete.
 REPLACED_PREFIX: Final = "dynakv.db.replaced-"
-_MAGIC: Final = b"SQLite format 3\x00"
 
 
 class Directory:
@@ -158,34 +157,6 @@ def check_usable(path: Path) -> None:
         raise StorageError(f"data directory {path} cannot be created: {parent} is not writable")
 
 
-def check_header(database: Path) -> None:
-    """Raise StorageError unless the file starts with the header of a DynaKV database.
-
-    The offsets are defined in https://sqlite.org/fileformat.html, section 1.3. Call this before
-    SQLite opens the file, because closing any descriptor of a file releases SQLite's locks on it.
-    """
-    try:
-        with database.open("rb") as file:
-            header = file.read(100)
-    except OSError as error:
-        raise StorageError(f"database {database} cannot be read: {error.strerror}") from error
-    if len(header) < 100 or not header.startswith(_MAGIC):
-        raise StorageError(
-            f"database {database} is corrupt: its first 100 bytes are not an SQLite header"
-        )
-    application_id = int.from_bytes(header[68:72], "big")
-    if application_id != APPLICATION_ID:
-        raise StorageError(
-            f"database {database} belongs to another application: its application ID is "
-            f"{application_id:#x}, not {APPLICATION_ID:#x}"
-        )
-    page_bytes = int.from_bytes(header[16:18], "big")
-    if page_bytes != PAGE_BYTES:
-        raise StorageError(
-            f"database {database} is corrupt: its page size is {page_bytes} bytes, not {PAGE_BYTES}"
-        )
-
-
 def _create(path: Path) -> None:
     if not path.exists():
         _create(path.parent)
@@ -259,10 +230,8 @@ def sync(path: Path) -> None:
 def format_advice(error: BaseException) -> str:
     """Return advice for the operator to append to an error message, or "" if there is none."""
     no_space = isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
-    if no_space or getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:
+    if no_space or isinstance(error, apsw.FullError):
         return "; free space on that disk, then start the node again"
-    if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_CORRUPT:
-        return '; see "A corrupt database" in docs/recovery.md'
     return ""
 
 

@@ -12,10 +12,11 @@ crash before that may undo any of them. Syncing every transaction put more load 
 the commits themselves.
 """
 
-import sqlite3
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+
+import apsw
 
 from dynakv import limits
 from dynakv.core.record import Record, RowKey
@@ -27,7 +28,7 @@ from dynakv.storage.sqlite.schema import checkpoint, unsigned
 
 
 def write_to_database(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
     writes: Mapping[RowKey, Record | None],
     metadata: Mapping[str, bytes | None],
     last_batch: Batch,
@@ -36,7 +37,7 @@ def write_to_database(
 
     `last_batch` is that transaction from the commit log. A value of None deletes the row or
     metadata key. This is a generator that yields after every SQLite transaction, so that the caller
-    can checkpoint. Raises sqlite3.Error.
+    can checkpoint. Raises apsw.Error.
     """
     execute = connection.execute
     execute("PRAGMA synchronous = NORMAL")  # sync at checkpoints only, not at commits
@@ -56,7 +57,7 @@ def write_to_database(
     yield
 
 
-def write_metadata(connection: sqlite3.Connection, changes: Mapping[str, bytes | None]) -> None:
+def write_metadata(connection: apsw.Connection, changes: Mapping[str, bytes | None]) -> None:
     """Store metadata entries in the caller's transaction. A value of None deletes the entry."""
     for key, value in changes.items():
         if value is None:
@@ -65,12 +66,12 @@ def write_metadata(connection: sqlite3.Connection, changes: Mapping[str, bytes |
             connection.execute("INSERT OR REPLACE INTO metadata VALUES (?, ?)", (key, value))
 
 
-def replay(connection: sqlite3.Connection, directory: Path) -> None:
+def replay(connection: apsw.Connection, directory: Path) -> None:
     """Apply the commit log to the database, then delete the log.
 
     Raises:
         StorageError: The log is missing or corrupt, or the database has lost commits.
-        sqlite3.Error, OSError: The disk failed.
+        apsw.Error, OSError: The disk failed.
     """
     state = connection.execute(
         "SELECT incarnation, commit_sequence FROM identity, node_state"
@@ -113,10 +114,10 @@ def replay(connection: sqlite3.Connection, directory: Path) -> None:
         sync(directory)
 
 
-def set_log_in_use(connection: sqlite3.Connection, *, in_use: bool) -> None:
+def set_log_in_use(connection: apsw.Connection, *, in_use: bool) -> None:
     """Record in the database whether it is incomplete without its commit log.
 
-    That is so from a node's start until its clean shutdown. Raises sqlite3.Error.
+    That is so from a node's start until its clean shutdown. Raises apsw.Error.
     """
     connection.execute("INSERT OR REPLACE INTO commit_log VALUES (1, ?)", (int(in_use),))
 

@@ -13,10 +13,10 @@ cluster runs. A start is therefore rejected only for definite mistakes:
 """
 
 import secrets
-import sqlite3
 from collections.abc import Collection
 from pathlib import Path
 
+import apsw
 import msgspec
 
 from dynakv.core.store import metadata
@@ -40,12 +40,12 @@ def create_database(directory: Directory, node_id: str, layout: bytes) -> None:
         incarnation = secrets.randbits(64) or 1
         schema.create_database(directory.unfinished, node_id, incarnation, layout)
         directory.install_database()
-    except (OSError, sqlite3.Error) as error:
+    except (OSError, apsw.Error) as error:
         raise StorageError(f"database {directory.database} cannot be created: {error}") from error
 
 
 def load_and_count_start(
-    connection: sqlite3.Connection, directory: Path, node_id: str, configured: Layout
+    connection: apsw.Connection, directory: Path, node_id: str, configured: Layout
 ) -> PersistedState:
     """Check that the data directory belongs to this node, and return the node's persisted state.
 
@@ -59,7 +59,7 @@ def load_and_count_start(
 
     Raises:
         StorageError: The directory is corrupt or does not match the configuration.
-        sqlite3.Error: The database cannot be read or written.
+        apsw.Error: The database cannot be read or written.
     """
     row = connection.execute(
         "SELECT node_id, incarnation, starts, layout, commit_sequence, hlc_upper_bound_ms, "

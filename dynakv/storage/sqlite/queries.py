@@ -4,11 +4,11 @@ These queries read only the database and not the memtables, so `Store` flushes t
 it runs them. For statistics, it waits for the flush only if that is quick.
 """
 
-import sqlite3
 import time
 from pathlib import Path
 from typing import Final
 
+import apsw
 import msgspec
 
 from dynakv import limits
@@ -37,14 +37,14 @@ _COUNT_ROWS: Final = (
 )
 
 
-def count_rows(connection: sqlite3.Connection, keyspace: int) -> CountRecordsResult:
-    """Return the number of rows in a keyspace and their size in bytes. Raises sqlite3.Error."""
-    rows, size = connection.execute(_COUNT_ROWS, (signed(keyspace),)).fetchone()
+def count_rows(connection: apsw.Connection, keyspace: int) -> CountRecordsResult:
+    """Return the number of rows in a keyspace and their size in bytes. Raises apsw.Error."""
+    rows, size = connection.execute(_COUNT_ROWS, (signed(keyspace),)).get
     return CountRecordsResult(rows, size)
 
 
-def count_live(connection: sqlite3.Connection, request: CountLive) -> CountLiveResult:
-    """Count the live records of each group inside SQLite. Raises sqlite3.Error.
+def count_live(connection: apsw.Connection, request: CountLive) -> CountLiveResult:
+    """Count the live records of each group inside SQLite. Raises apsw.Error.
 
     The result equals that of `count_live` in `core/store/operations.py`. If counting takes longer
     than `COUNT_TIMEOUT_MS`, it is interrupted and the result is empty, because client reads are
@@ -55,12 +55,10 @@ def count_live(connection: sqlite3.Connection, request: CountLive) -> CountLiveR
     connection.set_progress_handler(lambda: time.monotonic() > deadline_s, _PROGRESS_STEPS)
     try:
         counts = [
-            connection.execute(_COUNT_LIVE, (keyspace, group, request.now_ms)).fetchone()
+            connection.execute(_COUNT_LIVE, (keyspace, group, request.now_ms)).get
             for group in request.groups
         ]
-    except sqlite3.OperationalError as error:
-        if error.sqlite_errorcode != sqlite3.SQLITE_INTERRUPT:
-            raise
+    except apsw.InterruptError:
         return CountLiveResult([], [])
     finally:
         connection.set_progress_handler(None, 0)
@@ -70,13 +68,11 @@ def count_live(connection: sqlite3.Connection, request: CountLive) -> CountLiveR
 _SELECT_ROWS_WRITTEN = "SELECT rows_written FROM node_state"
 
 
-def read_stats(
-    connection: sqlite3.Connection, database: Path, disk_free_share: float
-) -> StoreStats:
-    """Return the statistics of a database without scanning it. Raises sqlite3.Error or OSError."""
-    (rows_written,) = connection.execute(_SELECT_ROWS_WRITTEN).fetchone()
-    (pages,) = connection.execute("PRAGMA page_count").fetchone()
-    (page_bytes,) = connection.execute("PRAGMA page_size").fetchone()
+def read_stats(connection: apsw.Connection, database: Path, disk_free_share: float) -> StoreStats:
+    """Return the statistics of a database without scanning it. Raises apsw.Error or OSError."""
+    rows_written = connection.execute(_SELECT_ROWS_WRITTEN).get
+    pages = connection.execute("PRAGMA page_count").get
+    page_bytes = connection.execute("PRAGMA page_size").get
     wal = Path(f"{database}-wal")
     wal_bytes = wal.stat().st_size if wal.exists() else 0
     return StoreStats(rows_written, pages * page_bytes, wal_bytes, disk_free_share)
@@ -93,22 +89,22 @@ _decode_rows: Final = msgspec.json.Decoder(list[tuple[int, str]]).decode
 
 
 def find_orphaned_rows(
-    connection: sqlite3.Connection, request: FindOrphanedRows
+    connection: apsw.Connection, request: FindOrphanedRows
 ) -> FindOrphanedRowsResult:
     """Return the keys of up to `rows_max` rows that a dropped keyspace has left in the database.
 
     A keyspace counts as dropped if it is not in `request.keyspaces`. Keyspace IDs are never reused,
     so such rows can be identified at any time, and the cleanup needs no durable state. Takes
-    O(keyspaces + rows). Raises sqlite3.Error.
+    O(keyspaces + rows). Raises apsw.Error.
     """
     existing = {signed(keyspace) for keyspace in request.keyspaces}
-    candidate = connection.execute(_FIRST_KEYSPACE).fetchone()
-    while candidate is not None and candidate[0] in existing:
-        candidate = connection.execute(_NEXT_KEYSPACE, candidate).fetchone()
+    candidate = connection.execute(_FIRST_KEYSPACE).get
+    while candidate is not None and candidate in existing:
+        candidate = connection.execute(_NEXT_KEYSPACE, (candidate,)).get
     if candidate is None:
         return FindOrphanedRowsResult(0, [], [])
-    (text,) = connection.execute(_LIST_ROWS, (candidate[0], request.rows_max)).fetchone()
+    text = connection.execute(_LIST_ROWS, (candidate, request.rows_max)).get
     rows = _decode_rows(text)
     groups = [group for group, _ in rows]
     keys = [bytes.fromhex(key) for _, key in rows]
-    return FindOrphanedRowsResult(unsigned(candidate[0]), groups, keys)
+    return FindOrphanedRowsResult(unsigned(candidate), groups, keys)

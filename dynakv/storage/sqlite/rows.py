@@ -8,19 +8,19 @@ compared with 9,000 for a cursor over the same join; on an idle machine both are
 (`WHERE (keyspace, grp, key) IN (VALUES ...)` is planned as a table scan and reads 6,000.) Large
 values are fetched one at a time, because hexadecimal would double their size.
 
-Every record that is read is verified against its checksum. A record that fails the check or cannot
-be parsed is returned as CORRUPT. The absence of a key is verified too (`index_check.py`).
+Every record that is read is verified against its checksum, which also covers the time that it spent
+in memory before it was written. A record that fails the check raises CorruptionError.
 """
 
-import sqlite3
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
+import apsw
 import msgspec
 
 from dynakv import limits
-from dynakv.core.record import CORRUPT, Record, Row, RowKey, is_intact
-from dynakv.storage.sqlite import index_check
+from dynakv.core.record import Record, Row, RowKey, is_intact
+from dynakv.errors import CorruptionError
 from dynakv.storage.sqlite.schema import UINT64_MAX, signed
 
 T = TypeVar("T")
@@ -33,8 +33,7 @@ _INTEGER_COLUMNS: Final = (
     "expiry_writer",
     "checksum",
 )
-# Corruption can change a column's type to one that JSON cannot represent or Python cannot decode.
-# After the cast, the column is either NULL or a wrong number, which the checksum detects.
+# After the cast, a column of the wrong type is a wrong number, which the checksum detects.
 INTEGER_COLUMNS_SQL: Final = ", ".join(f"CAST({column} AS INTEGER)" for column in _INTEGER_COLUMNS)
 # The fields of a record in the JSON result. A tombstone has a NULL length. A large value has a
 # length, but NULL in place of its hexadecimal content.
@@ -45,18 +44,14 @@ _RECORD_FIELDS_SQL: Final = (
 # The position in the request, followed by the fields above.
 _RecordFields = tuple[int, int, int, int, int, int, int, int | None, str | None]
 _decode_records: Final = msgspec.json.Decoder(list[_RecordFields]).decode
-_FullRow = tuple[int, int, int, int, int, int, bytes | None]
 
 
 def _fetch_statement(rows: int) -> str:
     wanted = ", ".join(["(?, ?, ?, ?)"] * rows)
-    # A key that a corrupt index may be hiding is returned with all columns NULL. The result then
-    # fails to decode, and all keys of the chunk are read with `fetch_one`, which checks the index.
     return (
         f"WITH wanted (nth, k, g, w) AS (VALUES {wanted}) "  # noqa: S608 - constants only
         f"SELECT json_group_array(json_array(nth, {_RECORD_FIELDS_SQL})) FROM wanted "
-        "LEFT JOIN records ON keyspace = k AND grp = g AND key = w "
-        f"WHERE id IS NOT NULL OR {index_check.has_suspect_neighbour_sql('w')}"
+        "CROSS JOIN records ON keyspace = k AND grp = g AND key = w"
     )
 
 
@@ -84,16 +79,17 @@ _SIZES: Final = [1 << power for power in range(limits.storage.READ_KEYS_MAX.bit_
 _FETCH: Final = {rows: _fetch_statement(rows) for rows in _SIZES}
 _STORE: Final = {rows: _store_statement(rows) for rows in _SIZES}
 _REMOVE: Final = {rows: _remove_statement(rows) for rows in _SIZES}
-_SELECT: Final = f"SELECT {INTEGER_COLUMNS_SQL}, CAST(value AS BLOB) FROM records"  # noqa: S608
-_SELECT_BY_KEY: Final = f"{_SELECT} WHERE keyspace = ? AND grp = ? AND key = ?"
-_SELECT_BY_ID: Final = f"{_SELECT} NOT INDEXED WHERE grp = ? AND id = ? AND keyspace = ?"
+_SELECT_BY_KEY: Final = (
+    f"SELECT CAST(value AS BLOB), {INTEGER_COLUMNS_SQL} FROM records "  # noqa: S608 - constants only
+    "WHERE keyspace = ? AND grp = ? AND key = ?"
+)
 
 
-def fetch(connection: sqlite3.Connection, row_keys: Sequence[RowKey]) -> list[Row]:
-    """Return one row per key, in the same order: a record, CORRUPT, or None if it is absent.
+def fetch(connection: apsw.Connection, row_keys: Sequence[RowKey]) -> list[Row]:
+    """Return one row per key, in the same order: a record, or None if it is absent.
 
     Each row is read by a single statement, so it is consistent even while the writer is running.
-    Different rows may be read at different times. Raises sqlite3.Error.
+    Different rows may be read at different times. Raises CorruptionError or apsw.Error.
     """
     skipped: set[RowKey] = set()
     rows = fetch_small(connection, row_keys, skipped)
@@ -104,12 +100,12 @@ def fetch(connection: sqlite3.Connection, row_keys: Sequence[RowKey]) -> list[Ro
 
 
 def fetch_small(
-    connection: sqlite3.Connection, row_keys: Sequence[RowKey], skipped: set[RowKey]
+    connection: apsw.Connection, row_keys: Sequence[RowKey], skipped: set[RowKey]
 ) -> list[Row]:
     """Read rows like `fetch`, but skip those that must be read individually.
 
-    Rows with large values, and rows of a chunk that cannot be decoded, are returned as None and
-    their keys are added to `skipped`. The caller reads them with `fetch_one`.
+    Rows with large values are returned as None, and their keys are added to `skipped`. The caller
+    reads them with `fetch_one`.
     """
     rows: list[Row] = []
     for chunk in _chunks(row_keys):
@@ -117,8 +113,8 @@ def fetch_small(
     return rows
 
 
-def store(connection: sqlite3.Connection, writes: Mapping[RowKey, Record | None]) -> None:
-    """Insert, replace or delete rows in the caller's transaction. Raises sqlite3.Error.
+def store(connection: apsw.Connection, writes: Mapping[RowKey, Record | None]) -> None:
+    """Insert, replace or delete rows in the caller's transaction. Raises apsw.Error.
 
     A value of None deletes the row.
     """
@@ -144,7 +140,7 @@ def store(connection: sqlite3.Connection, writes: Mapping[RowKey, Record | None]
         connection.execute(_STORE[len(chunk)], parameters)
 
 
-def _remove(connection: sqlite3.Connection, removed: Sequence[RowKey]) -> None:
+def _remove(connection: apsw.Connection, removed: Sequence[RowKey]) -> None:
     for chunk in _chunks(removed):
         parameters: list[int | bytes] = []
         for keyspace, group, key in chunk:
@@ -153,18 +149,13 @@ def _remove(connection: sqlite3.Connection, removed: Sequence[RowKey]) -> None:
 
 
 def _fetch_chunk(
-    connection: sqlite3.Connection, row_keys: Sequence[RowKey], skipped: set[RowKey]
+    connection: apsw.Connection, row_keys: Sequence[RowKey], skipped: set[RowKey]
 ) -> list[Row]:
     parameters: list[int | bytes] = []
     for position, (keyspace, group, key) in enumerate(row_keys):
         parameters += (position, signed(keyspace), group, key)
-    (text,) = connection.execute(_FETCH[len(row_keys)], parameters).fetchone()
+    text = connection.execute(_FETCH[len(row_keys)], parameters).get
     rows: list[Row] = [None] * len(row_keys)
-    try:
-        gathered = _decode_records(text)
-    except msgspec.DecodeError:  # an unexpected NULL: read each row separately to find it
-        skipped.update(row_keys)
-        return rows
     for (
         position,
         v_time,
@@ -175,7 +166,7 @@ def _fetch_chunk(
         checksum,
         length,
         hexadecimal,
-    ) in gathered:
+    ) in _decode_records(text):
         if hexadecimal is None and length is not None:
             skipped.add(row_keys[position])
             continue
@@ -189,56 +180,14 @@ def _fetch_chunk(
             e_writer,
             checksum,
         )
-        if rows[position] is CORRUPT:
-            _check_entry(connection, row_keys[position])
     return rows
 
 
-def fetch_one(connection: sqlite3.Connection, row_key: RowKey) -> Row:
-    """Return one row of any size. Raises sqlite3.Error."""
+def fetch_one(connection: apsw.Connection, row_key: RowKey) -> Row:
+    """Return one row of any size. Raises CorruptionError or apsw.Error."""
     keyspace, group, key = row_key
-    columns = connection.execute(_SELECT_BY_KEY, (signed(keyspace), group, key)).fetchone()
-    row = None if columns is None else _parse_row(key, columns)
-    if not isinstance(row, Record):
-        _check_entry(connection, row_key)
-    return row
-
-
-def _parse_row(key: bytes, columns: object) -> Row:
-    try:
-        *stamps, value = msgspec.convert(columns, _FullRow)
-    except msgspec.ValidationError:
-        return CORRUPT
-    return build_verified_record(key, value, *stamps)
-
-
-def _check_entry(connection: sqlite3.Connection, row_key: RowKey) -> None:
-    """Raise CorruptIndexError if SQLite's index hides this row or points to another key's row.
-
-    In the second case, repairing the apparently corrupt row would overwrite the other key.
-    """
-    keyspace, group, key = row_key
-    # The key's own entry and the entries on both sides of it.
-    spans = [(group, edge, edge) for edge in (key, key + b"\0")]
-    verify_entries(connection, index_check.find_suspects(connection, keyspace, spans))
-
-
-def verify_entries(
-    connection: sqlite3.Connection, suspects: Iterable[index_check.IndexEntry]
-) -> None:
-    """Check SQLite index entries that differ from their rows, and raise if the index is at fault.
-
-    Each row's checksum is verified with the key from the index. If it matches, only the row's own
-    copy of the key is corrupt, which is harmless because reads take the key from the index.
-
-    Raises:
-        CorruptIndexError: A row fails its checksum with the key from the index.
-        sqlite3.Error: The database cannot be read.
-    """
-    for key, *location in suspects:
-        columns = connection.execute(_SELECT_BY_ID, location).fetchone()
-        if _parse_row(bytes.fromhex(key), columns) is CORRUPT:
-            raise index_check.CorruptIndexError
+    columns = connection.execute(_SELECT_BY_KEY, (signed(keyspace), group, key)).get
+    return None if columns is None else build_verified_record(key, *columns)
 
 
 def build_verified_record(
@@ -250,8 +199,8 @@ def build_verified_record(
     expiry_time: int,
     expiry_writer: int,
     checksum: int,
-) -> Row:
-    """Build a record from its signed column values. Return CORRUPT if its checksum is wrong."""
+) -> Record:
+    """Build a record from its signed column values. Raise CorruptionError if its checksum fails."""
     record = Record(
         key,
         value,
@@ -262,7 +211,9 @@ def build_verified_record(
         expiry_writer & UINT64_MAX,
         checksum & UINT64_MAX,
     )
-    return record if is_intact(record) else CORRUPT
+    if not is_intact(record):
+        raise CorruptionError("a stored record fails its checksum")
+    return record
 
 
 def _chunks(items: Sequence[T]) -> Iterator[Sequence[T]]:

@@ -1,16 +1,17 @@
 """Range scans: pages of rows in key order, across up to 256 shard groups.
 
-The index is sorted by group first, so consecutive keys are spread over all of it. Three statements
+The index is sorted by group first, so consecutive keys are spread over all of it. Two statements
 list a page. The first reads a few keys per group from the index alone. The second reads the row
-headers (everything except the value) of the smallest of these keys. The third checks that no
-corrupt index entry hides a row (`index_check.py`). The unflushed rows from the memtables
-are then merged into the page.
+headers (everything except the value) of the smallest of these keys. The unflushed rows from the
+memtables are then merged into the page.
 """
 
-import sqlite3
 from collections.abc import Mapping
 from itertools import chain
 from typing import Final
+
+import apsw
+import msgspec
 
 from dynakv import limits
 from dynakv.core.record import Record, Row, RowKey
@@ -19,38 +20,34 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
     strip_values,
 )
-from dynakv.storage.sqlite.index_check import (
-    ENTRY_SQL,
-    CorruptIndexError,
-    IndexEntry,
-    decode_entries,
-    find_suspects,
-)
-from dynakv.storage.sqlite.rows import INTEGER_COLUMNS_SQL, fetch, verify_entries
+from dynakv.errors import CorruptionError
+from dynakv.storage.sqlite.rows import INTEGER_COLUMNS_SQL, fetch
 from dynakv.storage.sqlite.schema import signed, unsigned
 
 _NO_ROWS: Final[Mapping[RowKey, Record | None]] = {}
 _AFTER_ALL_KEYS: Final = b"\xff" * (limits.api.KEY_BYTES_MAX + 1)
 _SELECT_KEYS: Final = (
-    f"SELECT '[' || group_concat((SELECT json_group_array({ENTRY_SQL}) FROM ("  # noqa: S608
-    "SELECT key, grp, id, keyspace FROM records WHERE keyspace = ? AND grp = groups.value "
+    "SELECT '[' || group_concat((SELECT json_group_array(json_array(hex(key), grp, id)) FROM ("
+    "SELECT key, grp, id FROM records WHERE keyspace = ? AND grp = groups.value "
     "AND key >= ? AND key < ? ORDER BY key LIMIT ?))) || ']' FROM json_each(?) AS groups"
 )
 # `value IS NULL` would read the whole value, whereas its length is stored in the row header.
 _SELECT_HEADERS: Final = (
-    f"SELECT json_group_array(json_array({ENTRY_SQL}, length(value), "  # noqa: S608
+    f"SELECT json_group_array(json_array(id, length(value), "  # noqa: S608
     f"json_array({INTEGER_COLUMNS_SQL}))) "
     "FROM records WHERE id IN (SELECT value FROM json_each(?))"
 )
-_IntegerColumns = list[int | None]  # None marks a corrupt column
-# The index entry that the row should have, the size of its value, and its integer columns.
-_RowHeader = tuple[IndexEntry, int | None, _IntegerColumns]
+_IntegerColumns = list[int]
+# The key in hexadecimal, which preserves the key order, the group, and the row ID.
+_IndexEntry = tuple[str, int, int]
+# The row ID, the size of its value, and its integer columns.
+_RowHeader = tuple[int, int | None, _IntegerColumns]
 # The key, the group, the size of the value, and the integer columns.
 _ListedRow = tuple[bytes, int, int | None, _IntegerColumns]
 
 
 def scan_page(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
     request: ScanRecords,
     unflushed: Mapping[RowKey, Record | None] = _NO_ROWS,
 ) -> ScanRecordsResult:
@@ -67,7 +64,8 @@ def scan_page(
             marks a deleted row.
 
     Raises:
-        sqlite3.Error: The database cannot be read, or its index is corrupt.
+        apsw.Error: The database cannot be read.
+        CorruptionError: A record fails its checksum, or the index does not match the table.
     """
     keyspace = request.keyspace
     listed, end = _list_rows(connection, request)
@@ -89,7 +87,7 @@ def scan_page(
 
 
 def _list_rows(
-    connection: sqlite3.Connection, request: ScanRecords
+    connection: apsw.Connection, request: ScanRecords
 ) -> tuple[list[_ListedRow], bytes | None]:
     """List the first rows of the range in the database, without their values.
 
@@ -105,13 +103,10 @@ def _list_rows(
         limit, max(limits.storage.SCAN_ROWS_PER_GROUP_MIN, 2 * limit // len(request.groups))
     )
     parameters = signed(request.keyspace), start, range_end, rows_per_group, str(request.groups)
-    connection.execute("BEGIN")  # row IDs are reused, so all statements need one snapshot
-    with connection:
-        groups = decode_entries(
-            connection.execute(_SELECT_KEYS, parameters).fetchone()[0], list[list[IndexEntry]]
+    with connection:  # Row IDs are reused, so both statements need one snapshot.
+        groups = msgspec.json.decode(
+            connection.execute(_SELECT_KEYS, parameters).get, type=list[list[_IndexEntry]]
         )
-        if any(entries != sorted(entries) for entries in groups):
-            raise CorruptIndexError
         first = sorted(chain.from_iterable(groups))[:limit]
         # The last listed key of each group that may have more keys.
         ends = [keys[-1][0] for keys in groups if len(keys) == rows_per_group]
@@ -119,21 +114,19 @@ def _list_rows(
         listed = _read_headers(
             connection, [item for item in first if end is None or item[0] <= end]
         )
-        listed_up_to = {group: key + b"\0" for key, group, _, _ in listed}
-        spans = [(group, start, listed_up_to.get(group, start)) for group in request.groups]
-        verify_entries(connection, find_suspects(connection, request.keyspace, spans))
     return listed, None if end is None else bytes.fromhex(end)
 
 
-def _read_headers(connection: sqlite3.Connection, entries: list[IndexEntry]) -> list[_ListedRow]:
+def _read_headers(connection: apsw.Connection, entries: list[_IndexEntry]) -> list[_ListedRow]:
     """Return the rows that these index entries point to, without their values."""
-    ids = str([row_id for _, _, row_id, _ in entries])
-    headers = decode_entries(
-        connection.execute(_SELECT_HEADERS, (ids,)).fetchone()[0], list[_RowHeader]
+    ids = str([row_id for _, _, row_id in entries])
+    headers = msgspec.json.decode(
+        connection.execute(_SELECT_HEADERS, (ids,)).get, type=list[_RowHeader]
     )
-    verify_entries(connection, set(entries) - {entry for entry, _, _ in headers})
-    by_id = {entry[2]: (size, stamps) for entry, size, stamps in headers}
-    return [(bytes.fromhex(key), group, *by_id[row_id]) for key, group, row_id, _ in entries]
+    by_id = {row_id: (size, stamps) for row_id, size, stamps in headers}
+    if len(by_id) != len(entries):
+        raise CorruptionError("the index of the records does not match their table")
+    return [(bytes.fromhex(key), group, *by_id[row_id]) for key, group, row_id in entries]
 
 
 def _count_fitting(listed: list[_ListedRow], request: ScanRecords) -> int:
@@ -147,7 +140,7 @@ def _count_fitting(listed: list[_ListedRow], request: ScanRecords) -> int:
 
 
 def _load_rows(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
     request: ScanRecords,
     listed: list[_ListedRow],
     unflushed: Mapping[RowKey, Record | None],
@@ -159,8 +152,8 @@ def _load_rows(
         row_key = (request.keyspace, group, key)
         if row_key in unflushed:
             rows[row_key] = unflushed[row_key]
-        elif request.keys_only and None not in stamps:
-            rows[row_key] = Record(key, None if size is None else b"", *map(unsigned, stamps))  # type: ignore[arg-type]
+        elif request.keys_only:
+            rows[row_key] = Record(key, None if size is None else b"", *map(unsigned, stamps))
         else:
             rows[row_key] = None
             unread.append(row_key)

@@ -24,15 +24,15 @@ are stored with the same bits (two's complement), so their order in SQL differs 
 order.
 """
 
-import sqlite3
 from pathlib import Path
 from typing import Final
 
-from dynakv.errors import StorageError
+import apsw
 
-FORMAT: Final = 5
-APPLICATION_ID: Final = 0x44594E4B  # "DYNK", at offset 68 of the file
-PAGE_BYTES: Final = 4096
+from dynakv.errors import CorruptionError, StorageError
+from dynakv.storage.sqlite import pages
+
+FORMAT: Final = 6
 
 TABLES: Final = {
     "records": """
@@ -90,19 +90,17 @@ def unsigned(number: int) -> int:
 def create_database(path: Path, node_id: str, incarnation: int, layout: bytes) -> None:
     """Create a complete database at `path`, which must not exist, and sync its content.
 
-    The caller must sync the directory to make the file's name durable. Raises sqlite3.Error or
+    The caller must sync the directory to make the file's name durable. Raises apsw.Error or
     StorageError.
     """
-    connection = sqlite3.connect(path, isolation_level=None)
+    connection = pages.connect(path, "create")
     try:
         for pragma in (
-            f"page_size = {PAGE_BYTES}",
+            f"page_size = {pages.PAGE_BYTES}",
             "auto_vacuum = INCREMENTAL",
-            f"application_id = {APPLICATION_ID}",
             "journal_mode = WAL",
-            "synchronous = FULL",
         ):
-            connection.execute(f"PRAGMA {pragma}")
+            connection.execute(f"PRAGMA {pragma}").fetchall()
         connection.execute("BEGIN")
         for statement in TABLES.values():
             connection.execute(statement)
@@ -117,41 +115,40 @@ def create_database(path: Path, node_id: str, incarnation: int, layout: bytes) -
         connection.close()
 
 
-def checkpoint(connection: sqlite3.Connection, path: Path) -> None:
+def checkpoint(connection: apsw.Connection, path: Path) -> None:
     """Copy SQLite's WAL into the database at `path`, sync the database and truncate the WAL.
 
     SQLite also does this when the last connection closes, but then it does not report failures.
 
     Raises:
         StorageError: Another process is using the database.
-        sqlite3.Error: The disk failed.
+        apsw.Error: The disk failed.
     """
-    busy, *_ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+    busy, *_ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").get
     if busy:
         raise StorageError(f"database {path} is in use by another process")
 
 
-def find_problem(connection: sqlite3.Connection) -> str | None:
-    """Describe a problem with the format or the tables of a database, or return None.
+def verify(connection: apsw.Connection, name: str) -> None:
+    """Check the format and the tables of a database. `name` starts the error messages.
 
-    The description continues a sentence that starts with "database <path>". Only the schema is
-    checked, because checking every page takes minutes per 100 GB. A corrupt page stops the node
-    when it is read, and a corrupt record is detected by its checksum.
+    Only the schema is checked, because checking every page takes minutes per 100 GB. Other pages
+    are verified when they are read.
+
+    Raises:
+        CorruptionError: Tables are missing.
+        StorageError: The database has another format.
+        apsw.Error: The schema cannot be read.
     """
-    (format_number,) = connection.execute("PRAGMA user_version").fetchone()
-    if format_number > FORMAT:
-        return f"has format {format_number}, and this version of DynaKV reads up to format {FORMAT}"
+    format_number = connection.pragma("user_version")
     if format_number < 1:
-        return f"is corrupt: its format number is {format_number}"
-    if format_number < FORMAT:
-        return (
-            f"has format {format_number}, which an earlier development version of DynaKV wrote. "
-            f"This version reads only format {FORMAT} and cannot convert it. Start a new cluster "
-            "on empty data directories; to keep the data, export it with the earlier version "
-            "first"
+        raise CorruptionError(f"{name} is corrupt: its format number is {format_number}")
+    if format_number != FORMAT:
+        raise StorageError(
+            f"{name} has format {format_number}, and this version of DynaKV reads only format "
+            f"{FORMAT}"
         )
-    names = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema")}
-    missing = [name for name in TABLES if name not in names]
+    tables = {table for (table,) in connection.execute("SELECT name FROM sqlite_schema")}
+    missing = [table for table in TABLES if table not in tables]
     if missing:
-        return f"is corrupt: its schema is missing {', '.join(missing)}"
-    return None
+        raise CorruptionError(f"{name} is corrupt: its schema is missing {', '.join(missing)}")

@@ -15,13 +15,14 @@ event loop will starve the storage threads (see `rows.py`).
 """
 
 import asyncio
-import sqlite3
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
+
+import apsw
 
 from dynakv import limits
 from dynakv.core.store.disk_space import DiskSpace, DiskUsage, classify_disk_usage, reserve_bytes
@@ -41,10 +42,10 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
-from dynakv.errors import StorageError
+from dynakv.errors import CorruptionError, StorageError
 from dynakv.node.status import StoreStats
 from dynakv.storage.sqlite import directory as directories
-from dynakv.storage.sqlite import flush, identity, schema
+from dynakv.storage.sqlite import flush, identity, pages, schema
 from dynakv.storage.sqlite.committer import Committer
 from dynakv.storage.sqlite.connection import Reader, Writer
 from dynakv.storage.sqlite.directory import Directory
@@ -120,7 +121,7 @@ class Store:
             )
             if not directory.database.exists():
                 identity.create_database(directory, node_id, layout)
-            directories.check_header(directory.database)
+            pages.reject_plain_database(directory.database)
             return await cls._open_locked(directory, node_id, configured, log_bytes_max)
         except BaseException:
             directory.release()
@@ -296,7 +297,7 @@ class Store:
             raise self.failure
         try:
             return await self._readers[0].run(job)
-        except (OSError, sqlite3.Error) as error:
+        except (OSError, apsw.Error) as error:
             raise self.fail(error) from error
 
     @property
@@ -393,19 +394,17 @@ class Store:
 
 
 def _load(
-    connection: sqlite3.Connection, directory: Directory, node_id: str, configured: Layout
+    connection: apsw.Connection, directory: Directory, node_id: str, configured: Layout
 ) -> tuple[PersistedState, int]:
     """Replay the commit log, and return the persisted state and the total of rows written."""
-    reason = schema.find_problem(connection)
-    if reason is not None:
-        raise StorageError(f"database {directory.database} {reason}")
+    schema.verify(connection, f"database {directory.database}")
     flush.replay(connection, directory.path)
     persisted = identity.load_and_count_start(connection, directory.path, node_id, configured)
-    (rows_written,) = connection.execute("SELECT rows_written FROM node_state").fetchone()
+    rows_written = connection.execute("SELECT rows_written FROM node_state").get
     return persisted, rows_written
 
 
-def _mark_log_in_use(connection: sqlite3.Connection, database: Path) -> None:
+def _mark_log_in_use(connection: apsw.Connection, database: Path) -> None:
     """Mark the database as incomplete without its commit log.
 
     The mark is checkpointed into the main file, because an operator may copy only that file.
@@ -431,17 +430,20 @@ def _resolve(future: asyncio.Future[T], outcome: T | StorageError) -> None:
 def _as_storage_error(database: Path) -> Iterator[None]:
     try:
         yield
-    except (OSError, sqlite3.Error) as error:
+    except (OSError, apsw.Error) as error:
         raise _storage_error(database, error) from error
 
 
 def _storage_error(database: Path, error: BaseException) -> StorageError:
-    """Wrap an exception in a StorageError that names the database file."""
+    """Wrap an exception in a StorageError, or a CorruptionError, that names the database file."""
     if isinstance(error, StorageError):
         return error
-    code = getattr(error, "sqlite_errorname", type(error).__name__)
-    failure = StorageError(
-        f"database {database} failed: {error} ({code}){directories.format_advice(error)}"
-    )
+    if pages.is_corruption(error):
+        failure: StorageError = CorruptionError(f"database {database} is corrupt: {error}")
+    else:
+        codes = apsw.mapping_result_codes | apsw.mapping_extended_result_codes
+        code = codes.get(getattr(error, "extendedresult", -1), type(error).__name__)
+        advice = directories.format_advice(error)
+        failure = StorageError(f"database {database} failed: {error} ({code}){advice}")
     failure.__cause__ = error
     return failure

@@ -5,13 +5,13 @@ many, for example after a keyspace was dropped, the vacuum moves pages from the 
 them (`auto_vacuum = INCREMENTAL`). The file then shrinks at the next checkpoint.
 """
 
-import sqlite3
+import apsw
 
 from dynakv import limits
 
 
-def is_needed(connection: sqlite3.Connection, *, disk_almost_full: bool) -> bool:
-    """Return True if enough pages are free to make a vacuum worthwhile. Raises sqlite3.Error.
+def is_needed(connection: apsw.Connection, *, disk_almost_full: bool) -> bool:
+    """Return True if enough pages are free to make a vacuum worthwhile. Raises apsw.Error.
 
     More than `FREE_PAGES_MAX` pages must be free. Unless the disk is almost full, they must also
     make up more than a quarter of the file.
@@ -20,24 +20,22 @@ def is_needed(connection: sqlite3.Connection, *, disk_almost_full: bool) -> bool
     return free > max(limits.storage.FREE_PAGES_MAX, 0 if disk_almost_full else pages // 4)
 
 
-def run_step(connection: sqlite3.Connection, *, disk_almost_full: bool) -> bool:
+def run_step(connection: apsw.Connection, *, disk_almost_full: bool) -> bool:
     """Release up to `VACUUM_PAGES_MAX` free pages. Return True if another step should follow.
 
     The vacuum stops at half of the threshold of `is_needed`, to leave free pages for new rows.
-    Takes O(released pages). Raises sqlite3.Error.
+    Takes O(released pages). Raises apsw.Error.
     """
     free, pages = _count_free_and_total_pages(connection)
     excess = free - max(limits.storage.FREE_PAGES_MAX // 2, 0 if disk_almost_full else pages // 8)
     if excess <= 0:
         return False
     count = min(excess, limits.storage.VACUUM_PAGES_MAX)
-    # The pragma releases one page per step. `execute` would run only the first step, because the
-    # statement returns no columns.
-    connection.executescript(f"PRAGMA incremental_vacuum({count})")
+    connection.execute(f"PRAGMA incremental_vacuum({count})").fetchall()
     return excess > count
 
 
-def _count_free_and_total_pages(connection: sqlite3.Connection) -> tuple[int, int]:
-    (free,) = connection.execute("PRAGMA freelist_count").fetchone()
-    (pages,) = connection.execute("PRAGMA page_count").fetchone()
+def _count_free_and_total_pages(connection: apsw.Connection) -> tuple[int, int]:
+    free = connection.execute("PRAGMA freelist_count").get
+    pages = connection.execute("PRAGMA page_count").get
     return int(free), int(pages)

@@ -1,13 +1,14 @@
 """Tests of the verification of snapshot files."""
 
-import sqlite3
 from pathlib import Path
 
+import apsw
 import pytest
 
 from dynakv.core.store.operations import MergeRecords
 from dynakv.errors import StorageError
 from dynakv.storage.snapshot.service import SnapshotService
+from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.store import Store
 from tests.storage.snapshot.test_service import verify_snapshot, wait_for_snapshot
 from tests.storage.sqlite.test_store import puts, with_store
@@ -23,14 +24,12 @@ def test_verification_detects_an_index_that_does_not_match_the_rows(tmp_path: Pa
 
     with_store(tmp_path, scenario)
     path = tmp_path / "snapshots" / "a.db"
-    connection = sqlite3.connect(path, isolation_level=None)
+    connection = pages.connect(path, "create")
     connection.execute("PRAGMA writable_schema = ON")
-    (root,) = connection.execute(
-        "SELECT rootpage FROM sqlite_schema WHERE name = 'node_state'"
-    ).fetchone()
+    root = connection.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'node_state'").get
     connection.execute(
         "UPDATE sqlite_schema SET rootpage = ? WHERE name = 'records_by_key'", (root,)
     )
     connection.close()
-    with pytest.raises((StorageError, sqlite3.Error)):
+    with pytest.raises((StorageError, apsw.Error)):
         verify_snapshot(path)

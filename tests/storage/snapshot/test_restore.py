@@ -3,10 +3,10 @@
 import asyncio
 import errno
 import shutil
-import sqlite3
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
+import apsw
 import pytest
 from msgspec import structs
 
@@ -26,7 +26,7 @@ from dynakv.core.topology.layout import (
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage.snapshot.restore import restore
 from dynakv.storage.snapshot.service import SnapshotService
-from dynakv.storage.sqlite import schema
+from dynakv.storage.sqlite import pages, schema
 from dynakv.storage.sqlite.directory import lock
 from dynakv.storage.sqlite.store import Store
 from tests.storage.sqlite.test_schema import set_format
@@ -276,27 +276,26 @@ def test_a_snapshot_of_another_node_is_rejected(tmp_path: Path) -> None:
 
 def test_a_snapshot_of_a_newer_format_is_rejected(tmp_path: Path) -> None:
     source = create_snapshot(tmp_path / "d")
-    connection = sqlite3.connect(source)
+    connection = pages.connect(source, "create")
     connection.execute("PRAGMA user_version = 99")
     connection.close()
-    with pytest.raises(UsageError, match="has format 99, and this version of DynaKV reads up to"):
+    with pytest.raises(UsageError, match="has format 99, and this version of DynaKV reads only"):
         restore(tmp_path / "d", source)
 
 
 def test_a_snapshot_of_an_older_format_is_rejected(tmp_path: Path) -> None:
     source = create_snapshot(tmp_path / "d")
     set_format(source, 4)
-    with pytest.raises(UsageError, match="has format 4, which an earlier"):
+    with pytest.raises(UsageError, match="has format 4, and this version"):
         restore(tmp_path / "new", source)
 
 
 def test_a_restore_reports_the_number_of_corrupt_records(tmp_path: Path) -> None:
-    # fills most pages of the file
     source = create_snapshot(tmp_path / "d", value=b"large" * 20_000)
     assert restore(tmp_path / "intact", source).corrupt_rows == 0
-    content = source.read_bytes()
-    half = content.index(b"large", len(content) // 2)
-    source.write_bytes(content[:half] + b"wrong" + content[half + 5 :])
+    connection = pages.connect(source, "write")
+    connection.execute("UPDATE records SET checksum = 1 WHERE id = 1")
+    connection.close()
     assert restore(tmp_path / "d", source).corrupt_rows == 1
 
 
@@ -305,7 +304,7 @@ def test_a_file_that_is_not_a_snapshot_is_rejected_with_the_reason(tmp_path: Pat
     with pytest.raises(UsageError, match="does not exist or is not a file"):
         restore(tmp_path / "d", tmp_path)
     (tmp_path / "text").write_text("text")
-    with pytest.raises(UsageError, match="is corrupt: its first 100 bytes"):
+    with pytest.raises(UsageError, match="is corrupt or is not a DynaKV database"):
         restore(tmp_path / "d", tmp_path / "text")
     (tmp_path / "d" / "snapshots" / "s.db-wal").write_bytes(b"")
     with pytest.raises(UsageError, match=r"is not a snapshot: the file s\.db-wal next to it"):
@@ -409,7 +408,7 @@ def test_the_old_database_stays_if_the_copy_cannot_be_made_durable(
     source = create_snapshot(tmp_path / "d")
 
     def fails(*_: object) -> None:
-        raise sqlite3.OperationalError("disk I/O error")
+        raise apsw.IOError("disk I/O error")
 
     with monkeypatch.context() as patched:
         patched.setattr(schema, "checkpoint", fails)

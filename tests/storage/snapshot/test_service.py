@@ -1,7 +1,6 @@
 """Tests of creating, listing and deleting snapshots while a store accepts writes."""
 
 import asyncio
-import sqlite3
 import threading
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from dynakv.node.status import SnapshotState, SnapshotStatus
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
+from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.store import Store
 from tests.storage.sqlite.test_store import put, puts, with_store
 
@@ -49,10 +49,10 @@ class Mount(type(Path())):  # type: ignore[misc]
 
 def read_contents(path: Path) -> tuple[list[bytes], int, dict[str, bytes]]:
     """Return the keys, the commit sequence number and the metadata of a snapshot."""
-    connection = sqlite3.connect(f"file:{path}?mode=ro&immutable=1", uri=True)
+    connection = pages.connect(path, "immutable")
     try:
         keys = [key for (key,) in connection.execute("SELECT key FROM records ORDER BY key")]
-        (sequence,) = connection.execute("SELECT commit_sequence FROM node_state").fetchone()
+        sequence = connection.execute("SELECT commit_sequence FROM node_state").get
         return keys, sequence, dict(connection.execute("SELECT key, value FROM metadata"))
     finally:
         connection.close()

@@ -3,17 +3,17 @@
 import asyncio
 import errno
 import os
-import sqlite3
 from collections.abc import Callable
 from pathlib import Path
 
+import apsw
 import pytest
 
 from dynakv.node.status import SnapshotState
 from dynakv.storage.snapshot.detached import run_detached
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
-from dynakv.storage.sqlite import flush, schema
+from dynakv.storage.sqlite import flush, pages, schema
 from dynakv.storage.sqlite.store import Store
 from tests.storage.snapshot.test_service import Mount, wait_for_snapshot
 from tests.storage.sqlite.test_store import put, puts, with_store
@@ -48,7 +48,7 @@ class EndlessSource:
     def __init__(self, directory: Path) -> None:
         self.database = directory / "endless.db"
         schema.create_database(self.database, "n1", 1, b"")
-        connection = sqlite3.connect(self.database)
+        connection = pages.connect(self.database, "create")
         connection.execute("DROP TABLE records")
         connection.execute(
             "CREATE VIEW records AS WITH RECURSIVE n (id) AS (SELECT 1 UNION ALL SELECT id FROM n) "
@@ -56,7 +56,6 @@ class EndlessSource:
         )
         connection.execute("CREATE TABLE records_by_key (id INTEGER)")
         flush.set_log_in_use(connection, in_use=True)
-        connection.commit()
         connection.close()
 
     def flush_soon(
@@ -72,12 +71,12 @@ class EndlessSource:
 def is_being_verified(path: Path) -> bool:
     """Return True once a snapshot is marked as self-contained, which precedes verification."""
     try:
-        connection = sqlite3.connect(f"{path.as_uri()}?mode=ro&immutable=1", uri=True)
+        connection = pages.connect(path, "immutable")
         try:
             return bool(connection.execute("SELECT in_use FROM commit_log").fetchone() == (0,))
         finally:
             connection.close()
-    except sqlite3.Error:
+    except apsw.Error:
         return False
 
 

@@ -11,7 +11,7 @@ from dynakv.core.record import make_expiry_record, make_record
 from dynakv.errors import StorageError
 from dynakv.storage.sqlite import commit_log
 from dynakv.storage.sqlite.commit_log import Batch, Segment
-from dynakv.storage.sqlite.schema import PAGE_BYTES
+from dynakv.storage.sqlite.pages import PAGE_BYTES
 
 INCARNATION = (1 << 64) - 3
 UINT64_MAX = (1 << 64) - 1

@@ -5,7 +5,6 @@ import errno
 import os
 import random
 import shutil
-import sqlite3
 import tracemalloc
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -35,7 +34,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
-from dynakv.storage.sqlite import commit_log
+from dynakv.storage.sqlite import commit_log, pages
 from dynakv.storage.sqlite.store import Store
 
 LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
@@ -173,7 +172,7 @@ def test_acknowledged_commits_are_recovered_from_the_log(tmp_path: Path) -> None
         assert (await store.stats()).rows_written == 2
 
     with_store(tmp_path / "node", scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
-    connection = sqlite3.connect(tmp_path / "crashed" / "dynakv.db")
+    connection = pages.connect(tmp_path / "crashed" / "dynakv.db", "create")
     assert connection.execute("SELECT count(*) FROM records").fetchone() == (0,)
     connection.close()
     with_store(tmp_path / "crashed", after)

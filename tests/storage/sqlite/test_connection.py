@@ -3,11 +3,11 @@
 import asyncio
 import os
 import resource
-import sqlite3
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import apsw
 import pytest
 
 from dynakv import limits
@@ -15,6 +15,7 @@ from dynakv.core.record import Record, Row, make_record
 from dynakv.core.store.operations import MergeRecords, ReadRecords, ScanRecords
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
+from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.store import Store
 
 LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
@@ -63,7 +64,7 @@ def test_the_writer_syncs_commits_and_readers_cannot_write(tmp_path: Path) -> No
             query = f"PRAGMA {pragma}"
             assert await store._writer.run(lambda c, q=query: c.execute(q).fetchone()) == (value,)  # type: ignore[misc]
         for reader in store._readers:
-            with pytest.raises(sqlite3.OperationalError, match="readonly"):
+            with pytest.raises(apsw.ReadOnlyError):
                 await reader.run(lambda c: c.execute("DELETE FROM records"))
 
     with_store(tmp_path, scenario)
@@ -90,7 +91,7 @@ def test_the_wal_is_reused_after_checkpoints_and_stays_small(tmp_path: Path) -> 
 def test_a_wal_that_grew_during_a_long_read_is_truncated_afterwards(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([put(b"k", b"v")])
-        long_reader = sqlite3.connect(tmp_path / "dynakv.db", isolation_level=None)
+        long_reader = pages.connect(tmp_path / "dynakv.db", "create")
         long_reader.execute("BEGIN")
         long_reader.execute("SELECT * FROM records").fetchall()
         i = 0

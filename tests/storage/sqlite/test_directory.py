@@ -28,12 +28,6 @@ def lock_error(path: Path, *, create: bool = True) -> str:
     return str(caught.value)
 
 
-def header_error(database: Path) -> str:
-    with pytest.raises(StorageError) as caught:
-        directories.check_header(database)
-    return str(caught.value)
-
-
 def test_a_directory_is_created_with_its_parents(tmp_path: Path) -> None:
     path = tmp_path / "a" / "b"
     directories.lock(path, create=True).release()
@@ -159,36 +153,6 @@ def test_a_read_only_directory_is_rejected(tmp_path: Path) -> None:
     assert child.stderr == ""
     expected = f"data directory {path} cannot be read and written: Permission denied\n"
     assert child.stdout == expected
-
-
-def test_a_database_without_an_sqlite_header_is_corrupt(tmp_path: Path) -> None:
-    database = create_directory(tmp_path)
-    expected = f"database {database} is corrupt: its first 100 bytes are not an SQLite header"
-    directories.check_header(database)
-    for content in (b"", b"SQLite format 3\x00", b"x" * 4096):
-        database.write_bytes(content)
-        assert header_error(database) == expected
-
-
-def test_a_database_of_another_application_is_rejected(tmp_path: Path) -> None:
-    database = create_directory(tmp_path)
-    content = bytearray(database.read_bytes())
-    content[68:72] = bytes(4)
-    database.write_bytes(content)
-    assert header_error(database) == (
-        f"database {database} belongs to another application: its application ID is 0x0,"
-        " not 0x44594e4b"
-    )
-
-
-def test_a_database_with_another_page_size_is_corrupt(tmp_path: Path) -> None:
-    database = create_directory(tmp_path)
-    content = bytearray(database.read_bytes())
-    content[16:18] = (8192).to_bytes(2, "big")
-    database.write_bytes(content)
-    assert header_error(database) == (
-        f"database {database} is corrupt: its page size is 8192 bytes, not 4096"
-    )
 
 
 def test_free_bytes_do_not_exceed_total_bytes(tmp_path: Path) -> None:

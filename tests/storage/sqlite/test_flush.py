@@ -1,18 +1,18 @@
 """Tests that replaying the commit log gives the same state wherever a flush was interrupted."""
 
 import shutil
-import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
 
+import apsw
 import pytest
 
 from dynakv import limits
 from dynakv.core.record import RowKey, make_record
 from dynakv.errors import StorageError
-from dynakv.storage.sqlite import commit_log, flush, rows, schema
+from dynakv.storage.sqlite import commit_log, flush, pages, rows, schema
 from dynakv.storage.sqlite.commit_log import Batch, Segment
 
 ROWS = 2 * limits.storage.TRANSACTION_ROWS_MAX + 500
@@ -46,15 +46,15 @@ def create_directory(tmp_path: Path) -> Path:
 
 
 @contextmanager
-def connect(directory: Path) -> Iterator[sqlite3.Connection]:
-    connection = sqlite3.connect(directory / "dynakv.db", isolation_level=None)
+def connect(directory: Path) -> Iterator[apsw.Connection]:
+    connection = pages.connect(directory / "dynakv.db", "create")
     try:
         yield connection
     finally:
         connection.close()
 
 
-def assert_everything_is_there(connection: sqlite3.Connection) -> None:
+def assert_everything_is_there(connection: apsw.Connection) -> None:
     expected, _ = commit_log.merge_batches(batches())
     row_keys = [row_key(n) for n in range(ROWS)]
     assert rows.fetch(connection, row_keys) == [expected[each] for each in row_keys]
@@ -139,7 +139,7 @@ def test_a_replay_keeps_the_wal_short(tmp_path: Path) -> None:
     with connect(directory) as connection:
         connection.execute("PRAGMA wal_autocheckpoint = 0")
         wal = directory / "dynakv.db-wal"
-        connection.set_trace_callback(lambda _: sizes.append(wal.stat().st_size))
+        connection.trace_v2(apsw.SQLITE_TRACE_STMT, lambda _: sizes.append(wal.stat().st_size))
         flush.replay(connection, directory)
     assert 0 < max(sizes) < unchecked_wal_bytes * 2 // 3
 

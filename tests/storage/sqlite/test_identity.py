@@ -1,10 +1,10 @@
 """Tests that a data directory rejects another node, cluster or data format."""
 
 import asyncio
-import sqlite3
 from collections.abc import Sequence
 from pathlib import Path
 
+import apsw
 import pytest
 from msgspec.structs import replace
 
@@ -20,6 +20,7 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import StorageError
+from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.identity import find_mismatch
 from dynakv.storage.sqlite.store import Store
 
@@ -80,9 +81,8 @@ def test_a_member_list_with_an_unknown_node_is_rejected(tmp_path: Path) -> None:
 def test_the_directory_of_a_node_that_left_is_rejected(tmp_path: Path) -> None:
     open_and_close(tmp_path, layout_of())
     left = replace(layout_of(["n2", "n3"]), epoch=7)
-    connection = sqlite3.connect(tmp_path / "dynakv.db")
+    connection = pages.connect(tmp_path / "dynakv.db", "create")
     connection.execute("UPDATE identity SET layout = ?", (encode(left),))
-    connection.commit()
     connection.close()
     message = open_error(tmp_path, layout_of())
     assert "has left its cluster: layout 7 has no member 'n1'" in message
@@ -142,9 +142,8 @@ def test_a_directory_of_a_cluster_with_another_name_is_rejected() -> None:
 
 
 def execute_sql(path: Path, statement: str) -> None:
-    connection = sqlite3.connect(path / "dynakv.db")
+    connection = pages.connect(path / "dynakv.db", "create")
     connection.execute(statement)
-    connection.commit()
     connection.close()
 
 
@@ -152,10 +151,10 @@ def execute_sql(path: Path, statement: str) -> None:
     ("statement", "reason"),
     [
         (
-            "PRAGMA user_version = 6",
+            "PRAGMA user_version = 7",
             (
-                "database {path}/dynakv.db has format 6, and this version of DynaKV reads up to "
-                "format 5"
+                "database {path}/dynakv.db has format 7, and this version of DynaKV reads only "
+                "format 6"
             ),
         ),
         ("PRAGMA user_version = 0", "database {path}/dynakv.db is corrupt: its format number is 0"),
@@ -184,16 +183,16 @@ def test_a_newer_format_and_an_incomplete_database_are_rejected(
     assert open_error(tmp_path, layout_of()) == reason.format(path=tmp_path)
 
 
-@pytest.mark.parametrize("number", [1, 2, 3, 4])
-def test_an_older_format_is_rejected_with_advice_and_left_unchanged(
-    tmp_path: Path, number: int
+def test_a_database_without_page_tags_is_rejected_with_advice_and_left_unchanged(
+    tmp_path: Path,
 ) -> None:
-    open_and_close(tmp_path, layout_of())
-    execute_sql(tmp_path, f"PRAGMA user_version = {number}")
     database = tmp_path / "dynakv.db"
+    plain = apsw.Connection(str(database))
+    plain.execute("CREATE TABLE records (key)")
+    plain.close()
     before = database.read_bytes()
     message = open_error(tmp_path, layout_of())
-    assert message.startswith(f"database {database} has format {number}, which an earlier")
+    assert message.startswith(f"database {database} belongs to another application or to an")
     assert "Start a new cluster on empty data directories" in message
     assert database.read_bytes() == before
 
@@ -205,6 +204,5 @@ def test_a_corrupt_first_page_is_rejected(tmp_path: Path) -> None:
     content[100:400] = b"\xff" * 300  # the root page of the schema
     database.write_bytes(content)
     assert open_error(tmp_path, layout_of()) == (
-        f"database {database} failed: database disk image is malformed (SQLITE_CORRUPT)"
-        '; see "A corrupt database" in docs/recovery.md'
+        f"database {database} is corrupt: file is not a database"
     )

@@ -2,10 +2,10 @@
 
 import asyncio
 import random
-import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
 
+import apsw
 import pytest
 from msgspec.structs import replace
 
@@ -27,7 +27,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
-from dynakv.storage.sqlite import queries, rows, schema
+from dynakv.storage.sqlite import pages, queries, rows, schema
 from dynakv.storage.sqlite.store import Store
 from tests.storage.sqlite.test_store import with_store
 
@@ -38,14 +38,14 @@ NOW_MS = 1_000
 
 
 @pytest.fixture
-def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
+def connection(tmp_path: Path) -> Iterator[apsw.Connection]:
     schema.create_database(tmp_path / "new.db", "n1", 7, b"")
-    opened = sqlite3.connect(tmp_path / "new.db", isolation_level=None)
+    opened = pages.connect(tmp_path / "new.db", "create")
     yield opened
     opened.close()
 
 
-def test_count_live_matches_the_pure_implementation(connection: sqlite3.Connection) -> None:
+def test_count_live_matches_the_pure_implementation(connection: apsw.Connection) -> None:
     rng = random.Random(5)
     groups: list[list[Record]] = [[], [], [], []]
     for i in range(500):
@@ -65,7 +65,7 @@ def test_count_live_matches_the_pure_implementation(connection: sqlite3.Connecti
 
 
 def test_a_count_that_takes_too_long_returns_an_empty_result(
-    connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
+    connection: apsw.Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     many = {(5, 0, b"%d" % i): make_record(b"%d" % i, b"v", 0, 9, 9) for i in range(2_000)}
     rows.store(connection, many)
@@ -75,7 +75,7 @@ def test_a_count_that_takes_too_long_returns_an_empty_result(
     assert queries.count_live(connection, CountLive(5, [0], NOW_MS)).counts == [2_000]
 
 
-def test_rows_and_bytes_of_a_keyspace_are_counted(connection: sqlite3.Connection) -> None:
+def test_rows_and_bytes_of_a_keyspace_are_counted(connection: apsw.Connection) -> None:
     places = [(KEYSPACE, 3, b"a"), (KEYSPACE, 3, b"b"), (KEYSPACE, 5, b"gone"), (7, 0, b"other")]
     for row_key, value in zip(places, [b"12", b"3", None, b"123"], strict=True):
         rows.store(connection, {row_key: make_record(row_key[2], value, 0, 1 << 20, 1)})

@@ -1,31 +1,31 @@
 """Tests of reading and writing rows: batch sizes, large values and corruption."""
 
 import random
-import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
 
+import apsw
 import pytest
 
 from dynakv import limits
 from dynakv.core.record import (
-    CORRUPT,
     Record,
     RowKey,
     make_expiry_record,
     make_record,
     make_value_record,
 )
-from dynakv.storage.sqlite import rows, schema
+from dynakv.errors import CorruptionError
+from dynakv.storage.sqlite import pages, rows, schema
 
 KEYSPACE = (1 << 64) - 2  # does not fit into a signed 64-bit integer
 TIME = 5 << 16
 
 
 @pytest.fixture
-def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
+def connection(tmp_path: Path) -> Iterator[apsw.Connection]:
     schema.create_database(tmp_path / "new.db", "n1", 7, b"")
-    opened = sqlite3.connect(tmp_path / "new.db", isolation_level=None)
+    opened = pages.connect(tmp_path / "new.db", "create")
     yield opened
     opened.close()
 
@@ -37,7 +37,7 @@ def batch(count: int, value_bytes: int = 10) -> dict[RowKey, Record]:
 
 @pytest.mark.parametrize("count", [0, 1, 2, 35, 255, 256, 257, 1000])
 def test_any_number_of_rows_is_returned_in_request_order(
-    connection: sqlite3.Connection, count: int
+    connection: apsw.Connection, count: int
 ) -> None:
     writes = batch(count)
     rows.store(connection, writes)
@@ -46,7 +46,7 @@ def test_any_number_of_rows_is_returned_in_request_order(
     assert rows.fetch(connection, row_keys) == [writes[row_key] for row_key in row_keys]
 
 
-def test_absent_rows_are_none_between_present_ones(connection: sqlite3.Connection) -> None:
+def test_absent_rows_are_none_between_present_ones(connection: apsw.Connection) -> None:
     writes = batch(3)
     rows.store(connection, writes)
     (first, _, third), absent = list(writes), (KEYSPACE, 4, b"00000")
@@ -70,13 +70,13 @@ def test_absent_rows_are_none_between_present_ones(connection: sqlite3.Connectio
     ],
     ids=lambda record: f"{len(record.key)}-{len(record.value or b'')}-{record.value_time:x}",
 )
-def test_a_record_round_trips_exactly(connection: sqlite3.Connection, record: Record) -> None:
+def test_a_record_round_trips_exactly(connection: apsw.Connection, record: Record) -> None:
     row_key = (KEYSPACE, 4095, record.key)
     rows.store(connection, {row_key: record})
     assert rows.fetch(connection, [row_key]) == [record]
 
 
-def test_later_write_replaces_the_row(connection: sqlite3.Connection) -> None:
+def test_later_write_replaces_the_row(connection: apsw.Connection) -> None:
     row_key = (KEYSPACE, 0, b"k")
     rows.store(connection, {row_key: make_record(b"k", b"old", 0, TIME, 1)})
     rows.store(connection, {row_key: make_record(b"k", None, 0, TIME + 1, 1)})
@@ -102,20 +102,20 @@ def test_later_write_replaces_the_row(connection: sqlite3.Connection) -> None:
         "checksum = checksum + 1",
     ],
 )
-def test_a_corrupt_column_makes_only_its_own_row_corrupt(
-    connection: sqlite3.Connection, corruption: str, value_bytes: int
+def test_a_corrupt_column_is_detected(
+    connection: apsw.Connection, corruption: str, value_bytes: int
 ) -> None:
     writes = batch(5, value_bytes)
     rows.store(connection, writes)
     connection.execute(f"UPDATE records SET {corruption} WHERE key = ?", (b"00002",))
-    found = rows.fetch(connection, list(writes))
-    assert found[2] is CORRUPT
-    del found[2]
-    assert found == [record for (_, _, key), record in writes.items() if key != b"00002"]
+    with pytest.raises(CorruptionError):
+        rows.fetch(connection, list(writes))
+    intact = {row_key: record for row_key, record in writes.items() if row_key[2] != b"00002"}
+    assert rows.fetch(connection, list(intact)) == list(intact.values())
 
 
 def test_swapping_an_empty_value_and_a_tombstone_is_detected(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
 ) -> None:
     empty, tombstone = (KEYSPACE, 0, b"a"), (KEYSPACE, 0, b"b")
     rows.store(
@@ -123,13 +123,13 @@ def test_swapping_an_empty_value_and_a_tombstone_is_detected(
         {empty: make_record(b"a", b"", 0, TIME, 1), tombstone: make_record(b"b", None, 0, TIME, 1)},
     )
     connection.execute("UPDATE records SET value = CASE WHEN value IS NULL THEN x'' END")
-    assert rows.fetch(connection, [empty, tombstone]) == [CORRUPT, CORRUPT]
+    for row_key in (empty, tombstone):
+        with pytest.raises(CorruptionError):
+            rows.fetch(connection, [row_key])
 
 
 @pytest.mark.parametrize("count", [1, 2, 255, 257, 600])
-def test_deleted_rows_are_absent_and_others_remain(
-    connection: sqlite3.Connection, count: int
-) -> None:
+def test_deleted_rows_are_absent_and_others_remain(connection: apsw.Connection, count: int) -> None:
     writes = batch(count + 3)
     rows.store(connection, writes)
     removed = dict.fromkeys(list(writes)[:count])
@@ -137,7 +137,7 @@ def test_deleted_rows_are_absent_and_others_remain(
     assert rows.fetch(connection, list(writes)) == [None] * count + list(writes.values())[count:]
 
 
-def test_one_batch_can_both_delete_and_write(connection: sqlite3.Connection) -> None:
+def test_one_batch_can_both_delete_and_write(connection: apsw.Connection) -> None:
     first, second = list(batch(2).items())
     rows.store(connection, dict([first]))
     rows.store(connection, {first[0]: None, second[0]: second[1]})

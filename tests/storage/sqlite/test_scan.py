@@ -1,17 +1,18 @@
 """Tests that range scans return every row once, in key order and within the page limits."""
 
 import random
-import sqlite3
 
+import apsw
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import CORRUPT, Row, make_record
+from dynakv.core.record import Row, make_record
 from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
     strip_values,
 )
+from dynakv.errors import CorruptionError
 from dynakv.storage.sqlite import rows
 from dynakv.storage.sqlite.scan import scan_page
 from tests.storage.sqlite.test_rows import KEYSPACE, TIME, batch, connection
@@ -20,7 +21,7 @@ __all__ = ["connection"]
 
 
 def first_page(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
     groups: list[int],
     rows_max: int = 256,
     bytes_max: int = 1 << 20,
@@ -32,7 +33,7 @@ def first_page(
 
 
 def test_a_scan_returns_keys_in_order_across_all_its_groups(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
 ) -> None:
     # The groups differ widely in size, so a page must end at the first group that may have more
     # keys.
@@ -64,14 +65,14 @@ def test_a_scan_returns_keys_in_order_across_all_its_groups(
             assert found == expected
 
 
-def test_a_scan_respects_start_after_and_end(connection: sqlite3.Connection) -> None:
+def test_a_scan_respects_start_after_and_end(connection: apsw.Connection) -> None:
     rows.store(connection, batch(5))
     assert first_page(connection, [3], after=b"00001").keys == [b"00002", b"00003", b"00004"]
     assert first_page(connection, [3], start=b"00001", end=b"00003").keys == [b"00001", b"00002"]
 
 
 def test_a_page_is_limited_in_bytes_but_has_at_least_one_row(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
 ) -> None:
     writes = batch(4, value_bytes=95)  # 100 bytes per row, including the key
     rows.store(connection, writes)
@@ -82,17 +83,15 @@ def test_a_page_is_limited_in_bytes_but_has_at_least_one_row(
     assert [page.next for page in pages] == [b"00000", b"00000", b"00001", b"00002", None]
 
 
-def test_a_page_includes_the_key_of_a_corrupt_row(connection: sqlite3.Connection) -> None:
+def test_a_page_with_a_corrupt_record_raises_an_error(connection: apsw.Connection) -> None:
     rows.store(connection, batch(3))
     connection.execute("UPDATE records SET checksum = 1 WHERE key = ?", (b"00001",))
-    page = first_page(connection, [3])
-    assert page.keys == [b"00000", b"00001", b"00002"]
-    assert page.rows[1] is CORRUPT
-    assert page.next is None
+    with pytest.raises(CorruptionError):
+        first_page(connection, [3])
 
 
 def keys_only_pages(
-    connection: sqlite3.Connection, groups: list[int], rows_max: int
+    connection: apsw.Connection, groups: list[int], rows_max: int
 ) -> list[ScanRecordsResult]:
     pages: list[ScanRecordsResult] = []
     after = None
@@ -106,7 +105,7 @@ def keys_only_pages(
 @pytest.mark.parametrize("rows_max", [1, 7, 50, 64, 256])
 @pytest.mark.parametrize("groups", [[3], [3, 4]])
 def test_a_keys_only_scan_returns_every_row_without_its_value(
-    connection: sqlite3.Connection, rows_max: int, groups: list[int]
+    connection: apsw.Connection, rows_max: int, groups: list[int]
 ) -> None:
     writes = {**batch(50, 5000), (KEYSPACE, 4, b"gone"): make_record(b"gone", None, 0, TIME, 9)}
     rows.store(connection, writes)
@@ -117,14 +116,14 @@ def test_a_keys_only_scan_returns_every_row_without_its_value(
     assert all(len(page.rows) <= rows_max for page in pages)
 
 
-def test_a_keys_only_scan_is_limited_in_bytes(connection: sqlite3.Connection) -> None:
+def test_a_keys_only_scan_is_limited_in_bytes(connection: apsw.Connection) -> None:
     rows.store(connection, batch(9))
     request = ScanRecords(KEYSPACE, [3], b"", None, None, 100, 12, keys_only=True)
     assert scan_page(connection, request).keys == [b"00000", b"00001"]
 
 
 def test_a_scan_for_purging_counts_values_towards_the_byte_limit(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
 ) -> None:
     rows.store(connection, batch(9, 1_000))
     unflushed = {(KEYSPACE, 3, b"00000x"): make_record(b"00000x", bytes(1_000), 0, TIME, 9)}
@@ -136,25 +135,9 @@ def test_a_scan_for_purging_counts_values_towards_the_byte_limit(
     assert page.rows == strip_values(page.rows)
 
 
-def test_a_keys_only_scan_returns_an_unparsable_row_as_corrupt(
-    connection: sqlite3.Connection,
-) -> None:
-    rows.store(connection, batch(2))
-    connection.execute("PRAGMA ignore_check_constraints = 1")
-    connection.execute("PRAGMA writable_schema = 1")
-    connection.execute(
-        "UPDATE sqlite_schema SET sql = replace(sql, 'checksum INTEGER NOT NULL',"
-        " 'checksum INTEGER')"
-    )
-    connection.execute("PRAGMA schema_version = 99")
-    connection.execute("UPDATE records SET checksum = NULL WHERE key = x'3030303030'")
-    request = ScanRecords(KEYSPACE, [3], b"", None, None, 100, 1000, keys_only=True)
-    assert scan_page(connection, request).rows[0] is CORRUPT
-
-
 @pytest.mark.parametrize("seed", range(20))
 def test_unflushed_rows_take_precedence_over_the_database(
-    connection: sqlite3.Connection, seed: int
+    connection: apsw.Connection, seed: int
 ) -> None:
     rng = random.Random(seed)
     keys = [rng.randbytes(2) for _ in range(300)] + [b"\xff" * limits.api.KEY_BYTES_MAX]
@@ -175,9 +158,9 @@ def test_unflushed_rows_take_precedence_over_the_database(
     assert found == sorted(filter(None, (stored | unflushed).values()), key=lambda row: row.key)
 
 
-def test_a_page_of_many_groups_takes_three_statements(connection: sqlite3.Connection) -> None:
+def test_a_page_of_many_groups_takes_two_statements(connection: apsw.Connection) -> None:
     rows.store(connection, batch(50))
     statements: list[str] = []
-    connection.set_trace_callback(statements.append)
+    connection.trace_v2(apsw.SQLITE_TRACE_STMT, lambda event: statements.append(event["sql"]))
     pages = keys_only_pages(connection, list(range(256)), 256)
-    assert sum(one.startswith(("SELECT", "WITH")) for one in statements) == 3 * len(pages)
+    assert sum(one.startswith(("SELECT", "WITH")) for one in statements) == 2 * len(pages)

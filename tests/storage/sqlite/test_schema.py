@@ -1,28 +1,28 @@
 """Tests of the database schema, and of unsigned numbers in SQLite's signed columns."""
 
 import resource
-import sqlite3
 from pathlib import Path
 
+import apsw
 import pytest
 
-from dynakv.errors import StorageError
-from dynakv.storage.sqlite import schema
+from dynakv.errors import CorruptionError, StorageError
+from dynakv.storage.sqlite import pages, schema
 
 EDGES = [0, 1, (1 << 63) - 1, 1 << 63, (1 << 63) + 1, (1 << 64) - 1]
 
 
 def set_format(path: Path, number: int) -> None:
     """Overwrite the format number of a database."""
-    connection = sqlite3.connect(path, isolation_level=None)
+    connection = pages.connect(path, "create")
     connection.execute(f"PRAGMA user_version = {number}")
     connection.close()
 
 
 @pytest.mark.parametrize("number", EDGES)
 def test_uint64_survives_a_signed_column(number: int) -> None:
-    with_sqlite = sqlite3.connect(":memory:")
-    (stored,) = with_sqlite.execute("SELECT ?", (schema.signed(number),)).fetchone()
+    with_sqlite = apsw.Connection(":memory:")
+    stored = with_sqlite.execute("SELECT ?", (schema.signed(number),)).get
     with_sqlite.close()
     assert schema.unsigned(stored) == number
 
@@ -37,26 +37,24 @@ def test_a_new_database_has_the_settings_that_cannot_be_changed_later(tmp_path: 
     path = tmp_path / "new.db"
     schema.create_database(path, "n1", 7, b"layout")
     assert [entry.name for entry in tmp_path.iterdir()] == ["new.db"]  # no WAL is left behind
-    connection = sqlite3.connect(path)
+    connection = pages.connect(path, "create")
     found = {
-        name: connection.execute(f"PRAGMA {name}").fetchone()[0]
-        for name in ("page_size", "auto_vacuum", "journal_mode", "application_id", "user_version")
+        name: connection.execute(f"PRAGMA {name}").get
+        for name in ("page_size", "auto_vacuum", "journal_mode", "user_version")
     }
-    problem = schema.find_problem(connection)
+    schema.verify(connection, "database")
     connection.close()
     assert found == {
         "page_size": 4096,
         "auto_vacuum": 2,  # incremental
         "journal_mode": "wal",
-        "application_id": 0x44594E4B,
         "user_version": schema.FORMAT,
     }
-    assert problem is None
 
 
 def test_value_is_the_last_column_of_records(tmp_path: Path) -> None:
     schema.create_database(tmp_path / "new.db", "n1", 7, b"layout")
-    connection = sqlite3.connect(tmp_path / "new.db")
+    connection = pages.connect(tmp_path / "new.db", "create")
     columns = [row[1] for row in connection.execute("PRAGMA table_info(records)")]
     connection.close()
     assert columns[-1] == "value"
@@ -64,31 +62,29 @@ def test_value_is_the_last_column_of_records(tmp_path: Path) -> None:
 
 def test_a_missing_table_is_reported_by_name(tmp_path: Path) -> None:
     schema.create_database(tmp_path / "new.db", "n1", 7, b"layout")
-    connection = sqlite3.connect(tmp_path / "new.db")
+    connection = pages.connect(tmp_path / "new.db", "create")
     connection.execute("DROP TABLE records")
-    problem = schema.find_problem(connection)
+    with pytest.raises(CorruptionError, match="its schema is missing records, records_by_key"):
+        schema.verify(connection, "database")
     connection.close()
-    assert problem == "is corrupt: its schema is missing records, records_by_key"
 
 
 def test_a_database_of_a_newer_format_is_rejected(tmp_path: Path) -> None:
     schema.create_database(tmp_path / "new.db", "n1", 7, b"layout")
-    connection = sqlite3.connect(tmp_path / "new.db", isolation_level=None)
+    connection = pages.connect(tmp_path / "new.db", "create")
     connection.execute(f"PRAGMA user_version = {schema.FORMAT + 1}")
-    problem = schema.find_problem(connection)
+    with pytest.raises(StorageError, match=f"has format {schema.FORMAT + 1}, and") as caught:
+        schema.verify(connection, "database")
     connection.close()
-    assert problem is not None
-    assert problem.startswith(
-        f"has format {schema.FORMAT + 1}, and this version of DynaKV reads up"
-    )
+    assert not isinstance(caught.value, CorruptionError)
 
 
 def test_a_failed_checkpoint_raises_an_error(tmp_path: Path) -> None:
     """The implicit checkpoint on close reports no errors, so data could be lost with the WAL."""
     path = tmp_path / "d.db"
     schema.create_database(path, "n1", 1, b"")
-    connection = sqlite3.connect(path, isolation_level=None)
-    other = sqlite3.connect(path, isolation_level=None, timeout=0)
+    connection = pages.connect(path, "create")
+    other = pages.connect(path, "create")
     connection.execute("PRAGMA busy_timeout = 0")
     other.execute("BEGIN")
     other.execute("SELECT * FROM metadata").fetchall()
@@ -99,7 +95,7 @@ def test_a_failed_checkpoint_raises_an_error(tmp_path: Path) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (path.stat().st_size, hard))
     try:
-        with pytest.raises(sqlite3.Error):
+        with pytest.raises(apsw.Error):
             schema.checkpoint(connection, path)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))

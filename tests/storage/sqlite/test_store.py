@@ -3,7 +3,6 @@
 import asyncio
 import os
 import random
-import sqlite3
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import closing
@@ -13,7 +12,6 @@ import pytest
 
 from dynakv import limits
 from dynakv.core.record import (
-    CORRUPT,
     Record,
     Row,
     RowKey,
@@ -26,7 +24,6 @@ from dynakv.core.store.operations import (
     CountRecords,
     CountRecordsResult,
     MergeRecords,
-    MergeRecordsResult,
     RaiseClockBound,
     RaiseClockBoundResult,
     ReadRecords,
@@ -36,8 +33,9 @@ from dynakv.core.store.operations import (
     WriteOperationResult,
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
-from dynakv.errors import StorageError
+from dynakv.errors import CorruptionError, StorageError
 from dynakv.server.disk_queue import DiskQueue
+from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.store import Store
 from tests.support.descriptors import no_free_descriptors
 from tests.support.processes import wait_until
@@ -304,27 +302,21 @@ def test_a_large_value_is_read_consistently_during_writes(tmp_path: Path) -> Non
     with_store(tmp_path, scenario)
 
 
-def test_a_row_with_a_flipped_bit_is_corrupt_until_it_is_repaired(tmp_path: Path) -> None:
+def test_a_flipped_bit_in_a_value_stops_the_store_with_a_corruption_error(tmp_path: Path) -> None:
     async def write(store: Store) -> None:
-        await store.commit([put(b"k", b"precious content")])
+        await store.commit([put(b"k", bytes(100_000))])
 
-    async def repair(store: Store) -> None:
-        assert await read_row(store, b"k") is CORRUPT
-        newer = put(b"k", b"newer", TIME + 1)
-        assert await store.commit([newer]) == [MergeRecordsResult([CORRUPT], [CORRUPT])]
-        intact = put(b"k", b"precious content")
-        repair_write = MergeRecords(1, [0], intact.records, overwrite_corrupt=True)
-        assert await store.commit([repair_write]) == [
-            MergeRecordsResult([CORRUPT], [*intact.records])
-        ]
-        assert await read_row(store, b"k") == intact.records[0]
+    async def read(store: Store) -> None:
+        with pytest.raises(CorruptionError):
+            await read_row(store, b"k")
+        assert isinstance(store.failure, CorruptionError)
 
     with_store(tmp_path, write)
     database = tmp_path / "dynakv.db"
     content = bytearray(database.read_bytes())
-    content[content.index(b"precious content")] ^= 4
+    content[-20_000] ^= 4  # The value fills the last pages of the file.
     database.write_bytes(content)
-    with_store(tmp_path, repair)
+    with_store(tmp_path, read)
 
 
 def test_a_scan_sees_committed_rows(tmp_path: Path) -> None:
@@ -377,8 +369,8 @@ def test_an_almost_full_disk_triggers_a_flush_before_the_log_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def flushed_sequence() -> int:
-        with closing(sqlite3.connect(tmp_path / "dynakv.db")) as connection:
-            (sequence,) = connection.execute("SELECT commit_sequence FROM node_state").fetchone()
+        with closing(pages.connect(tmp_path / "dynakv.db", "create")) as connection:
+            sequence = connection.execute("SELECT commit_sequence FROM node_state").get
         return int(sequence)
 
     async def scenario(store: Store) -> None:

@@ -1,8 +1,9 @@
 """Tests that the incremental vacuum shrinks the file in steps and keeps some free pages."""
 
 import asyncio
-import sqlite3
 from pathlib import Path
+
+import apsw
 
 from dynakv import limits
 from dynakv.core.record import make_record
@@ -12,7 +13,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.storage.sqlite import vacuum
-from dynakv.storage.sqlite.schema import PAGE_BYTES
+from dynakv.storage.sqlite.pages import PAGE_BYTES, connect
 from dynakv.storage.sqlite.store import Store
 
 LAYOUT = first_layout([Member(NodeId("n1"), "127.0.0.1:1")], [])
@@ -20,8 +21,8 @@ ROWS, VALUE_BYTES = 400, 16 << 10  # each value takes 4 overflow pages
 TIMEOUT_S = 20
 
 
-def database(path: Path, pages: int) -> sqlite3.Connection:
-    connection = sqlite3.connect(path, isolation_level=None)
+def database(path: Path, pages: int) -> apsw.Connection:
+    connection = connect(path, "create")
     connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
     connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
     connection.execute("PRAGMA journal_mode = WAL")
@@ -33,8 +34,8 @@ def database(path: Path, pages: int) -> sqlite3.Connection:
     return connection
 
 
-def free_pages(connection: sqlite3.Connection) -> int:
-    return int(connection.execute("PRAGMA freelist_count").fetchone()[0])
+def free_pages(connection: apsw.Connection) -> int:
+    return int(connection.execute("PRAGMA freelist_count").get)
 
 
 def test_a_few_free_pages_do_not_start_a_vacuum(tmp_path: Path) -> None:
