@@ -18,8 +18,9 @@ CONNECTIONS_MAX: Final = 10_000
 # The memory budget of these connections, for unanswered requests and unsent responses.
 MEMORY_BYTES_MAX: Final = 96 << 20
 
-# Size of the row cache.
-CACHE_BYTES_MAX: Final = 64 << 20
+# The memory budget of the row cache, the memtables, SQLite's page caches and the Raft logs
+# together. `memory.py` has their shares.
+DATA_MEMORY_BYTES_MAX: Final = 512 << 20
 
 # A running snapshot keeps SQLite from restarting its WAL. When the snapshot ends, writes wait while
 # the accumulated WAL is checkpointed. This much takes about a second on a fast disk.

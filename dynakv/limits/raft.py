@@ -111,9 +111,17 @@ OVERFLOW_RESULT_BYTES_MAX: Final = 256 << 20
 # by default.
 EXPIRY_IDLE_PAUSES: Final = 300
 
-# Total size of the logs of all groups on a node. The largest logs are compacted first. Snapshots in
-# transfer may retain the same amount again.
-ALL_LOGS_BYTES_MAX: Final = 256 << 20
+# While all members of a group are up, an applied entry stays in the log for between one and two of
+# these intervals (30 s). A member that is up lags by much less, so a new leader still has the
+# entries that the member needs.
+LOG_RETENTION_TICKS: Final = 300
+
+# The memory that a log entry uses in addition to its payload, in 64-bit CPython: the Entry, its two
+# integers, the header of the payload and the list slot.
+ENTRY_OVERHEAD_BYTES: Final = 192
+
+# Outgoing snapshots may retain this fraction of the memory of a node's Raft logs.
+SNAPSHOTS_MEMORY_SHARE: Final = 3 / 4
 
 # Compacted log entries that one disk write deletes.
 COMPACTED_ENTRIES_MAX: Final = 512

@@ -38,10 +38,6 @@ PAGE_BYTES_MAX: Final = 256 << 10
 # full.
 SCAN_ROWS_PER_GROUP_MIN: Final = 8
 
-# The highest allowed `storage.cache_bytes_max` setting. More than 1 TiB is almost certainly given
-# in the wrong unit.
-CACHE_BYTES_HARD_MAX: Final = 1 << 40
-
 # The row cache tracks this many keys that were written while a slow read was in flight: about one
 # second of writes.
 CACHE_WRITTEN_KEYS_MAX: Final = 20_000
@@ -76,13 +72,6 @@ WAL_RESTART_WAIT_MS: Final = 250
 
 # A connection waits this long for a lock that another process holds.
 BUSY_TIMEOUT_MS: Final = 5_000
-
-# SQLite page cache of the writer. It holds the upper levels of the index and the recently used
-# leaves.
-WRITER_CACHE_BYTES: Final = 64 << 20
-
-# SQLite page cache of each reader.
-READER_CACHE_BYTES: Final = 16 << 20
 
 # Prepared statements that a connection keeps: enough for every size of every multi-row statement.
 STATEMENTS_MAX: Final = 64

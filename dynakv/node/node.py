@@ -374,7 +374,12 @@ class Node:
     def status(self) -> NodeStatus:
         """Return the node's status report for operators."""
         return build_node_status(
-            self._ctx, self._commit_sequence, self._hints.pending(), self.tombstone_gc, self.raft
+            self._ctx,
+            self._commit_sequence,
+            self._hints.pending(),
+            self.tombstone_gc,
+            self.raft.host.compaction.memory_bytes(),
+            self.raft,
         )
 
     def raft_status(self) -> list[RaftStatus]:

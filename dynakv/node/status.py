@@ -95,6 +95,8 @@ class NodeStatus(Struct, frozen=True):
     downtime_ms_max: int = 0  # A member that was down for longer must recover from other replicas.
     shared_settings: dict[str, int] = {}  # The settings that must be equal on all nodes.
     problems: list[Problem] = []
+    raft_logs_bytes: int = 0  # The memory of the logs and outgoing snapshots of all Raft groups.
+    merkle_trees_bytes: int = 0
 
 
 class QueueStats(Struct, frozen=True):
@@ -130,6 +132,31 @@ class StoreStats(Struct, frozen=True):
     disk_free_share: float  # The free fraction of the disk, from 0 to 1.
 
 
+class StoreMemory(Struct, frozen=True):
+    """The memory that the storage engine uses."""
+
+    memtables_bytes: int = 0
+    page_caches_bytes: int = 0
+
+
+class MemoryStats(Struct, frozen=True):
+    """The memory of the process and its parts. `MemoryStatus` in the API describes the fields."""
+
+    rss_bytes: int = 0
+    data_memory_bytes_max: int = 0
+    row_cache_bytes: int = 0
+    row_cache_bytes_max: int = 0
+    memtables_bytes: int = 0
+    memtables_bytes_max: int = 0
+    page_caches_bytes: int = 0
+    page_caches_bytes_max: int = 0
+    raft_logs_bytes: int = 0
+    raft_logs_bytes_max: int = 0
+    request_buffers_bytes: int = 0
+    merkle_trees_bytes: int = 0
+    unaccounted_bytes: int = 0
+
+
 class SnapshotState(IntEnum):
     """The progress of a snapshot of the node's database."""
 
@@ -162,6 +189,7 @@ class ServerStatus(Struct, frozen=True):
     queues: QueueStats
     clients: ConnectionStats = ConnectionStats()
     peers: ConnectionStats = ConnectionStats()
+    memory: MemoryStats = MemoryStats()
 
 
 def build_node_status(
@@ -169,6 +197,7 @@ def build_node_status(
     commit_sequence: int,
     hints: Sequence[HintStats] = (),
     tombstone_gc: TombstoneGC | None = None,
+    raft_logs_bytes: int = 0,
     raft: MultiRaft | None = None,
 ) -> NodeStatus:
     """Return a node's status report, built from its in-memory state.
@@ -178,6 +207,7 @@ def build_node_status(
         commit_sequence: The sequence number of the last transaction that the disk has committed.
         hints: The statistics of the stored hints, one item per peer.
         tombstone_gc: The source of the tombstone GC statistics. If None, they are left empty.
+        raft_logs_bytes: The memory of the logs and outgoing snapshots of all Raft groups.
         raft: The source of the state of the Raft groups. If None, it is left empty.
     """
     cache, clock_monitor = ctx.store.cache, ctx.clock.monitor
@@ -222,6 +252,8 @@ def build_node_status(
         downtime_ms_max=ctx.config.downtime_ms_max,
         shared_settings=ctx.config.shared_settings,
         problems=[*_find_request_problems(ctx), *ctx.problems.current()],
+        raft_logs_bytes=raft_logs_bytes,
+        merkle_trees_bytes=ctx.store.trees.memory_bytes,
     )
 
 

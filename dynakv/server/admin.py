@@ -6,10 +6,12 @@ client and peer requests, they bypass the driver's queues, so they also work on 
 
 from msgspec.structs import replace
 
+from dynakv.core.store.memory_budget import DEFAULT_SHARES, MemoryShares
 from dynakv.node.node import Node
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, StoreStats
 from dynakv.server.driver import Driver
+from dynakv.server.memory import build_memory_stats
 from dynakv.storage.engine import StorageEngine
 from dynakv.transport.listener import ListenerResources
 
@@ -28,24 +30,27 @@ class AdminService:
         disk: StorageEngine,
         driver: Driver,
         resources: ListenerResources | None = None,
+        shares: MemoryShares = DEFAULT_SHARES,
     ) -> None:
-        """Administer `node`, which `driver` runs on `disk` and whose listeners use `resources`."""
+        """Administer `node`, which `driver` runs on `disk` and whose listeners use `resources`.
+
+        `shares` are the memory limits that the node and the disk were given.
+        """
+        self._shares = shares
         self._resources = resources or ListenerResources()
         self._node = node
         self._disk = disk
         self._driver = driver
 
     def status(self) -> ServerStatus:
-        """Return the node's status, uptime, queue lengths and connections."""
+        """Return the node's status, uptime, queue lengths, connections and memory use."""
         driver = self._driver
         node = self._node.status()
-        return ServerStatus(
-            replace(node, problems=[*driver.find_problems(), *node.problems]),
-            driver.uptime_ms(),
-            driver.queue_stats(),
-            self._resources.clients.stats(),
-            self._resources.peers.stats(),
-        )
+        node = replace(node, problems=[*driver.find_problems(), *node.problems])
+        clients, peers = self._resources.clients.stats(), self._resources.peers.stats()
+        buffers_bytes = clients.memory_bytes + peers.memory_bytes
+        memory = build_memory_stats(self._shares, node, self._disk.memory_usage(), buffers_bytes)
+        return ServerStatus(node, driver.uptime_ms(), driver.queue_stats(), clients, peers, memory)
 
     async def store_stats(self) -> StoreStats:
         """Return the store's disk usage. Raises StorageError if the store cannot be read."""

@@ -49,6 +49,7 @@ from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.server.logs import configure_logs
 from dynakv.server.membership import LayoutWatcher, check_no_duplicate, peer_addresses
+from dynakv.server.memory import release_memory_periodically
 from dynakv.storage.engine import StorageEngine
 from dynakv.storage.memory import MemoryEngine, NoSnapshots
 from dynakv.storage.snapshot.service import SnapshotService
@@ -86,6 +87,7 @@ def run_node(config: ServerConfig, *, until_stdin_closes: bool = False) -> int:
     gc.set_threshold(*GC_THRESHOLDS)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         runner.get_loop().set_exception_handler(handle_loop_exception)
+        runner.get_loop().create_task(release_memory_periodically())  # The runner cancels it.
         return runner.run(serve(config, until_stdin_closes=until_stdin_closes))
 
 
@@ -153,7 +155,9 @@ async def _open_engine(config: ServerConfig, layout: bytes) -> StorageEngine:
             "not_durable", reason="storage.engine is 'memory', so no data is written to disk"
         )
         return MemoryEngine(config.node_id, layout, config.storage.in_memory_bytes_max)
-    return await Store.open(config.node.data_dir, config.node_id, layout)
+    return await Store.open(
+        config.node.data_dir, config.node_id, layout, memory=config.storage.memory_shares
+    )
 
 
 def _snapshot_service(store: StorageEngine, config: ServerConfig) -> SnapshotService | NoSnapshots:
@@ -206,7 +210,7 @@ async def _serve_with(
     node = Node(store.persisted, _node_config(config), random, read_clocks())
     driver = Driver(node, store)
     resources = ListenerResources(config.limits.connections_max, config.limits.memory_bytes_max)
-    admin = AdminService(node, store, driver, resources)
+    admin = AdminService(node, store, driver, resources, config.storage.memory_shares)
     snapshots = _snapshot_service(store, config)
     async with AsyncExitStack() as cleanup:
         cleanup.callback(_ignore_later_halts, driver)
@@ -309,7 +313,8 @@ def _node_config(config: ServerConfig) -> NodeConfig:
         node_id=config.node_id,
         client_address=_advertised_client_address(config),
         value_bytes_max=config.limits.value_bytes_max,
-        cache_bytes_max=config.storage.cache_bytes_max,
+        cache_bytes_max=config.storage.memory_shares.row_cache_bytes,
+        raft_memory_bytes_max=config.storage.memory_shares.raft_logs_bytes,
         clock_offset_ms_max=timing.clock_offset_ms_max,
         request_timeout_ms=timing.request_timeout_ms,
         hedge_delay_ms=timing.hedge_delay_ms,

@@ -17,7 +17,7 @@ from dynakv.core.store.operations import (
     WriteOperationResult,
 )
 from dynakv.errors import StorageError
-from dynakv.node.status import StoreStats
+from dynakv.node.status import StoreMemory, StoreStats
 
 
 class StorageEngine(Protocol):
@@ -63,6 +63,9 @@ class StorageEngine(Protocol):
 
         The same object is returned until the space is measured again.
         """
+
+    def memory_usage(self) -> StoreMemory:
+        """Return the memory of the engine's memtables and page caches, without any scan."""
 
     async def stats(self) -> StoreStats:
         """Return the size statistics. Raises StorageError if the engine has failed or is closed."""

@@ -26,7 +26,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.store.sorted_rows import SortedRows, apply_changes
 from dynakv.errors import StorageError, UsageError
-from dynakv.node.status import SnapshotStatus, StoreStats
+from dynakv.node.status import SnapshotStatus, StoreMemory, StoreStats
 
 
 class MemoryEngine:
@@ -100,6 +100,10 @@ class MemoryEngine:
     def disk_space(self) -> DiskSpace:
         """Return the used and the free part of the size limit, as of the last commit."""
         return self._space
+
+    def memory_usage(self) -> StoreMemory:
+        """Return zeros, because there are no caches. `disk_space` has the size of the rows."""
+        return StoreMemory()
 
     async def stats(self) -> StoreStats:
         """Return the size statistics. Raises StorageError if the engine has failed or is closed."""

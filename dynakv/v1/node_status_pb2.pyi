@@ -27,7 +27,7 @@ class GetNodeStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetNodeStatusResponse(_message.Message):
-    __slots__ = ("node_id", "version", "cluster_id", "epoch", "layout_digest", "hlc", "wall_ms", "incarnation", "starts", "uptime_ms", "commit_sequence", "clock", "peers", "load", "cache", "store", "counters", "disk_full", "hints", "gc", "recovering_groups", "recovering_raft_groups", "exchanges", "tree_drifts", "downtime_ms_max", "corrupt_rows", "shared_settings", "problems")
+    __slots__ = ("node_id", "version", "cluster_id", "epoch", "layout_digest", "hlc", "wall_ms", "incarnation", "starts", "uptime_ms", "commit_sequence", "clock", "peers", "load", "cache", "store", "counters", "disk_full", "hints", "gc", "memory", "recovering_groups", "recovering_raft_groups", "exchanges", "tree_drifts", "downtime_ms_max", "corrupt_rows", "shared_settings", "problems")
     class CountersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -62,6 +62,7 @@ class GetNodeStatusResponse(_message.Message):
     DISK_FULL_FIELD_NUMBER: _ClassVar[int]
     HINTS_FIELD_NUMBER: _ClassVar[int]
     GC_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_FIELD_NUMBER: _ClassVar[int]
     RECOVERING_GROUPS_FIELD_NUMBER: _ClassVar[int]
     RECOVERING_RAFT_GROUPS_FIELD_NUMBER: _ClassVar[int]
     EXCHANGES_FIELD_NUMBER: _ClassVar[int]
@@ -90,6 +91,7 @@ class GetNodeStatusResponse(_message.Message):
     disk_full: bool
     hints: _containers.RepeatedCompositeFieldContainer[HintStatus]
     gc: GCStatus
+    memory: MemoryStatus
     recovering_groups: int
     recovering_raft_groups: int
     exchanges: _containers.RepeatedCompositeFieldContainer[ExchangeStatus]
@@ -98,7 +100,7 @@ class GetNodeStatusResponse(_message.Message):
     corrupt_rows: int
     shared_settings: _containers.ScalarMap[str, int]
     problems: _containers.RepeatedCompositeFieldContainer[Problem]
-    def __init__(self, node_id: _Optional[str] = ..., version: _Optional[str] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., layout_digest: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., incarnation: _Optional[int] = ..., starts: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., clock: _Optional[_Union[ClockStatus, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., load: _Optional[_Union[LoadStatus, _Mapping]] = ..., cache: _Optional[_Union[CacheStatus, _Mapping]] = ..., store: _Optional[_Union[StoreStatus, _Mapping]] = ..., counters: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., hints: _Optional[_Iterable[_Union[HintStatus, _Mapping]]] = ..., gc: _Optional[_Union[GCStatus, _Mapping]] = ..., recovering_groups: _Optional[int] = ..., recovering_raft_groups: _Optional[int] = ..., exchanges: _Optional[_Iterable[_Union[ExchangeStatus, _Mapping]]] = ..., tree_drifts: _Optional[int] = ..., downtime_ms_max: _Optional[int] = ..., corrupt_rows: _Optional[int] = ..., shared_settings: _Optional[_Mapping[str, int]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ...) -> None: ...
+    def __init__(self, node_id: _Optional[str] = ..., version: _Optional[str] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., layout_digest: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., incarnation: _Optional[int] = ..., starts: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., clock: _Optional[_Union[ClockStatus, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., load: _Optional[_Union[LoadStatus, _Mapping]] = ..., cache: _Optional[_Union[CacheStatus, _Mapping]] = ..., store: _Optional[_Union[StoreStatus, _Mapping]] = ..., counters: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., hints: _Optional[_Iterable[_Union[HintStatus, _Mapping]]] = ..., gc: _Optional[_Union[GCStatus, _Mapping]] = ..., memory: _Optional[_Union[MemoryStatus, _Mapping]] = ..., recovering_groups: _Optional[int] = ..., recovering_raft_groups: _Optional[int] = ..., exchanges: _Optional[_Iterable[_Union[ExchangeStatus, _Mapping]]] = ..., tree_drifts: _Optional[int] = ..., downtime_ms_max: _Optional[int] = ..., corrupt_rows: _Optional[int] = ..., shared_settings: _Optional[_Mapping[str, int]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ...) -> None: ...
 
 class Problem(_message.Message):
     __slots__ = ("kind", "message")
@@ -207,6 +209,36 @@ class ConnectionStatus(_message.Message):
     memory_rejections: int
     stalled_connections: int
     def __init__(self, connections: _Optional[int] = ..., connections_max: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_bytes_max: _Optional[int] = ..., rejected_connections: _Optional[int] = ..., unfinished_handshakes: _Optional[int] = ..., memory_rejections: _Optional[int] = ..., stalled_connections: _Optional[int] = ...) -> None: ...
+
+class MemoryStatus(_message.Message):
+    __slots__ = ("rss_bytes", "data_memory_bytes_max", "row_cache_bytes", "row_cache_bytes_max", "memtables_bytes", "memtables_bytes_max", "page_caches_bytes", "page_caches_bytes_max", "raft_logs_bytes", "raft_logs_bytes_max", "request_buffers_bytes", "merkle_trees_bytes", "unaccounted_bytes")
+    RSS_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DATA_MEMORY_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    ROW_CACHE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ROW_CACHE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    MEMTABLES_BYTES_FIELD_NUMBER: _ClassVar[int]
+    MEMTABLES_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    PAGE_CACHES_BYTES_FIELD_NUMBER: _ClassVar[int]
+    PAGE_CACHES_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    RAFT_LOGS_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RAFT_LOGS_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_BUFFERS_BYTES_FIELD_NUMBER: _ClassVar[int]
+    MERKLE_TREES_BYTES_FIELD_NUMBER: _ClassVar[int]
+    UNACCOUNTED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    rss_bytes: int
+    data_memory_bytes_max: int
+    row_cache_bytes: int
+    row_cache_bytes_max: int
+    memtables_bytes: int
+    memtables_bytes_max: int
+    page_caches_bytes: int
+    page_caches_bytes_max: int
+    raft_logs_bytes: int
+    raft_logs_bytes_max: int
+    request_buffers_bytes: int
+    merkle_trees_bytes: int
+    unaccounted_bytes: int
+    def __init__(self, rss_bytes: _Optional[int] = ..., data_memory_bytes_max: _Optional[int] = ..., row_cache_bytes: _Optional[int] = ..., row_cache_bytes_max: _Optional[int] = ..., memtables_bytes: _Optional[int] = ..., memtables_bytes_max: _Optional[int] = ..., page_caches_bytes: _Optional[int] = ..., page_caches_bytes_max: _Optional[int] = ..., raft_logs_bytes: _Optional[int] = ..., raft_logs_bytes_max: _Optional[int] = ..., request_buffers_bytes: _Optional[int] = ..., merkle_trees_bytes: _Optional[int] = ..., unaccounted_bytes: _Optional[int] = ...) -> None: ...
 
 class CacheStatus(_message.Message):
     __slots__ = ("bytes", "bytes_max", "entries", "hits", "misses")

@@ -67,8 +67,8 @@ async def test_a_node_serves_clients_while_others_hold_its_connections_and_memor
     with unstarted_cluster(tmp_path, 1) as cluster:
         (node,), (port,) = cluster.nodes, free_ports(1)
         few_files = ("sh", "-c", 'ulimit -n 400 && exec "$@"', "sh")
-        no_cache = {"DYNAKV__STORAGE__CACHE_BYTES_MAX": "0"}
-        node.start("--listen-redis", f"{HOST}:{port}", prefix=few_files, env=no_cache)
+        small_caches = {"DYNAKV__STORAGE__DATA_MEMORY_BYTES_MAX": str(128 * MIB)}
+        node.start("--listen-redis", f"{HOST}:{port}", prefix=few_files, env=small_caches)
         await node.wait_ready()
         before = peak_bytes(node)
         await asyncio.to_thread(misbehave, port)

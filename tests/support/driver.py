@@ -13,6 +13,7 @@ from dynakv.core.store.sorted_rows import SortedRows, apply_changes
 from dynakv.node.messages.client import GetRequest
 from dynakv.node.messages.effects import STORE, Effect, Now, SendRequest
 from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
+from dynakv.node.status import StoreMemory
 from dynakv.server.admin import AdminService
 from dynakv.server.driver import Driver
 
@@ -76,6 +77,9 @@ class FakeDisk:
 
     def disk_space(self) -> DiskSpace:
         return self.space
+
+    def memory_usage(self) -> StoreMemory:
+        return StoreMemory()
 
     def commit(self) -> list[Any]:
         """Complete the oldest transaction and return its operations."""

@@ -413,6 +413,7 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
             hits=node.cache_hits,
             misses=node.cache_misses,
         ),
+        memory=pb.MemoryStatus(**asdict(status.memory)),
         counters=node.counters,
         disk_full=node.disk_full,
         recovering_groups=node.recovering_groups,

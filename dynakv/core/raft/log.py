@@ -239,13 +239,17 @@ class RaftLog:
         self.snapshot = snapshot
         self._snapshot_in_progress = False
 
-    def compaction_index_for_size(self, bytes_max: int) -> int:
-        """Return the index to compact up to so that at most `bytes_max` of payloads remain."""
-        excess_bytes, index = self.bytes - bytes_max, self.offset
+    def compaction_index_for_size(self, bytes_max: int, overhead_bytes: int = 0) -> int:
+        """Return the index to compact up to so that at most `bytes_max` remain.
+
+        The size of an entry is the size of its payload plus `overhead_bytes`.
+        """
+        excess_bytes = self.bytes + overhead_bytes * len(self._entries) - bytes_max
+        index = self.offset
         for entry in self._entries:
             if excess_bytes <= 0:
                 break
-            excess_bytes -= len(entry.data)
+            excess_bytes -= len(entry.data) + overhead_bytes
             index = entry.index
         return index
 

@@ -247,9 +247,18 @@ def decode(raw: bytes) -> RaftCommand:
     return _decode_command(raw)
 
 
+def encode_compactly(value: object) -> bytes:
+    """Encode a value that stays in memory for a long time as MessagePack.
+
+    msgspec returns its buffer without shrinking it, and the buffer is up to 50 % larger than the
+    result. The memory budget would not count that excess, so this function returns a copy.
+    """
+    return bytes(memoryview(msgpack.encode(value)))
+
+
 def encode_all(commands: Sequence[RaftCommand]) -> bytes:
     """Encode several commands as one log entry. Each command still succeeds or fails separately."""
-    return msgpack.encode(commands)
+    return encode_compactly(commands)
 
 
 def decode_all(raw: bytes) -> tuple[RaftCommand, ...]:

@@ -28,6 +28,7 @@ from dynakv.core.statemachine.commands import (
     OperationResult,
     RaftCommand,
     SessionExpired,
+    encode_compactly,
 )
 
 # A request's sequence number and its results. The results are empty if they were evicted.
@@ -58,7 +59,7 @@ def decode_session(raw: bytes) -> ClientSession:
 
 def encode_session(session: ClientSession) -> bytes:
     """Encode the stored results of a client's requests as MessagePack."""
-    return msgpack.encode(session)
+    return encode_compactly(session)
 
 
 def is_session_expired(session: ClientSession, time: int) -> bool:

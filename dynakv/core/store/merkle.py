@@ -43,6 +43,7 @@ message, and those of a keyspace with 256 groups take 256 KiB of memory.
 
 _LEAF_MASK = LEAVES - 1
 _ZERO = bytes(8 * LEAVES)
+_TREE_BYTES = 8 * LEAVES + 320  # the leaves, the array object, and its key and slot in a dict
 _PACK = BinaryFormat(f"<{LEAVES}Q").pack
 _UNPACK = BinaryFormat(f"<{LEAVES}Q").unpack
 
@@ -137,6 +138,11 @@ class MerkleTrees:
         for trees in (self._leaves, self._rebuilds, self._invalidated):
             for group_id in [group_id for group_id in trees if group_id[0] == keyspace]:
                 del trees[group_id]
+
+    @property
+    def memory_bytes(self) -> int:
+        """An upper bound on the memory that the trees use, including those being rebuilt."""
+        return (len(self._leaves) + len(self._rebuilds)) * _TREE_BYTES
 
     def is_known(self, keyspace: int, group: int) -> bool:
         """Return True if the group's tree is known to match its stored rows."""

@@ -606,6 +606,7 @@ class RaftGroup:
             for outgoing in self.outgoing_snapshots.values():
                 outgoing.save_old_rows(outcome.rows_before, outcome.sessions_before)
                 outgoing.log_bytes += payload_bytes(write.entries)
+                outgoing.log_bytes += len(write.entries) * limits.raft.ENTRY_OVERHEAD_BYTES
         if self._snapshot_deferred:
             self._snapshot_deferred = False
             self.raft.send_pending_snapshots()

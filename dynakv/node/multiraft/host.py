@@ -74,7 +74,7 @@ class RaftHost:
         self.loader = GroupLoader(ctx, self._add_group, self._record_stopped)
         self._incarnations = PeerIncarnations(ctx)
         self.batcher = ProposalBatcher(ctx.runtime, ctx.config, self.groups)
-        self._compaction = LogCompaction(ctx, self.groups)
+        self.compaction = LogCompaction(ctx, self.groups)
         self._poll_scheduled = False
         self._balance_at_ms = ctx.runtime.now.mono_ms + ctx.config.raft_balance_ms
         self.leadership = LeaderBalancer(ctx, gossip_states, self.groups, self.schedule)
@@ -325,7 +325,7 @@ class RaftHost:
                     group, f"the row of key {outcome.corrupt_key!r} is corrupt", lost_state=False
                 )
                 continue
-            self._compaction.compact(group)
+            self.compaction.compact(group)
             self._scheduled[group_id] = None
 
     def _stop_member(self, group: RaftGroup, reason: str, *, lost_state: bool) -> None:
@@ -425,17 +425,18 @@ class RaftHost:
             if self.leadership.should_campaign_early(group):
                 group.raft.campaign()
             self._scheduled[group_id] = None
-        self._scheduled |= dict.fromkeys(self._compaction.enforce_total_limit())
         snapshots = {
             (active_id, to): snapshot
             for active_id in self._active
             for to, snapshot in self.groups[active_id].outgoing_snapshots.items()
         }
         idle_ms_max = limits.raft.SNAPSHOT_IDLE_TICKS * self._ctx.config.raft_tick_ms
+        bytes_max = int(self._ctx.config.raft_memory_bytes_max * limits.raft.SNAPSHOTS_MEMORY_SHARE)
         for group_id, member in snapshots_to_abort(
-            snapshots, self._ctx.runtime.now.mono_ms - idle_ms_max
+            snapshots, self._ctx.runtime.now.mono_ms - idle_ms_max, bytes_max
         ):
             self.groups[group_id].end_outgoing_snapshot(member, failed=True)
+        self._scheduled |= dict.fromkeys(self.compaction.enforce_total_limit())
         if self._active:
             self._schedule_tick()
 
@@ -453,7 +454,7 @@ class RaftHost:
             ctx.runtime.call_at(ctx.runtime.now.mono_ms + wait_ms, self._poll)
 
     def _poll(self) -> None:
-        """Wake idle groups whose leader appears to be down, and periodically balance leaders."""
+        """Wake idle groups whose leader appears to be down, compact logs and balance leaders."""
         ctx = self._ctx
         self._poll_scheduled = False
         if any(placement.raft for placement in ctx.topology.by_id.values()):
@@ -463,6 +464,7 @@ class RaftHost:
                 leader = group.leader
                 if leader != ctx.node_id and not (leader and ctx.peers.is_up(leader)):
                     self.activate(group_id)
+        self._scheduled |= dict.fromkeys(self.compaction.discard_old_entries())
         # Followers send each other no Raft messages, so they bind each other only here.
         self._incarnations.bind_known_peers()
         if ctx.runtime.now.mono_ms >= self._balance_at_ms:

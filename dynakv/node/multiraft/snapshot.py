@@ -200,12 +200,12 @@ class OutgoingSnapshot:
 
 
 def snapshots_to_abort(
-    snapshots: Mapping[_Follower, OutgoingSnapshot], before_ms: int
+    snapshots: Mapping[_Follower, OutgoingSnapshot], before_ms: int, bytes_max: int
 ) -> list[_Follower]:
     """Return the followers whose Raft snapshot is too large or has been idle since `before_ms`.
 
     `snapshots` are all the outgoing snapshots of a node. If the remaining snapshots together still
-    retain too much memory, those that have sent the fewest chunks are aborted too.
+    retain more than `bytes_max`, those that have sent the fewest chunks are aborted too.
     """
     aborted = [
         follower
@@ -220,7 +220,7 @@ def snapshots_to_abort(
         remaining,
         key=lambda follower: (remaining[follower].chunks_sent, -remaining[follower].memory_bytes),
     ):
-        if total_bytes <= limits.raft.ALL_LOGS_BYTES_MAX:
+        if total_bytes <= bytes_max:
             break
         total_bytes -= remaining[follower].memory_bytes
         aborted.append(follower)

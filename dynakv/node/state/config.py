@@ -7,6 +7,7 @@ The constants in `dynakv/limits` that provide the defaults explain the values.
 from msgspec import Struct
 
 from dynakv import limits
+from dynakv.core.store.memory_budget import DEFAULT_SHARES
 from dynakv.core.topology.layout import NodeId
 
 
@@ -17,7 +18,7 @@ class NodeConfig(Struct, frozen=True):
     # The address at which clients reach this node. It is sent to the peers.
     client_address: str = ""
     value_bytes_max: int = limits.defaults.VALUE_BYTES_MAX
-    cache_bytes_max: int = limits.defaults.CACHE_BYTES_MAX
+    cache_bytes_max: int = DEFAULT_SHARES.row_cache_bytes
     # A replica may answer a read with a digest only if the value is larger than this.
     digest_threshold_bytes: int = limits.defaults.DIGEST_THRESHOLD_BYTES
     clock_offset_ms_max: int = limits.defaults.CLOCK_OFFSET_MS_MAX
@@ -57,6 +58,8 @@ class NodeConfig(Struct, frozen=True):
     raft_log_entries_kept: int = limits.defaults.RAFT_LOG_ENTRIES_KEPT
     raft_page_rows: int = limits.raft.SNAPSHOT_CHUNK_ROWS_MAX
     raft_log_bytes_max: int = limits.defaults.RAFT_LOG_BYTES_MAX
+    # The memory of the logs and the outgoing snapshots of all Raft groups together.
+    raft_memory_bytes_max: int = DEFAULT_SHARES.raft_logs_bytes
 
     @property
     def shared_settings(self) -> dict[str, int]:

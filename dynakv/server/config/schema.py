@@ -17,6 +17,7 @@ from pydantic_settings import (
 
 from dynakv import limits
 from dynakv.core.address import parse_address, prefer_listed_address
+from dynakv.core.store.memory_budget import MemoryShares, divide_budget
 from dynakv.core.topology.layout import (
     ConsistencyLevel,
     KeyspaceSettings,
@@ -138,13 +139,19 @@ class StorageSection(Section):
         Field(ge=limits.storage.IN_MEMORY_BYTES_MIN, le=limits.storage.IN_MEMORY_BYTES_HARD_MAX),
     ] = limits.defaults.IN_MEMORY_BYTES_MAX
 
-    cache_bytes_max: Annotated[Int, Field(ge=0, le=limits.storage.CACHE_BYTES_HARD_MAX)] = (
-        limits.defaults.CACHE_BYTES_MAX
-    )
+    # The row cache, the memtables, SQLite's page caches and the Raft logs together.
+    data_memory_bytes_max: Annotated[
+        Int, Field(ge=limits.memory.DATA_BYTES_MIN, le=limits.memory.DATA_BYTES_HARD_MAX)
+    ] = limits.defaults.DATA_MEMORY_BYTES_MAX
     # Nodes can share this directory, because each uses `<node id>/snapshots` inside it.
     # The default is `snapshots` in the data directory.
     snapshots_dir: Path | None = None
     snapshot_wal_bytes_max: WalBytes = limits.defaults.SNAPSHOT_WAL_BYTES_MAX
+
+    @property
+    def memory_shares(self) -> MemoryShares:
+        """The division of `data_memory_bytes_max` among the parts that it limits."""
+        return divide_budget(self.data_memory_bytes_max)
 
 
 class TimingSection(Section):

@@ -121,7 +121,7 @@ class Committer(Connection):
         if len(combined) > limits.storage.DEFERRED_ROWS_MAX or size > self._log_bytes_max:
             return False
         self._deferred, self._deferred_bytes = combined, size
-        self._memtables.active.rows.update(writes)
+        self._memtables.active.add_rows(writes)
         return True
 
     def _read_rows(self, row_keys: Iterable[RowKey]) -> Mapping[RowKey, Row]:

@@ -91,6 +91,10 @@ class Connection(aiosqlite.Connection):
         self._tx.put_nowait((future, partial(job, self._sqlite)))
         return await future
 
+    async def set_page_cache(self, bytes_max: int) -> None:
+        """Limit the memory of this connection's page cache. Raises apsw.Error."""
+        await self.run(lambda connection: connection.pragma("cache_size", -(bytes_max >> 10)))
+
     async def close(self) -> None:
         """Finish the submitted jobs, close the connection and join its thread. Idempotent."""
         await super().close()
@@ -349,7 +353,6 @@ def _connect_writer(database: Path) -> apsw.Connection:
     try:
         connection.pragma("journal_mode", "WAL")
         connection.pragma("wal_autocheckpoint", 0)
-        connection.pragma("cache_size", -(limits.storage.WRITER_CACHE_BYTES >> 10))
     except BaseException:
         connection.close()
         raise
@@ -358,13 +361,7 @@ def _connect_writer(database: Path) -> apsw.Connection:
 
 def connect_reader(database: Path) -> apsw.Connection:
     """Open a read-only connection to the database. Raises apsw.Error."""
-    connection = pages.connect(database, "read")
-    try:
-        connection.pragma("cache_size", -(limits.storage.READER_CACHE_BYTES >> 10))
-    except BaseException:
-        connection.close()
-        raise
-    return connection
+    return pages.connect(database, "read")
 
 
 def _truncate_wal(connection: apsw.Connection) -> None:

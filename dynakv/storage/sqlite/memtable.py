@@ -6,6 +6,8 @@ because recently written rows are likely to be written again. A reader must chec
 first and SQLite second: a row that is in no memtable was already in the database at the time of the
 check.
 
+Each memtable may use a third of the memory limit, including the overhead of its Python objects.
+
 The commit thread calls `lookup`, `add_batch` and `freeze`. The writer thread calls `finish_flush`
 and `fail`, and the reader threads only read. No lock is needed, because shared values are replaced
 rather than modified. The exception is the dict of active rows, whose individual operations are
@@ -17,17 +19,25 @@ from collections.abc import Iterable
 
 from dynakv import limits
 from dynakv.core.record import Record, Row, RowKey
+from dynakv.core.store.cache import ENTRY_OVERHEAD_BYTES
+from dynakv.core.store.memory_budget import DEFAULT_SHARES
 from dynakv.core.store.operations import ScanRecords
 from dynakv.errors import StorageError
 from dynakv.storage.sqlite.commit_log import Batch, Segment
 
 RowMap = dict[RowKey, Record | None]  # None marks a deleted row
 
+# The memory that a full transaction adds to a memtable.
+_TRANSACTION_BYTES = (
+    limits.storage.TRANSACTION_BYTES_MAX
+    + limits.storage.TRANSACTION_ROWS_MAX * ENTRY_OVERHEAD_BYTES
+)
+
 
 class Memtable:
     """The rows and metadata changes of all transactions in one commit log segment."""
 
-    __slots__ = ("last_batch", "metadata", "rows", "segment")
+    __slots__ = ("last_batch", "memory_bytes", "metadata", "rows", "segment")
 
     def __init__(self, segment: Segment) -> None:
         """Create an empty memtable for a new segment."""
@@ -35,6 +45,20 @@ class Memtable:
         self.rows: RowMap = {}
         self.metadata: dict[str, bytes | None] = {}
         self.last_batch: Batch | None = None
+        self.memory_bytes = 0  # an upper bound on the memory of `rows`
+
+    def add_rows(self, writes: RowMap) -> None:
+        """Add or replace rows, and update `memory_bytes`."""
+        rows, growth_bytes = self.rows, 0
+        for row_key, row in writes.items():
+            if row is not None and row.value:
+                growth_bytes += len(row.value)
+            if row_key not in rows:
+                growth_bytes += ENTRY_OVERHEAD_BYTES + len(row_key[2])
+            elif (old := rows[row_key]) is not None and old.value:
+                growth_bytes -= len(old.value)
+        rows.update(writes)
+        self.memory_bytes += growth_bytes
 
 
 class Memtables:
@@ -43,15 +67,25 @@ class Memtables:
     `row_maps` holds their rows in that order. The last one serves as a cache.
     """
 
-    __slots__ = ("_active", "_failed", "_idle", "row_maps")
+    __slots__ = (
+        "_active",
+        "_each_bytes_max",
+        "_failed",
+        "_flushed_bytes",
+        "_flushing_bytes",
+        "_idle",
+        "row_maps",
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, bytes_max: int = DEFAULT_SHARES.memtables_bytes) -> None:
         """Create an empty set of memtables. `begin` must be called before it is used."""
         self._active: Memtable
         self.row_maps: tuple[RowMap, RowMap, RowMap] = ({}, {}, {})
         self._idle = threading.Event()  # set while no flush is running
         self._idle.set()
         self._failed = False
+        self._each_bytes_max = bytes_max // 3
+        self._flushing_bytes = self._flushed_bytes = 0
 
     def begin(self, segment: Segment) -> None:
         """Create the first active memtable, for this commit log segment."""
@@ -64,6 +98,11 @@ class Memtables:
         return self._active
 
     @property
+    def memory_bytes(self) -> int:
+        """The memory that all three memtables use."""
+        return self._active.memory_bytes + self._flushing_bytes + self._flushed_bytes
+
+    @property
     def is_idle(self) -> bool:
         """True if no flush is running."""
         return self._idle.is_set()
@@ -74,10 +113,11 @@ class Memtables:
         return self.is_idle and len(self._active.rows) <= limits.storage.TRANSACTION_ROWS_MAX
 
     def is_full(self, log_bytes_max: int) -> bool:
-        """Return True if the active memtable has reached its row limit or its segment is full."""
+        """Return True if the active memtable is at its limit of rows, memory or logged bytes."""
         active = self._active
         return (
             len(active.rows) >= limits.storage.MEMTABLE_ROWS_MAX
+            or active.memory_bytes + _TRANSACTION_BYTES > self._each_bytes_max
             or active.segment.size >= log_bytes_max
         )
 
@@ -104,7 +144,7 @@ class Memtables:
     def add_batch(self, batch: Batch) -> None:
         """Add a transaction that is durable in the commit log to the active memtable."""
         active = self._active
-        active.rows.update(batch.writes)
+        active.add_rows(batch.writes)
         active.metadata.update(batch.metadata)
         active.last_batch = batch
 
@@ -118,6 +158,7 @@ class Memtables:
         """Start a new active memtable for `segment`, and return the previous one for flushing."""
         frozen = self._active
         self._idle.clear()
+        self._flushing_bytes = frozen.memory_bytes
         self._active = Memtable(segment)
         self.row_maps = (self._active.rows, frozen.rows, self.row_maps[2])
         return frozen
@@ -125,7 +166,10 @@ class Memtables:
     def finish_flush(self) -> None:
         """Record that the flushing memtable is now durable in the database."""
         active, flushing, _ = self.row_maps
-        self.row_maps = (active, {}, flushing)
+        size_bytes, self._flushing_bytes = self._flushing_bytes, 0
+        if size_bytes > self._each_bytes_max:  # an oversized transaction is not kept as a cache
+            flushing, size_bytes = {}, 0
+        self.row_maps, self._flushed_bytes = (active, {}, flushing), size_bytes
         self._idle.set()
 
     def fail(self) -> None:

@@ -26,6 +26,7 @@ import apsw
 
 from dynakv import limits
 from dynakv.core.store.disk_space import DiskSpace, DiskUsage, classify_disk_usage, reserve_bytes
+from dynakv.core.store.memory_budget import DEFAULT_SHARES, MemoryShares
 from dynakv.core.store.operations import (
     CountLive,
     CountRecords,
@@ -43,11 +44,11 @@ from dynakv.core.store.operations import (
 from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.errors import CorruptionError, StorageError
-from dynakv.node.status import StoreStats
+from dynakv.node.status import StoreMemory, StoreStats
 from dynakv.storage.sqlite import directory as directories
 from dynakv.storage.sqlite import flush, identity, pages, schema
 from dynakv.storage.sqlite.committer import Committer
-from dynakv.storage.sqlite.connection import Reader, Writer
+from dynakv.storage.sqlite.connection import Connection, Reader, Writer
 from dynakv.storage.sqlite.directory import Directory
 from dynakv.storage.sqlite.memtable import Memtables
 from dynakv.storage.sqlite.queries import read_stats
@@ -93,6 +94,7 @@ class Store:
         *,
         create: bool = True,
         log_bytes_max: int = limits.storage.COMMIT_LOG_BYTES_MAX,
+        memory: MemoryShares = DEFAULT_SHARES,
     ) -> "Store":
         """Open a data directory, replay its commit log, and increment its count of node starts.
 
@@ -104,6 +106,7 @@ class Store:
             create: Initialize a missing or empty directory, instead of rejecting it.
             log_bytes_max: The size limit of a commit log segment, which its last transaction may
                 exceed. There are at most two segments. The limit is lowered on small disks.
+            memory: The memory limits of the memtables and of SQLite's page caches.
 
         Raises:
             StorageError: The directory is in use, belongs to another node or cluster, has another
@@ -122,18 +125,23 @@ class Store:
             if not directory.database.exists():
                 identity.create_database(directory, node_id, layout)
             pages.reject_plain_database(directory.database)
-            return await cls._open_locked(directory, node_id, configured, log_bytes_max)
+            return await cls._open_locked(directory, node_id, configured, log_bytes_max, memory)
         except BaseException:
             directory.release()
             raise
 
     @classmethod
     async def _open_locked(
-        cls, directory: Directory, node_id: str, configured: Layout, log_bytes_max: int
+        cls,
+        directory: Directory,
+        node_id: str,
+        configured: Layout,
+        log_bytes_max: int,
+        memory: MemoryShares,
     ) -> "Store":
         database = directory.database
         store: Store | None = None
-        memtables = Memtables()
+        memtables = Memtables(memory.memtables_bytes)
         writer = Writer(database, memtables, lambda error: store.fail(error) if store else None)
         committer = Committer(database, memtables, writer.flush_soon, log_bytes_max)
         readers = [Reader(database, memtables) for _ in range(limits.storage.READERS)]
@@ -148,6 +156,7 @@ class Store:
                 await writer.run(partial(_mark_log_in_use, database=database))
                 for reader in readers:
                     await reader
+                await _divide_page_caches(memory.page_caches_bytes, writer, [committer, *readers])
         except BaseException:
             for connection in (committer, *readers):
                 await connection.close()
@@ -274,6 +283,10 @@ class Store:
         future: asyncio.Future[list[ReadOperationResult]] = self._loop.create_future()
         self.read_soon([request], partial(_resolve, future))
         return (await future)[0]
+
+    def memory_usage(self) -> StoreMemory:
+        """Return the memory of the memtables, and all memory that SQLite uses in this process."""
+        return StoreMemory(self._memtables.memory_bytes, apsw.memory_used())
 
     async def stats(self) -> StoreStats:
         """Return the size statistics of the database. Raises StorageError.
@@ -411,6 +424,13 @@ def _mark_log_in_use(connection: apsw.Connection, database: Path) -> None:
     """
     flush.set_log_in_use(connection, in_use=True)
     schema.checkpoint(connection, database)
+
+
+async def _divide_page_caches(total_bytes: int, writer: Writer, readers: list[Connection]) -> None:
+    await writer.set_page_cache(int(total_bytes * limits.memory.WRITER_PAGE_CACHE_SHARE))
+    readers_bytes = int(total_bytes * limits.memory.READER_PAGE_CACHES_SHARE)
+    for reader in readers:
+        await reader.set_page_cache(readers_bytes // len(readers))
 
 
 def _no_op() -> None:

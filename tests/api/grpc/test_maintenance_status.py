@@ -19,6 +19,7 @@ from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.status import (
     ExchangeStatus,
+    MemoryStats,
     NodeStatus,
     PeerStatus,
     QueueStats,
@@ -56,6 +57,7 @@ STATUS = ServerStatus(
     ),
     uptime_ms=8,
     queues=QueueStats(10, 11, 12),
+    memory=MemoryStats(rss_bytes=41, raft_logs_bytes=42),
 )
 
 
@@ -128,6 +130,7 @@ def test_the_status_contains_every_field(run: Run) -> None:
         store=pb.StoreStatus(
             rows_written=21, database_bytes=22, wal_bytes=23, disk_free_share=0.25
         ),
+        memory=pb.MemoryStatus(rss_bytes=41, raft_logs_bytes=42),
         counters={"puts": 6, "gets": 7},
         hints=[
             pb.HintStatus(node_id="n2", rows=1, bytes=70),

@@ -19,6 +19,8 @@ from dynakv.node.multiraft.snapshot import (
 
 KEYS = [b"%02d" % i for i in range(12)]
 
+BYTES_MAX = 256 << 20  # The memory that all snapshots of a node may retain.
+
 
 def row(key: bytes, time: int) -> Record:
     return make_record(key, b"v%d" % time, 0, time, 1)
@@ -121,25 +123,25 @@ def test_idle_snapshots_and_those_above_the_nodes_memory_limit_are_aborted() -> 
         ((1, group), MemberId(1)): OutgoingSnapshot(1, 0, 0, 100 * group) for group in (1, 2, 3)
     }
     first, second, _ = snapshots
-    assert snapshots_to_abort(snapshots, 150) == [first]
+    assert snapshots_to_abort(snapshots, 150, BYTES_MAX) == [first]
     for outgoing in snapshots.values():
-        outgoing.log_bytes = limits.raft.ALL_LOGS_BYTES_MAX // 3
-    assert snapshots_to_abort(snapshots, 0) == []
+        outgoing.log_bytes = BYTES_MAX // 3
+    assert snapshots_to_abort(snapshots, 0, BYTES_MAX) == []
     snapshots[second].save_old_rows({b"k": make_record(b"k", b"x", 0, 1, 1)}, {})
-    assert snapshots_to_abort(snapshots, 0) == [second]
+    assert snapshots_to_abort(snapshots, 0, BYTES_MAX) == [second]
     del snapshots[second]
-    assert snapshots_to_abort(snapshots, 0) == []
+    assert snapshots_to_abort(snapshots, 0, BYTES_MAX) == []
 
 
 def test_the_snapshot_with_the_most_progress_is_kept_even_if_it_is_the_largest() -> None:
     snapshots = {((1, group), MemberId(1)): OutgoingSnapshot(1, 0, 0, 0) for group in (1, 2, 3)}
     old, young, middle = snapshots.values()
     old.chunks_sent, young.chunks_sent, middle.chunks_sent = 90, 1, 10
-    old.log_bytes = limits.raft.ALL_LOGS_BYTES_MAX * 3 // 4
-    young.log_bytes = middle.log_bytes = limits.raft.ALL_LOGS_BYTES_MAX // 5
-    assert snapshots_to_abort(snapshots, 0) == [list(snapshots)[1]]
+    old.log_bytes = BYTES_MAX * 3 // 4
+    young.log_bytes = middle.log_bytes = BYTES_MAX // 5
+    assert snapshots_to_abort(snapshots, 0, BYTES_MAX) == [list(snapshots)[1]]
     middle.log_bytes *= 2
-    assert snapshots_to_abort(snapshots, 0) == [list(snapshots)[1], list(snapshots)[2]]
+    assert snapshots_to_abort(snapshots, 0, BYTES_MAX) == [list(snapshots)[1], list(snapshots)[2]]
 
 
 def test_old_rows_are_freed_once_they_are_sent() -> None:

@@ -4,7 +4,6 @@ from collections import deque
 
 import pytest
 
-from dynakv import limits
 from dynakv.core.raft.messages import Message, MessageType, Snapshot
 from dynakv.core.record import Record, make_record
 from dynakv.core.statemachine.schema import data_keyspace, state_from_row, state_to_row
@@ -416,7 +415,7 @@ def test_the_memory_of_all_snapshots_of_a_node_is_limited() -> None:
     )
     nodes.nodes[leader].raft.host.schedule(other.id)
     offer.log_bytes = other.outgoing_snapshots[member].log_bytes = (
-        limits.raft.ALL_LOGS_BYTES_MAX // 2
+        nodes.nodes[leader].context.config.raft_memory_bytes_max // 2
     )
     nodes.put(b"k", b"w", at=leader)
     nodes.pass_ms(150)

@@ -240,6 +240,10 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
             "limits.value_bytes_max = 9000000 (FILE): must be at most 8388608",
         ),
         (
+            "[storage]\ndata_memory_bytes_max = 512\n",
+            "storage.data_memory_bytes_max = 512 (FILE): must be at least 134217728",
+        ),
+        (
             "[limits]\nvalue_bytes_max = 0\n",
             "limits.value_bytes_max = 0 (FILE): must be at least 1",
         ),

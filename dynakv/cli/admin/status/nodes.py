@@ -17,7 +17,7 @@ from dynakv.cli.admin.status.outage import format_percent
 from dynakv.cli.common import formats
 from dynakv.cli.common.fanout import ClusterReplies, NodeReply
 from dynakv.v1 import ring_pb2
-from dynakv.v1.node_status_pb2 import ConnectionStatus, GetNodeStatusResponse
+from dynakv.v1.node_status_pb2 import ConnectionStatus, GetNodeStatusResponse, MemoryStatus
 
 
 class PendingHints(Struct, frozen=True):
@@ -66,7 +66,7 @@ class NodeReport(Struct, frozen=True):
     client_connections: dict[str, int] = {}
     peer_connections: dict[str, int] = {}
     cache_hit_share: float | None = None  # Also None before the first lookup.
-    cache_bytes: int | None = None
+    memory: dict[str, int] = {}  # The RSS and its parts, with the fields of `MemoryStatus`.
     uptime_ms: int | None = None
     starts: int | None = None
     incarnation: str = ""
@@ -232,10 +232,10 @@ def _add_statistics(
         clock_jumps=status.clock.jumps,
         pending_client_keys=status.load.client_keys,
         pending_peer_keys=status.load.peer_keys,
-        client_connections=_connection_stats(status.load.clients),
-        peer_connections=_connection_stats(status.load.peers),
+        client_connections=_fields_by_name(status.load.clients),
+        peer_connections=_fields_by_name(status.load.peers),
         cache_hit_share=round(status.cache.hits / lookups, 4) if lookups else None,
-        cache_bytes=status.cache.bytes,
+        memory=_fields_by_name(status.memory),
         uptime_ms=status.uptime_ms,
         starts=status.starts,
         incarnation=f"{status.incarnation:016x}",
@@ -381,7 +381,7 @@ def _is_down(name: str, reply: NodeReply) -> bool:
     return any(m.node_id == name and m.state == down for m in reply.state.members)
 
 
-def _connection_stats(status: ConnectionStatus) -> dict[str, int]:
+def _fields_by_name(status: ConnectionStatus | MemoryStatus) -> dict[str, int]:
     return {field.name: getattr(status, field.name) for field in status.DESCRIPTOR.fields}
 
 
