@@ -134,18 +134,17 @@ class NodeAdmin(Protocol):
     def pause_repair(self, *, paused: bool) -> None:
         """Pause or resume background repair."""
 
-    def accept_data_loss(self, keyspace_id: int | None) -> tuple[int, int]:
+    def accept_data_loss(self, keyspace_id: int | None) -> int:
         """Stop waiting for lost data, and continue with the data that is left.
 
         Shard groups (token ranges) that reject reads while they wait for repair serve them again.
-        Corrupt rows are repaired from the replicas that are available. Acknowledged writes may be
-        missing afterwards.
+        Acknowledged writes may be missing afterwards.
 
         Args:
             keyspace_id: The keyspace, or None for all keyspaces.
 
         Returns:
-            The number of affected shard groups and the number of affected corrupt rows.
+            The number of affected shard groups.
         """
 
     def raft_status(self) -> list[RaftStatus]:

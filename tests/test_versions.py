@@ -51,7 +51,7 @@ def describe(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (5, "392cadf45b8da68d"), (Header, PeerRequest, PeerResponse, *LOGGED)),
+        ("PROTOCOL_VERSION", (5, "f689a007e43593a3"), (Header, PeerRequest, PeerResponse, *LOGGED)),
         ("FORMAT", (6, "9df113df6117edfb"), (*LOGGED, GroupState, ClientSession)),
     ],
 )

@@ -46,7 +46,6 @@ def _fill_write_request(out: pb.ReplicaWriteRequest, request: ReplicaWriteReques
     out.keyspace = request.keyspace
     out.epoch = request.epoch
     out.previous = request.previous
-    out.repairs_corruption = request.repairs_corruption
     out.from_former_replica = request.from_former_replica
     if request.watermarks is not None:
         out.watermarks.extend(request.watermarks)
@@ -61,7 +60,6 @@ def decode_write_request(wire: pb.ReplicaWriteRequest) -> ReplicaWriteRequest:
         wire.epoch,
         records,
         wire.previous,
-        wire.repairs_corruption,
         decode_watermarks(wire.watermarks, len(records)),
         wire.from_former_replica,
     )

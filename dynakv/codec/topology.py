@@ -131,15 +131,12 @@ def _fill_status_response(
     out.handoff_keyspaces.extend(response.handoff_keyspaces)
     out.handoff_groups.extend(response.handoff_groups)
     out.new_meta_member = response.new_meta_member
-    out.corrupt_keyspaces.extend(response.corrupt_keyspaces)
-    out.corrupt_groups.extend(response.corrupt_groups)
 
 
 def _decode_status_response(wire: pb.RebalanceStatusResponse) -> RebalanceStatusResponse:
     for keyspaces, groups in (
         (wire.caught_up_keyspaces, wire.caught_up_groups),
         (wire.handoff_keyspaces, wire.handoff_groups),
-        (wire.corrupt_keyspaces, wire.corrupt_groups),
     ):
         if len(keyspaces) != len(groups):
             raise PeerError(
@@ -153,8 +150,6 @@ def _decode_status_response(wire: pb.RebalanceStatusResponse) -> RebalanceStatus
         wire.handoff_keyspaces[:],
         wire.handoff_groups[:],
         wire.new_meta_member,
-        wire.corrupt_keyspaces[:],
-        wire.corrupt_groups[:],
     )
 
 

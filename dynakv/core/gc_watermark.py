@@ -45,8 +45,7 @@ def replica_covers(replica_record: Record | None, watermark: int, record: Record
     Args:
         replica_record: The record that the replica returned for the key, or None if it has none.
         watermark: The timestamp up to which the replica may have purged tombstones. If it is 0, a
-            replica without the key needs every record, even the empty one with stamp 0 that
-            replaces a corrupt row.
+            replica without the key needs every record.
         record: The record that the replica should have.
     """
     if replica_record is not None:

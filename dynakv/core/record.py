@@ -13,13 +13,12 @@ Put and delete write both registers with the same stamp. Changing the expiry wri
 register, and a put that keeps the TTL writes only the value register. The registers are separate
 because extending a TTL must neither rewrite the value nor replace a newer value with an older one.
 
-A *row* is the result of looking up a key in storage: a record, None if the key is absent, or
-`CORRUPT`.
+A *row* is the result of looking up a key in storage: a record, or None if the key is absent.
 """
 
 from collections.abc import Iterable
 from struct import Struct as BinaryFormat
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec import Struct
 from xxhash import xxh3_64_intdigest
@@ -232,23 +231,19 @@ def _value_order(record: Record) -> tuple[bool, bytes]:
 RowKey = tuple[int, int, bytes]  # keyspace id, group, key
 
 
-class Corrupt(Struct, frozen=True):
-    """Placeholder for a stored row that failed its checksum."""
+Row = Record | None
+_RowT = TypeVar("_RowT", bound=Row)
 
 
-CORRUPT: Final = Corrupt()
-Row = Record | Corrupt | None
-
-
-def take_rows(rows: Iterable[Row], bytes_max: int) -> list[Row]:
+def take_rows(rows: Iterable[_RowT], bytes_max: int) -> list[_RowT]:
     """Return the leading rows whose values total at most `bytes_max`, but at least one row.
 
     This consumes at most one more item of `rows` than it returns, because producing an item may
     require a disk read.
     """
-    taken: list[Row] = []
+    taken: list[_RowT] = []
     for row in rows:
-        bytes_max -= len(row.value or b"") if isinstance(row, Record) else 0
+        bytes_max -= 0 if row is None else len(row.value or b"")
         if taken and bytes_max < 0:
             break
         taken.append(row)

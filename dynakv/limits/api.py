@@ -36,8 +36,8 @@ TIMESTAMP_MS_MIN: Final = 946_684_800_000
 # A century. A longer TTL is almost certainly given in the wrong unit.
 TTL_MS_MAX: Final = 100 * 366 * 24 * 3600 * 1000
 
-# The longest timeout of a request. Recovery and corruption repair rely on this limit to know that
-# all older requests have ended.
+# The longest timeout of a request. Recovery relies on this limit to know that all older requests
+# have ended.
 DEADLINE_MS_MAX: Final = 60_000
 
 # The highest staleness that a read in a Raft keyspace may accept: one day.

@@ -50,10 +50,6 @@ SUSPECT_TIMEOUT_MS: Final = 5_000
 # A member that was down for longer than this (ten days) must rebuild its data from its peers.
 DOWNTIME_MS_MAX: Final = 10 * 24 * 3_600_000
 
-# A corrupt row is repaired only after every write that it may have acknowledged has ended, and
-# after every read that began before then has ended. Each takes at most DEADLINE_MS_MAX.
-CORRUPTION_REPAIR_DELAY_MS: Final = 2 * DEADLINE_MS_MAX
-
 # The size limit of the `memory` storage engine.
 IN_MEMORY_BYTES_MAX: Final = 256 << 20
 

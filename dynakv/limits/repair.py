@@ -1,4 +1,4 @@
-"""Limits of anti-entropy, replica recovery, corruption repair and tombstone GC."""
+"""Limits of anti-entropy, replica recovery and tombstone GC."""
 
 from typing import Final
 
@@ -59,12 +59,6 @@ ALARM_INTERVAL_MS: Final = 60_000
 
 # A key is shortened to this length in such an event and in error messages.
 ALARM_KEY_BYTES_MAX: Final = 64
-
-# The node looks for repairable corrupt rows this many times per corruption repair delay.
-CORRUPTION_POLLS_PER_DELAY: Final = 8
-
-# Corrupt rows that one poll tries to repair.
-CORRUPTION_KEYS_PER_POLL: Final = 64
 
 # Finished tasks of each kind that `dynakv-admin tasks` still shows.
 FINISHED_TASKS_MAX: Final = 64

@@ -42,10 +42,6 @@ SCAN_ROWS_PER_GROUP_MIN: Final = 8
 # second of writes.
 CACHE_WRITTEN_KEYS_MAX: Final = 20_000
 
-# Corrupt rows that a node tracks. It drops the oldest entries beyond this, and their repair delay
-# restarts when they are found again.
-CORRUPT_ROWS_MAX: Final = 10_000
-
 # The active memtable is flushed when it has this many rows. The memtable that is being flushed may
 # hold as many again.
 MEMTABLE_ROWS_MAX: Final = 16_384

@@ -77,7 +77,6 @@ from dynakv.node.messages.topology import (
 )
 from dynakv.node.multiraft.service import MultiRaft
 from dynakv.node.repair.anti_entropy import AntiEntropy
-from dynakv.node.repair.corruption import CorruptionRepair
 from dynakv.node.repair.handler import RepairHandler
 from dynakv.node.repair.merkle_checkpoint import MerkleCheckpoints
 from dynakv.node.repair.recovery import RecoveryProgress, ReplicaRecovery
@@ -142,9 +141,6 @@ class Node:
         # Repair of leaderless keyspaces.
         repair_responder = RepairResponder(ctx)
         self._merkle_checkpoints = MerkleCheckpoints(ctx)
-        self._scrubber = Scrubber(ctx)
-        self._corruption_repair = CorruptionRepair(ctx, self._replica)
-        self._corruption_repair.start()
         self._timestamps = TimestampAllocator(ctx)
         self._purger = Purger(ctx)
         self._gc_fence = GCFenceService(ctx, self._purger.on_watermark_raised)
@@ -154,6 +150,7 @@ class Node:
         )
         self.repair_scheduler = RepairScheduler(ctx, self.anti_entropy)
         self.recovery = ReplicaRecovery(ctx, self.anti_entropy)
+        self._scrubber = Scrubber(ctx, self.recovery.handle_lost_writes)
         self._recovery_task = RecoveryProgress(ctx)
         self._recovery_task.start()
         self._repair_handler = RepairHandler(

@@ -71,14 +71,12 @@ class AdminService:
         """Pause or resume background repair."""
         self._node.context.tasks.set_repair_paused(paused=paused)
 
-    def accept_data_loss(self, keyspace_id: int | None) -> tuple[int, int]:
+    def accept_data_loss(self, keyspace_id: int | None) -> int:
         """Stop waiting for lost data to be repaired, and serve reads from the data that is left.
 
-        Return the number of affected shard groups (token ranges) and the number of affected corrupt
-        rows.
+        Return the number of affected shard groups (token ranges).
         """
-        recovery = self._node.recovery
-        accepted = recovery.accept_loss(keyspace_id), recovery.accept_corruption_loss(keyspace_id)
+        accepted = self._node.recovery.accept_loss(keyspace_id)
         self._driver.schedule()
         return accepted
 

@@ -21,7 +21,6 @@ class FailureReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     FAILURE_REASON_UNSUPPORTED: _ClassVar[FailureReason]
     FAILURE_REASON_CLUSTER_MISMATCH: _ClassVar[FailureReason]
     FAILURE_REASON_NO_SPACE: _ClassVar[FailureReason]
-    FAILURE_REASON_CORRUPT: _ClassVar[FailureReason]
     FAILURE_REASON_RECOVERING: _ClassVar[FailureReason]
 
 class KeyStatus(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
@@ -30,9 +29,7 @@ class KeyStatus(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     KEY_STATUS_OK: _ClassVar[KeyStatus]
     KEY_STATUS_TIMESTAMP_IN_FUTURE: _ClassVar[KeyStatus]
     KEY_STATUS_CHECKSUM_MISMATCH: _ClassVar[KeyStatus]
-    KEY_STATUS_CORRUPT: _ClassVar[KeyStatus]
     KEY_STATUS_NOT_REPLICA: _ClassVar[KeyStatus]
-    KEY_STATUS_CORRUPT_REPAIRABLE: _ClassVar[KeyStatus]
     KEY_STATUS_RETRY: _ClassVar[KeyStatus]
     KEY_STATUS_GC_FENCED: _ClassVar[KeyStatus]
     KEY_STATUS_RECOVERING: _ClassVar[KeyStatus]
@@ -53,7 +50,6 @@ class RaftResult(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     RAFT_RESULT_NOT_LEADER: _ClassVar[RaftResult]
     RAFT_RESULT_BUSY: _ClassVar[RaftResult]
     RAFT_RESULT_UNKNOWN: _ClassVar[RaftResult]
-    RAFT_RESULT_CORRUPT: _ClassVar[RaftResult]
     RAFT_RESULT_RESULT_TOO_LARGE: _ClassVar[RaftResult]
 FAILURE_REASON_UNSPECIFIED: FailureReason
 FAILURE_REASON_UNREACHABLE: FailureReason
@@ -64,15 +60,12 @@ FAILURE_REASON_OVERLOADED: FailureReason
 FAILURE_REASON_UNSUPPORTED: FailureReason
 FAILURE_REASON_CLUSTER_MISMATCH: FailureReason
 FAILURE_REASON_NO_SPACE: FailureReason
-FAILURE_REASON_CORRUPT: FailureReason
 FAILURE_REASON_RECOVERING: FailureReason
 KEY_STATUS_UNSPECIFIED: KeyStatus
 KEY_STATUS_OK: KeyStatus
 KEY_STATUS_TIMESTAMP_IN_FUTURE: KeyStatus
 KEY_STATUS_CHECKSUM_MISMATCH: KeyStatus
-KEY_STATUS_CORRUPT: KeyStatus
 KEY_STATUS_NOT_REPLICA: KeyStatus
-KEY_STATUS_CORRUPT_REPAIRABLE: KeyStatus
 KEY_STATUS_RETRY: KeyStatus
 KEY_STATUS_GC_FENCED: KeyStatus
 KEY_STATUS_RECOVERING: KeyStatus
@@ -87,7 +80,6 @@ RAFT_RESULT_OK: RaftResult
 RAFT_RESULT_NOT_LEADER: RaftResult
 RAFT_RESULT_BUSY: RaftResult
 RAFT_RESULT_UNKNOWN: RaftResult
-RAFT_RESULT_CORRUPT: RaftResult
 RAFT_RESULT_RESULT_TOO_LARGE: RaftResult
 
 class ReplicateRequest(_message.Message):
@@ -329,22 +321,20 @@ class Records(_message.Message):
     def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., values: _Optional[_Iterable[bytes]] = ..., tombstones: _Optional[_Iterable[int]] = ..., absent: _Optional[_Iterable[int]] = ..., value_times: _Optional[_Iterable[int]] = ..., value_writers: _Optional[_Iterable[int]] = ..., expiries_ms: _Optional[_Iterable[int]] = ..., expiry_times: _Optional[_Iterable[int]] = ..., expiry_writers: _Optional[_Iterable[int]] = ..., checksums: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ReplicaWriteRequest(_message.Message):
-    __slots__ = ("keyspace", "epoch", "records", "previous", "repairs_corruption", "watermarks", "from_former_replica")
+    __slots__ = ("keyspace", "epoch", "records", "previous", "watermarks", "from_former_replica")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
-    REPAIRS_CORRUPTION_FIELD_NUMBER: _ClassVar[int]
     WATERMARKS_FIELD_NUMBER: _ClassVar[int]
     FROM_FORMER_REPLICA_FIELD_NUMBER: _ClassVar[int]
     keyspace: int
     epoch: int
     records: Records
     previous: bool
-    repairs_corruption: bool
     watermarks: _containers.RepeatedScalarFieldContainer[int]
     from_former_replica: bool
-    def __init__(self, keyspace: _Optional[int] = ..., epoch: _Optional[int] = ..., records: _Optional[_Union[Records, _Mapping]] = ..., previous: bool = ..., repairs_corruption: bool = ..., watermarks: _Optional[_Iterable[int]] = ..., from_former_replica: bool = ...) -> None: ...
+    def __init__(self, keyspace: _Optional[int] = ..., epoch: _Optional[int] = ..., records: _Optional[_Union[Records, _Mapping]] = ..., previous: bool = ..., watermarks: _Optional[_Iterable[int]] = ..., from_former_replica: bool = ...) -> None: ...
 
 class ReplicaWriteResponse(_message.Message):
     __slots__ = ("statuses", "previous")
@@ -793,24 +783,20 @@ class RebalanceStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class RebalanceStatusResponse(_message.Message):
-    __slots__ = ("epoch", "caught_up_keyspaces", "caught_up_groups", "handoff_keyspaces", "handoff_groups", "new_meta_member", "corrupt_keyspaces", "corrupt_groups")
+    __slots__ = ("epoch", "caught_up_keyspaces", "caught_up_groups", "handoff_keyspaces", "handoff_groups", "new_meta_member")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     CAUGHT_UP_KEYSPACES_FIELD_NUMBER: _ClassVar[int]
     CAUGHT_UP_GROUPS_FIELD_NUMBER: _ClassVar[int]
     HANDOFF_KEYSPACES_FIELD_NUMBER: _ClassVar[int]
     HANDOFF_GROUPS_FIELD_NUMBER: _ClassVar[int]
     NEW_META_MEMBER_FIELD_NUMBER: _ClassVar[int]
-    CORRUPT_KEYSPACES_FIELD_NUMBER: _ClassVar[int]
-    CORRUPT_GROUPS_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     caught_up_keyspaces: _containers.RepeatedScalarFieldContainer[int]
     caught_up_groups: _containers.RepeatedScalarFieldContainer[int]
     handoff_keyspaces: _containers.RepeatedScalarFieldContainer[int]
     handoff_groups: _containers.RepeatedScalarFieldContainer[int]
     new_meta_member: int
-    corrupt_keyspaces: _containers.RepeatedScalarFieldContainer[int]
-    corrupt_groups: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, epoch: _Optional[int] = ..., caught_up_keyspaces: _Optional[_Iterable[int]] = ..., caught_up_groups: _Optional[_Iterable[int]] = ..., handoff_keyspaces: _Optional[_Iterable[int]] = ..., handoff_groups: _Optional[_Iterable[int]] = ..., new_meta_member: _Optional[int] = ..., corrupt_keyspaces: _Optional[_Iterable[int]] = ..., corrupt_groups: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, epoch: _Optional[int] = ..., caught_up_keyspaces: _Optional[_Iterable[int]] = ..., caught_up_groups: _Optional[_Iterable[int]] = ..., handoff_keyspaces: _Optional[_Iterable[int]] = ..., handoff_groups: _Optional[_Iterable[int]] = ..., new_meta_member: _Optional[int] = ...) -> None: ...
 
 class PeerHeartbeatRequest(_message.Message):
     __slots__ = ("cluster_id", "layout_digest", "wall_ms", "client_address", "epoch", "known_run_id", "known_sequence", "shared_settings")

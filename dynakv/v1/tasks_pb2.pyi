@@ -93,11 +93,9 @@ class AcceptDataLossRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ...) -> None: ...
 
 class AcceptDataLossResponse(_message.Message):
-    __slots__ = ("node_id", "groups", "corrupt_rows")
+    __slots__ = ("node_id", "groups")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
-    CORRUPT_ROWS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     groups: int
-    corrupt_rows: int
-    def __init__(self, node_id: _Optional[str] = ..., groups: _Optional[int] = ..., corrupt_rows: _Optional[int] = ...) -> None: ...
+    def __init__(self, node_id: _Optional[str] = ..., groups: _Optional[int] = ...) -> None: ...

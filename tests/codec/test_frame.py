@@ -82,7 +82,7 @@ messages = st.one_of(
     record_lists.flatmap(
         lambda written: st.builds(
             ReplicaWriteRequest,
-            *(uint64s, uint64s, st.just(written), st.booleans(), st.booleans()),
+            *(uint64s, uint64s, st.just(written), st.booleans()),
             st.none()
             | st.lists(uint64s, min_size=len(written), max_size=len(written)).map(or_none),
             st.booleans(),

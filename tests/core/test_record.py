@@ -11,8 +11,6 @@ from hypothesis import strategies as st
 from msgspec.structs import astuple, replace
 
 from dynakv.core.record import (
-    CORRUPT,
-    Corrupt,
     Record,
     Row,
     compute_checksum,
@@ -246,20 +244,14 @@ def test_only_tombstones_and_expired_values_below_the_watermark_are_purgeable() 
 
 
 def test_nothing_is_purgeable_without_a_watermark() -> None:
-    # replaces a corrupt row that no other replica has
     nothing = make_value_record(b"k", None, 0, 0)
     assert not is_purgeable(nothing, 0)
     assert is_purgeable(nothing, 1)
 
 
-def test_corrupt_placeholders_are_equal_and_differ_from_an_absent_row() -> None:
-    assert Corrupt() == CORRUPT
-    assert CORRUPT is not None
-
-
 def test_take_rows_stops_at_the_byte_limit_but_returns_at_least_one_row() -> None:
     rows: list[Row] = [make_record(b"%d" % n, b"four", 0, 1, 1) for n in range(4)]
-    rows[1:1] = [None, CORRUPT]
+    rows[1:1] = [None, None]
     read: list[Row] = []
 
     def reading() -> Iterator[Row]:

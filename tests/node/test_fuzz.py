@@ -1,7 +1,7 @@
 """The guarantees of leaderless replication under random faults, with one run per seed.
 
-Messages are lost, delayed and reordered, disks lag, nodes restart, clocks jump, and rows become
-corrupt. Throughout, acknowledged quorum writes must stay visible, quorum reads must never go
+Messages are lost, delayed and reordered, disks lag, nodes restart and clocks jump.
+Throughout, acknowledged quorum writes must stay visible, quorum reads must never go
 backwards, rejected writes must never appear, and every entry must be answered exactly once. At the
 end the faults stop, and the replicas must converge.
 """
@@ -26,14 +26,12 @@ from dynakv.node.messages.client import (
 )
 from dynakv.node.messages.effects import SendRequest
 from dynakv.node.messages.peer import FailureReason, PeerFailure
-from dynakv.node.messages.replica import ReplicaReadRequest
 from tests.support.cluster import warm_cluster
 
 SEEDS = 100
 STEPS = 150
 KEYS = (b"a", b"b", b"c")
 REQUEST_TIMEOUT_MS = 200
-REPAIR_DELAY_MS = 500  # Two request timeouts, each rounded up to its bucket.
 
 Message = PutRequest | GetRequest | ExpireRequest
 
@@ -51,9 +49,8 @@ class PendingRequest:
 class FuzzRun:
     """One randomized run: a cluster, its faults, and the responses that its clients received."""
 
-    def __init__(self, seed: int, *, corruption: bool, crashes: bool) -> None:
+    def __init__(self, seed: int, *, crashes: bool) -> None:
         self.random = random = Random(seed)
-        self.corruption = corruption
         self.crashes = crashes
         nodes = random.choice([3, 3, 4, 5])
         self.cluster = cluster = warm_cluster(
@@ -63,7 +60,6 @@ class FuzzRun:
                 "cache_bytes_max": random.choice([0, 1 << 20]),
                 "digest_threshold_bytes": (0, 1 << 20)[seed % 2],
                 "request_timeout_ms": REQUEST_TIMEOUT_MS,
-                "corruption_repair_delay_ms": REPAIR_DELAY_MS,
             },
         )
         self.nodes = list(cluster.nodes)
@@ -111,8 +107,6 @@ class FuzzRun:
                 self._serve(node)
         elif roll < 0.83:
             cluster.pass_ms(random.choice([10, 50, 300]))
-        elif roll < 0.86 and self.corruption:
-            self._corrupt(random.choice(KEYS))
         elif roll < 0.88 and self.crashes:
             self._restart(node)
         elif roll < 0.91 and self.crashes:
@@ -193,26 +187,6 @@ class FuzzRun:
             choice += [900, 3_600_000, -3_600_000]
         skews_ms[node] = self.random.choice(choice)
 
-    def _corrupt(self, key: bytes) -> None:
-        """Corrupt a row, but only if all other replicas have the guaranteed version of it."""
-        cluster = self.cluster
-        node = self.random.choice(cluster.replicas_of(key))
-        guaranteed_before = self.guaranteed.get(key)
-        rows = {
-            n: disk.row(row_key)
-            for n, disk in cluster.disks.items()
-            for row_key in disk.rows
-            if row_key[2] == key
-        }
-        row = rows.pop(node, None)
-        is_safe = len(rows) == len(cluster.replicas_of(key)) - 1 and all(
-            isinstance(other, Record)
-            and (guaranteed_before is None or covers(other, guaranteed_before))
-            for other in rows.values()
-        )
-        if is_safe and isinstance(row, Record) and row.value:
-            cluster.corrupt_row(node, key)
-
     # --- checks ------------------------------------------------------------------------------
 
     def _check(self) -> None:
@@ -277,17 +251,9 @@ class FuzzRun:
         cluster.run()
         cluster.pass_ms(1_500)  # All deadlines pass, and heartbeats bring the clocks back in sync.
         self._check()
-        keyspace = cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
-        for key in KEYS:
-            for node in cluster.replicas_of(key):
-                # Read the row, so that the node detects corruption.
-                cluster.request(ReplicaReadRequest(keyspace, 1, [key]), node)
-        cluster.pass_ms(REPAIR_DELAY_MS)
 
     def _compare(self, key: bytes) -> None:
         cluster = self.cluster
-        # The first read repairs corrupt rows, but may fail because they do not count as responses.
-        cluster.request(GetRequest("default", [key], ConsistencyLevel.ALL))
         (found,) = cluster.request(GetRequest("default", [key], ConsistencyLevel.ALL))
         assert isinstance(found, GetResponse), found
         (record,) = found.records
@@ -307,29 +273,19 @@ def _newest(a: Record, b: Record) -> Record:
     return Record(a.key, b"", *value, 0, *expiry, 0)
 
 
-def run_seeds(first: int, count: int, *, corruption: bool, crashes: bool) -> None:
+def run_seeds(first: int, count: int, *, crashes: bool) -> None:
     for seed in range(first, first + count):
         try:
-            FuzzRun(seed, corruption=corruption, crashes=crashes).run()
+            FuzzRun(seed, crashes=crashes).run()
         except AssertionError as error:
-            error.add_note(f"seed {seed}, {corruption=}, {crashes=}")
+            error.add_note(f"seed {seed}, {crashes=}")
             raise
 
 
 def test_guarantees_hold_when_messages_are_lost_delayed_and_reordered() -> None:
-    run_seeds(0, SEEDS, corruption=False, crashes=False)
-
-
-@pytest.mark.slow
-def test_guarantees_hold_when_rows_become_corrupt() -> None:
-    run_seeds(1_000, SEEDS, corruption=True, crashes=False)
+    run_seeds(0, SEEDS, crashes=False)
 
 
 @pytest.mark.slow
 def test_guarantees_hold_when_nodes_restart_and_clocks_jump() -> None:
-    run_seeds(2_000, SEEDS, corruption=False, crashes=True)
-
-
-@pytest.mark.slow
-def test_guarantees_hold_under_all_faults_together() -> None:
-    run_seeds(3_000, SEEDS, corruption=True, crashes=True)
+    run_seeds(2_000, SEEDS, crashes=True)

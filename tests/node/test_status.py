@@ -147,4 +147,4 @@ def test_a_stopped_raft_member_reports_the_reason() -> None:
     nodes.put(b"k", b"w", at=nodes.leader(b"k"), previous=True)
     nodes.pass_ms(500)
     own_group = default_groups(nodes, follower)[nodes.group_of(b"k")]
-    assert (own_group.role, own_group.reason) == ("stopped", "the row of key b'k' is corrupt")
+    assert (own_group.role, own_group.reason) == ("stopped", "salvaged")

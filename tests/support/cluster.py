@@ -3,7 +3,7 @@
 Most node tests run on this harness. Messages are delivered immediately and in order, and each disk
 is a dictionary that is changed by the operations in `core/store/operations.py`. A test can hold
 back the requests to a node or to its disk, alter responses in transit, skew clocks, restart nodes,
-advance time, and inspect every row.
+advance time, and inspect every row. A node that reads a corrupt row is salvaged and restarted.
 """
 
 import gc
@@ -15,19 +15,21 @@ from types import FunctionType, ModuleType
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynakv.core.record import CORRUPT, Record, Row, RowKey, is_intact
+from dynakv.core.record import Record, Row, RowKey, is_intact
 from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store import metadata, operations
+from dynakv.core.store.salvage import plan_salvage
 from dynakv.core.store.sorted_rows import SortedRows, apply_changes
 from dynakv.core.topology.layout import (
     ConsistencyLevel,
     KeyspaceSettings,
     Member,
     NodeId,
+    decode,
     encode,
     first_layout,
 )
-from dynakv.errors import Failure
+from dynakv.errors import CorruptionError, Failure
 from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.node.messages.client import (
     ErrorResponse,
@@ -49,9 +51,7 @@ class Disk:
     """The in-memory disk of one node, with its rows and its metadata entries."""
 
     def __init__(self) -> None:
-        self._store = SortedRows(
-            lambda row: row if isinstance(row, Record) and is_intact(row) else CORRUPT
-        )
+        self._store = SortedRows(self._verify)
         self.rows = self._store.rows
         self.metadata: dict[str, bytes] = {}
         self.hlc_upper_bound_ms = 0
@@ -85,6 +85,10 @@ class Disk:
 
     def row(self, row_key: RowKey) -> Row:
         return self._store.get(row_key)
+
+    def _verify(self, row_key: RowKey) -> None:
+        if not is_intact(self.rows[row_key]):
+            raise CorruptionError(f"the row {row_key} fails its checksum")
 
 
 class Cluster:
@@ -132,6 +136,8 @@ class Cluster:
         self.sent: list[tuple[str, SendRequest]] = []
         self._calls = 0
         self._peer_calls: dict[int, tuple[str, int]] = {}
+        self._callees: dict[int, str] = {}  # The node that serves each of the `_peer_calls`.
+        self.salvages: list[str] = []  # The nodes that were salvaged, in order.
         if settled:
             self.run()
             self.responses.clear()
@@ -170,6 +176,24 @@ class Cluster:
         self.held_disks.pop(node_id, None)
         self.nodes[node_id] = self.start(node_id, starts=starts)
         self.run()
+
+    def salvage(self, node_id: str) -> None:
+        """Drop a node's corrupt rows, mark their groups as recovering, and start the node again."""
+        disk = self.disks[node_id]
+        corrupt = [row_key for row_key, row in disk.rows.items() if not is_intact(row)]
+        for row_key in corrupt:
+            del disk.rows[row_key]
+        layout = decode(disk.layout or encode(self.layout))
+        damaged = [row_key[:2] for row_key in corrupt]
+        changes = plan_salvage(damaged, layout, node_id, disk.metadata, "salvaged")
+        disk.serve(operations.PutMetadata(changes))
+        self.salvages.append(node_id)
+        self.nodes[node_id] = self.start(node_id, starts=100 + len(self.salvages))
+        for call, (sender, sender_call) in list(self._peer_calls.items()):
+            if self._callees[call] == node_id and sender in self.nodes:
+                del self._peer_calls[call]
+                failure = PeerFailure(FailureReason.CONNECTION_LOST)
+                self.nodes[sender].handle_response(sender_call, failure, self.clock_of(sender))
 
     def hold(self, node_id: str, *kinds: type) -> None:
         """Hold back the requests to a node: those of the given types, or all if none is given."""
@@ -214,7 +238,8 @@ class Cluster:
             for node_id, node in list(self.nodes.items()):
                 for effect in node.take_effects():
                     moving = True
-                    self._perform(node_id, effect)
+                    if self.nodes.get(node_id, node) is node:  # Otherwise it was salvaged.
+                        self._perform(node_id, effect)
 
     def request(self, message: object, at: str = "n1") -> list[object]:
         """Send a client request to a node, run the cluster, and return the responses so far."""
@@ -297,11 +322,19 @@ class Cluster:
         disk = self.disks[node_id]
         for row_key, row in disk.rows.items():
             if row_key[2] == key:
-                assert isinstance(row, Record)
                 assert row.value
                 corrupted = bytes([row.value[0] ^ 1]) + row.value[1:]
                 disk.rows[row_key] = replace(row, value=corrupted)
                 self.nodes[node_id].context.store.cache.invalidate(row_key[0], key)
+
+    def lose_row(self, node_id: str, key: bytes) -> None:
+        """Remove a row and mark its group as recovering, without restarting the node."""
+        node, rows = self.nodes[node_id], self.disks[node_id].rows
+        (row_key,) = [k for k in rows if k[0] == self.keyspace_id and k[2] == key]
+        node.context.store.trees.update(*row_key, rows.pop(row_key), None)
+        node.context.store.cache.invalidate(self.keyspace_id, key)
+        node.recovery.handle_lost_writes(row_key[:2])
+        self.run()
 
     def requests_sent(self, kind: type) -> list[tuple[str, str]]:
         """Return (sender, receiver) of every request of this type that was sent so far."""
@@ -347,7 +380,11 @@ class Cluster:
         return not kinds or isinstance(request.message, kinds)
 
     def _serve(self, node_id: str, request: SendRequest) -> None:
-        reply = self.disks[node_id].serve(request.message)
+        try:
+            reply = self.disks[node_id].serve(request.message)
+        except CorruptionError:
+            self.salvage(node_id)
+            return
         self.nodes[node_id].set_commit_sequence(self.disks[node_id].commits)
         self.nodes[node_id].handle_response(request.call_id, reply, self.clock_of(node_id))
 
@@ -359,6 +396,7 @@ class Cluster:
     def _deliver(self, sender: str, request: SendRequest) -> None:
         self._calls += 1
         self._peer_calls[self._calls] = (sender, request.call_id)
+        self._callees[self._calls] = request.to
         target, now = self.nodes[request.to], self.clock_of(request.to)
         accepted = target.handle_header(self.nodes[sender].header(), now)
         if accepted or isinstance(
@@ -406,7 +444,7 @@ def diverged_cluster(
 
 
 def row_of(cluster: Cluster, node: str, key: bytes) -> Row:
-    """Return the result of reading an existing row from a node's disk, which may be `CORRUPT`."""
+    """Return the result of reading an existing row from a node's disk."""
     disk = cluster.disks[node]
     (row_key,) = [row_key for row_key in disk.rows if row_key[2] == key]
     return disk.row(row_key)

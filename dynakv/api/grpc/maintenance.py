@@ -126,16 +126,16 @@ class TaskMethods:
     async def accept_data_loss(
         self, request: tasks_pb2.AcceptDataLossRequest, context: object
     ) -> tasks_pb2.AcceptDataLossResponse:
-        """Stop waiting for other replicas to restore this node's lost data or corrupt rows.
+        """Stop waiting for other replicas to restore this node's lost data.
 
         The affected shard groups (token ranges) then serve reads again from the data that is left.
         """
         del context
-        groups, rows = self._admin.accept_data_loss(
+        groups = self._admin.accept_data_loss(
             resolve_keyspace_id(self._node.layout(), request.keyspace, None)
         )
         node_id = self._node.header().node_id
-        return tasks_pb2.AcceptDataLossResponse(node_id=node_id, groups=groups, corrupt_rows=rows)
+        return tasks_pb2.AcceptDataLossResponse(node_id=node_id, groups=groups)
 
 
 def resolve_keyspace_id(layout: Layout, name: str, group: int | None) -> int | None:
@@ -249,9 +249,6 @@ def _encode_raft_group(status: RaftStatus) -> raft_pb2.RaftGroup:
     return raft_pb2.RaftGroup(**fields, followers=followers)
 
 
-_CORRUPT_STATUSES: Final = (KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE)
-
-
 class StatusMethods:
     """The Maintenance methods that report the node's status and its own copy of a key."""
 
@@ -316,10 +313,7 @@ class StatusMethods:
             group=group,
             replica=header.node_id in keyspace.placement[group],
         )
-        if result.statuses is not None and result.statuses[0] in _CORRUPT_STATUSES:
-            response.state = pb.RECORD_STATE_CORRUPT
-        else:
-            _fill_record(response, result.records[0], self._wall_ms())
+        _fill_record(response, result.records[0], self._wall_ms())
         return response
 
     async def _read_local_replica(
@@ -345,6 +339,10 @@ class StatusMethods:
                 f"this node's replica rejected the read: {response.reason.name}",
             )
         assert isinstance(response, ReplicaReadResponse)
+        if response.statuses == [KeyStatus.RECOVERING]:
+            return Failure(
+                ErrorKind.UNAVAILABLE, "this node's replica is recovering and serves no reads yet"
+            )
         return response
 
 
@@ -418,7 +416,6 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
         disk_full=node.disk_full,
         recovering_groups=node.recovering_groups,
         recovering_raft_groups=node.recovering_raft_groups,
-        corrupt_rows=node.corrupt_rows,
         shared_settings={"protocol version": header.version, **node.shared_settings},
         hints=[
             pb.HintStatus(node_id=h.node_id, rows=h.rows, bytes=h.bytes, age_ms=h.age_ms)

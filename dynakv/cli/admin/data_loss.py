@@ -1,9 +1,8 @@
 """`dynakv-admin accept-data-loss`: make a node stop waiting for replicas that will not return.
 
 A node that may have lost data serves no reads from the affected shard groups (token ranges) until
-it has repaired them from enough other replicas (`node/repair/recovery.py`). A corrupt row likewise
-waits for enough other replicas. After this command, the node serves these shard groups with the
-data that it has, and repairs its corrupt rows from the replicas that are up.
+it has repaired them from enough other replicas (`node/repair/recovery.py`). After this command, the
+node serves these shard groups with the data that it has.
 """
 
 from typing import Final
@@ -21,8 +20,8 @@ TIMEOUT_MS: Final = 5_000
 async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -> int:
     """Print what may be lost, accept the loss if `yes` is set, and return the exit code.
 
-    An empty `keyspace` selects all keyspaces. If the node has no recovering shard groups and no
-    corrupt rows, the command only says so.
+    An empty `keyspace` selects all keyspaces. If the node has no recovering shard groups, the
+    command only says so.
 
     Raises:
         UsageError: The node is not in the cluster, or there is a loss to accept and `yes` is not
@@ -40,29 +39,18 @@ async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -
     status = (await fanout.call_each(addresses, fetch_status, TIMEOUT_MS))[node]
     if isinstance(status, str):
         return _report_no_response(node, status)
-    if not (status.recovering_groups or status.corrupt_rows):
-        print_stderr(f"{node} is not recovering and has no corrupt rows: nothing to accept")
+    if not status.recovering_groups:
+        print_stderr(f"{node} is not recovering: nothing to accept")
         return 0
-    _print_warnings(node, keyspace, status)
+    scope = f"keyspace {keyspace}" if keyspace else "all keyspaces"
+    print_stderr(_recovering_groups_warning(node, scope, status.recovering_groups))
     if not yes:
         raise UsageError("nothing was done: add --yes to accept the data loss")
     accepted = (await fanout.call_each(addresses, accept_loss, TIMEOUT_MS))[node]
     if isinstance(accepted, str):
         return _report_no_response(node, accepted)
-    if status.recovering_groups:
-        print_stderr(f"{node}: now serving reads for {_count(accepted.groups, 'shard group')}")
-    if status.corrupt_rows:
-        rows = _count(accepted.corrupt_rows, "corrupt row")
-        print_stderr(f"{node}: {rows} will be repaired within minutes (see 'dynakv-admin status')")
+    print_stderr(f"{node}: now serving reads for {_count(accepted.groups, 'shard group')}")
     return 0
-
-
-def _print_warnings(node: str, keyspace: str, status: GetNodeStatusResponse) -> None:
-    scope = f"keyspace {keyspace}" if keyspace else "all keyspaces"
-    if status.recovering_groups:
-        print_stderr(_recovering_groups_warning(node, scope, status.recovering_groups))
-    if status.corrupt_rows:
-        print_stderr(_corrupt_rows_warning(node, scope, status.corrupt_rows))
 
 
 def _recovering_groups_warning(node: str, scope: str, groups: int) -> str:
@@ -74,16 +62,6 @@ def _recovering_groups_warning(node: str, scope: str, groups: int) -> str:
         "- deleted and overwritten values may reappear, and may be copied to other replicas;\n"
         "- quorum reads may return older values than before.\n"
         "If you do nothing, the node recovers as soon as it can reach enough other replicas."
-    )
-
-
-def _corrupt_rows_warning(node: str, scope: str, rows: int) -> str:
-    return (
-        f"Node {node} has {_count(rows, 'corrupt row')}.\n"
-        f"If you accept the loss in {scope}, it repairs them from the replicas that are up now:\n"
-        "- acknowledged writes to these keys may be lost, and deleted values may reappear;\n"
-        "- a key that none of these replicas has counts as never written.\n"
-        "If you do nothing, the node repairs them as soon as it can reach enough other replicas."
     )
 
 

@@ -29,12 +29,10 @@ _RECORD_STATES: Final = {
     pb.RECORD_STATE_VALUE: "value",
     pb.RECORD_STATE_TOMBSTONE: "tombstone",
     pb.RECORD_STATE_EXPIRED: "expired",
-    pb.RECORD_STATE_CORRUPT: "corrupt",
 }
 _COLORS: Final = {
     "newest": GREEN,
     "behind": YELLOW,
-    "corrupt": RED,
     "unreachable": RED,
     "conflict": RED,
     "empty": GREEN,
@@ -62,8 +60,8 @@ class ReplicaRecord(Struct, frozen=True):
 
     node: str
     address: str
-    state: str  # newest, behind, conflict, corrupt, unreachable, or empty (no replica has the key)
-    record: str  # value, tombstone, expired, absent or corrupt; "" if the replica is unreachable
+    state: str  # newest, behind, conflict, unreachable, or empty (no replica has the key)
+    record: str  # value, tombstone, expired or absent; "" if the replica is unreachable
     stamp: str = ""
     expires_at_ms: int = 0
     expiry_stamp: str = ""
@@ -123,11 +121,7 @@ def build_report(
 
     `responses` maps each node ID to its response, or to an error message if it did not respond.
     """
-    readable = [
-        response
-        for response in responses.values()
-        if not isinstance(response, str) and response.state != pb.RECORD_STATE_CORRUPT
-    ]
+    readable = [response for response in responses.values() if not isinstance(response, str)]
     value_stamp = max(map(_value_stamp, readable), default=(0, 0))
     expiry_stamp = max(map(_expiry_stamp, readable), default=(0, 0))
     newest = [
@@ -195,8 +189,6 @@ def _classify_replica(
 ) -> ReplicaRecord:
     if isinstance(response, str):
         return ReplicaRecord(node, address, "unreachable", "", error=response)
-    if response.state == pb.RECORD_STATE_CORRUPT:
-        return ReplicaRecord(node, address, "corrupt", "corrupt")
     if response not in newest:
         state = "behind"
     elif response.state == pb.RECORD_STATE_ABSENT:
@@ -231,7 +223,6 @@ def _summarize(
     for state, label in (
         ("behind", "behind"),
         ("conflict", "same stamp but different content"),
-        ("corrupt", "corrupt"),
         ("unreachable", "unreachable"),
     ):
         names = [replica.node for replica in replicas if replica.state == state]

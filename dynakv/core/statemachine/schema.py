@@ -177,5 +177,5 @@ def log_row_keys(keyspace: int, group: int, first: int, last: int) -> list[RowKe
 
 
 def row_value(row: Row) -> bytes | None:
-    """Return the value of a row, or None if the row is missing or corrupt."""
-    return row.value if isinstance(row, Record) else None
+    """Return the value of a row, or None if the row is missing."""
+    return None if row is None else row.value

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.raft.log import payload_bytes
 from dynakv.core.raft.messages import Entry
-from dynakv.core.record import Corrupt, Record, Row, RowKey
+from dynakv.core.record import Record, Row, RowKey
 from dynakv.core.statemachine import apply, sessions
 from dynakv.core.statemachine.commands import OperationResult, RaftCommand
 from dynakv.core.statemachine.schema import (
@@ -66,16 +66,12 @@ class GroupWrite(Struct, frozen=True, gc=False):
 
 
 class GroupWriteResult(Struct, frozen=True, gc=False):
-    """The result of a `GroupWrite`.
-
-    If `corrupt_key` is set, that row failed its checksum and nothing was written for this group.
-    """
+    """The result of a `GroupWrite`."""
 
     state: GroupState
     # One item per applied command. If there are fewer items than commands, see `remaining_write`.
     results: list[tuple[OperationResult, ...]]
     rows: _Rows  # the changed rows, after the commands
-    corrupt_key: bytes | None = None
     # With `return_old_rows`, the old contents of the changed data rows and session rows.
     # `rows_before` is None if they are larger than an outgoing snapshot may keep in memory.
     rows_before: _Rows | None = {}
@@ -188,13 +184,11 @@ def raft_size_bytes(operation: RaftWrite) -> int:
 def _write_group(
     write: GroupWrite, run: "_CommandRunner", writes: dict[RowKey, Record | None]
 ) -> GroupWriteResult:
-    if run.corrupt_key is not None:
-        return GroupWriteResult(write.state, [], {}, run.corrupt_key)
     keyspace, group, state = write.keyspace, write.group, write.state
     if write.commands:
         state = replace(state, time=run.time)
     old_rows = run.old_rows() if write.return_old_rows else ({}, {})
-    result = GroupWriteResult(state, run.results, run.changed, None, *old_rows)
+    result = GroupWriteResult(state, run.results, run.changed, *old_rows)
     writes.update(run.rows_to_write())
     for first, last in write.removed:
         writes.update(dict.fromkeys(log_row_keys(keyspace, group, first, last)))
@@ -220,7 +214,6 @@ class _CommandRunner:
         "_writes",
         "budget_bytes",
         "changed",
-        "corrupt_key",
         "results",
         "time",
     )
@@ -249,23 +242,19 @@ class _CommandRunner:
         self.time = write.state.time
         self.results: list[tuple[OperationResult, ...]] = []
         self.changed: dict[bytes, Record | None] = {}
-        self.corrupt_key: bytes | None = None  # if set, the whole run is discarded
 
     def apply_commands(self, write: GroupWrite) -> None:
-        """Apply commands until the transaction's byte limit is reached or a row is corrupt."""
+        """Apply commands until the transaction's byte limit is reached."""
         for command in write.commands:
             if self.budget_bytes <= 0:
                 return
             if write.return_old_rows and not apply.reads_rows(command):
                 for key in dict.fromkeys(operation.key for operation in command.operations):
-                    # The old row is returned even for a blind write, so charge it to the budget and
-                    # check that it is not corrupt.
+                    # The old row is returned even for a blind write, so charge it to the budget.
                     self.get(key)
             client = command.client
             session = self._session(client) if client else None
             outcome = apply.apply(command, self.time, self, session)
-            if self.corrupt_key is not None:
-                return
             self.time = outcome.time
             self.results.append(outcome.results)
             self.changed.update(outcome.writes)
@@ -291,11 +280,7 @@ class _CommandRunner:
 
     def _read_row(self, keyspace: int, key: bytes) -> Record | None:
         row_key = (keyspace, self._group, key)
-        row: Row = self._writes[row_key] if row_key in self._writes else self._rows.get(row_key)
-        if isinstance(row, Corrupt):
-            self.corrupt_key = key
-            return None
-        return row
+        return self._writes[row_key] if row_key in self._writes else self._rows.get(row_key)
 
     def old_rows(self) -> tuple[_Rows | None, _Rows]:
         """Return the previous contents of the changed data rows and client session rows.

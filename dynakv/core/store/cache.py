@@ -41,7 +41,7 @@ from operator import is_
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.record import Corrupt, Record, Row, covers
+from dynakv.core.record import Record, Row, covers
 
 
 class Miss(Enum):
@@ -134,11 +134,11 @@ class RecordCache:
     def apply_write(self, keyspace: int, key: bytes, row: Row) -> None:
         """Update the cache with the row that a completed write left on disk.
 
-        If the row was removed or is corrupt, the entry is evicted.
+        If the row was removed, the entry is evicted.
         """
         if self._reads:
             self._record_write((keyspace, key))
-        if not isinstance(row, Record):
+        if row is None:
             self._evict(keyspace, key)
             return
         old = self._touch(keyspace, key)
@@ -187,9 +187,6 @@ class RecordCache:
 
         `ticket` is the value that `begin_read` returned for that read. Call this before `end_read`.
         """
-        if isinstance(row, Corrupt):
-            self._evict(keyspace, key)
-            return
         old = self._touch(keyspace, key)
         if old is not MISS and (row is None or (old is not None and covers(old, row))):
             if row is not None and old is not None and _conflicts(old, row):

@@ -21,8 +21,7 @@ each transaction reduced write throughput by 31 %. A group's tree is *known* if 
 group's rows. In an empty data directory all trees are known and zero. After a restart, a tree is
 known only if it has a checkpoint (`node/repair/merkle_checkpoint.py`). Otherwise it has no root,
 and the group is left out of anti-entropy until a scan has rebuilt the tree
-(`node/repair/scrub.py`). A corrupt row also makes its tree unknown, because its contribution to the
-leaf can no longer be computed.
+(`node/repair/scrub.py`).
 """
 
 from array import array
@@ -32,7 +31,7 @@ from typing import Final, TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
-from dynakv.core.record import CORRUPT, Record, Row
+from dynakv.core.record import Record, Row
 
 LEAVES: Final = 128
 """The number of leaves per shard group. It is a power of two and part of the peer protocol.
@@ -82,20 +81,17 @@ class MerkleTrees:
         if leaves is None:
             leaves = self._create_if_empty(group_id)
         if leaves is not None and before is not after:
-            if isinstance(after, Record) and before is None:  # by far the most common case
+            if after is not None and before is None:  # by far the most common case
                 leaves[xxh3_64_intdigest(key) & _LEAF_MASK] ^= after.checksum
             else:
                 leaves[xxh3_64_intdigest(key) & _LEAF_MASK] ^= _leaf_delta(before, after)
-        if before is CORRUPT or after is CORRUPT:
-            self._leaves[group_id] = None
-            self._invalidated[group_id] = None
         if self._rebuilds and group_id in self._rebuilds:
             self._update_rebuild(group_id, key, before, after)
 
     def update_all(
         self, keyspace: int, groups: list[int], before: list[Record | None], after: list[Record]
     ) -> None:
-        """Do the same as `update` for each row, but faster. None of the rows may be corrupt."""
+        """Do the same as `update` for each row, but faster."""
         get_leaves = self._leaves.get
         rebuilding = bool(self._rebuilds)
         for group, old, new in zip(groups, before, after, strict=True):
@@ -112,7 +108,7 @@ class MerkleTrees:
     def invalidate(self, keyspace: int, group: int) -> None:
         """Stop using a shard group's tree until it has been rebuilt from a scan.
 
-        Call this if the group has corrupt rows, or if its rows changed without a call of `update`.
+        Call this if the group's rows may have changed without a call of `update`.
         """
         self._leaves[keyspace, group] = None
         self._invalidated[keyspace, group] = None
@@ -179,7 +175,7 @@ class MerkleTrees:
         self._rebuilds[keyspace, group] = _Rebuild()
 
     def is_rebuilding(self, keyspace: int, group: int) -> bool:
-        """Return True if a rebuild is in progress. A corrupt row or `invalidate` aborts it."""
+        """Return True if a rebuild is in progress. `invalidate` aborts it."""
         return (keyspace, group) in self._rebuilds
 
     def add_page(
@@ -210,8 +206,7 @@ class MerkleTrees:
             return False
         assert rebuild.complete
         old = self._known_leaves(keyspace, group)
-        # Corrupt rows are missing from the new leaves, so that difference is not a drift.
-        self.drifts += old is not None and old != rebuild.leaves and not rebuild.found_corrupt
+        self.drifts += old is not None and old != rebuild.leaves
         self._leaves[group_id] = rebuild.leaves
         return True
 
@@ -221,8 +216,6 @@ class MerkleTrees:
         rebuild = self._rebuilds[group_id]
         if not rebuild.is_counted(key):
             rebuild.changed[key] = after
-        elif before is CORRUPT or after is CORRUPT:
-            del self._rebuilds[group_id]
         else:
             rebuild.leaves[leaf_of(key)] ^= _leaf_delta(before, after)
 
@@ -245,13 +238,12 @@ class MerkleTrees:
 class _Rebuild:
     """The partial leaves of a Merkle tree that is being rebuilt from a scan."""
 
-    __slots__ = ("changed", "complete", "found_corrupt", "leaves", "through")
+    __slots__ = ("changed", "complete", "leaves", "through")
 
     def __init__(self) -> None:
         self.leaves = _zero_leaves()
         self.through: bytes | None = None  # the last key counted so far, if any
         self.complete = False  # True once all keys are counted
-        self.found_corrupt = False  # True if the scan skipped a corrupt row
         # The latest rows of the uncounted keys that were written since the last page was added.
         # They are at least as new as the rows in the page that is being read.
         self.changed: dict[bytes, Row] = {}
@@ -264,11 +256,8 @@ class _Rebuild:
         self.complete = through is None
         changed = {key: row for key, row in self.changed.items() if self.is_counted(key)}
         for key, row in {**rows, **changed}.items():
-            # Corrupt rows are left out, so that anti-entropy sees a difference.
-            if isinstance(row, Record):
+            if row is not None:
                 self.leaves[leaf_of(key)] ^= row.checksum
-            elif row is CORRUPT:
-                self.found_corrupt = True
         self.changed = {}  # The next page is read later, so it includes the remaining changes.
 
 
@@ -293,5 +282,4 @@ def _zero_leaves() -> Leaves:
 
 def _leaf_delta(before: Row, after: Row) -> int:
     """Return the value to XOR into a leaf when a row changes from `before` to `after`."""
-    delta = after.checksum if isinstance(after, Record) else 0
-    return delta ^ before.checksum if isinstance(before, Record) else delta
+    return (0 if before is None else before.checksum) ^ (0 if after is None else after.checksum)

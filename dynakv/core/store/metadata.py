@@ -30,8 +30,6 @@ FORMER_GROUP: Final = "former_group"
 # A value of FORMER_GROUP: the group was recovering when the node left it, so its rows do not
 # support a GC watermark.
 WAS_RECOVERING: Final = b"was_recovering"
-# A value of FORMER_GROUP: a corrupt row of the group was removed during the handoff.
-LOST_CORRUPT_ROW: Final = b"lost_corrupt_row"
 # Per Raft keyspace and peer: the incarnation of the peer whose Raft messages are accepted.
 RAFT_PEER: Final = "raft_peer"
 # Per peer: its latest run ID, and the highest commit sequence number received from that run.

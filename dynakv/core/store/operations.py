@@ -6,19 +6,18 @@ the rows to write and the result of each operation. Both functions are pure, so 
 (`storage/sqlite/`) and the simulated disk run the same code. Read operations are only declared
 here; each engine implements them.
 
-A row that fails its checksum is passed in as `CORRUPT`. Its version is unknown, so an ordinary
-write must not overwrite it: the replica could lose a newer write that it has acknowledged. Only a
-record that was merged from enough other replicas may replace it.
+An engine never returns a row that fails its checksum. It raises `CorruptionError` instead, which
+stops the node and leads to a salvage (`salvage.py`).
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Final, cast
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import Corrupt, Record, Row, RowKey, is_live, keep_above, merge
+from dynakv.core.record import Record, Row, RowKey, is_live, keep_above, merge
 from dynakv.core.statemachine.write_batch import (
     RaftWrite,
     RaftWriteResult,
@@ -44,8 +43,6 @@ class MergeRecords(Struct, frozen=True, gc=False):
     keyspace: int
     groups: list[int]
     records: list[Record]
-    # True if the records were merged from enough other replicas to replace a corrupt row.
-    overwrite_corrupt: bool = False
     # For each record, its shard group's GC fence: a value or expiry with a timestamp at or below it
     # is not written (see `record.keep_above`), because newer tombstones may have been purged. None
     # means no fences.
@@ -58,8 +55,7 @@ class MergeRecordsResult(Struct, frozen=True, gc=False):
     The lists are shorter than the request if the existing values were too large to read in one
     transaction. The caller must then send the remaining records again.
 
-    `after[i] is before[i]` if the row was already at least as new as the record. A corrupt row that
-    was not overwritten is `CORRUPT` in both lists.
+    `after[i] is before[i]` if the row was already at least as new as the record.
     """
 
     before: list[Row]
@@ -72,8 +68,7 @@ class MergeRecordsResult(Struct, frozen=True, gc=False):
 class PurgeRecords(Struct, frozen=True, gc=False):
     """Remove rows from disk, provided that they have not changed since the caller read them.
 
-    The three lists are parallel. A row is kept if its checksum differs from the given one, or if it
-    is corrupt.
+    The three lists are parallel. A row is kept if its checksum differs from the given one.
     """
 
     keyspace: int
@@ -187,12 +182,12 @@ def scan_for_purge(
 class ScanRecordsResult(Struct, frozen=True, gc=False):
     """One page of a scan, in key order across all its groups.
 
-    `keys` and `rows` are parallel, and no row is None. `next` is the last key that the scan
-    examined, after which the next page continues. It is None if the scan is complete.
+    `keys` and `rows` are parallel. `next` is the last key that the scan examined, after which the
+    next page continues. It is None if the scan is complete.
     """
 
     keys: list[bytes]
-    rows: list[Row]
+    rows: list[Record]
     next: bytes | None
 
 
@@ -396,15 +391,16 @@ def operation_bytes(operation: WriteOperation) -> int:
             return 8
 
 
-def strip_values(rows: Iterable[Row]) -> list[Row]:
+def strip_values(rows: Iterable[Record]) -> list[Record]:
     """Return the rows with their values replaced by empty ones, as a keys-only scan does.
 
     Each row keeps the checksum of the complete record, so it no longer passes `is_intact`.
     """
-    return [_strip_value(row) if isinstance(row, Record) else row for row in rows]
+    return list(map(strip_value, rows))
 
 
-def _strip_value(row: Record) -> Record:
+def strip_value(row: Record) -> Record:
+    """Return one row without its value, as `strip_values` does."""
     return replace(row, value=b"") if row.value else row
 
 
@@ -428,23 +424,21 @@ def _merge_records(
         new: Row
         if old is None or record is None:
             new = record or old
-        elif isinstance(old, Corrupt):
-            new = record if operation.overwrite_corrupt else old
         elif record.value_time > old.value_time and record.expiry_time > old.expiry_time:
             new = record  # Fast path for the common case; `merge` would return the same.
         else:
             new = merge(old, record)
         if new is not old and new is not None:
-            writes[row_key] = cast("Record", new)  # Only `old` can be corrupt.
+            writes[row_key] = new
         if (
-            isinstance(old, Record)
+            old is not None
             and old.value
             and len(old.value) > limits.defaults.DIGEST_THRESHOLD_BYTES
         ):
             bytes_left -= len(old.value)
             if new is not old:
                 omitted_bytes += len(old.value)
-                old = _strip_value(old)
+                old = strip_value(old)
         before.append(old)
         after.append(new)
     return MergeRecordsResult(before, after, omitted_bytes)
@@ -464,10 +458,10 @@ def _purge_records(
             break
         row_key = (operation.keyspace, group, key)
         old: Row = writes[row_key] if row_key in writes else rows.get(row_key)
-        if isinstance(old, Record) and old.checksum == checksum:
+        if old is not None and old.checksum == checksum:
             bytes_left -= len(old.value or b"")
             writes[row_key] = None
-            result.rows.append(_strip_value(old))
+            result.rows.append(strip_value(old))
             result.value_bytes.append(len(old.value or b""))
         else:
             result.rows.append(None)

@@ -26,7 +26,7 @@ from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
     count_live,
-    strip_values,
+    strip_value,
 )
 
 _K = TypeVar("_K")
@@ -52,8 +52,8 @@ class SortedRows:
             until its next flush, and the simulator imitates it. Each scan takes O(removed).
     """
 
-    def __init__(self, verify: Callable[[Record], Row] | None = None) -> None:
-        """Start without rows. If `verify` is given, every complete row is read through it."""
+    def __init__(self, verify: Callable[[RowKey], None] | None = None) -> None:
+        """Start without rows. `verify` may raise CorruptionError for any row that is being read."""
         self.rows: dict[RowKey, Record] = SortedDict()
         self.removed: dict[RowKey, None] = {}
         self._verify = verify
@@ -61,7 +61,9 @@ class SortedRows:
     def get(self, row_key: RowKey) -> Row:
         """Return one row, or None if it is absent."""
         row = self.rows.get(row_key)
-        return row if row is None or self._verify is None else self._verify(row)
+        if row is not None and self._verify is not None:
+            self._verify(row_key)
+        return row
 
     def fetch(self, row_keys: Iterable[RowKey]) -> dict[RowKey, Row]:
         """Return these rows in the form that `operations.apply` needs."""
@@ -91,7 +93,7 @@ class SortedRows:
         return self.rows.irange(start, end, inclusive=(True, False))  # type: ignore[attr-defined,no-any-return]
 
     def _records(self, start: tuple[int, ...], end: tuple[int, ...]) -> Iterator[Record]:
-        return map(self.rows.__getitem__, self._keys(start, end))
+        return filter(None, map(self.get, self._keys(start, end)))
 
     def _find_orphaned_rows(self, known: Collection[int], rows_max: int) -> FindOrphanedRowsResult:
         first = next(self._keys((), None), None)
@@ -106,21 +108,21 @@ class SortedRows:
 
     def _scan(self, scan: ScanRecords) -> ScanRecordsResult:
         keys: list[bytes] = []
-        rows: list[Row] = []
+        rows: list[Record] = []
         size, last_key = 0, None
         for examined, row_key in enumerate(self._keys_in_range(scan)):
             if examined == scan.rows_max:
                 return ScanRecordsResult(keys, rows, last_key)
-            last_key, record = row_key[2], self.rows.get(row_key)
+            last_key, record = row_key[2], self.get(row_key)
             if record is None:
                 continue
             size += len(last_key)
-            if isinstance(record, Record) and (scan.for_purge or not scan.keys_only):
+            if scan.for_purge or not scan.keys_only:
                 size += len(record.value or b"")
             if keys and size > scan.bytes_max:
                 return ScanRecordsResult(keys, rows, keys[-1])
             keys.append(last_key)
-            rows.append(strip_values([record])[0] if scan.keys_only else self.get(row_key))
+            rows.append(strip_value(record) if scan.keys_only else record)
         return ScanRecordsResult(keys, rows, None)
 
     def _keys_in_range(self, scan: ScanRecords) -> Iterator[RowKey]:

@@ -19,8 +19,8 @@ its own epoch (version of the replica placement) and the previous one
 * Everything that was acknowledged or read will be found by the next quorums. For that, new replicas
   must have *caught up*: they have merged all data from a majority of the group since the step began
   (`node/topology/streaming.py`). After some removals the remaining replicas must catch up as well.
-* A step to two replicas needs both to have the current layout and no corrupt rows, because each
-  depends on the other for recovery.
+* A step to two replicas needs both to have the current layout and not to be recovering, because
+  each depends on the other for recovery.
 * A node that is added is up, has the current layout, and has handed off any rows that it kept from
   an earlier time in the group. Otherwise it might treat those stale rows as valid.
 
@@ -92,8 +92,6 @@ class ClusterObservation(Struct, frozen=True):
     caught_up: Mapping[tuple[int, int], frozenset[NodeId]]
     # The former replicas that still have rows of the group to hand off.
     handoff_pending: Mapping[tuple[int, int], frozenset[NodeId]]
-    # The replicas with corrupt rows, which must be repaired from the other replicas.
-    corrupt: Mapping[tuple[int, int], frozenset[NodeId]] = {}
 
 
 def group_quorums(keyspace: Keyspace, group: int, transition: ReplicaTransition | None) -> Quorums:
@@ -370,8 +368,12 @@ def _next_step(
         added = [node for node in after if node not in current]
         if any(not _can_join(node, group_id, observed) for node in added):
             continue
-        healthy = observed.has_layout - observed.corrupt.get(group_id, frozenset())
-        if in_transition and not raft and len(after) == 2 and not healthy.issuperset(after):
+        if (
+            in_transition
+            and not raft
+            and len(after) == 2
+            and not observed.has_layout.issuperset(after)
+        ):
             continue
         if transition is None:
             return after, in_transition

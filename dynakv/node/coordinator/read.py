@@ -6,9 +6,8 @@ with the winning version count towards W, and the version is written to the othe
 gets it. This is the write-back phase of Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in
 Message-Passing Systems" (1995), which Cassandra calls blocking read repair.
 
-Any other stale replica is repaired without delaying the response. A corrupt row does not count as a
-response, and is repaired from the other replicas. `node/coordinator/read_repair.py` performs all of
-these writes.
+Any other stale replica is repaired without delaying the response.
+`node/coordinator/read_repair.py` performs all of these writes.
 
 Only one replica sends large values. The others send digests (`node/coordinator/digests.py`).
 `node/coordinator/read_memory.py` bounds the values that reads hold.
@@ -26,13 +25,16 @@ from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.digests import resolve_digests, select_entries
 from dynakv.node.coordinator.read_memory import ReadMemory
 from dynakv.node.coordinator.read_repair import ReadRepair, ReadResolver
-from dynakv.node.coordinator.replica_selection import by_preference, forced_hedge_at_ms
+from dynakv.node.coordinator.replica_selection import (
+    by_preference,
+    describe_recovering,
+    forced_hedge_at_ms,
+)
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.response_router import expect_no_entries
 from dynakv.node.state.context import Context
-from dynakv.node.state.corrupt_rows import format_corruption_advice
 from dynakv.node.state.placement import Placement
 
 
@@ -172,7 +174,6 @@ class QuorumRead:
             early, self._early_digests = self._early_digests, []
             for sender, early_entries, digests in early:
                 self._process_early_digests(sender, early_entries, digests)
-        self._read_repair.repair_corrupt_rows()
         self._processing -= 1
         self._in_flight -= 1
         self._release_if_done()
@@ -209,7 +210,6 @@ class QuorumRead:
         if not (self._in_flight or self._read_repair.in_flight or self._open_count):
             self._release()
         elif not self._processing and (reported := self._memory.reported_entries()):
-            reported = [i for i in reported if not self._read_repair.is_corrupt(i)]
             self._uniform_count = None
             self._memory.free(reported)
             self._read_repair.drop_responses(reported)
@@ -265,15 +265,13 @@ class QuorumRead:
         """Handle the keys for which a replica returned an error status instead of a record."""
         to_retry = [i for i, status in statuses if status is KeyStatus.RETRY]
         self._read_when_accepted(replica, to_retry)
-        for i, status in statuses:
-            self._read_repair.record_corruption(replica, i, status)
-            if status is KeyStatus.RECOVERING:
-                self._recovering.add(replica)
+        if any(status is KeyStatus.RECOVERING for _, status in statuses):
+            self._recovering.add(replica)
         self._record_failure([i for i, status in statuses if status is not KeyStatus.RETRY])
 
     def _needs_response(self, i: int) -> bool:
-        """Return True if key `i` has no result yet, or has a corrupt row that needs repair."""
-        return not self._resolver.reported[i] or self._read_repair.is_corrupt(i)
+        """Return True if key `i` has no result yet."""
+        return not self._resolver.reported[i]
 
     def _merge(
         self,
@@ -297,17 +295,17 @@ class QuorumRead:
             self._needed,
         )
         reported, max_watermarks = self._resolver.reported, self._resolver.watermarks
-        is_local = replica == self._ctx.node_id
         ready: list[int] = []
         late: list[int] = []
         invalid: list[int] = []
+        discarded = self._discard_corrupt_winners(entries, records)
         for i, record, watermark in zip(entries, records, watermarks or repeat(0)):  # noqa: B905
             complete = response_counts[i] >= needed
             if complete and not reported[i]:
                 continue
             # A record that equals an already verified one needs no checksum verification.
             if winners[i] != record:
-                if record is not None and not is_local and not self._is_valid(i, record):
+                if record is not None and not self._is_valid(i, record):
                     invalid.append(i)
                     continue
                 self._merge_record(i, record, watermark)
@@ -320,8 +318,36 @@ class QuorumRead:
                 ready.append(i)
         self._read_repair.record_response(replica, entries, records, watermarks, invalid)
         self._conclude(ready, late)
-        if invalid:
-            self._record_failure(invalid)
+        if invalid or discarded:
+            self._evict(invalid + discarded)
+            self._record_failure(invalid + discarded)
+
+    def _discard_corrupt_winners(
+        self, entries: list[int], records: list[Record | None]
+    ) -> list[int]:
+        """Discard the local records that differ from a new response and fail their checksum.
+
+        The fast path does not verify the local replica's records, but memory can be corrupt too.
+        Merging such a record could give it a valid checksum. The result lists the keys for which
+        the local response no longer counts.
+        """
+        resolver = self._resolver
+        corrupt = [
+            i
+            for i, record in zip(entries, records, strict=True)
+            if (known := resolver.winners[i]) is not None and known != record
+            if not self._is_valid(i, known)
+        ]
+        for i in corrupt:
+            resolver.winners[i] = None
+            if resolver.response_counts[i] < self._needed:
+                resolver.response_counts[i] -= 1
+        return corrupt
+
+    def _evict(self, entries: list[int]) -> None:
+        """Remove keys from the local row cache, which may be the source of an invalid record."""
+        for i in entries:
+            self._ctx.store.cache.invalidate(self._placement.keyspace_id, self._resolver.keys[i])
 
     def _merge_if_identical(
         self,
@@ -492,12 +518,6 @@ class QuorumRead:
         reason = (
             f"{cause}: {self._needed} of {self._placement.quorums.n} are needed"
             f" (keyspace {self._placement.name})"
-            f"{format_corruption_advice(self._read_repair.corrupt_replicas(entries))}"
+            f"{describe_recovering(self._recovering)}"
         )
-        if self._recovering:
-            names = ", ".join(sorted(self._recovering))
-            reason += (
-                f"; these replicas are recovering and serve no reads yet: {names}"
-                " (see `dynakv-admin status`)"
-            )
         self._on_failed(entries, Failure(kind, reason))

@@ -3,9 +3,6 @@
 Each quorum read has one `ReadRepair`. It records each replica's response, so it can determine which
 replicas already store the winning version, and sends that version to the others. In a blocking read
 repair, it also counts the acknowledgements that the client's response waits for.
-
-It also overwrites corrupt rows with the merged records of enough other replicas.
-`node/state/corrupt_rows.py` explains when that is safe.
 """
 
 from bisect import bisect_left
@@ -13,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv.core.gc_watermark import replica_covers
-from dynakv.core.record import Record, make_value_record
+from dynakv.core.record import Record
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
@@ -56,14 +53,12 @@ class ReadRepair:
         "_call_ids",
         "_copies",
         "_copies_required",
-        "_corrupt",
         "_ctx",
         "_deadline_ms",
         "_on_complete",
         "_on_failed",
         "_on_write_done",
         "_placement",
-        "_repairable",
         "_replica",
         "_resolver",
         "_responses",
@@ -99,9 +94,6 @@ class ReadRepair:
         self._on_failed = on_failed
         self._on_write_done = on_write_done
         self.in_flight = 0
-        self._corrupt: dict[int, list[NodeId]] = {}  # By entry, the replicas with a corrupt row.
-        # Those of them whose row may be overwritten.
-        self._repairable: dict[int, list[NodeId]] = {}
         # All responses, as (replica, entries, records, watermarks or None if all are 0).
         self._responses: list[tuple[NodeId, list[int], list[Record | None], list[int] | None]] = []
         # For each entry in a blocking read repair, the replicas that store its winner.
@@ -138,21 +130,6 @@ class ReadRepair:
                 unneeded = [i for i in old_entries if i in dropped]
                 self.record_response(replica, old_entries, records, watermarks, unneeded)
 
-    def record_corruption(self, replica: NodeId, i: int, status: KeyStatus) -> None:
-        """Record whether a replica's row for key `i` is corrupt, and may be overwritten yet."""
-        if status in {KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE}:
-            self._corrupt.setdefault(i, []).append(replica)
-        if status is KeyStatus.CORRUPT_REPAIRABLE:
-            self._repairable.setdefault(i, []).append(replica)
-
-    def is_corrupt(self, i: int) -> bool:
-        """Return True if any replica reported a corrupt row for the read's key number `i`."""
-        return i in self._corrupt
-
-    def corrupt_replicas(self, entries: list[int]) -> list[NodeId]:
-        """Return the replicas with a corrupt row for any of these keys, possibly with repeats."""
-        return [replica for i in entries for replica in self._corrupt.get(i, ())]
-
     def repair(self, entries: list[int]) -> None:
         """Send the newest version of some keys to every replica that is not known to store it.
 
@@ -169,8 +146,7 @@ class ReadRepair:
                     complete.append(i)
                 continue
             up_to_date = self._up_to_date_replicas(i, record)
-            corrupt = self._corrupt.get(i, [])
-            targets = [r for r in self._replicas_of(i) if r not in up_to_date and r not in corrupt]
+            targets = [r for r in self._replicas_of(i) if r not in up_to_date]
             for replica in targets:
                 stale.setdefault(replica, []).append(i)
             if resolver.reported[i]:
@@ -186,28 +162,7 @@ class ReadRepair:
             self._on_complete(complete)
         for replica in sorted(stale):
             winners = [r for i in sorted(stale[replica]) if (r := resolver.winners[i]) is not None]
-            self._send_write(replica, sorted(stale[replica]), winners, repairs_corruption=False)
-
-    def repair_corrupt_rows(self) -> None:
-        """Overwrite corrupt rows with the merged records of enough other replicas.
-
-        This waits until the read has settled on the version that it returns for the key. Otherwise
-        a replica that was repaired with an older version could be counted as storing the newest
-        one.
-        """
-        if not self._repairable:
-            return
-        resolver, sources_required = self._resolver, self._placement.quorums.repair_sources
-        for i in [i for i in self._repairable if resolver.response_counts[i] >= sources_required]:
-            if not resolver.reported[i] and i not in self._writes_in_flight:
-                continue
-            # If no other replica has the key, write an empty record with stamp 0.
-            record = resolver.winners[i] or make_value_record(resolver.keys[i], None, 0, 0)
-            for replica in self._repairable.pop(i):
-                # This write can also provide one of the required copies.
-                if i in self._writes_in_flight:
-                    self._writes_in_flight[i] += 1
-                self._send_write(replica, [i], [record], repairs_corruption=True)
+            self._send_write(replica, sorted(stale[replica]), winners)
 
     def cancel(self) -> None:
         """Cancel the writes that are still in flight, because the deadline has passed."""
@@ -235,8 +190,6 @@ class ReadRepair:
         replica: NodeId,
         entries: list[int],
         records: list[Record],
-        *,
-        repairs_corruption: bool,
     ) -> None:
         """Send as many records as fit into one message. The rest follow after the response."""
         ctx = self._ctx
@@ -247,7 +200,6 @@ class ReadRepair:
             keyspace,
             epoch,
             records[:count],
-            repairs_corruption=repairs_corruption,
             watermarks=watermarks,
         )
         callback = partial(self._on_write_response, replica, entries, records[count:])
@@ -264,7 +216,7 @@ class ReadRepair:
     ) -> None:
         count = len(entries) - len(rest)
         if rest and not isinstance(response, PeerFailure):
-            self._send_write(replica, entries[count:], rest, repairs_corruption=False)
+            self._send_write(replica, entries[count:], rest)
             entries = entries[:count]
         self._count_acks(replica, entries, response)
         self.in_flight -= 1
@@ -285,7 +237,6 @@ class ReadRepair:
             self._writes_in_flight[i] -= 1
             status = KeyStatus.OK if statuses is None else statuses[position]
             if not failed and status is KeyStatus.OK:
-                # A set, so that a replica counts once even if it gets both kinds of repair.
                 self._copies[i].add(replica)
             elif status is KeyStatus.GC_FENCED:
                 # The record is old and was read under a lower GC watermark. Only anti-entropy can

@@ -1,5 +1,7 @@
 """The order in which a read contacts replicas, and the time after which it contacts them all."""
 
+from collections.abc import Iterable
+
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.state.context import Context
@@ -34,3 +36,19 @@ def forced_hedge_at_ms(runtime: Runtime, deadline_ms: int) -> int:
     """
     now_ms = runtime.now.mono_ms
     return now_ms + (deadline_ms - now_ms) // limits.coordinator.READ_ALL_DIVISOR
+
+
+def describe_recovering(nodes: Iterable[str]) -> str:
+    """Return a suffix for a client error that names the recovering replicas and says what to do.
+
+    The result is empty if there are no such replicas.
+    """
+    names = sorted(nodes)
+    if not names:
+        return ""
+    return (
+        f"; these replicas may have lost data and serve no reads until they are repaired from"
+        f" other replicas: {', '.join(names)}. Follow the recovery with `dynakv-admin status`. If"
+        " too few other replicas will ever be available, restore a snapshot or run"
+        f" `dynakv-admin accept-data-loss --node {names[0]}`"
+    )

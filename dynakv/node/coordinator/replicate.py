@@ -21,7 +21,6 @@ from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, Replica
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.timestamps import TimestampAllocator
 from dynakv.node.state.context import Context
-from dynakv.node.state.corrupt_rows import format_corruption_advice
 from dynakv.node.state.placement import Placement
 
 # The other writer IDs are random 64-bit numbers, and so are practically always greater. A record
@@ -99,8 +98,6 @@ def _find_failure(
             f"timestamp is {record.value_time}, which is {age_ms} ms old. It must be above the GC"
             f" fence {fence}, because an older record could bring back a deleted key."
         )
-    elif status is KeyStatus.CORRUPT:
-        reason = f"the key's row cannot be read{format_corruption_advice([ctx.node_id])}"
     elif status is FailureReason.NO_SPACE:
         reason = f"the disk of node {ctx.node_id} is almost full. Free some space."
     elif status is FailureReason.OVERLOADED:

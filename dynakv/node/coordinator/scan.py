@@ -21,7 +21,11 @@ from dynakv.core.gc_watermark import merge_with_watermarks
 from dynakv.core.record import Record, covers, is_intact, is_live
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.coordinator.replica_selection import by_preference, forced_hedge_at_ms
+from dynakv.node.coordinator.replica_selection import (
+    by_preference,
+    describe_recovering,
+    forced_hedge_at_ms,
+)
 from dynakv.node.messages.client import ErrorResponse, ListRequest
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.replica import (
@@ -33,7 +37,6 @@ from dynakv.node.replica.replica import Replica
 from dynakv.node.replica.responses import NO_MEMORY_FOR_PAGE, make_page, value_bytes
 from dynakv.node.request.timestamps import describe_clock_problem
 from dynakv.node.state.context import Context
-from dynakv.node.state.corrupt_rows import format_corruption_advice
 
 
 class _KeyVersions:
@@ -81,7 +84,7 @@ class QuorumScan:
         # Each response with its sender and the groups that it covers.
         self._responses: list[tuple[str, list[int], ReplicaScanResponse]] = []
         self._held_bytes = 0  # The values in them, which count towards the node's read budget.
-        self._corrupt_replicas: list[str] = []  # Replicas that found corrupt rows.
+        self._recovering: set[str] = set()  # Replicas that are recovering from data loss.
         self._call_ids: list[int] = []
         self._finished = False
 
@@ -137,8 +140,8 @@ class QuorumScan:
     def _on_response(self, replica: str, groups: list[int], response: object) -> None:
         if self._finished:
             return
-        if isinstance(response, PeerFailure) and response.reason is FailureReason.CORRUPT:
-            self._corrupt_replicas.append(replica)
+        if isinstance(response, PeerFailure) and response.reason is FailureReason.RECOVERING:
+            self._recovering.add(replica)
         if isinstance(response, PeerFailure) or not self._is_valid(replica, response):
             self._record_failure(groups)
             return
@@ -274,7 +277,7 @@ class QuorumScan:
         reason = (
             f"{cause}: a list needs {self._placement.keyspace.read_quorum} of"
             f" {self._placement.keyspace.n} replicas of every shard group"
-            f" (keyspace {self._placement.name}){format_corruption_advice(self._corrupt_replicas)}"
+            f" (keyspace {self._placement.name}){describe_recovering(self._recovering)}"
         )
         self._ctx.runtime.send_response(self._call_id, ErrorResponse([0], Failure(kind, reason)))
 

@@ -23,7 +23,6 @@ from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, Replica
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.response_router import expect_no_entries
 from dynakv.node.state.context import Context
-from dynakv.node.state.corrupt_rows import format_corruption_advice
 from dynakv.node.state.placement import Placement
 
 # Added to an entry's acknowledgement count when the entry is reported as failed, which makes the
@@ -47,7 +46,6 @@ class QuorumWrite:
         "_acks",
         "_awaiting",
         "_call_ids",
-        "_corrupt_replicas",
         "_ctx",
         "_deadline_ms",
         "_failure_counts",
@@ -107,8 +105,6 @@ class QuorumWrite:
         self._failure_counts = [0] * len(records)
         # Replicas that rejected a record for lack of disk space.
         self._full_replicas: list[NodeId] = []
-        # Replicas that rejected a record because its row is corrupt.
-        self._corrupt_replicas: list[NodeId] = []
         # Entries that a failed replica may have stored anyway.
         self._maybe_stored: set[int] = set()
         self._call_ids: list[int] = []
@@ -231,8 +227,6 @@ class QuorumWrite:
         self._count_acks(by_status.pop(KeyStatus.OK, []))
         if KeyStatus.RETRY in by_status:
             self._full_replicas.append(replica)
-        if KeyStatus.CORRUPT in by_status:
-            self._corrupt_replicas.append(replica)
         for status, rejected in by_status.items():
             self._missed.append((replica, rejected, status))
             self._record_failure(rejected, not_stored=True)
@@ -289,7 +283,6 @@ class QuorumWrite:
                 self._describe_too_few("able to accept the write", 0, n)
                 + self._describe_full_disks()
             )
-            reason += format_corruption_advice(self._corrupt_replicas)
             self._fail(refused, ErrorKind.UNAVAILABLE, reason)
         if unknown:
             self._fail(unknown, ErrorKind.UNKNOWN, self._describe_unknown_outcome())
@@ -345,5 +338,5 @@ class QuorumWrite:
         return (
             f"the write may have happened: fewer than w={self._w} of {self._placement.quorums.n}"
             f" replicas confirmed it (keyspace {self._placement.name});"
-            f" retry with the same stamp{format_corruption_advice(self._corrupt_replicas)}"
+            " retry with the same stamp"
         )

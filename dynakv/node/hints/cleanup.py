@@ -11,7 +11,6 @@ until that keyspace is empty.
 
 from functools import partial
 
-from dynakv.core.record import Record
 from dynakv.core.store.metadata import DROPPED_HINTS, group_key
 from dynakv.core.store.operations import (
     PurgeRecords,
@@ -22,7 +21,6 @@ from dynakv.core.store.operations import (
     scan_for_purge,
 )
 from dynakv.node.messages.effects import STORE
-from dynakv.node.replica.purge import purge_corrupt_rows
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.runtime import Runtime
 
@@ -80,7 +78,7 @@ class HintCleanup:
                 next_group = group if result.next is not None else group + 1
                 self._clear_page(system_keyspace, groups_count, next_group, result.next)
                 return
-            checksums = [row.checksum if isinstance(row, Record) else 0 for row in result.rows]
+            checksums = [row.checksum for row in result.rows]
             purge = PurgeRecords(
                 system_keyspace, [group] * len(result.keys), result.keys, checksums
             )
@@ -88,11 +86,6 @@ class HintCleanup:
 
         def on_purged(page: ScanRecordsResult, result: object) -> None:
             assert isinstance(result, PurgeRecordsResult)
-            # The rows that were not purged are corrupt.
-            remaining = [
-                key for key, row in zip(page.keys, result.rows, strict=True) if row is None
-            ]
-            purge_corrupt_rows(self._runtime, system_keyspace, [group] * len(remaining), remaining)
             next_page = partial(
                 self._clear_page, system_keyspace, groups_count, group, page.keys[-1]
             )

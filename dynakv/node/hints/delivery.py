@@ -27,7 +27,6 @@ from dynakv.node.hints.store import HintBacklog, HintTarget, hint_bytes, newest_
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
-from dynakv.node.replica.purge import purge_corrupt_rows
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 from dynakv.node.state.tasks import TaskKind
@@ -48,7 +47,6 @@ class _DeliveryPass:
         "delivered",
         "expire_only",
         "failed",
-        "found_corruption",
         "page_groups",
         "page_started_ms",
         "pending_groups",
@@ -68,7 +66,6 @@ class _DeliveryPass:
         self.after: bytes | None = None  # The key after which the next page of these groups starts.
         self.page_started_ms = 0  # The time at which the current page was started.
         self.delivered = 0
-        self.found_corruption = False  # Some hints were removed because they were corrupt.
         self.failed = False  # The request for the last page failed.
         self.retry_groups: dict[int, None] = {}  # Groups whose hints must be retried.
 
@@ -190,17 +187,12 @@ class HintDelivery:
         ctx.runtime.send_request(STORE, scan, 0, partial(self._on_page, delivery_pass))
 
     def _on_page(self, delivery_pass: _DeliveryPass, page: object) -> None:
-        """Discard the corrupt and the outdated hints of a page, and send the others."""
+        """Discard the outdated hints of a page, and send the others."""
         assert isinstance(page, ScanRecordsResult)
         delivery_pass.after = page.next
         if page.next is None:
             delivery_pass.page_groups = []
-        corrupt = [
-            k for k, r in zip(page.keys, page.rows, strict=True) if not isinstance(r, Record)
-        ]
-        if corrupt:
-            self._discard_corrupt(delivery_pass, corrupt)
-        records = [row for row in page.rows if isinstance(row, Record)]
+        records = page.rows
         old = [
             record for record in records if newest_stamp_ms(record) < delivery_pass.age_cutoff_ms
         ]
@@ -285,7 +277,7 @@ class HintDelivery:
         for group, row, value_bytes in zip(
             groups, response.rows, response.value_bytes, strict=True
         ):
-            if row is None:  # A newer hint was merged into the row, or the row is corrupt.
+            if row is None:  # A newer hint was merged into the row.
                 delivery_pass.retry_groups[group] = None
             else:
                 size = hint_bytes(row) + value_bytes
@@ -336,11 +328,7 @@ class HintDelivery:
         ]
         backlog.groups.update(dict.fromkeys(remaining) | delivery_pass.retry_groups)
         target.delivered += delivery_pass.delivered
-        if delivery_pass.failed or (
-            delivery_pass.retry_groups
-            and not delivery_pass.delivered
-            and not delivery_pass.found_corruption
-        ):
+        if delivery_pass.failed or (delivery_pass.retry_groups and not delivery_pass.delivered):
             backoff = min(target.failures, limits.hints.BACKOFF_DOUBLINGS_MAX)
             target.failures += 1
             self._schedule_pass(target, ctx.config.heartbeat_interval_ms << backoff)
@@ -357,12 +345,3 @@ class HintDelivery:
             self._ctx.tasks.repair_queue.add(
                 delivery_pass.backlog.keyspace_id, group, delivery_pass.backlog.target.peer
             )
-
-    def _discard_corrupt(self, delivery_pass: _DeliveryPass, keys: list[bytes]) -> None:
-        """Discard corrupt hints. This does not count as a failure of the target."""
-        delivery_pass.found_corruption = True
-        self._ctx.metrics.corrupt_rows += len(keys)
-        self._queue_anti_entropy(delivery_pass, keys)
-        groups = delivery_pass.placement.groups_of(keys)
-        purge_corrupt_rows(self._ctx.runtime, delivery_pass.backlog.system_keyspace, groups, keys)
-        delivery_pass.retry_groups.update(dict.fromkeys(groups))

@@ -226,12 +226,9 @@ class HintService:
                 self._buffer(backlog, group, record)
         backlog.add_usage(0, -result.omitted_bytes)
         for group, before, after in zip(done.groups, result.before, result.after, strict=True):
-            if isinstance(after, Record):
-                backlog.record_write(group, before, after)
-                self._ctx.metrics.hints_stored += 1
-            else:  # A corrupt hint with the same key is in the way. The delivery removes it.
-                backlog.groups[group] = None
-                self._queue_anti_entropy(backlog.keyspace_id, [group], backlog.target.peer)
+            assert after is not None  # Hints are merged without a GC fence.
+            backlog.record_write(group, before, after)
+            self._ctx.metrics.hints_stored += 1
         if not backlog.removed:
             self._delivery.wake(backlog.target)
         self._write_next_page()

@@ -44,8 +44,8 @@ def hint_keyspace_id(peer: NodeId, keyspace_id: int) -> int:
 
 
 def hint_bytes(row: Row) -> int:
-    """Return the size that a row counts towards the hint limits; 0 if it is absent or corrupt."""
-    if not isinstance(row, Record):
+    """Return the size that a row counts towards the hint limits; 0 if it is absent."""
+    if row is None:
         return 0
     return len(row.key) + len(row.value or b"") + limits.hints.ROW_OVERHEAD_BYTES
 
@@ -126,10 +126,7 @@ class HintBacklog:
             self.target.bytes += size
 
     def reset(self) -> None:
-        """Set the number and size of the stored hints to zero, because none are left on disk.
-
-        The totals can be too high by then, because the size of a removed corrupt hint is unknown.
-        """
+        """Set the number and size of the stored hints to zero, because none are left on disk."""
         self.add_usage(-self.rows, -self.bytes)
         self.oldest_ms = None
 

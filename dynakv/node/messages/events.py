@@ -24,7 +24,6 @@ WARNINGS: Final = frozenset(
         "raft_group_stopped",
         "raft_invalid_message",
         "raft_member_lost_state",
-        "raft_snapshot_corrupt",
         "recovering",
         "under_replicated_version",
         "unknown_rows_kept",

@@ -65,7 +65,6 @@ class FailureReason(IntEnum):
     # The peer belongs to another cluster, or has a different layout with the same epoch.
     CLUSTER_MISMATCH = 6
     NO_SPACE = 7  # The disk is almost full.
-    CORRUPT = 8  # A row in the requested page fails its checksum.
     RECOVERING = 9  # The node may have lost data of a requested group.
 
 

@@ -95,7 +95,6 @@ class RaftResult(IntEnum):
     # Leadership was lost, and the command may still be applied. A retry with the same request ID
     # returns the outcome.
     UNKNOWN = 3
-    CORRUPT = 4  # The row fails its checksum.
     # The command was applied, but its results did not fit in this response. A retry fetches them.
     RESULT_TOO_LARGE = 5
 

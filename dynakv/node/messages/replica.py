@@ -22,11 +22,7 @@ class KeyStatus(IntEnum):
     # The write was rejected because its timestamp is ahead by more than the maximum clock offset.
     TIMESTAMP_IN_FUTURE = 1
     CHECKSUM_MISMATCH = 2  # The write was rejected because the record arrived with a bad checksum.
-    CORRUPT = 3  # The row on disk fails its checksum and may not be overwritten yet.
     NOT_REPLICA = 4  # This node does not replicate the key's shard group.
-    # The row has been corrupt for so long that every write that it may have acknowledged has
-    # finished. It may now be repaired from other replicas.
-    CORRUPT_REPAIRABLE = 5
     RETRY = 6  # There is no space in the response or on the disk at the moment.
     # The write was rejected because it has a value or an expiry that this replica does not have
     # and whose timestamp is at or below the group's GC fence.
@@ -42,8 +38,6 @@ class ReplicaWriteRequest(Struct, frozen=True, gc=False):
     epoch: int
     records: list[Record]
     previous: bool = False  # Also return the previous records, without their values.
-    # The records were merged from enough other replicas that they may overwrite corrupt rows.
-    repairs_corruption: bool = False
     # For repairs: the GC watermark of the replica from which each record was read. It is None for
     # new writes and hints.
     watermarks: list[int] | None = None

@@ -75,9 +75,6 @@ class RebalanceStatusResponse(Struct, frozen=True, gc=False):
     # If the node has lost its Raft state of the meta group and can no longer vote there, this is
     # the new member ID under which it is waiting to rejoin. Otherwise it is 0.
     new_meta_member: int = 0
-    # The groups in which this replica has corrupt rows that must be repaired from other replicas.
-    corrupt_keyspaces: list[int] = []
-    corrupt_groups: list[int] = []
 
 
 TopologyRequest = (

@@ -17,7 +17,7 @@ import msgspec
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp, wall_ms_of
-from dynakv.core.record import Record, Row, is_expired
+from dynakv.core.record import Record, is_expired
 from dynakv.core.statemachine import sessions
 from dynakv.core.statemachine.schema import data_keyspace, session_keyspace
 from dynakv.core.store.operations import PurgeRecords, ScanRecords, ScanRecordsResult
@@ -111,7 +111,7 @@ class ExpiryWorker:
         expired = [
             (key, row.checksum)
             for key, row in zip(response.keys, response.rows, strict=True)
-            if isinstance(row, Record) and has_expired(row, time)
+            if has_expired(row, time)
         ]
         self._has_backlog = len(expired) > len(response.keys) // 4
         if expired and group.state.generation == generation and not group.failed:
@@ -140,12 +140,11 @@ class ExpiryWorker:
         self.schedule_scan()
 
 
-def _is_expired_record(row: Row, time: int) -> bool:
-    return isinstance(row, Record) and is_expired(row, wall_ms_of(time))
+def _is_expired_record(row: Record, time: int) -> bool:
+    return is_expired(row, wall_ms_of(time))
 
 
-def _is_expired_session(row: Row, time: int) -> bool:
-    assert isinstance(row, Record)
+def _is_expired_session(row: Record, time: int) -> bool:
     try:
         session = sessions.decode_session(row.value or b"")
     except msgspec.DecodeError:

@@ -263,12 +263,10 @@ class RaftGroup:
             hard_state, state.membership, state.applied, state.offset, state.offset_term, entries
         )
         self.raft = RawNode(config, initial_state, random, self._create_snapshot)
-        self.failed = False  # The member has stopped, for example after it found a corrupt row.
+        self.failed = False  # The member has stopped, for example because it lost its state.
         self.paused = False  # A snapshot chunk is being read, so no Ready may be processed.
         # The snapshots that followers are fetching from this leader.
         self.outgoing_snapshots: dict[MemberId, OutgoingSnapshot] = {}
-        # Until this monotonic time, a corrupt row causes no further leadership transfer.
-        self.transfer_backoff_until_ms = 0
         # A snapshot that has been received completely and is about to be installed.
         self.staged_snapshot: Snapshot | None = None
         self._mono_ms = mono_ms
@@ -501,11 +499,6 @@ class RaftGroup:
         """
         write, self._write = self._write, None
         assert write is not None
-        if outcome.corrupt_key is not None:
-            self._ready_in_flight = None
-            self.failed = True
-            self._fail_waiters(RaftResult.UNKNOWN)
-            return
         self._remaining_write = remaining_write(write, outcome)
         if self._remaining_write is None:
             self._finish_ready(outcome.state, send)

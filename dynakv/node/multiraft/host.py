@@ -55,8 +55,8 @@ class RaftHost:
         # Called with the sender, the group and the message when a leader announces a snapshot.
         self.on_snapshot: Callable[[str, RaftGroup, Message], None] = _do_nothing
         self.on_snapshot_installed: Callable[[RaftGroup], None] = _do_nothing
-        # Called with the group, with True if the member lost its Raft state (False if it only found
-        # a corrupt record), and with the generation of its rows on disk.
+        # Called with the group, with True if the member lost its Raft state (False if it was only
+        # removed from the group), and with the generation of its rows on disk.
         self.on_stopped: Callable[[GroupId, bool, int], None] = _do_nothing
         # Called for each loaded group whose log is not empty.
         self.on_loaded: Callable[[RaftGroup], None] = _do_nothing
@@ -320,16 +320,11 @@ class RaftHost:
             group.handle_write_result(outcome, self._transport.send)
             if group.state.generation != generation:
                 self.on_snapshot_installed(group)
-            if outcome.corrupt_key is not None:
-                self._stop_member(
-                    group, f"the row of key {outcome.corrupt_key!r} is corrupt", lost_state=False
-                )
-                continue
             self.compaction.compact(group)
             self._scheduled[group_id] = None
 
     def _stop_member(self, group: RaftGroup, reason: str, *, lost_state: bool) -> None:
-        """Stop a local Raft member that has lost state, has a corrupt row or has been removed."""
+        """Stop a local Raft member that has lost state or has been removed."""
         self._unload(group.id)
         self._record_stopped(group.id, reason, group.state.generation, lost_state=lost_state)
 

@@ -246,13 +246,7 @@ class RaftReads:
             self._host.schedule(pending.group.id)
             return
         now_ms = wall_ms_of(pending.time)
-        records: list[Record | None] = []
-        for row in rows:
-            if row is None or isinstance(row, Record):
-                records.append(None if row is None or is_expired(row, now_ms) else row)
-            else:
-                pending.callback(RaftResult.CORRUPT, [])
-                return
+        records = [None if row is None or is_expired(row, now_ms) else row for row in rows]
         pending.callback(RaftResult.OK, records)
 
     # --- ranges ------------------------------------------------------------------------------
@@ -315,10 +309,7 @@ class RaftReads:
             self._host.schedule(group.id)
             return
         now_ms = wall_ms_of(before.time)
-        records = [row for row in response.rows if isinstance(row, Record)]
-        if len(records) < len(response.rows):
-            callback(RaftResult.CORRUPT, [], None)
-            return
+        records = response.rows
         callback(
             RaftResult.OK, [row for row in records if not is_expired(row, now_ms)], response.next
         )
@@ -339,5 +330,5 @@ def find_overdue_expiries(clock: Clock, rows: Sequence[Row], time: int) -> dict[
     return {
         position: row.expiry_ms
         for position, row in enumerate(rows)
-        if isinstance(row, Record) and is_expired(row, clock_ms) and not is_expired(row, group_ms)
+        if row is not None and is_expired(row, clock_ms) and not is_expired(row, group_ms)
     }

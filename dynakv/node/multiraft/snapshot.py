@@ -24,7 +24,7 @@ from sortedcontainers import SortedSet
 
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId, Snapshot
-from dynakv.core.record import Corrupt, Record, Row, take_rows
+from dynakv.core.record import Record, Row, take_rows
 from dynakv.core.statemachine.commands import Time
 from dynakv.core.statemachine.schema import GroupState, ReplacementMember
 from dynakv.core.store.operations import ScanRecordsResult
@@ -82,8 +82,8 @@ class _SnapshotScan:
                     self.old_rows.append(row)
                     self._value_bytes += len(row.value or b"")
 
-    def next_rows(self, page: ScanRecordsResult) -> list[Record] | None:
-        """Return the next snapshot chunk's rows, or None if one of them is corrupt.
+    def next_rows(self, page: ScanRecordsResult) -> list[Record]:
+        """Return the next snapshot chunk's rows.
 
         The chunk holds the saved old versions of changed rows, and then the unchanged rows of the
         scanned `page`. If they do not all fit, the end of the page is scanned again for the next
@@ -106,9 +106,7 @@ class _SnapshotScan:
         while self.changed_keys and not self._is_unread(self.changed_keys[0]):
             self._key_bytes -= _ROW_BYTES + len(self.changed_keys.pop(0))
         self.rows_max = max(2 * len(chunk), limits.storage.PAGE_ROWS_MAX)
-        if any(isinstance(row, Corrupt) for row in chunk):
-            return None
-        return [row for row in chunk if isinstance(row, Record)]
+        return [row for row in chunk if row is not None]
 
     def _is_unread(self, key: bytes) -> bool:
         return not self.done and (self.read_to is None or key > self.read_to)
@@ -181,12 +179,10 @@ class OutgoingSnapshot:
         """The scan that supplies the next chunk. Records are sent first, and then sessions."""
         return self.sessions if self.data.done else self.data
 
-    def build_chunk(self, page: ScanRecordsResult) -> SnapshotChunkResponse | None:
-        """Build the next chunk from a scanned page. Return None if a row is corrupt."""
+    def build_chunk(self, page: ScanRecordsResult) -> SnapshotChunkResponse:
+        """Build the next chunk from a scanned page."""
         scan = self.current_scan
         rows = scan.next_rows(page)
-        if rows is None:
-            return None
         if scan is self.data:
             return SnapshotChunkResponse(False, rows, [], last=False)
         sessions = [(int.from_bytes(r.key, "big"), r.value or b"") for r in rows]

@@ -22,7 +22,7 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId, Message, Snapshot
-from dynakv.core.record import Record, is_intact
+from dynakv.core.record import is_intact
 from dynakv.core.statemachine.schema import data_keyspace, session_keyspace, session_to_row
 from dynakv.core.store.operations import (
     MergeRecords,
@@ -40,7 +40,6 @@ from dynakv.node.multiraft.full_disks import is_disk_full_for
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.snapshot import OutgoingSnapshot
-from dynakv.node.replica.purge import purge_corrupt_rows
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.runtime import Runtime
@@ -84,14 +83,10 @@ class GenerationCleanup:
         ctx, (keyspace, group) = self._ctx, target
         if response.keys:
             groups = [group] * len(response.keys)
-            checksums = [row.checksum if isinstance(row, Record) else 0 for row in response.rows]
+            checksums = [row.checksum for row in response.rows]
 
             def on_purged(result: object) -> None:
                 assert isinstance(result, PurgeRecordsResult)
-                # The rows that were not purged are corrupt, which a keys-only scan does not detect.
-                pairs = zip(response.keys, result.rows, strict=True)
-                corrupt_keys = [key for key, row in pairs if row is None]
-                purge_corrupt_rows(ctx.runtime, keyspace, [group] * len(corrupt_keys), corrupt_keys)
                 self._continue(target, response.next)
 
             ctx.runtime.send_request(
@@ -242,7 +237,7 @@ class SnapshotReceiver:
         rows = [session_to_row(client, session) for client, session in chunk.sessions]
         callback = partial(self._on_chunk_written, incoming)
         writes = [
-            MergeRecords(keyspace, [group] * len(records), records, overwrite_corrupt=True)
+            MergeRecords(keyspace, [group] * len(records), records)
             for keyspace, records in ((data, chunk.records), (sessions, rows))
             if records
         ]
@@ -319,9 +314,6 @@ class SnapshotSender:
     The group is paused (`RaftGroup.paused`) while a chunk is read, so that the chunk matches the
     applied state exactly. Each pause lasts for one disk read of bounded size. The next chunk is
     read while the previous one is in flight.
-
-    A leader that finds a corrupt row cannot provide a snapshot, and the follower that needs one may
-    be required for a majority. The leader therefore transfers leadership to another member.
     """
 
     def __init__(self, runtime: Runtime, config: NodeConfig, host: RaftHost) -> None:
@@ -411,29 +403,11 @@ class SnapshotSender:
         self._host.schedule(group.id)
         outgoing.reading = False
         chunk = outgoing.build_chunk(result)
-        if chunk is None:
-            self._runtime.log_event("raft_snapshot_corrupt", group=group.id[1])
-            if group.outgoing_snapshots.get(member) is outgoing:
-                group.end_outgoing_snapshot(member, failed=True)
-                self._transfer_leadership(group, member)
-            _fail_waiting_requests(outgoing)
-        elif outgoing.waiting:
+        if outgoing.waiting:
             waiting, outgoing.waiting = outgoing.waiting, []
             self._send_chunk(group, member, outgoing, chunk, waiting)
         else:
             outgoing.prefetched = chunk
-
-    def _transfer_leadership(self, group: RaftGroup, follower: MemberId) -> None:
-        """Transfer leadership to a member other than the follower that needs the snapshot.
-
-        Transfers are rate-limited, because the other members may have corrupt rows too.
-        """
-        if self._runtime.now.mono_ms >= group.transfer_backoff_until_ms:
-            group.transfer_backoff_until_ms = (
-                self._runtime.now.mono_ms + self._config.raft_balance_ms
-            )
-            others = [node for node in group.nodes.values() if node != group.nodes.get(follower)]
-            self._host.leadership.transfer_to_any(group, tuple(others))
 
 
 def _fail_waiting_requests(outgoing: OutgoingSnapshot) -> None:

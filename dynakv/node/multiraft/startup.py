@@ -99,7 +99,7 @@ class GroupLoader:
             ctx: The node's context.
             on_loaded: Called with each group that has been loaded completely.
             on_stopped: Called for each member that cannot be started, with the reason and the
-                generation of its rows (0 if its state row is missing or corrupt).
+                generation of its rows (0 if its state row is missing).
         """
         self._ctx = ctx
         self._on_stopped = on_stopped
@@ -148,7 +148,7 @@ class GroupLoader:
         """Load, bootstrap or stop a group, based on its stored Raft state (None if absent)."""
         mark = self._ctx.store.raft_recovering.get(group_id)
         if mark is not None:
-            generation = state_from_row(row).generation if isinstance(row, Record) else 0
+            generation = 0 if row is None else state_from_row(row).generation
             self._report_stopped(group_id, mark, generation)
         elif row is None and placement.keyspace.initial_members:
             self._report_stopped(group_id, JOINING_REASON)
@@ -160,8 +160,6 @@ class GroupLoader:
             self._create_group(
                 placement, group_id, self._bootstrap_state(placement, group_id[1]), []
             )
-        elif not isinstance(row, Record):
-            self._report_stopped(group_id, "this replica's Raft state is corrupt")
         else:
             state = state_from_row(row)
             if state.incarnation != self._ctx.store.persisted.incarnation:
@@ -199,7 +197,7 @@ class GroupLoader:
         placement: Placement,
         group_id: GroupId,
         state: GroupState,
-        rows: list[Row],
+        rows: list[Record],
         after: bytes | None,
     ) -> None:
         scan = ScanRecords(
@@ -220,7 +218,7 @@ class GroupLoader:
             if response.next is not None:
                 self._load_log(placement, group_id, state, rows, response.next)
                 return
-            entries = [entry_from_row(row) for row in rows if isinstance(row, Record)]
+            entries = [entry_from_row(row) for row in rows]
             expected_indexes = list(range(state.offset + 1, state.last + 1))
             if [entry.index for entry in entries] != expected_indexes:
                 self._report_stopped(

@@ -10,7 +10,6 @@ Read `session.py` first. It compares one shard group with one peer and repairs t
     divergence.py         reports replicas that still differ after several repairs
     tombstone_gc.py       drives tombstone GC: fence, repair twice, raise the watermark
     recovery.py           rebuilds replicas that have lost acknowledged data
-    corruption.py         repairs rows that fail their checksum
     scrub.py              rebuilds Merkle trees and verifies all rows periodically
     merkle_checkpoint.py  saves Merkle trees so that a restart need not rebuild them
     under_replication.py  warns about old versions that too few replicas store

@@ -9,10 +9,6 @@ A group without one has an unknown tree, which is rebuilt (`node/repair/scrub.py
 A checkpoint is correct only if the group has no write in flight. Such a write would become durable
 before the checkpoint, but would be missing from its leaves. Only groups whose last write has been
 confirmed are therefore saved. A later write is ordered after the checkpoint and removes it again.
-
-A group with a corrupt row gets no checkpoint, because its tree excludes that row and the node would
-not know this after a restart. A rebuilt tree includes the row again, since the rebuild reads only
-keys and checksums. The next repair of the group then finds the corruption.
 """
 
 from collections.abc import Callable
@@ -51,7 +47,7 @@ class MerkleCheckpoints:
     def checkpoint_all(self, callback: Callable[[], None]) -> None:
         """Save all Merkle trees that are not on disk yet, and then call `callback`.
 
-        Trees that are being rebuilt and shard groups with corrupt rows are skipped.
+        Trees that are being rebuilt are skipped.
 
         This is used at shutdown. The node no longer accepts requests, but earlier requests and
         background work can still write to one group while others are being saved. The method
@@ -91,25 +87,19 @@ class MerkleCheckpoints:
             self._ctx.store.pending_writes.has_checkpoint,
             self._ctx.store.trees.is_known,
         )
-        corrupt = ctx.store.corrupt_rows.groups(ctx.topology.by_id)
         return [
             (keyspace, group)
             for keyspace, placement in ctx.topology.by_id.items()
             for group, is_replica in enumerate(placement.is_leaderless_replica)
             if is_replica and not has_checkpoint(keyspace, group) and is_known(keyspace, group)
-            if (keyspace, group) not in corrupt
         ]
 
     def _save(self, groups: list[_GroupId], callback: Callable[[], None]) -> None:
         """Save checkpoints for a batch of groups, and continue once they are durable."""
         ctx = self._ctx
         entries: dict[str, bytes | None] = {}
-        # Corruption may have been found since the groups were selected.
-        corrupt = ctx.store.corrupt_rows.groups(ctx.topology.by_id)
         for keyspace, group in groups[: limits.repair.CHECKPOINT_GROUPS_MAX]:
-            leaves = (
-                None if (keyspace, group) in corrupt else ctx.store.trees.leaves(keyspace, group)
-            )
+            leaves = ctx.store.trees.leaves(keyspace, group)
             if leaves is not None and ctx.store.pending_writes.is_idle(keyspace, group):
                 entries[metadata.group_key(metadata.MERKLE_CHECKPOINT, keyspace, group)] = (
                     encode_checkpoint(leaves)

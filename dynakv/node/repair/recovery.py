@@ -2,9 +2,11 @@
 
 A data directory that was restored from a snapshot, or that was offline for longer than the maximum
 downtime, may lack records that this node acknowledged. It may also contain records that have since
-been deleted and purged everywhere else. Each affected group is durably marked as *recovering*
-(`RECOVERING` in `core/store/metadata.py`). It still accepts writes, but it serves no reads, scans,
-Merkle comparisons or GC fence requests, so coordinators treat the replica as failed.
+been deleted and purged everywhere else. The same holds for the groups that a salvage could not copy
+completely (`core/store/salvage.py`), and for those in which a scrub found lost writes (`scrub.py`).
+Each affected group is durably marked as *recovering* (`RECOVERING` in `core/store/metadata.py`). It
+still accepts writes, but it serves no reads, scans, Merkle comparisons or GC fence requests, so
+coordinators treat the replica as failed.
 
 A group recovers by *merging* max(R, N - W + 1) other replicas, that is, by completing a repair
 session with each. At least W - 1 of the W replicas that acknowledged a write are other nodes. At
@@ -18,7 +20,8 @@ this node as valid.
 A coordinator may still be counting an acknowledgement from before this node's restart. The write
 could then reach its quorum on a replica that has already been merged. Only sessions that start at
 least `recover_after_ms` after this node's startup therefore count, because all such requests have
-ended by then. Records that anti-entropy transfers earlier are still stored.
+ended by then. After a scrub has found lost writes, the delay starts again. Records that
+anti-entropy transfers earlier are still stored.
 
 If too few other replicas are available, the group stays in recovery until they return or an
 operator accepts the possible data loss.
@@ -54,6 +57,7 @@ class ReplicaRecovery:
         self._anti_entropy = anti_entropy
         self._in_session: dict[_GroupId, None] = {}  # Groups with a repair session in progress.
         self._finishing: dict[_GroupId, None] = {}  # Groups whose mark is being removed from disk.
+        self._failures: dict[_GroupId, int] = {}  # The failed sessions of each recovering group.
         self._earliest_start_ms = ctx.runtime.now.mono_ms + ctx.config.recover_after_ms
         self._polling = False
         self._advice = (
@@ -90,6 +94,14 @@ class ReplicaRecovery:
         }
         ctx.runtime.send_request(STORE, PutMetadata(entries), 0, _ignore)
 
+    def handle_lost_writes(self, group_id: _GroupId) -> None:
+        """Recover a shard group whose disk has lost confirmed writes while the node was running."""
+        ctx = self._ctx
+        self._earliest_start_ms = ctx.runtime.now.mono_ms + ctx.config.recover_after_ms
+        self.mark_recovering([group_id], "a scrub found that the disk has lost or reverted writes")
+        # If the group was already recovering, the lost writes may include the merged records.
+        ctx.store.start_recovery(group_id)
+
     def accept_loss(self, keyspace_id: int | None = None) -> int:
         """Accept possible data loss: let recovering shard groups serve reads with what they have.
 
@@ -107,17 +119,6 @@ class ReplicaRecovery:
             self._ctx.runtime.log_event("loss_accepted", groups=len(selected))
         return len(selected)
 
-    def accept_corruption_loss(self, keyspace_id: int | None = None) -> int:
-        """Allow a keyspace's corrupt rows to be repaired from only the replicas that are up.
-
-        With None, this applies to all keyspaces. The result is the number of rows.
-        """
-        up = frozenset(peer for peer in self._ctx.peers.ids if self._ctx.peers.is_up(peer))
-        rows = self._ctx.store.corrupt_rows.accept_loss(keyspace_id, up)
-        if rows:
-            self._ctx.runtime.log_event("loss_accepted", rows=rows)
-        return rows
-
     def _start_polling(self) -> None:
         if not self._polling:
             self._polling = True
@@ -131,6 +132,8 @@ class ReplicaRecovery:
             self._polling = False
             return
         ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.recover_pause_ms, self._poll)
+        if ctx.runtime.now.mono_ms < self._earliest_start_ms:
+            return
         free_slots = limits.repair.RECOVERY_SESSIONS_MAX - len(self._in_session)
         for group_id in list(ctx.store.recovering):
             if free_slots <= 0:
@@ -161,13 +164,20 @@ class ReplicaRecovery:
         if _has_merged_enough(merged, placement, group):
             self._finish(group_id)
             return False
-        for peer in sorted(placement.replicas[group], key=partial(placement.is_joining, group)):
-            if peer != ctx.node_id and peer not in merged and ctx.peers.is_up(peer):
-                self._in_session[group_id] = None
-                callback = partial(self._on_session_end, group_id, merged, peer)
-                self._anti_entropy.repair_group(keyspace, group, peer, callback)
-                return True
-        return False
+        available = [
+            peer
+            for peer in placement.replicas[group]
+            if peer != ctx.node_id and peer not in merged and ctx.peers.is_up(peer)
+        ]
+        peers = [peer for peer in available if not placement.is_joining(group, peer)] or available
+        if not peers:
+            return False
+        # A failed session moves on to the next peer, because the last one may be recovering too.
+        peer = peers[self._failures.get(group_id, 0) % len(peers)]
+        self._in_session[group_id] = None
+        callback = partial(self._on_session_end, group_id, merged, peer)
+        self._anti_entropy.repair_group(keyspace, group, peer, callback)
+        return True
 
     def _on_session_end(
         self, group_id: _GroupId, merged: dict[NodeId, None], peer: NodeId, result: RepairResult
@@ -181,6 +191,7 @@ class ReplicaRecovery:
         if result.outcome is not RepairOutcome.DONE:
             # Move it to the end of the queue, so that a failing group does not block the others.
             ctx.store.postpone_recovery(group_id)
+            self._failures[group_id] = self._failures.get(group_id, 0) + 1
             return
         merged[peer] = None
         if _has_merged_enough(merged, placement, group_id[1]):
@@ -190,6 +201,7 @@ class ReplicaRecovery:
         """End a shard group's recovery on disk. It serves reads again only once that is durable."""
         ctx = self._ctx
         self._finishing[group_id] = None
+        self._failures.pop(group_id, None)
 
         def on_durable(_: object) -> None:
             if group_id in self._finishing:  # Otherwise it was marked again in the meantime.
@@ -206,7 +218,12 @@ def _has_merged_enough(merged: Container[NodeId], placement: Placement, group: i
 
     There are enough if at least one of the replicas in `merged` must have each acknowledged write.
     """
-    present = sum(peer in merged for peer in placement.replicas[group])
+    replicas, transition = placement.replicas[group], placement.transitions.get(group)
+    present = sum(peer in merged for peer in replicas)
+    if transition is not None and len(replicas) == 2 and len(transition.previous_replicas) <= 2:
+        # Every write has needed all replicas, so a peer that was a replica before has each one. If
+        # the group has shrunk from three replicas, only the former replica may have a write.
+        return any(peer in merged for peer in transition.previous_replicas if peer in replicas)
     return present >= placement.quorums_of(group).repair_sources
 
 

@@ -113,4 +113,4 @@ def key_digest_scan(keyspace: int, group: int, after: bytes | None, rows_max: in
 
 def records_in_leaves(page: ScanRecordsResult, leaves: dict[int, None]) -> list[Record]:
     """Return the records of a page whose keys hash to one of the given leaves."""
-    return [row for row in page.rows if isinstance(row, Record) and leaf_of(row.key) in leaves]
+    return [row for row in page.rows if leaf_of(row.key) in leaves]

@@ -1,19 +1,22 @@
 """Rebuilds Merkle trees from the rows on disk, and periodically verifies all rows (scrubbing).
 
-A tree becomes unknown after a crash, or when a row is found to be corrupt or is repaired. Its group
-is then scanned without values, page by page with pauses. The group takes no part in anti-entropy
-until the scan is complete, and is then compared with every peer.
+A tree becomes unknown after a crash or a salvage. Its group is then scanned without values, page by
+page with pauses. The group takes no part in anti-entropy until the scan is complete, and is then
+compared with every peer.
 
-A scrub is a slow pass over all groups that also reads the values. It finds corrupt rows before a
-client needs them. It also finds trees that no longer match the rows, which `MerkleTrees.drifts`
-counts.
+A scrub is a slow pass over all groups that also reads the values, so the storage engine finds
+corruption before a client needs the rows. The scrub also compares the rows with the group's tree,
+which is computed from the writes that the disk has confirmed. A difference means that the disk has
+lost or reverted writes, although every page is intact. The group then has to recover from the other
+replicas (`recovery.py`). Concurrent writes cause no difference, because `MerkleTrees` applies each
+of them to both the old and the new tree.
 """
 
 from collections.abc import Callable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.record import CORRUPT, Row
+from dynakv.core.record import Record
 from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
 from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
@@ -25,9 +28,13 @@ _GroupId = tuple[int, int]  # The keyspace ID and the shard group.
 class Scrubber:
     """Rebuilds unknown Merkle trees and scrubs shard groups, one group at a time."""
 
-    def __init__(self, ctx: Context) -> None:
-        """Queue the groups whose trees are unknown, and schedule the first scrub."""
+    def __init__(self, ctx: Context, on_lost_writes: Callable[[_GroupId], None]) -> None:
+        """Queue the groups whose trees are unknown, and schedule the first scrub.
+
+        `on_lost_writes` is called with each replicated group whose rows do not match its tree.
+        """
         self._ctx = ctx
+        self._on_lost_writes = on_lost_writes
         self._to_rebuild: dict[_GroupId, None] = {}  # Groups whose tree is unknown.
         # Groups that the current scrub has not finished yet.
         self._to_scrub: dict[_GroupId, None] = {}
@@ -123,36 +130,14 @@ class Scrubber:
 
     def _on_page(self, group_id: _GroupId, scrub: bool, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
-        rows = self._track_corruption(group_id, page, scrub=scrub)
+        rows = dict(zip(page.keys, page.rows, strict=True))
         # The page may contain writes that the store has not confirmed yet; see `MerkleTrees`.
         self._ctx.store.pending_writes.after_pending(
             partial(self._add_page, group_id, scrub, rows, page.next)
         )
 
-    def _track_corruption(
-        self, group_id: _GroupId, page: ScanRecordsResult, *, scrub: bool
-    ) -> dict[bytes, Row]:
-        """Record which rows of a scanned page are corrupt, and return the page's rows by key.
-
-        A row that is known to be corrupt is returned as `CORRUPT`. Only a scrub, which reads the
-        values, can show that such a row is intact again.
-        """
-        ctx, keyspace = self._ctx, group_id[0]
-        rows = dict(zip(page.keys, page.rows, strict=True))
-        for key, row in rows.items():
-            if row is CORRUPT:
-                ctx.metrics.corrupt_rows += 1
-                ctx.store.corrupt_rows.record(keyspace, key, ctx.runtime.now.mono_ms)
-                ctx.store.cache.invalidate(keyspace, key)
-            elif len(ctx.store.corrupt_rows) and ctx.store.corrupt_rows.is_corrupt(keyspace, key):
-                if scrub:
-                    ctx.store.corrupt_rows.remove(keyspace, key)
-                else:
-                    rows[key] = CORRUPT
-        return rows
-
     def _add_page(
-        self, group_id: _GroupId, scrub: bool, rows: dict[bytes, Row], through: bytes | None
+        self, group_id: _GroupId, scrub: bool, rows: dict[bytes, Record], through: bytes | None
     ) -> None:
         ctx = self._ctx
         ctx.metrics.rebuilt_rows += len(rows)
@@ -172,7 +157,11 @@ class Scrubber:
         before = ctx.store.trees.leaves(*group_id)
         finished = ctx.store.trees.finish_rebuild(*group_id)
         assert finished
-        if ctx.store.trees.leaves(*group_id) != before:
+        changed = ctx.store.trees.leaves(*group_id) != before
+        if changed:
+            if before is not None and ctx.topology.by_id[group_id[0]].replicates(group_id[1]):
+                # The mark is written first, because a crash must not lose it and the checkpoint.
+                self._on_lost_writes(group_id)
             # An existing checkpoint may describe the old tree.
             ctx.store.pending_writes.invalidate_checkpoints(group_id[0], [group_id[1]])
         was_unknown = group_id in self._to_rebuild
@@ -183,7 +172,7 @@ class Scrubber:
         else:
             ctx.metrics.rebuilds += 1
         self._count_done(scrub=scrub)
-        if was_unknown or ctx.store.trees.leaves(*group_id) != before:
+        if was_unknown or changed:
             self._queue_anti_entropy(group_id)
         self._after_pause(self._end_group)
 

@@ -354,9 +354,8 @@ class RepairSession:
             push = local_row is not None and not replica_covers(
                 remote_row, self._remote.watermark, local_row
             )
-            # If the stamps are equal but the contents differ, one of the two rows is probably
-            # corrupt, and reading it in full will reveal that. Otherwise, `merge` picks the same
-            # winner on both sides.
+            # If the stamps are equal but the contents differ, both sides get the other's record,
+            # and `merge` picks the same winner on both.
             conflicting = local_row is not None and remote_row is not None and not (pull or push)
             if remote_row is not None and (pull or conflicting):
                 self._pulls[key] = remote_row

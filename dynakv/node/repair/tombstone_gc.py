@@ -31,7 +31,7 @@ from typing import Protocol
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
-from dynakv.core.record import Record, is_purgeable
+from dynakv.core.record import is_purgeable
 from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
@@ -232,9 +232,7 @@ class _GCAttempt:
 
     def _on_page(self, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
-        self._purgeable_count += sum(
-            isinstance(r, Record) and is_purgeable(r, self._cutoff) for r in page.rows
-        )
+        self._purgeable_count += sum(is_purgeable(r, self._cutoff) for r in page.rows)
         if page.next is not None:
             ctx = self._ctx
             ctx.runtime.call_at(

@@ -9,7 +9,7 @@ know about it.
 A repair session compares two replicas, so it proves that one replica lacks the version. For the
 first few old keys of each page, this module reads the remaining replicas as well. It raises the
 alarm if so many are known to lack the version that fewer than W can have it. A replica that does
-not respond, is recovering or has a corrupt row is assumed to have it.
+not respond or is recovering is assumed to have it.
 
 Concurrent repairs can hide a case, but the alarm has no false positives. Recovering groups are not
 checked, because their data loss is already reported.
@@ -47,7 +47,7 @@ class UnderReplicationAlarm:
             for key, record in newer.items():
                 # Set if each side has the newer version of one register.
                 counterpart = older.get(key)
-                # The stamps are equal, so one of the two rows is corrupt.
+                # The stamps are equal, so both replicas have this version.
                 same_stamps = counterpart is not None and covers(counterpart, record)
                 if max(record.value_time, record.expiry_time) <= cutoff and not same_stamps:
                     old.append(record)

@@ -13,10 +13,9 @@ when a group is complete, so a restart repeats the purge of the current group.
 from collections.abc import Callable
 from functools import partial
 
-from dynakv.core.record import Record, is_purgeable, make_value_record
+from dynakv.core.record import Record, is_purgeable
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import (
-    MergeRecords,
     PurgeRecords,
     PurgeRecordsResult,
     PutMetadata,
@@ -27,7 +26,6 @@ from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
 from dynakv.node.state.local_store import LocalStore
 from dynakv.node.state.metrics import Metrics
-from dynakv.node.state.runtime import Runtime
 from dynakv.node.state.tasks import Task, TaskKind
 
 
@@ -91,9 +89,7 @@ class Purger:
 
     def _on_page(self, keyspace: int, group: int, watermark: int, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
-        rows = [
-            row for row in page.rows if isinstance(row, Record) and is_purgeable(row, watermark)
-        ]
+        rows = [row for row in page.rows if is_purgeable(row, watermark)]
         if not rows:
             self._continue_group(keyspace, group, watermark, page.next)
             return
@@ -129,8 +125,8 @@ def purge_and_filter(
     """Start removing the records that tombstone GC should already have purged. Return the rest.
 
     These are tombstones and expired records at or below the shard group's GC watermark. A
-    corruption repair or a delayed write can store such a row after the group was purged. The other
-    replicas do not have it, so the Merkle trees would otherwise differ permanently.
+    delayed write can store such a row after the group was purged. The other replicas do not have
+    it, so the Merkle trees would otherwise differ permanently.
     """
     watermark = store.gc_watermarks.watermark(keyspace, group)
     purgeable = (
@@ -180,29 +176,3 @@ def purge_rows(
         return None
 
     store.pending_writes.submit(next_operation(), on_purged)
-
-
-def purge_corrupt_rows(
-    runtime: Runtime, system_keyspace: int, groups: list[int], keys: list[bytes]
-) -> None:
-    """Remove rows of an internal keyspace, such as hints, that fail their checksum.
-
-    A corrupt row cannot be purged directly. It is first overwritten with an empty record with
-    timestamp 0, and that record is then purged. An intact row under the same key is not affected.
-    """
-    if keys:
-        placeholders = [make_value_record(key, None, 0, 0) for key in keys]
-        runtime.send_request(
-            STORE,
-            MergeRecords(system_keyspace, groups, placeholders, overwrite_corrupt=True),
-            0,
-            _ignore,
-        )
-        checksums = [record.checksum for record in placeholders]
-        runtime.send_request(
-            STORE, PurgeRecords(system_keyspace, groups, keys, checksums), 0, _ignore
-        )
-
-
-def _ignore(_: object) -> None:
-    """Ignore a result. The store runs operations in order, so there is no need to wait for it."""

@@ -11,7 +11,7 @@ from typing import assert_never, cast
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import CORRUPT, Corrupt, Record, Row, is_expired, is_intact
+from dynakv.core.record import Record, Row, is_expired, is_intact
 from dynakv.core.store.cache import MISS, RecordCache
 from dynakv.core.store.operations import (
     MergeRecords,
@@ -32,7 +32,7 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from dynakv.node.replica.apply import apply_records, track_corruption
+from dynakv.node.replica.apply import apply_records
 from dynakv.node.replica.responses import fill_in_disk_results, limit_response_size, mark_for_retry
 from dynakv.node.replica.watermarks import (
     adjust_for_absent_rows,
@@ -103,12 +103,8 @@ class Replica:
                 return
             records = [records[i] for i in accepted]
             groups = [groups[i] for i in accepted]
-        overwrite_corrupt = request.repairs_corruption and self._may_overwrite_corrupt(
-            placement.keyspace_id, records
-        )
         fences = self._fences_for(placement.keyspace_id, groups, records, request, statuses)
-        overwrite_corrupt = overwrite_corrupt and fences is None
-        message = MergeRecords(placement.keyspace_id, groups, records, overwrite_corrupt, fences)
+        message = MergeRecords(placement.keyspace_id, groups, records, fences)
 
         def on_merged(response: ReplicaWriteResponse | PeerFailure) -> None:
             if statuses is not None and isinstance(response, ReplicaWriteResponse):
@@ -116,7 +112,6 @@ class Replica:
             respond(response)
 
         apply_records(
-            self._ctx.runtime,
             self._ctx.store,
             self._ctx.metrics,
             message,
@@ -218,7 +213,7 @@ class Replica:
         rows: list[Row] = [None if row is MISS else row for row in cached]
         missing_keys = [keys[i] for i in missing]
         groups = placement.groups_of(missing_keys)
-        if not self._serves_groups(placement, groups, for_repair=request.for_repair):
+        if not all(placement.is_leaderless_replica[group] for group in groups):
             respond(ReplicaReadResponse([KeyStatus.NOT_REPLICA] * len(keys), [None] * len(keys)))
             return
         watermarks = watermarks_for_keys(ctx.store, ctx.node_id, placement, keys)
@@ -226,10 +221,8 @@ class Replica:
 
         def on_read(result: object) -> None:
             assert isinstance(result, ReadRecordsResult)
-            for i, group, row in zip(missing, groups, result.rows, strict=False):
+            for i, row in zip(missing, result.rows, strict=False):
                 rows[i] = row
-                if row is CORRUPT or len(ctx.store.corrupt_rows):
-                    track_corruption(ctx.runtime, ctx.store, keyspace, group, keys[i], row)
                 cache.fill(ticket, keyspace, keys[i], row)
             cache.end_read(ticket)
             ctx.runtime.latency.end_request(ctx.node_id, call_id)
@@ -239,8 +232,8 @@ class Replica:
                 # the old one.
                 self._read(placement, request, respond, deadline_ms, local=local)
                 return
-            found = self._make_read_response(
-                keyspace, keys, rows, adjust_for_absent_rows(placement, keys, rows, watermarks)
+            found = ReplicaReadResponse(
+                None, rows, adjust_for_absent_rows(placement, keys, rows, watermarks)
             )
             found = mark_for_retry(missing[len(result.rows) :], found)
             respond(found if local else limit_response_size(found, value_bytes_max))
@@ -250,18 +243,6 @@ class Replica:
         )
         if not request.for_repair:
             ctx.runtime.latency.start_request(ctx.node_id, call_id, ctx.runtime.now.mono_ms)
-
-    def _serves_groups(self, placement: Placement, groups: list[int], *, for_repair: bool) -> bool:
-        """Return True if this node may be read for all these shard groups.
-
-        A repair may also read a group that this node no longer replicates but still has rows of.
-        """
-        former_groups = self._ctx.store.former_groups
-        return all(
-            placement.is_leaderless_replica[group]
-            or (for_repair and former_groups.can_serve(placement, group))
-            for group in groups
-        )
 
     def _readable_positions(self, placement: Placement, keys: list[bytes]) -> list[int]:
         """Return the indices of the keys whose shard groups are not recovering from data loss."""
@@ -278,13 +259,9 @@ class Replica:
         *,
         local: bool,
     ) -> None:
-        """Read the keys at `positions`, and report the other keys as recovering or corrupt.
-
-        Neither status counts towards a quorum. Corruption is still reported, so that a coordinator
-        that reads enough other replicas can repair the row.
-        """
+        """Read the keys at `positions`, and report the other keys as recovering."""
         count = len(request.keys)
-        unreadable = [self._recovering_status(request.keyspace, key) for key in request.keys]
+        unreadable = [KeyStatus.RECOVERING] * count
         if not positions:
             respond(ReplicaReadResponse(unreadable, [None] * count))
             return
@@ -310,18 +287,8 @@ class Replica:
         keys = [request.keys[position] for position in positions]
         self.read(replace(request, keys=keys), on_read, deadline_ms, local=local)
 
-    def _recovering_status(self, keyspace: int, key: bytes) -> KeyStatus:
-        corrupt_rows = self._ctx.store.corrupt_rows
-        if not len(corrupt_rows) or not corrupt_rows.is_corrupt(keyspace, key):
-            return KeyStatus.RECOVERING
-        repairable = corrupt_rows.is_repairable(keyspace, key, self._ctx.runtime.now.mono_ms)
-        return KeyStatus.CORRUPT_REPAIRABLE if repairable else KeyStatus.CORRUPT
-
     def scan(self, scan: ReplicaScanRequest, respond: Respond, deadline_ms: int = 0) -> None:
-        """Respond with one page of rows from disk, read by `deadline_ms` (0 for no limit).
-
-        The scan fails if the page contains a corrupt row.
-        """
+        """Respond with one page of rows from disk, read by `deadline_ms` (0 for no limit)."""
         ctx, groups = self._ctx, scan.groups
         placement = placement_for(ctx.topology, scan.keyspace, scan.epoch, respond)
         if placement is None:
@@ -345,32 +312,12 @@ class Replica:
             if not isinstance(result, ScanRecordsResult):
                 respond(cast("PeerFailure", result))  # The deadline has passed.
                 return
-            records = [row for row in result.rows if isinstance(row, Record)]
-            if len(records) < len(result.rows):
-                self._record_corruption(placement, result)
-                respond(PeerFailure(FailureReason.CORRUPT))
-            elif watermarks_for_groups(ctx.store, ctx.node_id, placement, groups) != watermarks:
+            if watermarks_for_groups(ctx.store, ctx.node_id, placement, groups) != watermarks:
                 self.scan(scan, respond, deadline_ms)  # A watermark rose; see `_read`.
             else:
-                respond(ReplicaScanResponse(records, result.next, watermarks))
+                respond(ReplicaScanResponse(result.rows, result.next, watermarks))
 
         ctx.runtime.send_request(STORE, message, deadline_ms, on_read)
-
-    def _record_corruption(self, placement: Placement, page: ScanRecordsResult) -> None:
-        ctx, keyspace = self._ctx, placement.keyspace_id
-        keys = [key for key, row in zip(page.keys, page.rows, strict=True) if row is CORRUPT]
-        ctx.metrics.corrupt_rows += len(keys)
-        for key, group in zip(keys, placement.groups_of(keys), strict=True):
-            track_corruption(ctx.runtime, ctx.store, keyspace, group, key, CORRUPT)
-
-    def _may_overwrite_corrupt(self, keyspace: int, records: list[Record]) -> bool:
-        # This only queries the list of corrupt rows and must not add to it. The rows may be intact,
-        # and would later appear to have been corrupt for a long time.
-        repairable, now_ms = (
-            self._ctx.store.corrupt_rows.is_repairable,
-            self._ctx.runtime.now.mono_ms,
-        )
-        return all(repairable(keyspace, record.key, now_ms) for record in records)
 
     def _validate(
         self, placement: Placement, records: list[Record], groups: list[int], *, local: bool
@@ -395,22 +342,6 @@ class Replica:
                 statuses = [KeyStatus.OK] * len(records)
             statuses[i] = status
         return statuses
-
-    def _make_read_response(
-        self, keyspace: int, keys: list[bytes], rows: list[Row], watermarks: list[int] | None
-    ) -> ReplicaReadResponse:
-        corrupt = [i for i, row in enumerate(rows) if isinstance(row, Corrupt)]
-        records = [None if isinstance(row, Corrupt) else row for row in rows]
-        if not corrupt:
-            return ReplicaReadResponse(None, records, watermarks)
-        self._ctx.metrics.corrupt_rows += len(corrupt)
-        statuses = [KeyStatus.OK] * len(rows)
-        for i in corrupt:
-            repairable = self._ctx.store.corrupt_rows.record(
-                keyspace, keys[i], self._ctx.runtime.now.mono_ms
-            )
-            statuses[i] = KeyStatus.CORRUPT_REPAIRABLE if repairable else KeyStatus.CORRUPT
-        return ReplicaReadResponse(statuses, records, watermarks)
 
 
 def placement_for(

@@ -28,7 +28,6 @@ class NodeConfig(Struct, frozen=True):
     heartbeat_interval_ms: int = limits.defaults.HEARTBEAT_INTERVAL_MS
     suspect_timeout_ms: int = limits.defaults.SUSPECT_TIMEOUT_MS
     gossip: bool = True
-    corruption_repair_delay_ms: int = limits.defaults.CORRUPTION_REPAIR_DELAY_MS
     repair: bool = True  # Run anti-entropy in the background.
     repair_page_rows: int = limits.repair.PAGE_ROWS_MAX  # The rows that repair examines per page.
     # A group whose Merkle trees differ is compared again after this time before it is repaired,

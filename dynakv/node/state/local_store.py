@@ -2,7 +2,7 @@
 
 The rows themselves belong to the storage engine, which the node reaches by sending requests to
 `STORE`. This module holds what the node keeps beside them: the row cache, the Merkle trees, the GC
-watermarks, the writes in progress, and the groups and rows that cannot be trusted.
+watermarks, the writes in progress, and the groups that cannot be trusted.
 """
 
 from collections.abc import Mapping
@@ -15,7 +15,6 @@ from dynakv.core.store.operations import PersistedState, PutMetadata
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
 from dynakv.node.state.config import NodeConfig
-from dynakv.node.state.corrupt_rows import CorruptRows
 from dynakv.node.state.gc_watermarks import GCWatermarks, GroupId
 from dynakv.node.state.pending_writes import PendingWrites
 from dynakv.node.state.placement import FormerGroups, Placement
@@ -32,7 +31,6 @@ class LocalStore:
         trees: The Merkle tree of each shard group.
         gc_watermarks: The GC fence and the GC watermark of each shard group.
         pending_writes: Submits row changes to the disk and tracks those in progress.
-        corrupt_rows: The rows that failed their checksum and have not been repaired yet.
         recovering: The shard groups that may have lost acknowledged data and therefore serve no
             reads. Each maps to the replicas whose data has been merged since then.
         raft_recovering: The Raft groups that are marked as recovering on disk, each with the
@@ -58,7 +56,6 @@ class LocalStore:
         self.trees = MerkleTrees(empty=persisted.empty)
         self.gc_watermarks = GCWatermarks(persisted.metadata)
         self.pending_writes = PendingWrites(self._send_to_store)
-        self.corrupt_rows = CorruptRows(config.corruption_repair_delay_ms)
         self.recovering: dict[GroupId, dict[NodeId, None]] = {}
         self.raft_recovering: dict[GroupId, str] = {}
         marks = metadata.group_entries(persisted.metadata, metadata.RECOVERING)
@@ -130,7 +127,6 @@ class LocalStore:
             if keyspace not in new:
                 self.cache.drop(keyspace)
                 self.trees.drop(keyspace)
-                self.corrupt_rows.remove_keyspace(keyspace)
                 self.pending_writes.remove_keyspace(keyspace)
                 for group in range(len(old[keyspace].replicas)):
                     self.raft_recovering.pop((keyspace, group), None)

@@ -7,8 +7,6 @@ class Metrics:
     __slots__ = (
         "blocking_read_repairs",
         "clock_refusals",
-        "corrupt_rows",
-        "corruption_repairs",
         "failed_entries",
         "gc_groups",
         "gc_purged_records",
@@ -73,13 +71,11 @@ class Metrics:
     repair_bytes_out: int
     under_replicated_versions: int  # Old versions that were found on too few replicas.
 
-    # Merkle trees, scrub and corruption.
+    # Merkle trees and scrub.
     merkle_checkpoints: int
     rebuilds: int  # Merkle trees that were rebuilt from the rows.
     rebuilt_rows: int  # Rows that rebuilds and scrubs have read.
     scrubbed_groups: int
-    corrupt_rows: int  # Times that a row failed its checksum. A row may be counted repeatedly.
-    corruption_repairs: int  # Attempts to repair a corrupt row.
 
     # Tombstone GC.
     gc_groups: int  # Completed GC runs of a group that this node coordinated.

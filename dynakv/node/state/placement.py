@@ -9,7 +9,7 @@ keys of a request by their quorums.
 `FormerGroups` tracks the groups that this node no longer replicates.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Container
 
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import (
@@ -198,19 +198,10 @@ class FormerGroups:
     """The shard groups (token ranges) that this node no longer replicates.
 
     The node hands their rows off to the current replicas (`node/topology/handoff.py`). This class
-    tracks that work, and decides whether the node may still answer repair reads for such a group.
-
-    Those reads are needed if a group has just shrunk to two replicas and one of them has a corrupt
-    row (`node/repair/corruption.py`). The node answers them as long as it has rows of the group.
-    After the handoff, "no row" is also a valid answer, because each row was removed only after both
-    replicas were seen to have it or a newer version.
-
-    The node cannot answer if it was recovering from data loss when it left the group, if it had to
-    remove a row that it could not read, or if it has restarted since the handoff ended. An operator
-    may then have to accept the loss.
+    tracks that work.
     """
 
-    __slots__ = ("_emptied", "_recovering", "pending")
+    __slots__ = ("_recovering", "pending")
 
     def __init__(self, recovering: Container[_GroupId]) -> None:
         """Start empty. `recovering` is a live view of the groups that may have lost data."""
@@ -218,8 +209,6 @@ class FormerGroups:
         # The groups that still have rows here. Each maps to the value of its `FORMER_GROUP`
         # metadata entry, which is empty unless data of the group may have been lost.
         self.pending: dict[_GroupId, bytes] = {}
-        # The groups that were handed off completely in this run.
-        self._emptied: dict[_GroupId, None] = {}
 
     def initial_marker(self, group_id: _GroupId) -> bytes:
         """Return the value to persist for a shard group that this node is leaving now.
@@ -241,28 +230,5 @@ class FormerGroups:
         self.pending[group_id] = self.pending.pop(group_id)
 
     def remove(self, group_id: _GroupId) -> None:
-        """Remove a group from the queue without handing it off."""
+        """Remove a group from the queue."""
         self.pending.pop(group_id, None)
-
-    def mark_emptied(self, group_id: _GroupId) -> None:
-        """Record that all rows of a group have been handed off or removed."""
-        if self.pending.pop(group_id, None) == b"":
-            self._emptied[group_id] = None
-
-    def prune(self, placements: Mapping[int, Placement]) -> None:
-        """Stop tracking the handed-off shard groups for which no repair read can arrive any more.
-
-        A replica reads from a former replica only while the group has two replicas and its replica
-        set is still changing.
-        """
-        for group_id in list(self._emptied):
-            placement = placements.get(group_id[0])
-            if placement is None or not placement.has_shrunk_to_two(group_id[1]):
-                del self._emptied[group_id]
-
-    def can_serve(self, placement: Placement, group: int) -> bool:
-        """Return whether this node may answer a repair read for a group that it has left."""
-        group_id = placement.keyspace_id, group
-        return self.pending.get(group_id) == b"" or (
-            group_id in self._emptied and placement.has_shrunk_to_two(group)
-        )

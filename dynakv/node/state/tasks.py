@@ -19,7 +19,7 @@ class RepairQueue:
 
     A subsystem queues a shard group (token range) when it knows that a peer lacks some of the
     group's data but cannot deliver that data itself. Examples are a hint that expired or did not
-    fit, a corrupt row, and a write that the peer rejected as too old for tombstone GC. The queue
+    fit, and a write that the peer rejected as too old for tombstone GC. The queue
     does not say which data is missing; the comparison of the Merkle trees finds that out.
 
     The queue is kept in memory only, because a node compares all its groups after a restart anyway.
@@ -67,7 +67,7 @@ class TaskKind(Enum):
 
     ANTI_ENTROPY = "anti-entropy"  # Compares all groups that are shared with a peer.
     REPAIR = "repair"  # The same comparison, started by an operator.
-    MERKLE_REBUILD = "merkle-rebuild"  # Rebuilds Merkle trees after a crash or corruption.
+    MERKLE_REBUILD = "merkle-rebuild"  # Rebuilds Merkle trees after a crash or a salvage.
     SCRUB = "scrub"  # Reads and verifies every row, and rebuilds the Merkle trees.
     CLEANUP = "cleanup"  # Removes old tombstones and the rows of dropped keyspaces.
     RECOVERY = "recovery"

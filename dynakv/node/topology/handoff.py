@@ -15,8 +15,7 @@ watermark is sent as 0 if this node was recovering from data loss when it left t
 
 A replica that is still joining is not used, because it has no GC watermark yet and would accept
 rows that were deleted long ago. If the group has just shrunk to two replicas, both must cover each
-row. Either one may still find that its own copy is corrupt, and then needs this node's copy
-(`node/repair/corruption.py`).
+row. Otherwise the row would be left with a single copy, which corruption could destroy.
 
 A marker for each former group is persisted together with the cluster metadata that moves the group
 away (`node/topology/sync.py`). Once no rows are left, the marker is deleted along with the group's
@@ -29,14 +28,13 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.gc_watermark import replica_covers
-from dynakv.core.record import CORRUPT, Record
+from dynakv.core.record import Record
 from dynakv.core.store import metadata
 from dynakv.core.store.merkle import LEAVES
 from dynakv.core.store.operations import (
     PutMetadata,
     ReadRecords,
     ReadRecordsResult,
-    RemoveRows,
     ScanRecordsResult,
     scan_for_purge,
 )
@@ -101,7 +99,6 @@ class Handoff:
                 ctx.store.former_groups.add(
                     group_id, ctx.store.former_groups.initial_marker(group_id)
                 )
-        ctx.store.former_groups.prune(ctx.topology.by_id)
         self._replicated = replicated
         if not self._running:
             self._start_next_page()
@@ -199,7 +196,7 @@ class Handoff:
         ]
 
         def on_metadata_deleted(_: object) -> None:
-            ctx.store.former_groups.mark_emptied(group_id)
+            ctx.store.former_groups.remove(group_id)
             ctx.metrics.groups_handed_off += 1
             if self._task is not None:
                 self._task.done += 1
@@ -227,8 +224,7 @@ class _PageHandoff:
         self._peers = peers
         self._key_count = len(page.keys)
         self._last_key = page.keys[-1]
-        self._local_records = {r.key: r for r in page.rows if isinstance(r, Record)}
-        self._unreadable = [key for key in page.keys if key not in self._local_records]
+        self._local_records = {r.key: r for r in page.rows}
         # The keys that were not handed off and must be kept.
         self._keys_to_keep: dict[bytes, None] = {}
 
@@ -285,7 +281,7 @@ class _PageHandoff:
         for key in lacking[len(response.rows) :]:
             # The row did not fit in the response, and is retried later.
             self._keys_to_keep[key] = None
-        records = [row for row in response.rows if isinstance(row, Record)]
+        records = [row for row in response.rows if row is not None]
         if not records:
             self._finish_replica()
             return
@@ -344,52 +340,6 @@ class _PageHandoff:
             self._placement.keyspace_id,
             self._group,
             handed_off,
-            partial(self._on_purged, handed_off),
+            # A row that has changed is handled when the shard group is scanned again.
+            lambda _: self._handoff.schedule_next_page(),
         )
-
-    def _on_purged(self, handed_off: list[Record], rows: list[Record | None]) -> None:
-        """Reread the handed-off rows that could not be deleted, to find the corrupt ones."""
-        remaining = [
-            record.key for record, row in zip(handed_off, rows, strict=True) if row is None
-        ]
-        remaining += self._unreadable
-        if remaining:
-            read = ReadRecords(
-                self._placement.keyspace_id, [self._group] * len(remaining), remaining
-            )
-            self._ctx.runtime.send_request(
-                STORE, read, 0, partial(self._delete_corrupt_rows, remaining)
-            )
-        else:
-            self._handoff.schedule_next_page()
-
-    def _delete_corrupt_rows(self, keys: list[bytes], response: object) -> None:
-        """Delete the corrupt rows of a page, because they can never be handed off.
-
-        Any other remaining row is handled when the shard group is scanned again.
-        """
-        assert isinstance(response, ReadRecordsResult)
-        ctx, keyspace, former_groups = (
-            self._ctx,
-            self._placement.keyspace_id,
-            self._ctx.store.former_groups.pending,
-        )
-        group_id = keyspace, self._group
-        corrupt = [key for key, row in zip(keys, response.rows, strict=False) if row is CORRUPT]
-        if corrupt and group_id in former_groups:
-            # These rows cannot be handed off. The current replicas have every acknowledged write.
-            for key in corrupt:
-                ctx.store.corrupt_rows.remove(keyspace, key)
-                ctx.store.cache.invalidate(keyspace, key)
-            ctx.store.trees.invalidate(*group_id)
-            if former_groups[group_id] == b"":
-                ctx.store.former_groups.add(group_id, metadata.LOST_CORRUPT_ROW)
-                name = metadata.group_key(metadata.FORMER_GROUP, *group_id)
-                ctx.runtime.send_request(
-                    STORE, PutMetadata({name: metadata.LOST_CORRUPT_ROW}), 0, lambda _: None
-                )
-            groups = [self._group] * len(corrupt)
-            ctx.runtime.send_request(
-                STORE, RemoveRows(keyspace, groups, corrupt), 0, lambda _: None
-            )
-        self._handoff.schedule_next_page()

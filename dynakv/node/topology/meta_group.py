@@ -191,7 +191,7 @@ def _term_of(group: RaftGroup) -> _Term:
 
 
 def _commit_failure(outcome: tuple[OperationResult, ...] | RaftResult) -> Failure:
-    if outcome is RaftResult.UNKNOWN or outcome is RaftResult.CORRUPT:
+    if outcome is RaftResult.UNKNOWN:
         detail = (
             "this node lost leadership of the meta group during the request. Check the result "
             "with 'dynakv-admin ring'"

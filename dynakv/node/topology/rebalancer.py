@@ -59,7 +59,6 @@ class Rebalancer:
         # the other replicas to stay where they are.
         ctx = self._ctx
         former = [*ctx.store.former_groups.pending, *self._raft.former_groups()]
-        corrupt = ctx.store.corrupt_rows.groups(ctx.topology.by_id)
         ready = ctx.clock.monitor.in_sync and not ctx.store.recovering
         epoch = ctx.topology.layout.epoch if ready else 0
         return RebalanceStatusResponse(
@@ -69,8 +68,6 @@ class Rebalancer:
             [keyspace for keyspace, _ in former],
             [group for _, group in former],
             self._raft.pending_meta_member_id(),
-            [keyspace for keyspace, _ in corrupt],
-            [group for _, group in corrupt],
         )
 
     def _on_layout_change(self) -> None:
@@ -169,13 +166,11 @@ class Rebalancer:
             } - statuses.keys()
         caught_up: dict[_GroupId, frozenset[NodeId]] = {}
         handing_off: dict[_GroupId, frozenset[NodeId]] = {}
-        corrupt: dict[_GroupId, frozenset[NodeId]] = {}
         for node, status in statuses.items():
             if status.epoch == epoch:
                 _add_node(caught_up, node, status.caught_up_keyspaces, status.caught_up_groups)
             _add_node(handing_off, node, status.handoff_keyspaces, status.handoff_groups)
-            _add_node(corrupt, node, status.corrupt_keyspaces, status.corrupt_groups)
-        return ClusterObservation(frozenset(statuses), up_to_date, caught_up, handing_off, corrupt)
+        return ClusterObservation(frozenset(statuses), up_to_date, caught_up, handing_off)
 
 
 def _add_node(

@@ -6,7 +6,7 @@ and the shard groups (token ranges) that the node is still recovering after a lo
 
 from collections.abc import Sequence
 
-from dynakv.core.record import Record, is_intact
+from dynakv.core.record import Record
 from dynakv.core.store.merkle import LEAVES, leaf_of
 from dynakv.sim.env.placement import PlacementView
 from dynakv.sim.env.process import Process
@@ -28,7 +28,7 @@ class ConvergenceChecker:
         """Describe the first few shard groups that have not converged, or return an empty list.
 
         A shard group has converged if its replicas have equal rows and Merkle roots, none of them
-        is recovering or has corrupt rows, and no other node has rows of the group.
+        is recovering, and no other node has rows of the group.
         """
         switched_on = {
             name: process for name, process in self._processes.items() if not process.off
@@ -48,14 +48,8 @@ class ConvergenceChecker:
                         f"{replicas[0]} and {name} have different rows in shard group {group},"
                         f" such as {differing_rows[:2]}"
                     )
-                corrupt_keys = [row.key for row in replica_rows.values() if not is_intact(row)]
                 if self._is_recovering(name, group):
                     found.append(f"{name} is still recovering shard group {group}")
-                if corrupt_keys:
-                    found.append(
-                        f"{name} has corrupt rows in shard group {group}, such as "
-                        f"{corrupt_keys[:2]}"
-                    )
             if self._roots_differ(group, replicas):
                 found.append(f"the Merkle roots of shard group {group} differ or are not built yet")
             non_replicas = [name for name in rows if rows[name][group] and name not in replicas]

@@ -3,7 +3,7 @@
 When a node removes a hint from its disk, the target must have the hinted record or a newer one, or
 the node must have queued the shard group for repair. Writes at or below the target's GC fence (the
 timestamp up to which it rejects writes as too old) need not be delivered. A target is exempt if it
-is recovering, has a corrupt row for the key, or is still joining or has left the key's group.
+is recovering, or is still joining or has left the key's group.
 
 After all faults have ended, no hints may remain.
 """
@@ -62,8 +62,8 @@ class HintChecker:
     def _on_removed(self, process: Process, rows: Sequence[tuple[RowKey, Record]]) -> None:
         for (keyspace, group, key), hint in rows:
             target = self._targets.get(keyspace)
-            if target is None or not (hint.value_time or hint.expiry_time):
-                continue  # not a hint, or a corrupt hint that was overwritten with an empty record
+            if target is None:
+                continue  # not a hint
             self.removed += 1
             row_key = (self._keyspace_id, group, key)
             disk = self._processes[target].disk
@@ -75,7 +75,7 @@ class HintChecker:
             covered = needed is None or (row is not None and covers(row, needed))
             recovering = disk.is_recovering(self._keyspace_id, group)
             not_replica = not self._placement.is_established_replica(self._processes[target], group)
-            if queued or covered or recovering or not_replica or disk.is_corrupt(row_key):
+            if queued or covered or recovering or not_replica:
                 continue
             raise Violation(
                 "L12",

@@ -81,9 +81,7 @@ class PurgeChecker:
         A current replica must have the record or a newer one, or would reject it as obsolete.
         """
         self.handed_off += 1
-        # A corrupt row is overwritten with an empty record before it is removed.
-        corrupt = not (record.value_time or record.expiry_time)
-        if corrupt or is_purgeable(record, self.gc_state(name, row_key[1]).watermark):
+        if is_purgeable(record, self.gc_state(name, row_key[1]).watermark):
             return
         for replica in replicas:
             row = self._processes[replica].disk.rows.get(row_key)
@@ -107,14 +105,10 @@ class PurgeChecker:
         if (replica, row_key[1]) in self._placement.joined_replicas:
             # This replica joined later, possibly after the others had purged the record.
             watermark = self.gc_state(name, row_key[1]).watermark
-            reason = (
-                ""
-                if disk.is_corrupt(row_key)
-                else _describe_missing(disk.rows.get(row_key), record, watermark)
-            )
+            reason = _describe_missing(disk.rows.get(row_key), record, watermark)
         elif not disk.rollback_count and gc_state.fence < time:
             reason = "has no GC fence above the record, so it would still accept older writes"
-        elif not disk.is_corrupt(row_key):
+        else:
             reason = _describe_missing(disk.rows.get(row_key), record, gc_state.watermark)
         if reason:
             raise Violation(

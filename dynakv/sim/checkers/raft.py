@@ -294,10 +294,12 @@ class RaftChecker:
     def _holds(self, group_id: GroupId, member: int, index: int, term: int) -> bool:
         """Return true if a Raft member's disk has the log entry with this index and term.
 
-        An entry that was compacted counts as present. A member whose disk was wiped cannot be
-        checked any more, so it counts as having every entry.
+        An entry that was compacted counts as present. A member whose disk was wiped or salvaged
+        cannot be checked any more, so it counts as having every entry.
         """
         process = self._by_name[self._names[group_id, member]]
+        if process.disk.is_marked(*group_id):
+            return True
         state = self._state(process, group_id)
         if state is None:
             return process.disk.rollback_count > 0

@@ -8,14 +8,16 @@ either before it acknowledges a write.
 Some transactions need no fsync of their own. Such a transaction becomes visible when it commits,
 but a crash undoes it unless a later transaction was synced. Latency and the order of responses are
 simulated in `sim/env/store.py`.
+
+A corrupt row keeps its contents, so that the checkers can see what the node has acknowledged. Any
+operation that touches it raises `CorruptionError` (`sim/faults/corruption.py`).
 """
 
 from collections.abc import Callable, Iterable, Sequence
 
 from msgspec import Struct, structs
 
-from dynakv.core import record as records
-from dynakv.core.record import CORRUPT, Record, Row, RowKey
+from dynakv.core.record import Record, RowKey
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import (
     PersistedState,
@@ -32,6 +34,7 @@ from dynakv.core.store.operations import (
     read_set,
 )
 from dynakv.core.store.sorted_rows import SortedRows, apply_changes
+from dynakv.errors import CorruptionError
 
 _REMOVED_KEYS_MAX = 100  # number of removed rows after which the simulated commit log is flushed
 
@@ -73,7 +76,7 @@ class Disk:
 
     def __init__(self, node_id: str, incarnation: int, layout: bytes) -> None:
         """Create an empty data directory with the random ID `incarnation` and an initial layout."""
-        self._store = SortedRows(_verify)
+        self._store = SortedRows(self._verify)
         self.rows = self._store.rows
         self.metadata: dict[str, bytes] = {}
         self._written = False  # true once any row has been written, even if it was removed later
@@ -96,6 +99,9 @@ class Disk:
         # The disk lost data, and the node has not detected that yet.
         self.undetected_data_loss = False
         self.wipe_count = 0
+        self.corrupt_rows: dict[RowKey, None] = {}
+        # If the commit log is corrupt too, a salvage loses all commits after this image.
+        self.last_intact_image: DiskImage | None = None
         # Called when a layout has become durable.
         self.on_layout: Callable[[bytes], None] = lambda _: None
         self.on_removed: Callable[[list[tuple[RowKey, Record]]], None] = lambda _: None
@@ -135,9 +141,14 @@ class Disk:
         return self.metadata.get(metadata.LAYOUT, self._initial_state.layout)
 
     def begin(self, operations: Sequence[WriteOperation]) -> None:
-        """Apply operations in a transaction that `sync` will make durable."""
+        """Apply operations in a transaction that `sync` will make durable.
+
+        Raises CorruptionError, and opens no transaction, if they read or write a corrupt row.
+        """
         assert self._open is None, "one transaction is in flight at a time"
         writes, responses = apply(operations, self._store.fetch(read_set(operations)))
+        for row_key in writes:
+            self._verify(row_key)
         clock_bounds = [o.upper_bound_ms for o in operations if isinstance(o, RaiseClockBound)]
         clock_bound_ms = max(clock_bounds, default=0)
         self._open = Transaction(writes, metadata_changes(operations), clock_bound_ms, responses)
@@ -205,24 +216,24 @@ class Disk:
         sequence, starts = self.commit_sequence, self._starts
         return DiskImage(rows, kept, sequence, self._written, starts, self._clock_bound_ms)
 
-    def restore(self, image: DiskImage, incarnation: int, marks: dict[str, bytes]) -> None:
+    def restore(self, image: DiskImage, incarnation: int, changes: dict[str, bytes | None]) -> None:
         """Restore the disk from an image, as `dynakv restore` does from a snapshot.
 
-        `marks` holds the metadata entries that mark the shard groups as recovering, and
+        `changes` holds the metadata changes that mark the shard groups as recovering, and
         `incarnation` is the directory's new random ID. No transaction may be open. The start
         counter and the clock's upper bound keep their current values, which are higher than those
         in the image.
         """
         self._load_image(image)
-        stale = (f"{metadata.MERKLE_CHECKPOINT}/", f"{metadata.PEER}/")
-        kept = {name: entry for name, entry in image.metadata.items() if not name.startswith(stale)}
-        self.metadata = kept | marks
+        self.metadata = dict(image.metadata)
+        self.change_metadata(changes)
         self._initial_state = structs.replace(self._initial_state, incarnation=incarnation)
 
     def _load_image(self, image: DiskImage) -> None:
         assert self._open is None
         self.rows.clear()
         self.rows.update(image.rows)
+        self.corrupt_rows, self.last_intact_image = {}, None
         self.commit_sequence = image.commit_sequence
         self._written = image.written
         self.rollback_count += 1
@@ -248,6 +259,7 @@ class Disk:
         self.on_sync(dict.fromkeys(self.rows))
         self.rows.clear()
         self.metadata = {}
+        self.corrupt_rows, self.last_intact_image = {}, None
         self._written = False
         first = layout or self._initial_state.layout
         self._initial_state = structs.replace(
@@ -263,8 +275,11 @@ class Disk:
 
         This includes the case that the disk has lost data and the node has not detected that yet.
         """
-        marked = metadata.group_key(metadata.RECOVERING, keyspace, group) in self.metadata
-        return marked or self.undetected_data_loss
+        return self.is_marked(keyspace, group) or self.undetected_data_loss
+
+    def is_marked(self, keyspace: int, group: int) -> bool:
+        """Return true if a shard group is marked as recovering on this disk."""
+        return metadata.group_key(metadata.RECOVERING, keyspace, group) in self.metadata
 
     def open_rows(self) -> list[RowKey]:
         """Return the keys of the rows that the open transaction writes, excluding removals."""
@@ -281,29 +296,31 @@ class Disk:
             self._apply_writes(undo)
 
     def read(self, message: ReadOperation) -> ReadOperationResult:
-        """Run a read operation against the last committed state."""
+        """Run a read operation against the last committed state. Raises CorruptionError."""
         return self._store.read(message)
 
-    def corrupt_row(self, row_key: RowKey, bit: int) -> None:
-        """Flip one bit of a stored row: in its value, or in its timestamp if it has no value."""
-        row = self.rows[row_key]
-        if row.value:
-            index = bit % (8 * len(row.value))
-            value = bytearray(row.value)
-            value[index // 8] ^= 1 << index % 8
-            self.rows[row_key] = structs.replace(row, value=bytes(value))
-        else:
-            self.rows[row_key] = structs.replace(row, value_time=row.value_time ^ 1 << bit % 64)
+    def lose_commits(self, incarnation: int) -> None:
+        """Return to `last_intact_image`, and give the directory a new random ID.
 
-    def is_corrupt(self, row_key: RowKey) -> bool:
-        """Return true if the row exists and fails its checksum."""
-        row = self.rows.get(row_key)
-        return row is not None and not records.is_intact(row)
+        The layout and the counters are kept, because the node records them before it stops. No
+        transaction may be open.
+        """
+        image, self.last_intact_image = self.last_intact_image, None
+        assert image is not None
+        self._apply_writes(dict.fromkeys(self.rows) | image.rows)
+        self.metadata = image.metadata | {metadata.LAYOUT: self.layout}
+        self._initial_state = structs.replace(self._initial_state, incarnation=incarnation)
+        self.rollback_count += 1
 
-    def has_corrupt_rows(self) -> bool:
-        """Return true if any row fails its checksum. This reads all rows."""
-        return any(not records.is_intact(row) for row in self.rows.values())
+    def drop_corrupt_rows(self, others: Iterable[RowKey]) -> None:
+        """Remove the corrupt rows and some `others`, as a salvage does that cannot copy them."""
+        self._apply_writes(dict.fromkeys([*self.corrupt_rows, *others]))
+        self.corrupt_rows = {}
 
+    def change_metadata(self, changes: dict[str, bytes | None]) -> None:
+        """Change the metadata entries of a stopped node. None deletes an entry."""
+        apply_changes(self.metadata, changes)
 
-def _verify(row: Record) -> Row:
-    return row if records.is_intact(row) else CORRUPT
+    def _verify(self, row_key: RowKey) -> None:
+        if row_key in self.corrupt_rows:
+            raise CorruptionError("a simulated page fails authentication")

@@ -2,8 +2,8 @@
 
 Most of them concern the meta group, the Raft group that replicates the cluster's metadata. A Raft
 group cannot recover once a majority of its members have lost their state. The simulator therefore
-never corrupts the meta group's rows, and lets only one member at a time lose its state
-(`sim/faults/data_loss.py`).
+lets only one member at a time lose its state (`sim/faults/data_loss.py`), and counts a disk with
+undetected corruption as lost.
 """
 
 from collections.abc import Sequence
@@ -22,9 +22,11 @@ def is_full_member(process: Process, keyspace_id: int, processes: Sequence[Proce
     in the middle of a membership change. All peers must also know the ID of its data directory, so
     that they would notice if the directory were wiped.
     """
-    if process.node is None:
+    if process.node is None or process.disk.corrupt_rows:
         return False
     ctx, host = process.node.context, process.node.raft.host
+    if keyspace_id not in ctx.topology.by_id:
+        return False  # Its layout does not have the current meta group yet.
     loaded = sum(group_id[0] == keyspace_id for group_id in host.groups)
     if host.stopped or loaded < len(ctx.topology.by_id[keyspace_id].raft_groups):
         return False
@@ -77,12 +79,14 @@ def find_meta_leader(processes: Sequence[Process]) -> Process:
 def meta_group_can_lose_member(processes: Sequence[Process]) -> bool:
     """Return true if the Raft group for cluster metadata would survive one wiped member."""
     metas = [_meta_of(process.node.layout) for process in processes if process.node is not None]
-    if not metas:
-        return True
-    if len(metas[0].placement[0]) < _MEMBERS_TO_LOSE_ONE_MIN:
-        return False
-    keyspace_id = int(metas[0].keyspace_id)
-    return all(is_full_member(process, keyspace_id, processes) for process in processes)
+    return not metas or can_lose_member(processes, metas[0])
+
+
+def can_lose_member(processes: Sequence[Process], keyspace: Keyspace) -> bool:
+    """Return true if every group of a Raft keyspace would survive one member without state."""
+    return min(map(len, keyspace.placement)) >= _MEMBERS_TO_LOSE_ONE_MIN and all(
+        is_full_member(process, int(keyspace.keyspace_id), processes) for process in processes
+    )
 
 
 def ids_with_rows(layout: Layout) -> dict[int, None]:

@@ -40,9 +40,11 @@ FAULTS = (
     "full_disk",
     "bit_flip",
     "corrupt_new_rows",
+    "corrupt_raft_groups",
+    "corrupt_everything",
     "disk_rollback",
 )
-CORRUPTION_FAULTS = ("bit_flip", "corrupt_new_rows")
+CORRUPTION_FAULTS = ("bit_flip", "corrupt_new_rows", "corrupt_raft_groups", "corrupt_everything")
 DOWNTIME_MS_MAX = 12_000  # the maximum downtime of a node, scaled down for short simulations
 SHORT_S = 60  # simulations up to this length count as short
 LONG_SCALE = 5  # longer simulations multiply the downtime, GC grace and age limits by this
@@ -152,11 +154,6 @@ class SimParams:
         return self.offset_ms + self.seconds * 1000 * self.drift_ppm // 1_000_000 + 20
 
     @property
-    def corruption_repair_delay_ms(self) -> int:
-        """The wait before a corrupt row is repaired: two request timeouts and 500 ms of slack."""
-        return 2 * self.request_timeout_ms + 500
-
-    @property
     def recover_after_ms(self) -> int:
         """The time after a node's start during which repairs do not yet restore its lost data.
 
@@ -176,7 +173,6 @@ class SimParams:
             heartbeat_interval_ms=self.heartbeat_interval_ms,
             suspect_timeout_ms=self.suspect_timeout_ms,
             downtime_ms_max=self.downtime_ms_max,
-            corruption_repair_delay_ms=self.corruption_repair_delay_ms,
             recover_after_ms=self.recover_after_ms,
             hint_bytes_max=self.hint_bytes_max,
             hint_age_ms=self.hint_age_ms,
@@ -308,9 +304,8 @@ def _scale(seconds: int) -> int:
     return 1 if seconds <= SHORT_S else LONG_SCALE
 
 
-# These faults could make two members of a Raft group lose their state at the same time. The group
-# would then have no majority, and their fault budget does not prevent that. The `wipe` fault tests
-# lost state instead, on one member at a time.
+# The fault budget of these faults covers only leaderless groups. A Raft member loses its state
+# through `wipe`, `corrupt_raft_groups` and `corrupt_everything` instead, one member at a time.
 FAULTS_EXCLUDED_IN_RAFT = ("bit_flip", "corrupt_new_rows", "long_outage", "disk_rollback")
 
 

@@ -29,6 +29,7 @@ class PlacementView:
         """Observe the disks of the given machines, including those that are not members."""
         self.machines = machines
         self.keyspace_id = int(keyspace.keyspace_id)
+        self._has_spares = any(machine.off for machine in machines)
         self._decoded: dict[bytes, Layout] = {}
         # The (node, group) pairs that became replicas through a ring change.
         self.joined_replicas: dict[tuple[str, int], None] = {}
@@ -88,12 +89,14 @@ class PlacementView:
         return is_replica and not is_joining
 
     def corrupt_replicas_max(self, group: int) -> int:
-        """Return the number of replicas that may lose the same key at the same time.
+        """Return the number of replicas that may lose the same shard group at the same time.
 
-        The number is below the write quorum, and leaves enough replicas to repair the key from.
+        The number is below the write quorum, and leaves enough replicas to recover from. It is at
+        most 1 if the ring can change, because the group may shrink before they have recovered.
         """
         quorums = self._quorums(group)
-        return min(quorums.w - 1, quorums.n - quorums.repair_sources)
+        count = min(quorums.w - 1, quorums.n - quorums.repair_sources)
+        return min(count, 1) if self._has_spares else count
 
     def is_recoverable(self, name: str) -> bool:
         """Return true if a node that lost its data could recover its moving shard groups.

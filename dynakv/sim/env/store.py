@@ -3,7 +3,7 @@
 As in the real server, one write transaction is in flight at a time, the writes that arrive
 meanwhile form the next one, and reads run concurrently. A `Store` outlives restarts of the process,
 and discards the results of operations that began before the last restart. Any I/O error crashes the
-process.
+process. Corruption is reported to `on_corruption`, which must stop the process too.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,6 +17,7 @@ from dynakv.core.store.operations import (
     ReadOperationResult,
     WriteOperationResult,
 )
+from dynakv.errors import CorruptionError
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.write_queue import WriteQueue
 from dynakv.sim.env.disk import Disk
@@ -54,6 +55,7 @@ class Store:
         self.syncs_to_fail = 0
         # Called with the keys of the rows that a transaction has written.
         self.on_commit: Callable[[list[RowKey]], None] | None = None
+        self.on_corruption: Callable[[], None] = lambda: on_failure("corruption")
         self._events = events
         self._random = random
         self._params = params
@@ -100,7 +102,11 @@ class Store:
             self.writes_to_fail -= 1
             self._events.after(MS, self._fail, self._run_id, "write")
             return
-        self.disk.begin(operations)
+        try:
+            self.disk.begin(operations)
+        except CorruptionError:
+            self._events.after(MS, self._report_corruption, self._run_id)
+            return
         delay_us = self._latency_us(self._params.commit_ms) * self.write_slowdown
         self._events.after(delay_us, self._on_synced, self._run_id, delay_us // MS)
 
@@ -140,17 +146,28 @@ class Store:
         if run_id == self._run_id:
             self._on_failure(f"disk {operation} error")
 
+    def _report_corruption(self, run_id: int) -> None:
+        if run_id == self._run_id:
+            self.on_corruption()
+
+    def _try_read(self, message: ReadOperation) -> ReadOperationResult | None:
+        try:
+            return self.disk.read(message)
+        except CorruptionError:
+            self._events.after(0, self._report_corruption, self._run_id)
+            return None
+
     def _read(self, call: int, message: ReadOperation) -> None:
         """Read the rows before or after the delay, so that writes can overtake a read."""
         delay_us = self._latency_us(self._params.read_ms) * self.read_slowdown
-        rows = self.disk.read(message) if self._random.random() < 0.5 else None
+        rows = self._try_read(message) if self._random.random() < 0.5 else None
         self._events.after(delay_us, self._finish_read, self._run_id, call, message, rows)
 
     def _finish_read(
         self, run_id: int, call: int, message: ReadOperation, rows: ReadOperationResult | None
     ) -> None:
-        if run_id == self._run_id:
-            self._on_results([call], [self.disk.read(message) if rows is None else rows], None)
+        if run_id == self._run_id and (rows := rows or self._try_read(message)) is not None:
+            self._on_results([call], [rows], None)
 
     def _latency_us(self, mean_ms: int) -> int:
         drawn_us = int(self._random.expovariate(1 / (mean_ms * MS)))

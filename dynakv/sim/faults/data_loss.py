@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from dynakv.core.store import metadata
+from dynakv.core.store.salvage import plan_restore
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Keyspace
 from dynakv.sim.env.disk import DiskImage
@@ -95,14 +96,16 @@ class DiskRollbacks:
         layout = topology_layout.decode(
             image.metadata.get(metadata.LAYOUT, process.disk.first_layout)
         )
-        marks = metadata.entries_for_restore(layout, process.name, "restored")
+        changes = plan_restore((), layout, process.name, image.metadata, "restored")
         # The top bit keeps the incarnation above all writer IDs of clients.
         incarnation = self._random.getrandbits(64) | 1 << 63
-        process.disk.restore(image, incarnation, marks)
+        process.disk.restore(image, incarnation, changes)
 
 
 def may_have_lost_data(process: Process) -> bool:
-    """Return true if a process is recovering, or is down and may have to recover when it starts."""
+    """Return true if a process is recovering or corrupt, or may have to recover at its start."""
+    if process.disk.corrupt_rows:
+        return True
     if process.node is None:
         return process.run_id > 0
     context, disk = process.node.context, process.disk

@@ -1,8 +1,8 @@
 """Injects random faults into a simulation, within the fault budget.
 
 The fault budget is the set of failures that DynaKV promises to survive. It is enforced here, and
-never by weakening a checker. For example, the rows of one key are corrupted on fewer replicas than
-the write quorum, enough replicas remain to repair them, and only a minority of clocks jump at a
+never by weakening a checker. For example, a shard group is corrupted on fewer replicas than
+the write quorum, enough replicas remain to repair it, and only a minority of clocks jump at a
 time. Faults that the budget suppresses are counted.
 """
 
@@ -12,16 +12,18 @@ from random import Random
 
 from dynakv.core.record import RowKey
 from dynakv.core.store.disk_space import DiskUsage
-from dynakv.sim.env.meta_group import meta_group_can_lose_member
+from dynakv.core.topology.layout import Mode
+from dynakv.sim.env.meta_group import can_lose_member, meta_group_can_lose_member
 from dynakv.sim.env.network import Network
 from dynakv.sim.env.params import SLOWDOWN_FACTORS, SimParams, random_stream
 from dynakv.sim.env.pause import MidIterationPause
-from dynakv.sim.env.placement import PlacementView, ids_with_hints
+from dynakv.sim.env.placement import PlacementView
 from dynakv.sim.env.process import Process
 from dynakv.sim.env.store import Store
 from dynakv.sim.env.time import MS, SECOND, EventQueue
 from dynakv.sim.env.trace import Trace
 from dynakv.sim.faults import partitions
+from dynakv.sim.faults.corruption import Corruptions
 from dynakv.sim.faults.data_loss import (
     DiskRollbacks,
     has_only_copy_of_layout,
@@ -57,7 +59,6 @@ class FaultInjector:
         self._processes = processes
         self._network = network
         self._placement = placement
-        self._corruptible_keyspaces = ids_with_hints(placement.keyspace_id, placement.machines)
         self._healed = False
         self._jumped_clocks: dict[str, None] = {}
         self.counts: dict[str, int] = {}
@@ -71,6 +72,8 @@ class FaultInjector:
             self.may_lose_data,
             self._restart,
         )
+        random = random_stream(params.seed, "salvage")
+        self.corruptions = Corruptions(events, random, trace, placement, processes, self._restart)
         for process in placement.machines:
             process.on_crash = self._on_crash
         self._kinds = self._build_fault_table()
@@ -101,6 +104,8 @@ class FaultInjector:
             "full_disk": self._full_disk,
             "bit_flip": self._bit_flip,
             "corrupt_new_rows": self._corrupt_new_rows,
+            "corrupt_raft_groups": self._corrupt_raft_groups,
+            "corrupt_everything": self._corrupt_everything,
             "disk_rollback": self._disk_rollback,
             "wipe": self._wipe,
             # No seed draws the following faults. Directed scenarios in the tests name them.
@@ -125,7 +130,7 @@ class FaultInjector:
             self._schedule(kind, per_s, random_stream(params.seed, f"inject/{kind}"))
 
     def heal(self) -> None:
-        """End all faults: repair links, disks and clocks, and get every process running."""
+        """End all faults: repair links and clocks, salvage disks, and get every process running."""
         self._healed = True
         self._trace.add("heal")
         self._network.heal()
@@ -137,6 +142,7 @@ class FaultInjector:
             process.crash_after = process.planned_pause = None
             process.clock.correct()
             process.resume()
+            self.corruptions.salvage(process)
             self._restart(process)
 
     def _schedule(self, kind: str, per_s: float, random: Random) -> None:
@@ -446,12 +452,25 @@ class FaultInjector:
         return True
 
     def _bit_flip(self, random: Random) -> bool:
-        """Flip bits in up to three rows of a disk, if enough intact replicas of each remain."""
-        process = self._random_process(random)
-        rows = [
-            row_key for row_key in process.disk.rows if row_key[0] in self._corruptible_keyspaces
-        ]
-        return self._flip(random, process, random.sample(rows, min(3, len(rows))))
+        """Corrupt rows in up to three shard groups, if enough intact replicas of each remain."""
+        corrupted = self.corruptions.corrupt_old_rows(self._random_process(random), random)
+        self.suppressed += not corrupted
+        return corrupted
+
+    def _corrupt_raft_groups(self, random: Random) -> bool:
+        corrupted = self.corruptions.corrupt_raft_groups(self._random_process(random), random)
+        self.suppressed += not corrupted
+        return corrupted
+
+    def _corrupt_everything(self, random: Random) -> bool:
+        """Corrupt a disk's rows, commit log and metadata, if the node may lose all its data."""
+        process, keyspace = self._random_process(random), self._placement.keyspace
+        if keyspace.settings.mode is Mode.RAFT:
+            has_replicas = can_lose_member(self._processes, keyspace)
+        else:
+            has_replicas = keyspace.n > 1
+        allowed = has_replicas and self.may_lose_data(process)
+        return allowed and self.corruptions.corrupt_everything(process, random)
 
     def _corrupt_new_rows(self, random: Random) -> bool:
         """For a while, make a disk corrupt some of the rows that it writes.
@@ -462,7 +481,8 @@ class FaultInjector:
         process = self._random_process(random)
 
         def flip(row_keys: list[RowKey]) -> None:
-            self._flip(random, process, [row_key for row_key in row_keys if random.random() < 0.3])
+            chosen = [row_key for row_key in row_keys if random.random() < 0.3]
+            self.corruptions.corrupt_leaderless(process, chosen)
 
         process.store.on_commit = flip
         slow = [p.store for p in self._processes if p is not process]
@@ -510,42 +530,10 @@ class FaultInjector:
         That is the case if another node may have lost data too, or too few replicas would remain.
         """
         others = [p for p in self._processes if p is not process]
-        if any(p.disk.has_corrupt_rows() or may_have_lost_data(p) for p in others):
+        if any(may_have_lost_data(p) for p in others):
             return True
         enough = self._placement.is_recoverable(process.name)
         return not (enough and meta_group_can_lose_member(self._processes))
-
-    def _flip(self, random: Random, process: Process, row_keys: Sequence[RowKey]) -> bool:
-        flipped = 0
-        for row_key in row_keys:
-            if row_key[0] not in self._corruptible_keyspaces:
-                continue  # the budget does not track the replicas of other keyspaces
-            # A hint does not count towards a quorum, so it may always be corrupted.
-            hint = row_key[0] != self._placement.keyspace_id
-            if process.disk.is_corrupt(row_key) or not (
-                hint or self._may_corrupt(process, row_key[1], row_key)
-            ):
-                self.suppressed += 1
-                continue
-            process.disk.corrupt_row(row_key, random.getrandbits(16))
-            self._trace.add(f"{process.name} corrupted {row_key[2]!r}")
-            flipped += 1
-        return flipped > 0
-
-    def _may_corrupt(self, process: Process, group: int, row_key: RowKey) -> bool:
-        """Return true if enough intact replicas would remain after corrupting this row.
-
-        It does not matter whether another replica has the row, because every acknowledged write is
-        on a write quorum of replicas.
-        """
-        replicas, corrupt_max = (
-            self._placement.replicas(group),
-            self._placement.corrupt_replicas_max(group),
-        )
-        others = [p for p in self._processes if p is not process and p.name in replicas]
-        return (
-            sum(p.disk.is_corrupt(row_key) or may_have_lost_data(p) for p in others) < corrupt_max
-        )
 
 
 def _span_us(random: Random, mean_ms: int, span_us_max: int) -> int:

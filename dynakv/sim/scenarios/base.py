@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from dynakv.core.record import Record
+from dynakv.core.store.metadata import RECOVERING, group_entries
 from dynakv.core.topology.layout import KeyspaceSettings, Member, Mode, NodeId, encode, first_layout
 from dynakv.errors import PeerError
 from dynakv.node.messages.peer import FailureReason
@@ -22,6 +23,7 @@ from dynakv.sim.env.time import SECOND, EventQueue, MachineClock
 from dynakv.sim.env.trace import Trace
 from dynakv.sim.faults.injector import FaultInjector
 
+RECOVERED_S_MAX = 30  # time limit for the nodes to recover lost data after the faults have ended
 OK_SHARE_MIN = 0.15  # if a smaller share of the operations succeeds, the simulation proves nothing
 
 
@@ -120,6 +122,18 @@ class Simulation:
         self._run_for(SECOND)
         return self.events.now_us + self.params.seconds * SECOND
 
+    def _wait_until_recovered(self) -> None:
+        """Check that no node stays in recovery, in any leaderless or Raft group."""
+        end_us = self.events.now_us + RECOVERED_S_MAX * SECOND
+        while recovering := {p.name: groups for p in self.processes if (groups := _recovering(p))}:
+            if self.events.now_us >= end_us:
+                raise Violation(
+                    "recovery",
+                    f"after {RECOVERED_S_MAX} s without faults, these nodes are still recovering"
+                    f" shard groups, given as (keyspace ID, group): {recovering}",
+                )
+            self._run_for(SECOND // 2)
+
     def _restart_all(self) -> None:
         """Restart all nodes, so that the next reads come from their disks."""
         for process in self.processes:
@@ -151,7 +165,7 @@ class Simulation:
             rule=violation.rule if violation else "",
             last_lines=list(self.trace.last),
             counts=dict(counts),
-            faults=faults,
+            faults=faults | {"salvages": self.faults.corruptions.salvages},
             network=dict(self.network.counts),
             virtual_s=self.events.now_us / SECOND,
             log_events=log_events,
@@ -168,6 +182,13 @@ def run_simulation(simulation: Simulation) -> SimResult:
         # The codec rejected a frame. All nodes run the same code, so the sender has a bug.
         return simulation.result(Violation("valid frames", str(error)))
     return simulation.result(None)
+
+
+def _recovering(process: Process) -> list[tuple[int, int]]:
+    groups = [entry[:2] for entry in group_entries(process.disk.metadata, RECOVERING)]
+    if process.node is not None:
+        groups += [*process.node.context.store.recovering, *process.node.raft.host.recovering()]
+    return sorted(set(groups))
 
 
 def _ignore_records(_: str, records: list[Record]) -> None:

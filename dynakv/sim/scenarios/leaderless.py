@@ -5,7 +5,7 @@ these steps, whose order matters:
 
 1. All faults are healed, and requests in flight finish.
 2. The replicas must converge without any client request: equal rows, equal Merkle trees, and no
-   corrupt rows.
+   group in recovery.
 3. Every key is read at consistency level `all`, while the caches are warm.
 4. All nodes restart and every key is read again, now from the disks.
 5. The rows are compared once more, and each Merkle tree is compared with the rows on its disk.
@@ -97,6 +97,7 @@ class LeaderlessSimulation(Simulation):
         self._run_with_faults()
         self._heal()
         self._converge()
+        self._wait_until_recovered()
         self._read_everything("warm")
         self._restart_all()
         self._read_everything("cold")
@@ -241,9 +242,7 @@ class LeaderlessSimulation(Simulation):
                 _unless_purgeable(process.disk.rows.get(row_key), watermark) for process in replicas
             ]
             first = rows[0]
-            if any(row != first for row in rows) or any(
-                p.disk.is_corrupt(row_key) for p in replicas
-            ):
+            if any(row != first for row in rows):
                 texts = [f"{p.name}: {record_text(r)}" for p, r in zip(replicas, rows, strict=True)]
                 raise Violation("L2", f"replicas of {key!r} differ:\n    " + "\n    ".join(texts))
             if first is not None:

@@ -2,9 +2,9 @@
 
 A simulation runs load under faults, and checks Raft's safety properties after every event. After
 the faults have ended, every Raft group must elect a leader within ten election timeouts, every node
-must serve requests, and all replicas must apply the same log entries. The history of each key must
-be linearizable. A read that accepts stale data must not return a value that was overwritten longer
-ago than the read's maximum age.
+must serve requests, every damaged member must rejoin, and all replicas must apply the same log
+entries. The history of each key must be linearizable. A read that accepts stale data must not
+return a value that was overwritten longer ago than the read's maximum age.
 
 With `--ring`, nodes also join and leave. After the faults have ended, the ring changes must finish,
 the voters of each Raft group must be exactly its assigned replicas, and no other node may hold any
@@ -64,6 +64,7 @@ class RaftSimulation(Simulation):
         self._heal()
         self._serve_everywhere("warm")
         self._check_histories()
+        self._wait_until_recovered()
         self._wait_until_equal()
         self._restart_all()
         self._serve_everywhere("cold")

@@ -18,7 +18,7 @@ from dynakv.core.record import Record, Row, RowKey
 from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
-    strip_values,
+    strip_value,
 )
 from dynakv.errors import CorruptionError
 from dynakv.storage.sqlite.rows import INTEGER_COLUMNS_SQL, fetch
@@ -158,4 +158,4 @@ def _load_rows(
             rows[row_key] = None
             unread.append(row_key)
     rows.update(zip(unread, fetch(connection, unread), strict=True))
-    return dict(zip(rows, strip_values(rows.values()), strict=True)) if request.keys_only else rows
+    return {k: row and strip_value(row) for k, row in rows.items()} if request.keys_only else rows

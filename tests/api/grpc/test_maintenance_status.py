@@ -223,8 +223,6 @@ def test_inspect_reads_only_the_local_replica(run: Run) -> None:
             ReplicaReadResponse(None, [make_record(b"k", b"", NOW_MS + 1, 5, 6)]),
             pb.RECORD_STATE_VALUE,
         ),
-        (ReplicaReadResponse([KeyStatus.CORRUPT], [None]), pb.RECORD_STATE_CORRUPT),
-        (ReplicaReadResponse([KeyStatus.CORRUPT_REPAIRABLE], [None]), pb.RECORD_STATE_CORRUPT),
     ],
 )
 def test_inspect_distinguishes_the_record_states(run: Run, reply: PeerResponse, state: int) -> None:

@@ -31,9 +31,9 @@ class FakeAdmin(FakeNodeHandle):
         self.repairs.append((keyspace_id, group))
         return [4, 5]
 
-    def accept_data_loss(self, keyspace_id: int | None) -> tuple[int, int]:
+    def accept_data_loss(self, keyspace_id: int | None) -> int:
         self.repairs.append((keyspace_id, None))
-        return 37, 2
+        return 37
 
     def pause_repair(self, *, paused: bool) -> None:
         self.paused = paused
@@ -99,7 +99,7 @@ def test_a_loss_is_accepted_in_all_keyspaces_or_in_one() -> None:
     keyspace_id = int(node.the_layout.keyspaces[0].keyspace_id)
     for request in (pb.AcceptDataLossRequest(), pb.AcceptDataLossRequest(keyspace="default")):
         response = asyncio.run(tasks.accept_data_loss(request, None))
-        assert (response.node_id, response.groups, response.corrupt_rows) == ("n1", 37, 2)
+        assert (response.node_id, response.groups) == ("n1", 37)
     assert node.repairs == [(None, None), (keyspace_id, None)]
     with pytest.raises(UsageError, match="keyspace 'x' does not exist"):
         asyncio.run(tasks.accept_data_loss(pb.AcceptDataLossRequest(keyspace="x"), None))

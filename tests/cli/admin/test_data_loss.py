@@ -29,25 +29,6 @@ def test_the_loss_of_recovering_groups_is_described_and_accepted_only_with_yes(
     assert "n2: now serving reads for 37 shard groups" in capsys.readouterr().err
 
 
-def test_the_loss_of_corrupt_rows_is_described_and_accepted_only_with_yes(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    with cluster(1) as nodes:
-        nodes[0].corrupt_rows = 1
-        args = ["--node", "n1", "-e", nodes[0].address]
-        assert run(*args) == 64
-        stderr = capsys.readouterr().err
-        assert "Node n1 has 1 corrupt row.\nIf you accept the loss in all keyspaces" in stderr
-        assert "counts as never written" in stderr
-        assert "recovering" not in stderr
-        assert nodes[0].accepted == []
-        assert run(*args, "--yes") == 0
-        assert nodes[0].accepted == [""]
-    stderr = capsys.readouterr().err
-    assert "n1: 1 corrupt row will be repaired within minutes" in stderr
-    assert "shard groups" not in stderr
-
-
 def test_a_healthy_node_has_nothing_to_accept(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -55,7 +36,7 @@ def test_a_healthy_node_has_nothing_to_accept(
         for extra_args in ([], ["--yes"]):
             assert run("--node", "n2", "-e", nodes[0].address, *extra_args) == 0
             stderr = capsys.readouterr().err
-            assert stderr == "n2 is not recovering and has no corrupt rows: nothing to accept\n"
+            assert stderr == "n2 is not recovering: nothing to accept\n"
         assert nodes[1].accepted == []
 
 

@@ -25,7 +25,6 @@ def record(time: int = TIME, writer: int = 1, **fields: int) -> pb.InspectKeyRes
 
 
 ABSENT = pb.InspectKeyResponse(state=pb.RECORD_STATE_ABSENT)
-CORRUPT = pb.InspectKeyResponse(state=pb.RECORD_STATE_CORRUPT)
 
 
 def report_for(*responses: pb.InspectKeyResponse | str) -> KeyReport:
@@ -105,10 +104,10 @@ def test_the_same_stamp_with_different_content_is_a_conflict() -> None:
     assert result.exit_code == 2
 
 
-def test_corrupt_and_unreachable_replicas_are_distinguished() -> None:
-    result = report_for(record(), CORRUPT, "no connection")
-    assert states(result) == {"n1": "newest", "n2": "corrupt", "n3": "unreachable"}
-    assert "corrupt: n2; unreachable: n3" in result.summary
+def test_unreachable_replicas_are_reported() -> None:
+    result = report_for(record(), record(), "no connection")
+    assert states(result) == {"n1": "newest", "n2": "newest", "n3": "unreachable"}
+    assert "unreachable: n3" in result.summary
     assert result.exit_code == 2
 
 

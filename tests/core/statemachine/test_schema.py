@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynakv.core.raft.messages import ConfState, Entry, EntryType, MemberId
-from dynakv.core.record import CORRUPT, is_intact
+from dynakv.core.record import is_intact
 from dynakv.core.statemachine.schema import (
     GroupState,
     data_keyspace,
@@ -63,7 +63,6 @@ def test_log_row_keys_cover_an_inclusive_range() -> None:
     assert log_row_keys(1, 5, 3, 2) == []
 
 
-def test_only_an_intact_row_has_a_value() -> None:
+def test_only_an_existing_row_has_a_value() -> None:
     assert row_value(session_to_row(7, b"s")) == b"s"
-    assert row_value(CORRUPT) is None
     assert row_value(None) is None

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.raft.messages import ConfState, Entry, MemberId
-from dynakv.core.record import CORRUPT, Record, Row, RowKey, make_record
+from dynakv.core.record import Record, Row, RowKey, make_record
 from dynakv.core.statemachine.commands import (
     Append,
     Applied,
@@ -199,30 +199,6 @@ def test_groups_and_generations_are_stored_separately() -> None:
     assert disk.value(b"k", group=1) is None
 
 
-def test_a_corrupt_row_fails_only_the_write_of_its_own_group() -> None:
-    disk = Disk()
-    disk.rows[KS, 0, b"k"] = CORRUPT
-    put = (command(Append(b"k", b"0")),)
-    bad, good = disk.write(
-        GroupWrite(KS, 0, state(1), (Entry(1, 2),), commands=put),
-        GroupWrite(KS, 1, state(1), commands=put),
-    )
-    assert bad.corrupt_key == b"k"
-    assert (state_keyspace(KS), 0, STATE_KEY) not in disk.rows
-    assert log_row_keys(KS, 0, 2, 2)[0] not in disk.rows
-    assert good.corrupt_key is None
-    assert disk.value(b"k", group=1) == b"0"
-
-
-def test_a_corrupt_session_row_is_reported() -> None:
-    disk = Disk()
-    disk.rows[session_keyspace(KS, 0), 0, number_key(3)] = CORRUPT
-    (written,) = disk.write(
-        GroupWrite(KS, 0, state(1), commands=(command(Put(b"k", b"v"), sequence=1),))
-    )
-    assert written.corrupt_key == number_key(3)
-
-
 def test_the_values_that_commands_access_limit_the_size_of_a_transaction() -> None:
     """Run 40 commands of a few bytes each on 40 MiB of stored values."""
     disk = Disk()
@@ -322,13 +298,11 @@ def test_commands_applied_before_a_crash_are_skipped_even_if_their_session_expir
     assert disk.value(b"k") == b"new"
 
 
-def test_a_blind_write_replaces_a_corrupt_row_unless_a_snapshot_needs_the_old_row() -> None:
+def test_a_blind_write_reads_no_row_unless_a_snapshot_needs_the_old_one() -> None:
     disk = Disk()
     blind = RaftCommand(NOW, 1, (Put(b"k", b"v"),), return_previous=False)
     write = GroupWrite(KS, 0, uninitialized_state(1, ME), commands=(blind,))
-    disk.rows[KS, 0, b"k"] = CORRUPT
-    assert disk.write(replace(write, return_old_rows=True))[0].corrupt_key == b"k"
     assert not operations.read_set([RaftWrite([write])])
-    assert disk.write(write)[0].corrupt_key is None
+    disk.write(write)
     (shown,) = disk.write(replace(write, return_old_rows=True))
     assert shown.rows_before == {b"k": make_record(b"k", b"v", 0, NOW, 1)}

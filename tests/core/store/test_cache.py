@@ -7,7 +7,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dynakv import limits
-from dynakv.core.record import CORRUPT, Record, Row, make_expiry_record, make_record, merge
+from dynakv.core.record import Record, Row, make_expiry_record, make_record, merge
 from dynakv.core.store import cache as store_cache
 from dynakv.core.store.cache import ENTRY_OVERHEAD_BYTES, ENTRY_SIZE_DIVISOR, MISS, RecordCache
 
@@ -60,7 +60,7 @@ def test_a_read_that_a_write_overtook_is_not_cached_even_if_the_write_was_evicte
 def test_a_read_started_after_a_write_is_cached_while_an_older_read_is_in_flight() -> None:
     cache = RecordCache(LARGE)
     old = cache.begin_read()
-    cache.apply_write(KS, b"k", CORRUPT)
+    cache.apply_write(KS, b"k", None)
     new = cache.begin_read()
     cache.fill(new, KS, b"k", version(1))
     assert cache.get(KS, b"k") == version(1)
@@ -117,19 +117,6 @@ def test_an_earlier_read_does_not_restore_an_invalidated_key() -> None:
     assert cache.get(KS, b"k") is MISS
 
 
-@pytest.mark.parametrize("known", [version(1), None])
-def test_a_corrupt_row_is_not_cached_and_evicts_the_entry(known: Record | None) -> None:
-    cache = RecordCache(LARGE)
-    ticket = cache.begin_read()
-    cache.fill(ticket, KS, b"k", known)
-    cache.fill(ticket, KS, b"k", CORRUPT)
-    assert cache.get(KS, b"k") is MISS
-    cache.fill(ticket, KS, b"k", known)
-    cache.apply_write(KS, b"k", CORRUPT)
-    assert cache.get(KS, b"k") is MISS
-    assert cache.bytes_used == 0
-
-
 def test_unused_entries_are_evicted_before_used_ones() -> None:
     cache = RecordCache(8 * (ENTRY_OVERHEAD_BYTES + 2))
     for i in range(9):  # The last write clears the marks of the others.
@@ -173,7 +160,7 @@ def test_write_tracking_during_slow_reads_is_bounded_and_cleared_afterwards() ->
     cache = RecordCache(LARGE)
     slow = cache.begin_read()
     for i in range(limits.storage.CACHE_WRITTEN_KEYS_MAX + 10):
-        cache.apply_write(KS, b"%d" % i, CORRUPT)
+        cache.apply_write(KS, b"%d" % i, None)
     assert len(cache._written) <= limits.storage.CACHE_WRITTEN_KEYS_MAX
     late = cache.begin_read()
     cache.fill(slow, KS, b"k", version(1))  # The ticket is too old, so the row is not cached.

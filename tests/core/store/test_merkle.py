@@ -7,7 +7,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynakv.core.record import (
-    CORRUPT,
     Record,
     Row,
     compute_checksum,
@@ -159,17 +158,6 @@ def test_a_tree_is_unknown_after_a_restart_with_data_and_writes_do_not_change_th
     assert replica.trees.leaves(KS, GROUP) is None
 
 
-@pytest.mark.parametrize("after", [CORRUPT, make_record(b"k", b"repaired", 0, 2, 1)])
-def test_a_corrupt_row_makes_its_tree_unknown(after: Row) -> None:
-    replica = Replica()
-    replica.write(make_record(b"k", b"v", 0, 1, 1))
-    replica.trees.update(KS, GROUP, b"k", CORRUPT, after)
-    assert not replica.trees.is_known(KS, GROUP)
-    replica.write(make_record(b"other", b"v", 0, 1, 1))
-    assert not replica.trees.is_known(KS, GROUP)
-    assert replica.trees.is_known(KS, GROUP + 1)
-
-
 def test_invalidating_a_tree_makes_it_unknown_and_aborts_its_rebuild() -> None:
     trees = MerkleTrees(empty=True)
     trees.begin_rebuild(KS, GROUP)
@@ -184,7 +172,7 @@ def test_an_invalidated_tree_is_reported_once() -> None:
     replica = Replica()
     replica.write(make_record(b"k", b"v", 0, 1, 1))
     assert replica.trees.take_invalidated() == []
-    replica.trees.update(KS, GROUP, b"k", CORRUPT, CORRUPT)
+    replica.trees.invalidate(KS, GROUP)
     replica.trees.invalidate(KS, GROUP + 1)
     assert replica.trees.take_invalidated() == [(KS, GROUP), (KS, GROUP + 1)]
     assert replica.trees.take_invalidated() == []
@@ -236,33 +224,11 @@ def test_a_rebuild_of_a_known_group_counts_drift_and_corrects_it() -> None:
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
 
 
-def test_a_corrupt_row_found_by_a_rebuild_is_not_counted_as_drift() -> None:
-    replica = Replica()
-    replica.write(make_record(b"a", b"v", 0, 1, 1))
-    replica.rows[b"a"] = CORRUPT
-    rebuild(replica, 2)
-    assert replica.trees.drifts == 0
-    assert replica.trees.leaves(KS, GROUP) == [0] * LEAVES
-
-
 def test_a_known_group_stays_in_use_while_it_is_rebuilt() -> None:
     replica = Replica()
     replica.trees.begin_rebuild(KS, GROUP)
     replica.write(make_record(b"a", b"v", 0, 1, 1))
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
-
-
-def test_a_rebuild_skips_a_scanned_corrupt_row_and_aborts_if_that_row_changes() -> None:
-    replica = Replica(empty=False)
-    replica.write(make_record(b"a", b"v", 0, 1, 1))
-    replica.rows[b"b"] = CORRUPT
-    rebuild(replica, 5)
-    assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
-    replica.trees.begin_rebuild(KS, GROUP)
-    assert replica.trees.add_page(KS, GROUP, replica.rows, None)
-    replica.trees.update(KS, GROUP, b"b", CORRUPT, make_record(b"b", b"repaired", 0, 2, 1))
-    assert not replica.trees.finish_rebuild(KS, GROUP)
-    assert not replica.trees.is_known(KS, GROUP)
 
 
 @given(

@@ -6,8 +6,6 @@ from hypothesis import strategies as st
 
 from dynakv import limits
 from dynakv.core.record import (
-    CORRUPT,
-    Corrupt,
     Record,
     Row,
     RowKey,
@@ -72,16 +70,14 @@ keys = st.sampled_from([b"a", b"b", b"c"])
 times = st.integers(0, 4)
 records = st.builds(record, keys, st.sampled_from([None, b"x", b"y"]), times, times, times)
 merges = st.builds(
-    lambda keyspace, placed, overwrite_corrupt, fenced: MergeRecords(
+    lambda keyspace, placed, fenced: MergeRecords(
         keyspace,
         [group for group, _, _ in placed],
         [r for _, r, _ in placed],
-        overwrite_corrupt,
         [fence for _, _, fence in placed] if fenced else None,
     ),
     st.integers(1, 2),
     st.lists(st.tuples(st.integers(0, 1), records, times), max_size=5),
-    st.booleans(),
     st.booleans(),
 )
 purges = st.builds(
@@ -111,8 +107,7 @@ def tables(draw: st.DrawFn) -> Rows:
     for place in draw(st.lists(row_key, unique=True, max_size=8)):
         row = draw(records.map(lambda r: record(b"", r.value, r.value_time, 0, r.expiry_time)))
         full = record(place[2], row.value, row.value_time, 0, row.expiry_time)
-        choices: list[Row] = [full, full, CORRUPT]
-        rows[place] = draw(st.sampled_from(choices))
+        rows[place] = full
     return rows
 
 
@@ -146,8 +141,6 @@ def model(batch: list[WriteOperation], table: Rows) -> tuple[Rows, list[WriteOpe
             incoming = without_fenced(full, fence)
             if incoming is None:
                 new: Row = old
-            elif isinstance(old, Corrupt):
-                new = incoming if operation.overwrite_corrupt else CORRUPT
             else:
                 new = incoming if old is None else merge(old, incoming)
             if new is not None:
@@ -166,7 +159,7 @@ def model_purge(operation: PurgeRecords, table: Rows) -> PurgeRecordsResult:
         old = table.get((operation.keyspace, group, key))
         same = isinstance(old, Record) and old.checksum == checksum
         gone = table.pop((operation.keyspace, group, key)) if same else None
-        reply.rows.extend(strip_values([gone]))  # type: ignore[arg-type]
+        reply.rows.append(gone and strip_values([gone])[0])
         reply.value_bytes.append(len(gone.value or b"") if isinstance(gone, Record) else 0)
     return reply
 
@@ -242,38 +235,6 @@ def test_the_same_key_in_another_keyspace_or_group_is_a_separate_row() -> None:
     assert writes == {(1, 0, b"k"): one, (1, 1, b"k"): two, (2, 0, b"k"): two}
 
 
-def test_an_ordinary_write_does_not_overwrite_a_corrupt_row() -> None:
-    incoming = make_record(b"k", b"new", 0, 9, 1)
-    writes, replies = apply([MergeRecords(7, [3], [incoming])], {(7, 3, b"k"): CORRUPT})
-    assert writes == {}
-    assert replies == [MergeRecordsResult([CORRUPT], [CORRUPT])]
-
-
-def test_a_repair_replaces_a_corrupt_row_and_later_writes_merge_with_it() -> None:
-    repair = make_record(b"k", b"repaired", 5000, 9, 1)
-    new_expiry = make_expiry_record(b"k", 9000, 10, 1)
-    batch = [
-        MergeRecords(7, [3], [repair], overwrite_corrupt=True),
-        MergeRecords(7, [3], [new_expiry]),
-    ]
-    writes, replies = apply(batch, {(7, 3, b"k"): CORRUPT})
-    both = merge(repair, new_expiry)
-    assert writes == {(7, 3, b"k"): both}
-    assert replies == [
-        MergeRecordsResult([CORRUPT], [repair]),
-        MergeRecordsResult([repair], [both]),
-    ]
-
-
-def test_a_repair_does_not_replace_a_newer_intact_row() -> None:
-    newer = make_record(b"k", b"newer", 0, 9, 1)
-    older = make_record(b"k", b"older", 0, 8, 1)
-    writes, _ = apply(
-        [MergeRecords(7, [3], [older], overwrite_corrupt=True)], {(7, 3, b"k"): newer}
-    )
-    assert writes == {}
-
-
 def test_the_read_set_names_each_row_once_in_first_use_order() -> None:
     a, b = make_record(b"a", b"", 0, 1, 1), make_record(b"b", b"", 0, 1, 1)
     batch: list[WriteOperation] = [
@@ -289,7 +250,6 @@ def test_a_row_that_changed_since_it_was_read_is_not_purged() -> None:
     purge = PurgeRecords(7, [3], [b"k"], [seen.checksum])
     row_key = (7, 3, b"k")
     assert apply([purge], {row_key: newer}) == ({}, [PurgeRecordsResult([None], [0])])
-    assert apply([purge], {row_key: CORRUPT}) == ({}, [PurgeRecordsResult([None], [0])])
     assert apply([purge], {row_key: seen}) == ({row_key: None}, [PurgeRecordsResult([seen], [0])])
     both: list[WriteOperation] = [MergeRecords(7, [3], [newer]), purge]
     assert apply(both, {row_key: seen})[0] == {row_key: newer}
@@ -315,8 +275,8 @@ def test_a_merge_stops_when_the_replaced_values_reach_the_byte_limit() -> None:
     writes, replies = apply(batch, rows)
     assert writes == {(7, 0, record.key): record for record in new}
     assert replies == [
-        MergeRecordsResult(strip_values(old[:2]), [*new[:2]], 2 * size),
-        MergeRecordsResult(strip_values(old[2:]), [*new[2:]], size),
+        MergeRecordsResult([*strip_values(old[:2])], [*new[:2]], 2 * size),
+        MergeRecordsResult([*strip_values(old[2:])], [*new[2:]], size),
     ]
 
 
@@ -342,10 +302,10 @@ def test_the_last_write_of_a_metadata_entry_wins() -> None:
 
 def test_strip_values_removes_only_the_value() -> None:
     full, gone = make_record(b"k", b"value", 7, 1, 1), make_record(b"k", None, 0, 1, 1)
-    stripped, *others = strip_values([full, gone, CORRUPT, None])
+    stripped, *others = strip_values([full, gone])
     assert isinstance(stripped, Record)
     assert (stripped.value, stripped.checksum) == (b"", full.checksum)
-    assert others == [gone, CORRUPT, None]
+    assert others == [gone]
 
 
 def test_the_rows_and_bytes_of_each_operation_are_counted() -> None:

@@ -448,14 +448,13 @@ def test_reads_never_go_backwards_with_many_seeds(scenario: str) -> None:
         assert play(scenario, seed).newest.change is None
 
 
-def test_a_group_of_two_does_not_move_while_a_replica_has_corrupt_rows() -> None:
-    """Only the other replica can repair those rows."""
+def test_a_group_of_two_does_not_move_while_a_replica_is_recovering() -> None:
+    """Only the other replica can repair it. A recovering node reports an older layout."""
     layout = changed(layout_of("ab", replicas=2), Replace(NodeId("b"), member("c")))
     seen = all_ready(layout)
-    group_id = (int(layout.keyspaces[0].keyspace_id), 0)
-    corrupt = replace(seen, corrupt={group_id: frozenset({NodeId("a")})})
+    recovering = replace(seen, has_layout=seen.has_layout - {NodeId("a")})
     first = transition.advance_change(layout, seen)
     assert first is not None
     assert first.keyspaces[0].transitions
-    waits = transition.advance_change(layout, corrupt)
+    waits = transition.advance_change(layout, recovering)
     assert waits is None or not waits.keyspaces[0].transitions

@@ -23,7 +23,6 @@ from dynakv.node.messages.replica import (
     ReplicaReadResponse,
     ReplicaWriteRequest,
 )
-from dynakv.node.state.corrupt_rows import CorruptRows
 from tests.support.cluster import (
     Cluster,
     bytes_referenced_by,
@@ -135,31 +134,19 @@ def test_a_late_digest_of_a_newer_record_still_triggers_repair() -> None:
     assert set(values(cluster, b"k").values()) == {b"new"}
 
 
-def test_another_replica_sends_the_value_if_the_local_row_is_corrupt() -> None:
+def test_another_replica_sends_the_value_if_the_local_replica_is_recovering() -> None:
     cluster = warm_cluster(config=ALWAYS_DIGEST)
     cluster.put(b"k", b"good", w=3)
-    cluster.corrupt_row("n1", b"k")
+    cluster.lose_row("n1", b"k")
     sizes = record_response_sizes(cluster)
     assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"good"
     assert sizes == [8, 4, 4]  # The first remote replica was sent a digest request.
 
 
-def test_the_full_record_is_fetched_to_repair_a_corrupt_row() -> None:
-    # The delay is long enough that the background repair does not interfere.
-    cluster = warm_cluster(config={**ALWAYS_DIGEST, "corruption_repair_delay_ms": 60_000})
-    cluster.put(b"k", b"good", w=3)
-    cluster.corrupt_row("n1", b"k")
-    cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
-    assert set(values(cluster, b"k").values()) != {b"good"}
-    cluster.nodes["n1"].context.store.corrupt_rows = CorruptRows(0)
-    cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
-    assert set(values(cluster, b"k").values()) == {b"good"}
-
-
 def newer_on_n2(*keys: bytes) -> Cluster:
     """Return a cluster in which only n2 has new values for the keys.
 
-    On n1, the row of the first key is corrupt.
+    On n1, the group of the first key is recovering.
     """
     cluster = warm_cluster(config={**ALWAYS_DIGEST, "cache_bytes_max": 0})
     for key in keys:
@@ -169,7 +156,7 @@ def newer_on_n2(*keys: bytes) -> Cluster:
     for key in keys:
         cluster.put(key, b"new " + key, at="n2", w=1)
     cluster.failing.clear()
-    cluster.corrupt_row("n1", keys[0])
+    cluster.lose_row("n1", keys[0])
     cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # Makes n1 choose n2 first.
     return cluster
 

@@ -151,11 +151,9 @@ def test_disk_problems_are_temporary_errors() -> None:
     cluster.put(b"k", b"old")
     cluster.nodes["n1"].set_disk_usage(DiskUsage.FULL)
     cluster.nodes["n2"].set_disk_backlogged(backlogged=True)
-    cluster.corrupt_row("n3", b"k")
     for node, kind, word in [
         ("n1", ErrorKind.UNAVAILABLE, "full"),
         ("n2", ErrorKind.EXHAUSTED, "overloaded"),
-        ("n3", ErrorKind.UNAVAILABLE, "corrupt"),
     ]:
         failure = failure_of(replicate(cluster, b"v", at=node))
         assert (failure.kind, word in failure.reason) == (kind, True)

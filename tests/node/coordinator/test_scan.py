@@ -316,21 +316,23 @@ def test_a_list_fails_if_any_group_has_too_few_replicas() -> None:
     )
 
 
-def test_a_page_with_a_corrupt_row_is_served_by_another_replica() -> None:
+def test_a_page_of_a_recovering_group_is_served_by_another_replica() -> None:
     for node in ("n1", "n2", "n3"):
         cluster, names = cluster_with_keys(20, nodes=3)
         cluster.pass_ms(100)
-        cluster.corrupt_row(node, names[7])
+        cluster.lose_row(node, names[7])
         listed = page(cluster)
         assert keys_of(listed) == names
         assert listed.records[7].value == b"v7"
 
 
-def test_corrupt_rows_on_two_replicas_fail_the_list() -> None:
+def test_two_recovering_replicas_fail_the_list_with_advice() -> None:
     cluster, names = cluster_with_keys(20, nodes=3)
-    cluster.corrupt_row("n1", names[3])
-    cluster.corrupt_row("n2", names[9])
-    assert failure_of(cluster.request(ListRequest("default"))).kind is ErrorKind.UNAVAILABLE
+    cluster.lose_row("n1", names[3])
+    cluster.lose_row("n2", names[3])
+    failure = failure_of(cluster.request(ListRequest("default")))
+    assert failure.kind is ErrorKind.UNAVAILABLE
+    assert "accept-data-loss --node n1" in failure.reason
 
 
 def alter_records(change: Callable[[Record], Record], node: str) -> Callable[[str, object], object]:

@@ -1,6 +1,5 @@
 """Tests for the three outcomes of a quorum write: acknowledged, refused and unknown."""
 
-from dynakv.core.record import CORRUPT
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
@@ -204,20 +203,6 @@ def test_the_third_acknowledgement_causes_no_second_response() -> None:
     cluster.release("n3")
     cluster.pass_ms(2500)
     assert len(cluster.responses_to(call_id)) == 1
-
-
-def test_a_replica_with_a_corrupt_row_does_not_count() -> None:
-    cluster = warm_cluster(config={"cache_bytes_max": 0})
-    cluster.put(b"k", b"old")
-    cluster.corrupt_row("n2", b"k")
-    cluster.hold("n3", ReplicaWriteRequest)
-    call_id = cluster.submit(PutRequest("default", [b"k"], [b"new"]))
-    cluster.run()
-    assert cluster.responses_to(call_id) == []
-    cluster.release("n3")
-    assert put_response_of(cluster.responses_to(call_id)).entries == [0]
-    disk = cluster.disks["n2"]
-    assert [disk.row(row_id) for row_id in disk.rows if row_id[2] == b"k"] == [CORRUPT]
 
 
 # --- many keys -------------------------------------------------------------------------------

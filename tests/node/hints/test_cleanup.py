@@ -1,14 +1,10 @@
 """Tests for removing the hints of dropped keyspaces and removed members."""
 
 import pytest
-from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import (
-    Record,
-)
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import PurgeRecords, RemoveRows
+from dynakv.core.store.operations import RemoveRows
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.client import PutRequest
 from tests.support.cluster import Cluster
@@ -71,20 +67,6 @@ def test_the_cleanup_resumes_after_a_restart() -> None:
     cluster.pass_ms(8 * SECOND)
     assert cluster.hints("n1", "n3") == {}
     assert cleanup_entries(cluster) == []
-
-
-def test_the_cleanup_also_removes_corrupt_hints() -> None:
-    cluster = cluster_with_hints("n3", keys=10)
-    disk = cluster.disks["n1"]
-    row_id = next(w for w in disk.rows if w[0] != cluster.keyspace_id and w[2] == b"key3")
-    row = disk.rows[row_id]
-    assert isinstance(row, Record)
-    disk.rows[row_id] = replace(row, value=b"x")
-    drop_keyspace(cluster)
-    cluster.pass_ms(8 * SECOND)
-    assert cluster.hints("n1", "n3") == {}
-    drops = [request for _, request in cluster.sent if isinstance(request.message, PurgeRecords)]
-    assert len(drops) < 40
 
 
 def test_the_cleanup_continues_after_an_empty_page(monkeypatch: pytest.MonkeyPatch) -> None:

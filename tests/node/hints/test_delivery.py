@@ -58,7 +58,7 @@ def test_a_hint_is_sent_as_an_ordinary_write_without_watermarks() -> None:
     cluster.unreachable.clear()
     cluster.pass_ms(4 * SECOND)
     (save,) = pages(cluster)
-    assert (save.watermarks, save.repairs_corruption, save.previous) == (None, False, False)
+    assert (save.watermarks, save.previous) == (None, False)
     assert save.keyspace == cluster.keyspace_id
 
 
@@ -144,7 +144,6 @@ def test_a_hint_is_removed_after_a_final_status(status: KeyStatus) -> None:
     "status",
     [
         KeyStatus.TIMESTAMP_IN_FUTURE,
-        KeyStatus.CORRUPT,
         KeyStatus.RECOVERING,
         KeyStatus.CHECKSUM_MISMATCH,
     ],
@@ -277,7 +276,7 @@ def test_no_hint_expires_while_the_clock_is_out_of_sync() -> None:
     assert len(cluster.hints("n1", "n3")) == 5
 
 
-def test_a_corrupt_hint_is_replaced_by_anti_entropy_and_the_others_are_delivered() -> None:
+def test_a_corrupt_hint_is_lost_and_the_others_are_delivered() -> None:
     cluster = cluster_with_hints("n3", keys=5)
     disk = cluster.disks["n1"]
     row_id = next(w for w in disk.rows if w[0] != cluster.keyspace_id and w[2] == b"key3")
@@ -289,20 +288,8 @@ def test_a_corrupt_hint_is_replaced_by_anti_entropy_and_the_others_are_delivered
     assert cluster.hints("n1", "n3") == {}
     assert set(values(cluster, b"key3")) == {"n1", "n2"}
     assert count_keys_on(cluster, "n3") == 4
-    assert drain_repair_queue(cluster) == ["n3"]
-    assert cluster.nodes["n1"].hints.pending() == []
-
-
-def test_corrupt_hints_leave_the_statistics_once_they_are_removed() -> None:
-    cluster = cluster_with_hints("n3", keys=5)
-    disk = cluster.disks["n1"]
-    for row_id, row in list(disk.rows.items()):
-        if row_id[0] != cluster.keyspace_id and isinstance(row, Record) and row.value == b"v":
-            disk.rows[row_id] = replace(row, value=b"x")
-    cluster.unreachable.clear()
-    while cluster.hints("n1", "n3"):
-        cluster.pass_ms(10)
-    cluster.pass_ms(3 * cluster.nodes["n1"].context.config.hint_pause_ms)
+    assert cluster.salvages == ["n1"]
+    assert not cluster.nodes["n1"].context.store.recovering
     assert cluster.nodes["n1"].hints.pending() == []
 
 

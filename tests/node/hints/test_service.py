@@ -80,7 +80,6 @@ def test_every_error_except_not_replica_and_gc_fenced_creates_a_hint() -> None:
     for status in (
         KeyStatus.TIMESTAMP_IN_FUTURE,
         KeyStatus.CHECKSUM_MISMATCH,
-        KeyStatus.CORRUPT,
         KeyStatus.RECOVERING,
     ):
         cluster = cluster_returning_status("n3", status)
@@ -200,7 +199,7 @@ def test_one_hint_transaction_is_in_flight_at_a_time_and_the_rest_is_buffered() 
 def test_a_write_missed_by_the_local_replica_queues_anti_entropy() -> None:
     cluster = cluster_with_hinting()
     cluster.put(b"k", b"old")
-    cluster.corrupt_row("n1", b"k")
+    cluster.nodes["n1"].set_disk_backlogged(backlogged=True)
     put_response_of(cluster.put(b"k", b"new"))
     assert sorted(drain_repair_queue(cluster)) == ["n2", "n3"]
     assert values(cluster, b"k")["n2"] == b"new"
@@ -258,19 +257,6 @@ def test_a_write_that_is_already_too_old_creates_no_hint() -> None:
     assert drain_repair_queue(cluster) == ["n3"]
 
 
-def test_a_hint_blocked_by_a_corrupt_one_is_replaced_by_anti_entropy() -> None:
-    cluster = cluster_failing_writes_to("n3", heartbeat_interval_ms=100_000)
-    cluster.hold("n3")
-    put_response_of(cluster.put(b"k", b"1"))
-    disk = cluster.disks["n1"]
-    (row_id,) = [w for w in disk.rows if w[2] == b"k" and w[0] != cluster.keyspace_id]
-    row = disk.rows[row_id]
-    assert isinstance(row, Record)
-    disk.rows[row_id] = Record(b"k", b"2", *_fields(row))
-    put_response_of(cluster.put(b"k", b"3"))
-    assert drain_repair_queue(cluster) == ["n3"]
-
-
 # --- restarts --------------------------------------------------------------------------------
 
 
@@ -291,17 +277,6 @@ def test_existing_hints_are_counted_after_a_restart() -> None:
 
 def _record(cluster: Cluster, key: bytes) -> Record:
     return make_record(key, b"v", 0, cluster.nodes["n1"].context.clock.hlc.last, 1)
-
-
-def _fields(row: Record) -> tuple[int, int, int, int, int, int]:
-    return (
-        row.value_time,
-        row.value_writer,
-        row.expiry_ms,
-        row.expiry_time,
-        row.expiry_writer,
-        row.checksum,
-    )
 
 
 def _row_id(cluster: Cluster, key: bytes) -> tuple[int, int, bytes]:

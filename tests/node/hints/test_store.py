@@ -3,7 +3,6 @@
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import (
-    CORRUPT,
     make_expiry_record,
     make_record,
     make_value_record,
@@ -41,7 +40,7 @@ def test_the_age_of_a_hint_is_that_of_its_newest_register() -> None:
 def test_a_hint_counts_its_key_value_and_overhead_and_a_missing_row_counts_zero() -> None:
     assert hint_bytes(make_record(b"key", b"value", 0, 1, 1)) == 8 + limits.hints.ROW_OVERHEAD_BYTES
     assert hint_bytes(make_record(b"key", None, 0, 1, 1)) == 3 + limits.hints.ROW_OVERHEAD_BYTES
-    assert hint_bytes(None) == hint_bytes(CORRUPT) == 0
+    assert hint_bytes(None) == 0
 
 
 def test_a_target_sums_the_totals_of_its_stores() -> None:

@@ -2,10 +2,9 @@
 
 from dynakv import limits
 from dynakv.codec import frame as codec_frame
-from dynakv.core.record import make_record
 from dynakv.node.messages.client import ResponseBudget
 from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
-from dynakv.node.messages.replica import KeyStatus, ReplicaReadResponse, ReplicaWriteRequest
+from dynakv.node.messages.replica import KeyStatus, ReplicaReadResponse
 
 
 def test_a_value_that_does_not_fit_leaves_the_budget_to_smaller_values() -> None:
@@ -18,16 +17,6 @@ def test_a_value_that_does_not_fit_leaves_the_budget_to_smaller_values() -> None
 
 
 HEAD = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
-
-
-def test_the_corruption_repair_flag_survives_encoding() -> None:
-    record = make_record(b"k", b"v", 0, 1, 1)
-    for repairs in (True, False):
-        request = ReplicaWriteRequest(1, 1, [record], repairs_corruption=repairs)
-        frame = codec_frame.decode_frame(
-            codec_frame.encode_frame(HEAD, [codec_frame.encode_request(7, 100, request)])
-        )
-        assert frame.requests[0][1] == request
 
 
 def test_every_key_status_survives_encoding() -> None:

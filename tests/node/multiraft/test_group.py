@@ -177,18 +177,6 @@ def test_advancing_group_time_waits_for_a_no_op_command() -> None:
     assert statuses == [RaftResult.UNKNOWN]
 
 
-def test_a_member_fails_when_a_write_finds_a_corrupt_row() -> None:
-    harness = GroupHarness()
-    harness.become_leader()
-    harness.group.propose(command(1), harness.outcomes.append)
-    write = harness.write()
-    assert write is not None
-    harness.group.handle_write_result(GroupWriteResult(write.state, [], {}, b"k"), harness.send)
-    assert harness.outcomes == [RaftResult.UNKNOWN]
-    assert not harness.group.is_leader
-    assert harness.write() is None
-
-
 def test_the_rest_of_a_split_write_comes_before_any_other_write() -> None:
     harness = GroupHarness()
     harness.become_leader()

@@ -7,7 +7,6 @@ from dynakv import limits
 from dynakv.core.statemachine.write_batch import RaftWrite
 from dynakv.core.store.operations import ReadRecords
 from dynakv.node.messages.client import (
-    ErrorResponse,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -115,15 +114,15 @@ def test_a_replica_that_may_be_too_stale_forwards_the_read() -> None:
     assert nodes.requests_sent(ForwardReadRequest) == [(follower, nodes.leader(b"k"))]
 
 
-def test_a_corrupt_row_is_never_returned() -> None:
+def test_a_corrupt_row_on_the_leader_is_served_by_the_other_members() -> None:
     nodes = RaftNodes(config={"cache_bytes_max": 0})
     nodes.put(b"k", b"v")
     leader = nodes.leader(b"k")
     nodes.corrupt_row(leader, b"k")
-    call = nodes.submit(GetRequest("default", [b"k"]), leader)
-    nodes.pass_ms(2_500)
-    (part,) = nodes.responses_to(call)
-    assert isinstance(part, ErrorResponse)
+    nodes.submit(GetRequest("default", [b"k"]), leader)
+    nodes.pass_ms(4_000)
+    assert nodes.salvages == [leader]
+    assert nodes.value(b"k", at=leader) == b"v"
 
 
 def test_keys_expire_on_time_while_the_leaders_clock_is_wrong() -> None:

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.raft.messages import ConfState, MemberId, Snapshot
-from dynakv.core.record import CORRUPT, Record, Row, make_record
+from dynakv.core.record import Record, make_record
 from dynakv.core.statemachine.schema import GroupState, number_key, session_to_row
 from dynakv.core.store.operations import ScanRecordsResult
 from dynakv.node.multiraft.snapshot import (
@@ -26,7 +26,7 @@ def row(key: bytes, time: int) -> Record:
     return make_record(key, b"v%d" % time, 0, time, 1)
 
 
-def page_of(rows: dict[bytes, Row], after: bytes | None, count: int) -> ScanRecordsResult:
+def page_of(rows: dict[bytes, Record], after: bytes | None, count: int) -> ScanRecordsResult:
     keys = sorted(key for key in rows if after is None or key > after)
     sent = keys[:count]
     return ScanRecordsResult(
@@ -43,7 +43,7 @@ steps = st.lists(
 def test_the_chunks_together_hold_the_state_at_the_snapshots_index(
     begin: set[bytes], steps: list[tuple[bytes, str]], count: int
 ) -> None:
-    rows: dict[bytes, Row] = {key: row(key, 1) for key in sorted(begin)}
+    rows: dict[bytes, Record] = {key: row(key, 1) for key in sorted(begin)}
     first = dict(rows)
     outgoing = OutgoingSnapshot(5, 0, 0, 0)
     sent: list[Record] = []
@@ -106,10 +106,7 @@ def test_sessions_are_sent_after_the_records_and_end_the_snapshot() -> None:
     assert (outgoing.chunks_sent, outgoing.last_chunk) == (2, last)
 
 
-def test_a_corrupt_row_or_too_many_changed_rows_abort_a_snapshot() -> None:
-    assert (
-        OutgoingSnapshot(5, 0, 0, 0).build_chunk(ScanRecordsResult([b"k"], [CORRUPT], None)) is None
-    )
+def test_too_many_changed_rows_abort_a_snapshot() -> None:
     outgoing = OutgoingSnapshot(5, 0, 0, 0)
     big = make_record(b"k", b"x" * (8 << 20), 0, 1, 1)
     for i in range(limits.raft.SNAPSHOT_SHADOW_BYTES_MAX // (8 << 20)):
@@ -158,7 +155,7 @@ def test_a_snapshot_survives_writes_of_several_times_its_memory_limit() -> None:
     value = bytes(1 << 20)
     keys = [b"%04d" % i for i in range(4 * limits.raft.SNAPSHOT_SHADOW_BYTES_MAX // len(value))]
     first = {key: Record(key, value, 1, 1, 0, 1, 1, 0) for key in keys}
-    rows: dict[bytes, Row] = dict(first)
+    rows: dict[bytes, Record] = dict(first)
     outgoing = OutgoingSnapshot(5, 0, 0, 0)
     sent: list[Record] = []
     while outgoing.current_scan is outgoing.data:

@@ -14,20 +14,18 @@ from dynakv.node.messages.effects import STORE, SendRequest
 from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
 from dynakv.node.multiraft.snapshot import OutgoingSnapshot, create_snapshot
 from dynakv.node.multiraft.snapshot_transfer import SNAPSHOT_GONE, GenerationCleanup
-from tests.node.multiraft.membership.test_rejoin import wait_until_voter, wipe
 from tests.support.raft_cluster import RaftNodes
 
 KEYSPACE, OTHER = 1_001, 1_002
 
 
-def test_cleanup_deletes_all_rows_of_the_group_including_corrupt_ones() -> None:
+def test_cleanup_deletes_all_rows_of_the_group() -> None:
     nodes = RaftNodes()
     rows = nodes.disks["n1"].rows
     for place in (KEYSPACE, OTHER):
         for group in (0, 1):
             for i in range(300):
                 rows[place, group, b"%d" % i] = make_record(b"%d" % i, b"v", 0, 1, 1)
-    rows[KEYSPACE, 0, b"7"] = Record(b"7", b"w", 1, 1, 0, 1, 1, 99)
     done: list[int] = []
     cleanup = GenerationCleanup(nodes.nodes["n1"].context)
     cleanup.clear([KEYSPACE, OTHER], 0, lambda: done.append(1))
@@ -361,38 +359,6 @@ def test_chunks_are_served_only_to_the_recipient_and_for_the_right_index() -> No
     assert fetch(nodes, leader, "n9", first) == SNAPSHOT_GONE
     wrong = SnapshotChunkRequest(first.keyspace, first.group, first.index + 1, 0)
     assert fetch(nodes, leader, follower, wrong) == SNAPSHOT_GONE
-
-
-def test_a_corrupt_row_is_not_sent() -> None:
-    nodes, leader, follower, first = start_snapshot()
-    nodes.corrupt_row(leader, b"k")
-    assert fetch(nodes, leader, follower, first) == SNAPSHOT_GONE
-    assert nodes.member(leader, b"k").outgoing_snapshots == {}
-    assert not nodes.member(leader, b"k").paused
-
-
-def test_a_leader_with_a_corrupt_row_lets_another_member_send_the_snapshot() -> None:
-    nodes = RaftNodes(groups=1)
-    nodes.put(b"k", b"v")
-    nodes.pass_ms(3_000)
-    leader, lost = nodes.leader(b"k"), nodes.followers(b"k")[0]
-    nodes.corrupt_row(leader, b"k")
-    wipe(nodes, lost)
-    wait_until_voter(nodes, lost)
-
-
-def test_transfers_are_rate_limited_if_all_members_have_corrupt_rows() -> None:
-    nodes = RaftNodes(groups=1)
-    nodes.put(b"k", b"v")
-    nodes.pass_ms(3_000)
-    leader, (lost, other) = nodes.leader(b"k"), nodes.followers(b"k")
-    for name in (leader, other):
-        nodes.corrupt_row(name, b"k")
-    term = nodes.member(leader, b"k").raft.member.term
-    wipe(nodes, lost)
-    nodes.pass_ms(20_000)
-    assert nodes.member(leader, b"k").raft.member.term - term <= 12
-    nodes.put(b"other", b"v", at=leader)
 
 
 def test_the_group_resumes_after_a_chunk_is_read() -> None:

@@ -4,7 +4,6 @@ import pytest
 
 from dynakv.core.store.merkle import LEAVES
 from dynakv.core.store.operations import PutMetadata
-from dynakv.node.messages.client import GetRequest
 from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.repair.merkle_checkpoint import decode_checkpoint, encode_checkpoint
 from tests.support.cluster import Cluster
@@ -150,28 +149,6 @@ def test_a_group_with_an_unknown_tree_is_not_checkpointed() -> None:
     cluster.nodes["n1"].drain(lambda: None, cluster.now)
     cluster.run()
     assert checkpoint_key(cluster, GROUP) not in cluster.disks["n1"].metadata
-
-
-def test_no_checkpoint_hides_a_corrupt_row_after_a_restart() -> None:
-    cluster = Cluster(1, config={"merkle_checkpoint_delay_ms": 1_000, "cache_bytes_max": 0})
-    (key,) = keys_of(cluster, GROUP, 1)
-    write_to(cluster, "n1", record(key))
-    cluster.pass_ms(3_000)
-    with_it = cluster.nodes["n1"].context.store.trees.leaves(keyspace_of(cluster), GROUP)
-    cluster.corrupt_row("n1", key)
-    cluster.request(GetRequest("default", [key]))
-    cluster.pass_ms(5_000)
-    # The tree is known and excludes the corrupt row.
-    assert tree_matches_disk(cluster, "n1", GROUP)
-    drained: list[bool] = []
-    cluster.nodes["n1"].drain(lambda: drained.append(True), cluster.now)
-    cluster.run()
-    assert drained == [True]
-    assert count_checkpoints(cluster) == 63
-    cluster.restart("n1")
-    cluster.pass_ms(3_000)
-    # The rebuilt tree includes the row, so a repair of the group will find the corruption.
-    assert cluster.nodes["n1"].context.store.trees.leaves(keyspace_of(cluster), GROUP) == with_it
 
 
 @pytest.mark.parametrize("leaves", [[0] * LEAVES, list(range(LEAVES)), [2**64 - 1] * LEAVES])

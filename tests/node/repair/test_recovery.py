@@ -94,7 +94,7 @@ def test_a_failed_read_names_the_recovering_replica() -> None:
             cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), at)
         ).reason
         assert "2 of 3 are needed" in reason
-        assert reason.endswith("serve no reads yet: n2 (see `dynakv-admin status`)")
+        assert "dynakv-admin accept-data-loss --node n2" in reason
 
 
 def test_only_the_keys_of_recovering_groups_are_rejected() -> None:
@@ -277,29 +277,6 @@ def test_a_write_acknowledged_by_the_previous_run_and_still_in_flight_is_not_los
     cluster.pass_ms(30_000)
     assert recovering(cluster) == 0
     assert cluster.rows(key)[NODE].value == b"v"  # type: ignore[union-attr]
-
-
-def test_a_corrupt_row_does_not_block_the_recovery() -> None:
-    cluster = gc_cluster(corruption_repair_delay_ms=1_000, cache_bytes_max=0)
-    put_response_of(cluster.put(b"k", b"old", w=3))
-    before = copy_disk(cluster)
-    put_response_of(cluster.put(b"k", b"new", w=3))
-    cluster.unreachable.update(["n1", "n3"])
-    roll_back(cluster, before)
-    cluster.corrupt_row(NODE, b"k")
-    keyspace = cluster.keyspace_id
-    cluster.nodes[NODE].context.store.corrupt_rows.record(keyspace, b"k", cluster.now.mono_ms)
-    cluster.nodes[NODE].context.store.trees.invalidate(keyspace, GCDriver(cluster).group)
-    # Otherwise the corrupt row is not repaired.
-    cluster.nodes[NODE].context.tasks.repair_paused = False
-    epoch = cluster.layout.keyspaces[0].epoch
-    (loaded,) = cluster.request(ReplicaReadRequest(keyspace, epoch, [b"k"]), NODE)
-    assert isinstance(loaded, ReplicaReadResponse)
-    assert loaded.statuses == [KeyStatus.CORRUPT]
-    cluster.unreachable.clear()
-    cluster.pass_ms(20_000)
-    assert recovering(cluster) == 0
-    assert cluster.rows(b"k")[NODE].value == b"new"  # type: ignore[union-attr]
 
 
 def test_a_loss_may_be_accepted_while_a_replica_is_being_merged() -> None:

@@ -3,11 +3,10 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import CORRUPT, Record
 from dynakv.core.store.operations import ScanRecords
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, NodeId
-from dynakv.node.messages.client import GetRequest, PutRequest
+from dynakv.node.messages.client import PutRequest
 from dynakv.node.messages.effects import STORE
 from dynakv.node.state.tasks import TaskState
 from tests.support.cluster import Cluster, row_of, warm_cluster
@@ -76,29 +75,6 @@ def test_a_rebuilt_group_is_queued_for_repair_with_every_peer() -> None:
     assert (keyspace_of(cluster), GROUP, NodeId("n3")) in queue
 
 
-def test_a_group_is_rebuilt_without_its_corrupt_row() -> None:
-    cluster, keys = crashed(3)
-    cluster.pass_ms(3_000)
-    cluster.corrupt_row("n1", keys[1])
-    cluster.request(GetRequest("default", [keys[1]]))
-    assert not cluster.nodes["n1"].context.store.trees.is_known(keyspace_of(cluster), GROUP)
-    cluster.pass_ms(3_000)
-    assert tree_matches_disk(cluster, "n1", GROUP)
-    assert cluster.nodes["n1"].context.store.trees.drifts == 0
-
-
-@pytest.mark.parametrize("request_type", [GetRequest, PutRequest])
-def test_frequent_requests_for_a_corrupt_row_do_not_block_the_rebuild(request_type: type) -> None:
-    cluster, keys = crashed(3, repair_pause_ms=20, repair_page_rows=1)
-    cluster.corrupt_row("n1", keys[1])
-    for _ in range(300):
-        cluster.request(
-            request_type("default", [keys[1]], *([[b"w"]] if request_type is PutRequest else []))
-        )
-        cluster.pass_ms(10)
-    assert all(tree_matches_disk(cluster, "n1", group) for group in range(64))
-
-
 def test_a_frequently_invalidated_group_does_not_block_the_others() -> None:
     cluster, _ = crashed(3, repair_pause_ms=20, repair_page_rows=1)
     trees, keyspace = cluster.nodes["n1"].context.store.trees, keyspace_of(cluster)
@@ -108,31 +84,16 @@ def test_a_frequently_invalidated_group_does_not_block_the_others() -> None:
     assert [group for group in range(64) if not trees.is_known(keyspace, group)] == [GROUP]
 
 
-@pytest.mark.parametrize("request_type", [GetRequest, PutRequest])
-def test_a_row_is_included_again_after_a_transient_read_error(request_type: type) -> None:
-    cluster, keys = crashed(3)
-    cluster.pass_ms(3_000)
-    cluster.corrupt_row("n1", keys[1])
-    cluster.request(GetRequest("default", [keys[1]]))
-    cluster.pass_ms(3_000)
-    cluster.corrupt_row("n1", keys[1])  # Undo the corruption, as after a transient read error.
-    cluster.request(
-        request_type("default", [keys[1]], *([[b"w"]] if request_type is PutRequest else []))
-    )
-    cluster.pass_ms(3_000)
-    assert tree_matches_disk(cluster, "n1", GROUP)
-
-
 def test_a_scrub_finds_unread_corruption_and_it_is_repaired() -> None:
-    config = {"repair": True, "scrub_interval_ms": 2_000, "corruption_repair_delay_ms": 1_000}
+    config = {"repair": True, "scrub_interval_ms": 2_000, "recover_after_ms": 1_000}
     cluster = Cluster(3, config={"cache_bytes_max": 0, **config})
     (key,) = keys_of(cluster, GROUP, 1)
     for node in cluster.nodes:
         write_to(cluster, node, record(key))
     cluster.corrupt_row("n2", key)
-    assert row_of(cluster, "n2", key) is CORRUPT
     cluster.pass_ms(9_000)
-    assert isinstance(row_of(cluster, "n2", key), Record)
+    assert cluster.salvages == ["n2"]
+    assert row_of(cluster, "n2", key) == record(key)
     assert cluster.nodes["n2"].context.store.trees.drifts == 0
     assert tree_matches_disk(cluster, "n2", GROUP)
     assert cluster.nodes["n2"].context.metrics.scrubbed_groups >= 64

@@ -232,31 +232,6 @@ def test_a_failed_request_ends_the_session(kind: type) -> None:
     assert rows(cluster, "n1") == rows(cluster, "n2")
 
 
-@pytest.mark.parametrize("corrupt_on", ["n1", "n2"])
-def test_a_corrupt_newer_row_fails_the_session(corrupt_on: str) -> None:
-    cluster = pair()
-    key, other = keys_of(cluster, 2)
-    write_to(cluster, corrupt_on, make_record(key, b"v", 0, stamped(0), 1))
-    write_to(cluster, corrupt_on, make_record(other, b"v", 0, stamped(0), 1))
-    cluster.corrupt_row(corrupt_on, key)
-    result = sync(cluster)
-    assert result.outcome is RepairOutcome.FAILED
-    assert "corrupt" in result.reason
-    other_node = "n1" if corrupt_on == "n2" else "n2"
-    assert set(rows(cluster, other_node)) == {other}
-
-
-def test_a_corrupt_older_row_fails_the_session() -> None:
-    cluster = pair()
-    (key,) = keys_of(cluster, 1)
-    cluster.put(key, b"old", w=2)
-    write_to(cluster, "n2", make_record(key, b"new", 0, stamped(50), 1))
-    cluster.corrupt_row("n1", key)
-    result = sync(cluster)
-    assert result.outcome is RepairOutcome.FAILED
-    assert "corrupt" in result.reason
-
-
 def test_a_record_that_arrives_corrupt_is_not_stored() -> None:
     cluster = pair()
     (key,) = keys_of(cluster, 1)

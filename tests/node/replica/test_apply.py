@@ -4,14 +4,13 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
-from dynakv.core.record import CORRUPT, Record, make_record
-from dynakv.core.store.operations import MergeRecords, MergeRecordsResult
+from dynakv.core.record import Record, make_record
+from dynakv.core.store.operations import MergeRecords
 from dynakv.node.messages.replica import (
     KeyStatus,
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from dynakv.node.replica.apply import _all_intact
 from tests.support.cluster import START, Cluster
 
 KEYS = [b"%d" % i for i in range(7)]
@@ -101,13 +100,3 @@ def test_after_pending_waits_for_all_parts_of_a_write_but_not_for_later_writes()
     assert values_left_after_first_write(save) == 0
     first, second = replace(save, records=save.records[:5]), replace(save, records=save.records[4:])
     assert values_left_after_first_write(first, second) == 1
-
-
-RECORD = make_record(b"k", b"value", 0, 1, 1)
-
-
-def test_a_merge_result_is_intact_only_if_no_row_is_missing_or_corrupt() -> None:
-    assert _all_intact(MergeRecordsResult([None, RECORD], [RECORD, RECORD]))
-    assert not _all_intact(MergeRecordsResult([CORRUPT, None], [RECORD, RECORD]))
-    assert not _all_intact(MergeRecordsResult([CORRUPT], [CORRUPT]))
-    assert not _all_intact(MergeRecordsResult([None, None], [RECORD, None]))

@@ -151,14 +151,6 @@ def test_a_watermark_that_rises_during_a_purge_causes_another_purge() -> None:
     assert gc.cluster.nodes["n1"].context.store.gc_watermarks.groups_to_purge() == []
 
 
-def test_a_corrupt_row_is_not_purged() -> None:
-    gc = GCDriver(gc_cluster())
-    gc.write("n1", make_record(b"k", b"v", OLD_MS + 10, T_OLD, 9))
-    gc.cluster.corrupt_row("n1", b"k")
-    gc.run_gc("n1")
-    assert list(gc.cluster.rows(b"k")) == ["n1"]
-
-
 def _many_tombstones() -> tuple[GCDriver, int]:
     """Return a driver for a cluster with three pages of tombstones on n1, and their number."""
     dead = 2 * limits.storage.PAGE_ROWS_MAX + 10
@@ -182,7 +174,7 @@ def test_a_purgeable_row_stored_after_the_purge_is_removed_by_repair() -> None:
     cluster = gc_cluster(cache_bytes_max=0)
     gc = GCDriver(cluster)
     gc.run_gc()
-    # The result of repairing a corrupt row that no other replica has.
+    # A tombstone that is older than every watermark.
     placeholder = make_value_record(b"k", None, 0, 0)
     row_id = (gc.keyspace, gc.group, b"k")
     for holder, other in (("n1", "n3"), ("n3", "n1")):

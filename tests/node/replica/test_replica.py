@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
-from dynakv.core.record import CORRUPT, Record, make_record
+from dynakv.core.record import Record, make_record
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.node.messages.client import PutResponse
 from dynakv.node.messages.effects import Now, SendRequest, SendResponse
@@ -40,13 +40,9 @@ class ReplicaClient:
         (response,) = self.cluster.request(message)
         return response  # type: ignore[return-value]
 
-    def write(
-        self, *records: Record, previous: bool = False, repairs_corruption: bool = False
-    ) -> ReplicaWriteResponse:
+    def write(self, *records: Record, previous: bool = False) -> ReplicaWriteResponse:
         response = self.send(
-            ReplicaWriteRequest(
-                self.keyspace, self.epoch, list(records), previous, repairs_corruption
-            )
+            ReplicaWriteRequest(self.keyspace, self.epoch, list(records), previous)
         )
         assert isinstance(response, ReplicaWriteResponse)
         return response
@@ -141,14 +137,12 @@ def test_the_disk_is_not_used_if_all_records_are_rejected() -> None:
 
 def test_statuses_and_previous_records_are_parallel_to_the_request() -> None:
     replica = ReplicaClient(cache_bytes_max=0)
-    old, bad = record(b"b"), record(b"d")
-    replica.write(old, bad)
-    replica.cluster.corrupt_row("n1", b"d")
+    old = record(b"b")
+    replica.write(old)
     saved = replica.write(
         record(b"a", ahead_ms=900),
         record(b"b", b"new", ahead_ms=1),
         replace(record(b"c"), checksum=1),
-        record(b"d", b"new", ahead_ms=1),
         record(b"e"),
         previous=True,
     )
@@ -156,10 +150,9 @@ def test_statuses_and_previous_records_are_parallel_to_the_request() -> None:
         KeyStatus.TIMESTAMP_IN_FUTURE,
         KeyStatus.OK,
         KeyStatus.CHECKSUM_MISMATCH,
-        KeyStatus.CORRUPT,
         KeyStatus.OK,
     ]
-    assert saved.previous == [None, replace(old, value=b""), None, None, None]
+    assert saved.previous == [None, replace(old, value=b""), None, None]
 
 
 # --- durable, then acknowledged --------------------------------------------------------------
@@ -211,46 +204,6 @@ def test_keys_are_returned_in_order_with_none_for_absent_ones() -> None:
     assert replica.read(b"b", b"x", b"a", b"b") == ReplicaReadResponse(None, [b, None, a, b])
 
 
-def test_a_corrupt_row_is_reported_as_corrupt_and_not_as_absent() -> None:
-    replica = ReplicaClient(cache_bytes_max=0)
-    replica.write(record(b"a"), record(b"b"))
-    replica.cluster.corrupt_row("n1", b"a")
-    loaded = replica.read(b"a", b"b")
-    assert loaded == ReplicaReadResponse([KeyStatus.CORRUPT, KeyStatus.OK], [None, record(b"b")])
-    assert replica.node.context.metrics.corrupt_rows == 1
-
-
-def test_only_a_repair_after_the_delay_overwrites_a_corrupt_row() -> None:
-    replica = ReplicaClient(corruption_repair_delay_ms=500)
-    replica.write(record())
-    replica.cluster.corrupt_row("n1", b"k")
-    newer = record(value=b"new", ahead_ms=10)
-    assert replica.write(newer).statuses == [KeyStatus.CORRUPT]
-    assert replica.read(b"k").statuses == [KeyStatus.CORRUPT]
-    replica.cluster.pass_ms(490)
-    assert replica.write(newer, repairs_corruption=True).statuses == [KeyStatus.CORRUPT]
-    replica.cluster.pass_ms(10)
-    assert replica.read(b"k").statuses == [KeyStatus.CORRUPT_REPAIRABLE]
-    assert replica.write(newer).statuses == [KeyStatus.CORRUPT]
-    assert replica.write(newer, repairs_corruption=True).statuses is None
-    assert replica.read(b"k") == ReplicaReadResponse(None, [newer])
-    (row_id,) = [w for w in replica.cluster.disks["n1"].rows if w[2] == b"k"]
-    assert replica.cluster.disks["n1"].row(row_id) is not CORRUPT
-
-
-def test_a_repair_of_several_rows_overwrites_none_until_all_are_repairable() -> None:
-    replica = ReplicaClient(corruption_repair_delay_ms=500)
-    replica.write(record(b"a"), record(b"b"))
-    for key in (b"a", b"b"):
-        replica.cluster.corrupt_row("n1", key)
-        replica.read(key)
-        replica.cluster.pass_ms(250)
-    newer = [record(key, b"new", ahead_ms=10) for key in (b"a", b"b")]
-    assert replica.write(*newer, repairs_corruption=True).statuses == [KeyStatus.CORRUPT] * 2
-    replica.cluster.pass_ms(250)
-    assert replica.write(*newer, repairs_corruption=True).statuses is None
-
-
 def test_a_key_of_another_group_is_reported_as_not_replica_and_not_as_absent() -> None:
     replica = ReplicaClient(5)
     elsewhere = replica.cluster.key_on("n2", absent=("n1",))
@@ -265,9 +218,8 @@ def test_a_response_is_limited_in_bytes_and_marks_the_rest_for_retry() -> None:
     third = b"x" * (limits.coordinator.READ_RESPONSE_BYTES_MAX // 3)
     for key in (b"a", b"b", b"c", b"d"):
         replica.write(record(key, third))
-    replica.write(record(b"damaged"))
-    replica.cluster.corrupt_row("n1", b"damaged")
-    loaded = replica.read(b"a", b"b", b"c", b"d", b"damaged", b"absent")
+    replica.write(record(b"small"))
+    loaded = replica.read(b"a", b"b", b"c", b"d", b"small", b"absent")
     ok, later = KeyStatus.OK, KeyStatus.RETRY
     assert loaded.statuses == [ok, ok, ok, later, later, later]
     assert [r is not None for r in loaded.records] == [True, True, True, False, False, False]
@@ -286,24 +238,6 @@ def test_the_first_key_of_a_response_is_returned_regardless_of_its_size() -> Non
 
 
 # --- scans -----------------------------------------------------------------------------------
-
-
-def test_a_scan_fails_on_a_corrupt_row_and_records_the_corruption() -> None:
-    replica = ReplicaClient(corruption_repair_delay_ms=500)
-    replica.write(record(b"a"), record(b"b"))
-    replica.cluster.corrupt_row("n1", b"a")
-    placement = replica.node.context.topology.by_name["default"]
-    groups = placement.groups_of([b"a", b"b"])
-    scan = ReplicaScanRequest(
-        replica.keyspace, replica.epoch, list(range(64)), b"", None, None, 10, False
-    )
-    assert replica.send(scan) == PeerFailure(FailureReason.CORRUPT)
-    assert replica.node.context.metrics.corrupt_rows == 1
-    trees = replica.node.context.store.trees
-    assert [trees.is_known(replica.keyspace, group) for group in groups] == [False, True]
-    replica.cluster.pass_ms(500)
-    # The delay started with the scan.
-    assert replica.read(b"a").statuses == [KeyStatus.CORRUPT_REPAIRABLE]
 
 
 def test_a_scan_of_groups_that_are_not_replicated_here_is_rejected() -> None:
@@ -354,16 +288,6 @@ def test_a_read_overtaken_by_a_write_does_not_fill_the_cache() -> None:
     replica.node.handle_response(load.call_id, seen, Now(START.wall_ms, START.mono_ms))
     cluster.run()
     assert replica.read(b"k").records == [record()]
-
-
-def test_a_row_is_not_served_from_the_cache_once_it_is_known_to_be_corrupt() -> None:
-    replica = ReplicaClient()
-    replica.write(record())
-    (row_id,) = [w for w in replica.cluster.disks["n1"].rows if w[2] == b"k"]
-    replica.cluster.disks["n1"].rows[row_id] = replace(record(), value=b"w")
-    assert replica.read(b"k").records == [record()]  # Served from the cache.
-    assert replica.write(record(value=b"new", ahead_ms=1)).statuses == [KeyStatus.CORRUPT]
-    assert replica.read(b"k").statuses == [KeyStatus.CORRUPT]
 
 
 def test_a_nearly_full_disk_rejects_puts() -> None:

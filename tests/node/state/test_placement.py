@@ -5,11 +5,8 @@ from msgspec.structs import replace
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import (
     ConsistencyLevel,
-    KeyspaceSettings,
-    Member,
     NodeId,
     ReplicaTransition,
-    first_layout,
     group_shift,
     quorums_of,
     token_of,
@@ -23,40 +20,9 @@ from tests.support.cluster import Cluster
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 
 
-def placement_on(*replicas: NodeId, in_transition: bool = True) -> Placement:
-    """Return the placement, as n3 sees it, of a keyspace with one group on the given replicas."""
-    members = [Member(node, "127.0.0.1:1") for node in (N1, N2, N3)]
-    (keyspace,) = first_layout(members, [KeyspaceSettings("default", groups=1)]).keyspaces
-    transitions = (ReplicaTransition(0, 2, (N1, N2, N3), 2),) if in_transition else ()
-    return Placement(replace(keyspace, placement=(replicas,), transitions=transitions), N3)
-
-
-def former_groups_with(marker: bytes = b"") -> tuple[FormerGroups, tuple[int, int]]:
-    groups, group_id = FormerGroups({}), (placement_on(N1, N2).keyspace_id, 0)
-    groups.pending[group_id] = marker
-    return groups, group_id
-
-
-def test_an_emptied_group_of_two_replicas_is_served_until_its_transition_ends() -> None:
-    groups, group_id = former_groups_with()
-    shrunk = placement_on(N1, N2)
-    assert groups.can_serve(shrunk, 0)
-    groups.mark_emptied(group_id)
-    assert not groups.pending
-    assert groups.can_serve(shrunk, 0)
-    assert not groups.can_serve(placement_on(N1, N2, in_transition=False), 0)
-    groups.prune({group_id[0]: placement_on(N1, N2, N3)})
-    assert not groups.can_serve(shrunk, 0)
-
-
-def test_a_node_that_lost_data_of_a_group_never_serves_it() -> None:
+def test_a_group_that_is_left_while_it_recovers_gets_a_marker() -> None:
     assert FormerGroups({(1, 2): {}}).initial_marker((1, 2)) == metadata.WAS_RECOVERING
-    for marker in (metadata.WAS_RECOVERING, metadata.LOST_CORRUPT_ROW):
-        groups, group_id = former_groups_with(marker)
-        assert not groups.can_serve(placement_on(N1, N2), 0)
-        groups.mark_emptied(group_id)
-        assert not groups.can_serve(placement_on(N1, N2), 0)
-    assert not FormerGroups({}).can_serve(placement_on(N1, N2), 0)
+    assert FormerGroups({}).initial_marker((1, 2)) == b""
 
 
 def context(nodes: int = 3, **settings: object) -> Context:

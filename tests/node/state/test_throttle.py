@@ -9,7 +9,7 @@ from dynakv.core.record import make_record
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.state.throttle import BackgroundThrottle, SerialQueue
-from tests.support.cluster import Cluster, row_of
+from tests.support.cluster import Cluster
 from tests.support.repair import keys_of, keyspace_of, timestamp_at, write_to
 
 GROUP = 5
@@ -61,22 +61,6 @@ def test_a_repair_session_pauses_if_clients_were_served_meanwhile() -> None:
     assert session_ms(requests=0) == 0
     assert session_ms(requests=1) == 0
     assert session_ms(requests=2) == 400
-
-
-def test_a_corrupt_row_that_only_anti_entropy_has_read_is_repaired() -> None:
-    cluster = Cluster(config={"repair": True, "corruption_repair_delay_ms": 1_000})
-    (key,) = keys_of(cluster, GROUP, 1)
-    for node in ("n2", "n3"):
-        write_to(cluster, node, make_record(key, b"v", 0, timestamp_at(0), 1))
-    cached = cluster.get(key, "n2")
-    cluster.corrupt_row("n2", key)
-    cluster.nodes["n2"].context.store.cache.apply_write(keyspace_of(cluster), key, cached)
-    cluster.nodes["n1"].anti_entropy.repair_group(
-        keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None
-    )
-    cluster.run()
-    cluster.pass_ms(10_000)
-    assert row_of(cluster, "n2", key) == cached
 
 
 def test_repair_reads_do_not_fill_the_cache() -> None:

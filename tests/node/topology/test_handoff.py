@@ -5,9 +5,8 @@ from collections import deque
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import CORRUPT, Record, make_record
+from dynakv.core.record import Record, make_record
 from dynakv.core.store import metadata
-from dynakv.core.store.cache import MISS
 from dynakv.core.store.operations import MergeRecords, PutMetadata, ScanRecords
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Member, NodeId, Replace, decode
@@ -45,15 +44,6 @@ def finish(cluster: Cluster) -> None:
 
 def former_group_markers(cluster: Cluster) -> list[str]:
     return [name for name in cluster.disks["n3"].metadata if name.startswith(metadata.FORMER_GROUP)]
-
-
-def lost_corrupt_row(cluster: Cluster) -> bool:
-    """Return True if n3 has recorded that it deleted a corrupt row."""
-    requests = [request.message for node, request in cluster.sent if node == "n3"]
-    return any(
-        isinstance(m, PutMetadata) and metadata.LOST_CORRUPT_ROW in m.entries.values()
-        for m in requests
-    )
 
 
 def test_the_node_keeps_its_rows_and_its_membership_while_no_replica_accepts_them() -> None:
@@ -121,18 +111,10 @@ def test_a_corrupt_row_does_not_block_the_handoff() -> None:
     cluster.corrupt_row("n3", next(iter(cluster.data_rows("n3")))[2])
     finish(cluster)
     assert not cluster.disks["n3"].rows
-    assert lost_corrupt_row(cluster)
+    assert cluster.salvages == ["n3"]
 
 
-def test_a_row_without_a_readable_key_digest_does_not_block_the_handoff() -> None:
-    cluster = blocked_handoff()
-    rows = cluster.disks["n3"].rows
-    rows[next(iter(rows))] = CORRUPT  # type: ignore[assignment]
-    finish(cluster)
-    assert not rows
-
-
-def test_a_row_that_was_purged_during_the_handoff_does_not_count_as_corrupt() -> None:
+def test_a_row_that_was_purged_during_the_handoff_does_not_block_it() -> None:
     cluster = blocked_handoff()
     rows = cluster.disks["n3"].rows
 
@@ -146,7 +128,6 @@ def test_a_row_that_was_purged_during_the_handoff_does_not_count_as_corrupt() ->
     cluster.alter = purge
     finish(cluster)
     assert not rows
-    assert not lost_corrupt_row(cluster)
 
 
 def test_a_write_that_was_accepted_at_the_last_moment_is_handed_off() -> None:
@@ -237,19 +218,3 @@ def test_an_empty_page_of_deleted_rows_does_not_end_the_scan() -> None:
     assert not cluster.disks["n3"].rows
     for _, _, key in own:
         assert b"only on n3" in values(cluster, key).values()
-
-
-def test_a_deleted_corrupt_row_is_also_evicted_from_the_cache() -> None:
-    cluster = blocked_handoff(cache_bytes_max=1 << 20)
-    rows, context = cluster.disks["n3"].rows, cluster.nodes["n3"].context
-    where = next(
-        w
-        for w in cluster.data_rows("n3")
-        if not context.topology.by_id[w[0]].is_leaderless_replica[w[1]]
-    )
-    row = rows[where]
-    cluster.corrupt_row("n3", where[2])
-    context.store.cache.apply_write(where[0], where[2], row)
-    finish(cluster)
-    assert where not in rows
-    assert context.store.cache.get(where[0], where[2]) is MISS

@@ -384,19 +384,11 @@ def test_a_dead_node_can_be_removed_after_another_member_lost_data() -> None:
     finish(cluster)
 
 
-_CORRUPT_ROW_UNNOTICED = pytest.mark.xfail(
-    reason="known bug: a new replica that streams from the corrupt replica first counts it as"
-    " complete, so the change ends and the row is repaired with an older value",
-    raises=AssertionError,
-    strict=True,
-)
-
-
-@pytest.mark.parametrize("second_source", ["n2", pytest.param("n1", marks=_CORRUPT_ROW_UNNOTICED)])
+@pytest.mark.parametrize("second_source", ["n2", "n1"])
 def test_a_change_blocked_by_a_corrupt_row_continues_when_the_loss_is_accepted(
     second_source: str,
 ) -> None:
-    cluster = filled_cluster(repair=True, corruption_repair_delay_ms=1_000)
+    cluster = filled_cluster(repair=True, recover_after_ms=1_000)
     cluster.failing["n1", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(KEYS[0], b"new", at="n2")
     GONE.add("n3")
@@ -414,26 +406,8 @@ def test_a_change_blocked_by_a_corrupt_row_continues_when_the_loss_is_accepted(
     cluster.failing.clear()
     cluster.pass_ms(60_000)
     assert cluster.nodes["n1"].layout.change is not None
-    assert cluster.nodes["n2"].recovery.accept_corruption_loss() == 1
+    assert cluster.nodes["n2"].recovery.accept_loss() == 1
     finish(cluster)
     assert [record and record.value for record in map(cluster.get, KEYS)] == [
         b"v" + key for key in KEYS
     ]
-
-
-def test_a_corrupt_row_does_not_block_the_replacement_of_a_dead_node() -> None:
-    """The repair needs two other replicas, and one is dead, so the change must not wait for it."""
-    cluster = filled_cluster(repair=True)
-    corrupt_key = next(key for key in KEYS if "n2" in cluster.rows(key))
-    cluster.nodes["n2"].context.store.corrupt_rows.record(
-        cluster.keyspace_id, corrupt_key, cluster.now.mono_ms
-    )
-    cluster.corrupt_row("n2", corrupt_key)
-    GONE.add("n3")
-    del cluster.nodes["n3"]
-    cluster.unreachable.add("n3")
-    cluster.pass_ms(6_000)
-    apply(cluster, Replace(NodeId("n3"), new_member("n4")))
-    cluster.admit("n4")
-    finish(cluster)
-    assert all(cluster.get(key, "n4") is not None for key in KEYS)

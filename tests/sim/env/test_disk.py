@@ -2,13 +2,13 @@
 
 from random import Random
 
+import pytest
+
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.record import (
-    CORRUPT,
     Record,
     Row,
     RowKey,
-    is_intact,
     make_expiry_record,
     make_record,
     make_value_record,
@@ -27,6 +27,7 @@ from dynakv.core.store.operations import (
     ScanRecords,
     WriteOperation,
 )
+from dynakv.errors import CorruptionError
 from dynakv.sim.env.disk import Disk
 
 KEYSPACE = 7
@@ -112,24 +113,6 @@ def test_disk_counts_starts_and_keeps_the_highest_clock_bound() -> None:
     assert second.empty
 
 
-def test_flipped_bit_corrupts_a_row_until_it_is_repaired() -> None:
-    disk = make()
-    row_key = (KEYSPACE, 0, b"k")
-    for value in (b"v", None):
-        commit(disk, merging(make_record(b"k", value, 0, 2, 1)))
-        disk.corrupt_row(row_key, 12_345)
-        assert not is_intact(disk.rows[row_key])
-        assert disk.is_corrupt(row_key)
-        assert read(disk, b"k") is CORRUPT
-        commit(disk, merging(make_record(b"k", b"newer", 0, 3, 1)))
-        assert read(disk, b"k") is CORRUPT
-        healing = MergeRecords(
-            KEYSPACE, [0], [make_record(b"k", value, 0, 2, 1)], overwrite_corrupt=True
-        )
-        commit(disk, healing)
-        assert read(disk, b"k") == make_record(b"k", value, 0, 2, 1)
-
-
 def test_a_scan_pages_through_the_groups_in_key_order() -> None:
     disk = make()
     for i, key in enumerate((b"b", b"a", b"d", b"c")):
@@ -191,7 +174,7 @@ def test_restored_disk_has_the_data_of_the_image_and_a_new_incarnation() -> None
     commit(disk, both, new, RaiseClockBound(99))
     before = disk.start()
     mark = {metadata.group_key(metadata.RECOVERING, KEYSPACE, 0): b"restored"}
-    disk.restore(image, 8, mark)
+    disk.restore(image, 8, mark | {name: None for name in image.metadata if name != "gc_state/1/0"})
     after = disk.start()
     assert {key for _, _, key in disk.rows} == {b"k"}
     assert after.metadata == {"gc_state/1/0": b"old", **mark}
@@ -240,3 +223,19 @@ def test_crash_undoes_deferred_writes_unless_a_later_transaction_was_synced() ->
     assert isinstance(
         disk.read(ScanRecords(KEYSPACE, [0], b"", None, None, 9, 99)), operations.ScanRecordsResult
     )
+
+
+def test_every_operation_that_touches_a_corrupt_row_fails_until_the_row_is_dropped() -> None:
+    disk, record = make(), make_record(b"k", b"v", 0, 2, 1)
+    commit(disk, merging(record, make_record(b"other", b"v", 0, 2, 1)))
+    disk.corrupt_rows[KEYSPACE, 0, b"k"] = None
+    assert read(disk, b"other") is not None
+    with pytest.raises(CorruptionError):
+        read(disk, b"k")
+    with pytest.raises(CorruptionError):
+        disk.read(operations.scan_for_purge(KEYSPACE, 0, None))
+    for write in (merging(record), operations.RemoveRows(KEYSPACE, [0], [b"k"])):
+        with pytest.raises(CorruptionError):
+            disk.begin([write])
+    disk.drop_corrupt_rows([])
+    assert read(disk, b"k") is None

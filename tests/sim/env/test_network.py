@@ -188,7 +188,7 @@ def test_the_codec_changes_nothing() -> None:
     record = make_record(b"k", b"v", 9, 2, 1)
     requests: list[tuple[int, PeerRequest]] = [
         (1, ReplicaWriteRequest(1, 1, [record, make_expiry_record(b"l", 4, 3, 2)], previous=True)),
-        (2, ReplicaWriteRequest(1, 1, [record], repairs_corruption=True)),
+        (2, ReplicaWriteRequest(1, 1, [record], from_former_replica=True)),
         (3, ReplicaReadRequest(1, 1, [b"k"])),
         (4, PeerHeartbeatRequest(1, 2, 3)),
     ]

@@ -18,7 +18,7 @@ def params_of(nodes: int, replicas: int, *faults: str) -> SimParams:
 
 
 def with_rows(nodes: int, replicas: int, copies: int) -> tuple[LeaderlessSimulation, list[RowKey]]:
-    """Store one row on the first `copies` replicas of each group, and inject many bit flips."""
+    """Store one row on the first `copies` replicas of each group, and try to corrupt all."""
     simulation = LeaderlessSimulation(params_of(nodes, replicas, "bit_flip"))
     keyspace = simulation.keyspace
     row_keys: list[RowKey] = [(int(keyspace.keyspace_id), group, b"k") for group in range(4)]
@@ -28,20 +28,21 @@ def with_rows(nodes: int, replicas: int, copies: int) -> tuple[LeaderlessSimulat
                 record = make_record(b"k", b"value", 0, 1, 1)
                 process.disk.begin([MergeRecords(row_key[0], [row_key[1]], [record])])
                 process.disk.sync()
-    simulation.faults.run()
-    simulation.events.run_until(3 * SECOND)
+    for process in simulation.processes:
+        simulation.faults.corruptions.corrupt_leaderless(
+            process, [row_key for row_key in row_keys if row_key in process.disk.rows]
+        )
     return simulation, row_keys
 
 
 def count_corrupt(simulation: LeaderlessSimulation, row_key: RowKey) -> int:
-    return sum(process.disk.is_corrupt(row_key) for process in simulation.processes)
+    return sum(row_key in process.disk.corrupt_rows for process in simulation.processes)
 
 
 def test_corruption_stays_below_the_write_quorum_and_remains_repairable() -> None:
     for nodes, replicas, most in ((3, 3, 1), (5, 5, 2), (4, 4, 2), (2, 2, 1)):
         simulation, row_keys = with_rows(nodes, replicas, copies=replicas)
         assert [count_corrupt(simulation, row_key) for row_key in row_keys] == [most] * 4
-        assert simulation.faults.suppressed > 0
 
 
 def test_rows_of_unacknowledged_writes_may_be_corrupted_everywhere() -> None:

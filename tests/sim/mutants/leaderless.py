@@ -13,8 +13,8 @@ from msgspec import structs
 
 from dynakv.core import hlc, record
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.record import NO_EXPIRY, Corrupt, Record
-from dynakv.core.store import cache, merkle, operations
+from dynakv.core.record import NO_EXPIRY, Record
+from dynakv.core.store import cache, merkle, operations, salvage
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.coordinator import expire, read, read_repair, write
 from dynakv.node.coordinator.digests import resolve_digests
@@ -24,11 +24,12 @@ from dynakv.node.messages import repair
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteResponse
-from dynakv.node.repair import corruption, exchange, recovery, responder, session, tombstone_gc
+from dynakv.node.repair import exchange, recovery, responder, session, tombstone_gc
 from dynakv.node.replica import gc_fence, purge, replica
 from dynakv.node.request import timestamps
-from dynakv.node.state import context, corrupt_rows, gc_watermarks, pending_writes
+from dynakv.node.state import context, gc_watermarks, pending_writes
 from dynakv.sim.env.store import Store
+from dynakv.sim.faults import corruption
 from tests.sim.mutants.patching import Patch, patched
 
 
@@ -128,10 +129,7 @@ def cache_filled_with_stale_row() -> Any:
     """A read fills the cache although a write of the key was stored meanwhile."""
 
     def fill(self: cache.RecordCache, ticket: int, keyspace: int, key: bytes, row: Any) -> None:
-        if isinstance(row, Corrupt):
-            self._evict(keyspace, key)
-        else:
-            self._insert(keyspace, key, self._touch(keyspace, key), row)
+        self._insert(keyspace, key, self._touch(keyspace, key), row)
 
     return patched((cache.RecordCache, "fill", fill))
 
@@ -212,8 +210,6 @@ def read_repair_writes_older() -> Any:
         target: str,
         entries: list[int],
         records: list[Record],
-        *,
-        repairs_corruption: bool,
     ) -> None:
         sent = []
         for i, winner in zip(entries, records, strict=True):
@@ -223,7 +219,7 @@ def read_repair_writes_older() -> Any:
                 if other is not None and other.value_time < oldest.value_time:
                     oldest = other
             sent.append(oldest)
-        original(self, target, entries, sent, repairs_corruption=repairs_corruption)
+        original(self, target, entries, sent)
 
     return patched((read_repair.ReadRepair, "_send_write", mutated))
 
@@ -273,10 +269,15 @@ def newer_digest_ignored() -> Any:
     return patched((read, "resolve_digests", recognised))
 
 
-def corrupt_row_repaired_too_early() -> Any:
-    """A corrupt row is overwritten while a write that it acknowledged is still in progress."""
-    original = corrupt_rows.CorruptRows.__init__
-    return patched((corrupt_rows.CorruptRows, "__init__", lambda self, _: original(self, 0)))
+def salvage_omits_the_mark() -> Any:
+    """A salvage drops the corrupt rows, but does not mark their groups as recovering."""
+    original = salvage.plan_salvage
+
+    def mutated(*arguments: Any) -> Any:
+        changes = original(*arguments)
+        return {key: value for key, value in changes.items() if not key.startswith("recovering/")}
+
+    return patched((corruption, "plan_salvage", mutated))
 
 
 def checksum_not_checked() -> Any:
@@ -369,11 +370,12 @@ def purge_ignores_newer_write() -> Any:
         for group, key in zip(operation.groups, operation.keys, strict=True):
             where = (operation.keyspace, group, key)
             old = writes[where] if where in writes else rows.get(where)
-            if not isinstance(old, Corrupt):
-                writes[where] = None
-            dropped.append(None if isinstance(old, Corrupt) else old)
+            writes[where] = None
+            dropped.append(old)
         sizes = [len(row.value or b"") if row else 0 for row in dropped]
-        return operations.PurgeRecordsResult(operations.strip_values(dropped), sizes)  # type: ignore[arg-type]
+        return operations.PurgeRecordsResult(
+            [r and operations.strip_value(r) for r in dropped], sizes
+        )
 
     return patched((operations, "_purge_records", drop))
 
@@ -479,11 +481,6 @@ def merkle_checkpoint_not_invalidated() -> Any:
     return patched((pending_writes.PendingWrites, "invalidate_checkpoints", lambda *_: None))
 
 
-def unread_corruption_not_repaired() -> Any:
-    """A corrupt row is repaired only if a client reads it."""
-    return patched((corruption.CorruptionRepair, "_poll", lambda _: None))
-
-
 def purged_rows_stay_in_merkle_trees() -> Any:
     """Merkle trees are not updated when rows are purged."""
     original = merkle.MerkleTrees.update
@@ -583,7 +580,7 @@ MUTANTS: dict[str, Callable[[], Any]] = {
         late_response_wins,
         digest_used_as_value,
         newer_digest_ignored,
-        corrupt_row_repaired_too_early,
+        salvage_omits_the_mark,
         gc_fence_not_enforced,
         gc_fence_not_persisted,
         purge_after_one_repair_pass,
@@ -605,7 +602,6 @@ MUTANTS: dict[str, Callable[[], Any]] = {
         anti_entropy_skips_last_leaf,
         anti_entropy_writes_older,
         merkle_checkpoint_not_invalidated,
-        unread_corruption_not_repaired,
         purged_rows_stay_in_merkle_trees,
         recovering_replica_serves_reads,
         rollback_not_detected,

@@ -117,18 +117,6 @@ CLOCK_SET_BACK = replace(HEALTHY, nodes=1, offset_ms=200, faults=("restart_clock
 POWER_CUTS = replace(HEALTHY, faults=("restart_all",), commit_ms=20)
 # Disks report errors on fsync.
 SYNC_ERRORS = replace(HEALTHY, faults=("sync_error",), faults_per_s=20.0, loss_share=0.1)
-# Rows are corrupted and read while the other replicas are still writing the same record.
-CORRUPT_NEW_ROWS = replace(
-    LOSSY,
-    seconds=20,
-    faults=("corrupt_new_rows",),
-    loss_share=0.05,
-    tail_share=0.01,
-    corrupt_share=0.0,
-    cache_bytes_max=0,
-    keys_per_call_max=1,
-    calls_per_s=150,
-)
 # Rows are corrupted that no client reads again, and that are older than the GC watermark.
 CORRUPT_OLD_ROWS = replace(
     HEALTHY, seconds=8, faults=("bit_flip",), faults_per_s=3.0, gc_grace_ms=500

@@ -62,8 +62,7 @@ SEARCHES = {
     "stamp_before_request": Search(scenarios.SLOW_COMMITS, 1, "L8"),
     # Corruption and disk errors
     "checksum_not_checked": Search(scenarios.LOSSY, 1, "stamps"),
-    "corrupt_row_repaired_too_early": Search(scenarios.CORRUPT_NEW_ROWS, 3, "L7"),
-    "unread_corruption_not_repaired": Search(scenarios.CORRUPT_OLD_ROWS, 1, "L2"),
+    "salvage_omits_the_mark": Search(scenarios.CORRUPT_OLD_ROWS, 1, "L4"),
     "sync_error_swallowed": Search(scenarios.SYNC_ERRORS, 1, "L7"),
     # Tombstone GC
     "gc_fence_not_enforced": Search(scenarios.LATE_WRITES, 1, "L3"),

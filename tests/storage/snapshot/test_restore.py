@@ -90,7 +90,7 @@ def test_a_restored_node_has_the_rows_of_the_snapshot_and_all_groups_are_recover
 
     async def check(store: Store) -> None:
         found = (await store.read(ReadRecords(1, [0, 0], [b"k", b"more"]))).rows
-        assert [r and r.value for r in found] == [b"old", None]  # type: ignore[union-attr]
+        assert [r and r.value for r in found] == [b"old", None]
 
     store = with_store(tmp_path / "d", check)
     marked = [

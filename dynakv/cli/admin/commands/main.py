@@ -258,7 +258,7 @@ def accept_data_loss(
     *,
     node: Annotated[
         str,
-        typer.Option("--node", metavar="NODE", help="The node that lost data or has corrupt rows."),
+        typer.Option("--node", metavar="NODE", help="The node that lost data."),
     ],
     keyspace: KeyspaceFilter = "",
     yes: Annotated[
@@ -268,7 +268,7 @@ def accept_data_loss(
 ) -> None:
     """Make a recovering node serve the data it has left.
 
-    A node that was restored from a snapshot, was down for too long or has corrupt rows repairs
+    A node that was restored from a snapshot, was down for too long or had corrupt files repairs
     itself from the other replicas. Use this command only if too few of them will ever return.
     Acknowledged writes may be lost, and deleted keys may reappear.
 

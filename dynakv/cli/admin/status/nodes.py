@@ -95,8 +95,6 @@ class NodeReport(Struct, frozen=True):
         Each is a phrase such as "has been down for 2 h", to be printed after the node's ID.
         """
         notes = []
-        if corrupt_rows := self.counters.get("corrupt_rows", 0):
-            notes.append(f"has detected {corrupt_rows:,} corrupt row(s) since it started")
         if dropped_hints := self.counters.get("hints_dropped_for_space", 0):
             notes.append(
                 f"has dropped hints for lack of space since it started: {dropped_hints:,}"
@@ -324,7 +322,6 @@ def _find_problems(
     offset_ms = _clock_offset_ms(name, replies)
     if offset_ms is not None and abs(offset_ms) > limits.clock.OFFSET_WARNING_MS:
         yield f"has a clock offset of {offset_ms:+,} ms"
-    yield from _data_problems(name, status)
     if not status.HasField("store") and "disk_stalled" not in _problem_kinds(status):
         yield "has an unresponsive disk"
     keys_max = status.load.client_keys_max
@@ -358,16 +355,6 @@ def _setting_mismatches(
         most_common = mode(settings[name] for settings in all_settings if name in settings)
         if own != most_common:
             yield f"has {name} {own}, but most nodes have {most_common}: all nodes must agree"
-
-
-def _data_problems(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
-    """Yield messages about a node's lost or corrupt data, with the remedy for each."""
-    command = f"dynakv-admin accept-data-loss --node {name}"
-    if status.corrupt_rows:
-        yield (
-            f"has corrupt rows: {status.corrupt_rows:,}; it repairs them from other replicas within"
-            f" minutes (if too few of those are left, run '{command}')"
-        )
 
 
 def _problem_kinds(status: GetNodeStatusResponse) -> list[str]:

@@ -107,16 +107,6 @@ def test_a_problem_that_a_node_reports_degrades_the_cluster(
     assert result.summary.endswith(summary)
 
 
-def test_past_corruption_is_a_note_and_not_a_problem() -> None:
-    result = status_with(
-        n2=NodeReply(state(3, "n2"), status("n2", counters={"corrupt_rows": 7}), 1.0)
-    )
-    assert (result.health, result.problems) == (Health.HEALTHY, [])
-    assert format_table(result, color=False).endswith(
-        "- n2 has detected 7 corrupt row(s) since it started"
-    )
-
-
 def hint_statuses(*hints: tuple[str, int]) -> list[pb.HintStatus]:
     return [pb.HintStatus(node_id=node, rows=rows, bytes=90 * rows) for node, rows in hints]
 
@@ -290,13 +280,6 @@ def test_fully_recovering_nodes_do_not_count_for_read_quorums() -> None:
     assert result.exit_code == 3
     result = status_while_recovering(n2=256)
     assert result.summary.startswith("DEGRADED - 3 of 3 nodes up; every key still has a quorum; n2")
-
-
-def test_corrupt_rows_are_reported_with_the_command_to_run() -> None:
-    result = status_with(n2=NodeReply(state(3, "n2"), status("n2", corrupt_rows=3), 1.0))
-    assert result.health is Health.DEGRADED
-    assert "n2 has corrupt rows: 3; it repairs them from other replicas" in result.summary
-    assert "dynakv-admin accept-data-loss --node n2" in result.summary
 
 
 def test_read_quorums_are_uncertain_if_a_node_is_partly_recovering() -> None:
