@@ -46,12 +46,13 @@ from dynakv.core.statemachine.schema import (
 )
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import Keyspace, Layout, Mode, NodeId
-from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.core.topology.unsafe_recovery import UnsafeRecovery
+from dynakv.core.topology.validation import decode_verified
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.node.multiraft.startup import bootstrap_state, initial_membership, member_id
+from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import commit_log, flush, pages, rows, schema
 from dynakv.storage.sqlite import directory as directories
 from dynakv.storage.sqlite.directory import RECOVERY_PREFIX, Directory
@@ -186,15 +187,9 @@ def _read_state(directory: Directory) -> DirectoryState:
     connection = pages.connect(directory.database, "read")
     try:
         schema.verify(connection, f"database {directory.database}")
-        identity = connection.execute(
-            "SELECT node_id, incarnation, layout FROM identity"
-        ).fetchone()
-        entries = dict(connection.execute("SELECT key, value FROM metadata"))
-        if identity is None:
-            raise StorageError(
-                f"database {directory.database} is corrupt: the node's identity is missing"
-            )
-        node_id, incarnation, layout = identity[0], schema.unsigned(identity[1]), identity[2]
+        identity = node_metadata.read_identity(connection)
+        entries = node_metadata.read_metadata(connection)
+        node_id, incarnation = NodeId(identity.node_id), identity.incarnation
         logged, changed = commit_log.merge_batches(
             commit_log.read_batches(directory.path, incarnation)
         )
@@ -203,12 +198,7 @@ def _read_state(directory: Directory) -> DirectoryState:
                 entries.pop(name, None)
             else:
                 entries[name] = value
-        try:
-            newest = decode_layout(entries.get(metadata.LAYOUT, layout))
-        except msgspec.DecodeError as error:
-            raise StorageError(
-                f"database {directory.database} is corrupt: its layout cannot be decoded: {error}"
-            ) from error
+        newest = decode_verified(identity.current_layout(entries))
         lost_raft_state = _groups_without_raft_state(connection, logged, newest, node_id)
     finally:
         connection.close()
@@ -281,9 +271,9 @@ def _write_changes(
     connection: apsw.Connection, stored: DirectoryState, recovery: UnsafeRecovery
 ) -> None:
     """Write the new layout, metadata and Raft states in the caller's transaction."""
-    layout, execute = recovery.layout, connection.execute
-    execute("UPDATE identity SET layout = ?", (encode_layout(layout),))
-    flush.write_metadata(connection, metadata_changes(stored, recovery))
+    layout, identity = recovery.layout, node_metadata.read_identity(connection)
+    node_metadata.write_identity(connection, replace(identity, layout=encode_layout(layout)))
+    node_metadata.write_metadata(connection, metadata_changes(stored, recovery))
     for keyspace in layout.keyspaces:
         for group in recovery.rebootstrapped.get(keyspace.keyspace_id, ()):
             if stored.node_id in keyspace.placement[group]:

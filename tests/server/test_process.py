@@ -18,6 +18,7 @@ from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.demo import cluster
 from dynakv.cli.demo.cluster import DemoNode
 from dynakv.errors import DynaKVError, UnknownOutcomeError
+from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages
 from dynakv.v1 import kvstore_pb2
 
@@ -258,7 +259,9 @@ def test_a_node_whose_clock_was_ahead_rejects_writes_but_its_data_can_be_exporte
         assert first.ended() == 0
     with closing(pages.connect(tmp_path / "old" / "dynakv.db", "create")) as connection, connection:
         ahead_ms = time.time_ns() // 1_000_000 + YEAR_MS
-        connection.execute("UPDATE node_state SET hlc_upper_bound_ms = ?", (ahead_ms,))
+        state = node_metadata.read_node_state(connection)
+        ahead_state = node_metadata.NodeState(state.commit_sequence, ahead_ms, state.rows_written)
+        node_metadata.write_node_state(connection, ahead_state)
     with node(tmp_path / "old") as ahead:
         ahead.until_ready()
         refused = cli(ahead.endpoint, "put", "k", "w")

@@ -167,11 +167,11 @@ def test_applying_a_recovery_twice_changes_nothing(tmp_path: Path) -> None:
 def test_only_metadata_that_concerns_lost_nodes_is_deleted(tmp_path: Path) -> None:
     async def store_metadata(store: Store) -> None:
         names = {
-            metadata.peer_key(metadata.PEER, "n2"): b"2",
-            metadata.peer_key(metadata.PEER, "n3"): b"3",
+            metadata.peer_key(metadata.PEER, "n2"): msgpack.encode((2, 1, 0)),
+            metadata.peer_key(metadata.PEER, "n3"): msgpack.encode((3, 1, 0)),
             metadata.group_key(metadata.RECOVERING, DATA, 0): b"reason",
-            metadata.group_key(metadata.GC_STATE, DATA, 0): b"gc state",
-            f"{metadata.RAFT_PEER}/{LOG:016x}/n2": b"incarnation",
+            metadata.group_key(metadata.GC_STATE, DATA, 0): msgpack.encode((3, 2, 1)),
+            f"{metadata.RAFT_PEER}/{LOG:016x}/n2": bytes(8),
         }
         await store.commit([PutMetadata({**names})])
 

@@ -10,6 +10,7 @@ from typing import Final
 import apsw
 
 from dynakv.errors import CorruptionError
+from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages, schema
 from dynakv.storage.sqlite.rows import INTEGER_COLUMNS_SQL, build_verified_record
 
@@ -37,11 +38,14 @@ def open_snapshot(path: Path) -> apsw.Connection:
 def verify(connection: apsw.Connection, path: Path) -> int:
     """Check the structure of a snapshot, and return its number of records. O(rows).
 
-    The snapshot must have the current format and all tables, and its index must have as many
-    entries as there are records. Values are not checked; see `count_corrupt_records`. Raises
-    StorageError or apsw.Error.
+    The snapshot must have the current format and all tables, the node's own state must pass
+    verification, and the index must have as many entries as there are records. Values are not
+    checked; see `count_corrupt_records`. Raises StorageError or apsw.Error.
     """
     schema.verify(connection, f"snapshot {path}")
+    node_metadata.read_identity(connection)
+    node_metadata.read_node_state(connection)
+    node_metadata.read_metadata(connection)
     indexed = connection.execute("SELECT count(*) FROM records").get
     rows = connection.execute("SELECT count(*) FROM records NOT INDEXED").get
     if indexed != rows:
@@ -72,7 +76,6 @@ def read_commit_sequence(path: Path) -> int:
     """
     connection = open_snapshot(path)
     try:
-        sequence = connection.execute("SELECT commit_sequence FROM node_state").get
+        return node_metadata.read_node_state(connection).commit_sequence
     finally:
         connection.close()
-    return int(sequence)

@@ -34,6 +34,7 @@ from typing import Final
 import apsw
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from dynakv.core.store import metadata
 from dynakv.core.store.disk_space import reserve_bytes
@@ -41,13 +42,13 @@ from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.errors import StorageError, UsageError
+from dynakv.storage import node_metadata
 from dynakv.storage.snapshot import reader
-from dynakv.storage.sqlite import commit_log, flush, pages, schema
+from dynakv.storage.sqlite import commit_log, pages, schema
 from dynakv.storage.sqlite import directory as directories
 from dynakv.storage.sqlite.directory import REPLACED_PREFIX, Directory
 
 RECOVERY_REASON: Final = "restored from a snapshot"
-_SELECT_METADATA: Final = "SELECT value FROM metadata WHERE key = ?"
 
 
 class RestoreResult(Struct, frozen=True):
@@ -114,14 +115,14 @@ def _verify_snapshot(source: Path) -> int:
         connection = reader.open_snapshot(source)
         try:
             rows = reader.verify(connection, source)
-            in_use = connection.execute("SELECT in_use FROM commit_log").fetchone()
+            in_use = node_metadata.is_log_in_use(connection)
         finally:
             connection.close()
     except StorageError as error:
         raise UsageError(str(error)) from None
     except apsw.Error as error:
         raise UsageError(f"snapshot {source} cannot be read: {error}") from None
-    if in_use == (1,):
+    if in_use:
         raise UsageError(
             f"{source} is not a snapshot but a copy of a running node's database, which is "
             "incomplete without its commit log. Create a snapshot with `dynakv-admin snapshot "
@@ -207,29 +208,19 @@ def _read_identity(path: Path) -> _Identity:
     """Read the node's identity from a database file. Raises StorageError or apsw.Error."""
     connection = reader.open_snapshot(path)
     try:
-        row = connection.execute(
-            "SELECT node_id, incarnation, starts, hlc_upper_bound_ms, commit_sequence, layout "
-            "FROM identity, node_state"
-        ).fetchone()
-        newer_layout = connection.execute(_SELECT_METADATA, (metadata.LAYOUT,)).fetchone()
+        identity = node_metadata.read_identity(connection)
+        state = node_metadata.read_node_state(connection)
+        # Damaged entries must not hide the owner of a database that is being replaced.
+        entries, _ = node_metadata.read_intact_metadata(connection)
     finally:
         connection.close()
-    if row is None:
-        raise StorageError(f"database {path} is corrupt: the node's identity is missing")
-    node_id, incarnation, starts, hlc_upper_bound_ms, commit_sequence, layout = row
-    try:
-        current_layout = decode_layout(layout if newer_layout is None else newer_layout[0])
-    except msgspec.DecodeError as error:
-        raise StorageError(
-            f"database {path} is corrupt: its layout cannot be decoded: {error}"
-        ) from error
     return _Identity(
-        node_id,
-        schema.unsigned(incarnation),
-        starts,
-        hlc_upper_bound_ms,
-        commit_sequence,
-        current_layout,
+        identity.node_id,
+        identity.incarnation,
+        identity.starts,
+        state.hlc_upper_bound_ms,
+        state.commit_sequence,
+        decode_layout(identity.current_layout(entries)),
     )
 
 
@@ -254,9 +245,7 @@ def _read_old_identity(directory: Directory) -> _Identity | None:
             hlc_upper_bound_ms = max(identity.hlc_upper_bound_ms, batches[-1].hlc_upper_bound_ms)
             newer_layout = commit_log.merge_batches(batches)[1].get(metadata.LAYOUT)
             layout = identity.layout if newer_layout is None else decode_layout(newer_layout)
-            identity = msgspec.structs.replace(
-                identity, hlc_upper_bound_ms=hlc_upper_bound_ms, layout=layout
-            )
+            identity = replace(identity, hlc_upper_bound_ms=hlc_upper_bound_ms, layout=layout)
     return identity
 
 
@@ -312,12 +301,17 @@ def _rewrite(
         connection.pragma("journal_mode", "WAL")
         execute = connection.execute
         execute("BEGIN IMMEDIATE")
-        execute("UPDATE identity SET incarnation = ?", (schema.signed(incarnation),))
-        execute("UPDATE identity SET starts = ?, layout = ?", (starts, encode_layout(layout)))
-        execute("UPDATE node_state SET hlc_upper_bound_ms = ?", (hlc_upper_bound_ms,))
-        for stale in (metadata.MERKLE_CHECKPOINT, metadata.PEER):
-            execute("DELETE FROM metadata WHERE key GLOB ?", (f"{stale}/*",))
-        flush.write_metadata(connection, {metadata.LAYOUT: None, **entries})
+        node_id = node_metadata.read_identity(connection).node_id
+        identity = node_metadata.Identity(node_id, incarnation, starts, encode_layout(layout))
+        node_metadata.write_identity(connection, identity)
+        state = node_metadata.read_node_state(connection)
+        node_metadata.write_node_state(
+            connection, replace(state, hlc_upper_bound_ms=hlc_upper_bound_ms)
+        )
+        stale_kinds = (metadata.MERKLE_CHECKPOINT, metadata.PEER, metadata.LAYOUT)
+        stored = node_metadata.read_metadata(connection)
+        stale = dict.fromkeys(key for key in stored if key.split("/")[0] in stale_kinds)
+        node_metadata.write_metadata(connection, {**stale, **entries})
         execute("COMMIT")
         schema.checkpoint(connection, path)
     finally:

@@ -32,9 +32,10 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.store.disk_space import reserve_bytes
 from dynakv.errors import StorageError
+from dynakv.storage import node_metadata
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.detached import run_detached
-from dynakv.storage.sqlite import flush, pages, schema
+from dynakv.storage.sqlite import pages, schema
 from dynakv.storage.sqlite.connection import connect_reader
 from dynakv.storage.sqlite.directory import free_bytes, sync
 
@@ -231,7 +232,7 @@ def _mark_self_contained(path: Path) -> None:
     """Mark the snapshot as complete without a commit log, unlike the database that it copies."""
     connection = pages.connect(path, "write")
     try:
-        flush.set_log_in_use(connection, in_use=False)
+        node_metadata.set_log_in_use(connection, in_use=False)
         schema.checkpoint(connection, path)
     finally:
         connection.close()

@@ -34,6 +34,7 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
 )
 from dynakv.errors import StorageError
+from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import flush, pages, queries, rows, scan, vacuum
 from dynakv.storage.sqlite.memtable import Memtable, Memtables
 
@@ -323,7 +324,7 @@ class Writer(Connection):
             self._vacuum_timer.cancel()
         try:
             if checkpoint and not self._flush_incomplete:
-                await self.run(partial(flush.set_log_in_use, in_use=False))
+                await self.run(partial(node_metadata.set_log_in_use, in_use=False))
                 await self.run(_truncate_wal)
         finally:
             try:

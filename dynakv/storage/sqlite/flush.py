@@ -21,10 +21,11 @@ import apsw
 from dynakv import limits
 from dynakv.core.record import Record, RowKey
 from dynakv.errors import StorageError
+from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import commit_log, rows
 from dynakv.storage.sqlite.commit_log import Batch
 from dynakv.storage.sqlite.directory import DATABASE, sync
-from dynakv.storage.sqlite.schema import checkpoint, unsigned
+from dynakv.storage.sqlite.schema import checkpoint
 
 
 def write_to_database(
@@ -48,22 +49,13 @@ def write_to_database(
         yield
     execute("PRAGMA synchronous = FULL")
     execute("BEGIN IMMEDIATE")
-    write_metadata(connection, metadata)
-    execute(
-        "UPDATE node_state SET commit_sequence = ?, hlc_upper_bound_ms = ?, rows_written = ?",
-        (last_batch.sequence, last_batch.hlc_upper_bound_ms, last_batch.rows_written),
+    node_metadata.write_metadata(connection, metadata)
+    state = node_metadata.NodeState(
+        last_batch.sequence, last_batch.hlc_upper_bound_ms, last_batch.rows_written
     )
+    node_metadata.write_node_state(connection, state)
     execute("COMMIT")
     yield
-
-
-def write_metadata(connection: apsw.Connection, changes: Mapping[str, bytes | None]) -> None:
-    """Store metadata entries in the caller's transaction. A value of None deletes the entry."""
-    for key, value in changes.items():
-        if value is None:
-            connection.execute("DELETE FROM metadata WHERE key = ?", (key,))
-        else:
-            connection.execute("INSERT OR REPLACE INTO metadata VALUES (?, ?)", (key, value))
 
 
 def replay(connection: apsw.Connection, directory: Path) -> None:
@@ -73,16 +65,11 @@ def replay(connection: apsw.Connection, directory: Path) -> None:
         StorageError: The log is missing or corrupt, or the database has lost commits.
         apsw.Error, OSError: The disk failed.
     """
-    state = connection.execute(
-        "SELECT incarnation, commit_sequence FROM identity, node_state"
-    ).fetchone()
-    if state is None:
-        return  # the database is corrupt, which the caller's identity check reports
     database = directory / DATABASE
-    incarnation, commit_sequence = unsigned(state[0]), state[1]
-    in_use = connection.execute("SELECT in_use FROM commit_log").fetchone()
+    incarnation = node_metadata.read_identity(connection).incarnation
+    commit_sequence = node_metadata.read_node_state(connection).commit_sequence
     paths = commit_log.list_segments(directory)
-    if in_use == (1,) and not paths:
+    if node_metadata.is_log_in_use(connection) and not paths:
         raise StorageError(
             f"data directory {directory} is missing its commit log (commitlog-*.log), which "
             "contains writes that are not in the database yet. If the log files were moved, move "
@@ -105,21 +92,13 @@ def replay(connection: apsw.Connection, directory: Path) -> None:
         # from the page cache, but a power failure would lose them. Write them again before deleting
         # the log, which is the only copy that is known to be durable.
         checkpoint(connection, database)
-    set_log_in_use(connection, in_use=False)
+    node_metadata.set_log_in_use(connection, in_use=False)
     for path in paths:
         path.unlink()
     # The deletion must be durable. If an old segment reappeared next to a new one, its torn end
     # would be reported as corruption.
     if paths:
         sync(directory)
-
-
-def set_log_in_use(connection: apsw.Connection, *, in_use: bool) -> None:
-    """Record in the database whether it is incomplete without its commit log.
-
-    That is so from a node's start until its clean shutdown. Raises apsw.Error.
-    """
-    connection.execute("INSERT OR REPLACE INTO commit_log VALUES (1, ?)", (int(in_use),))
 
 
 def _chunks(writes: Mapping[RowKey, Record | None]) -> Iterator[dict[RowKey, Record | None]]:

@@ -17,16 +17,16 @@ from collections.abc import Collection
 from pathlib import Path
 
 import apsw
-import msgspec
+from msgspec.structs import replace
 
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.errors import StorageError
+from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import schema
 from dynakv.storage.sqlite.directory import Directory
-from dynakv.storage.sqlite.schema import unsigned
 
 
 def create_database(directory: Directory, node_id: str, layout: bytes) -> None:
@@ -58,38 +58,32 @@ def load_and_count_start(
         configured: The initial cluster metadata that the configuration describes.
 
     Raises:
-        StorageError: The directory is corrupt or does not match the configuration.
+        CorruptionError: The node's stored state fails verification.
+        StorageError: The directory does not match the configuration.
         apsw.Error: The database cannot be read or written.
     """
-    row = connection.execute(
-        "SELECT node_id, incarnation, starts, layout, commit_sequence, hlc_upper_bound_ms, "
-        "rows_written FROM identity, node_state"
-    ).fetchone()
-    if row is None:
-        raise StorageError(f"data directory {directory} is corrupt: the node's identity is missing")
-    owner, incarnation, starts, layout, commit_sequence, hlc_upper_bound_ms, rows_written = row
-    entries = dict(connection.execute("SELECT key, value FROM metadata"))
-    layout = entries.pop(metadata.LAYOUT, layout)
-    if owner != node_id:
-        raise StorageError(f"data directory {directory} belongs to node {owner!r}, not {node_id!r}")
-    try:
-        stored = decode_layout(layout)
-    except msgspec.DecodeError as error:
+    identity = node_metadata.read_identity(connection)
+    state = node_metadata.read_node_state(connection)
+    entries = node_metadata.read_metadata(connection)
+    layout = entries.pop(metadata.LAYOUT, identity.layout)
+    if identity.node_id != node_id:
         raise StorageError(
-            f"data directory {directory} is corrupt: its layout cannot be decoded: {error}"
-        ) from error
+            f"data directory {directory} belongs to node {identity.node_id!r}, not {node_id!r}"
+        )
+    stored = decode_layout(layout)
     reason = find_mismatch(stored, configured, node_id, metadata.former_clusters(entries))
     if reason is not None:
         raise StorageError(f"data directory {directory} {reason}")
-    connection.execute("UPDATE identity SET starts = starts + 1")  # commits and syncs by itself
+    identity = replace(identity, starts=identity.starts + 1)
+    node_metadata.write_identity(connection, identity)  # commits and syncs by itself
     return PersistedState(
-        node_id=owner,
-        incarnation=unsigned(incarnation),
-        starts=starts + 1,
-        hlc_upper_bound_ms=hlc_upper_bound_ms,
-        commit_sequence=commit_sequence,
+        node_id=node_id,
+        incarnation=identity.incarnation,
+        starts=identity.starts,
+        hlc_upper_bound_ms=state.hlc_upper_bound_ms,
+        commit_sequence=state.commit_sequence,
         layout=layout,
-        empty=rows_written == 0,
+        empty=state.rows_written == 0,
         metadata=entries,
     )
 

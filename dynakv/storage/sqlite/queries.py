@@ -21,6 +21,7 @@ from dynakv.core.store.operations import (
     FindOrphanedRowsResult,
 )
 from dynakv.node.status import StoreStats
+from dynakv.storage import node_metadata
 from dynakv.storage.sqlite.schema import signed, unsigned
 
 _PROGRESS_STEPS: Final = 1_000  # SQLite VM instructions between two checks of the time limit
@@ -65,12 +66,9 @@ def count_live(connection: apsw.Connection, request: CountLive) -> CountLiveResu
     return CountLiveResult([count for count, _ in counts], [total for _, total in counts])
 
 
-_SELECT_ROWS_WRITTEN = "SELECT rows_written FROM node_state"
-
-
 def read_stats(connection: apsw.Connection, database: Path, disk_free_share: float) -> StoreStats:
     """Return the statistics of a database without scanning it. Raises apsw.Error or OSError."""
-    rows_written = connection.execute(_SELECT_ROWS_WRITTEN).get
+    rows_written = node_metadata.read_node_state(connection).rows_written
     pages = connection.execute("PRAGMA page_count").get
     page_bytes = connection.execute("PRAGMA page_size").get
     wal = Path(f"{database}-wal")

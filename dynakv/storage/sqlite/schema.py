@@ -1,15 +1,8 @@
 """The tables of the database, the data format number, and the storage of unsigned integers.
 
-    records      One row per key: its value and its expiry, each with a version, and a checksum
-                 (`core/record.py`). A NULL value is a tombstone, and an empty value is an empty
-                 blob.
-    node_state   One row: the commit up to which the database is complete, the HLC upper bound, and
-                 the total number of rows written.
-    commit_log   One row: 1 from a node's start until its clean shutdown. During that time the
-                 database must not be opened without its commit log (`commit_log.py`).
-    identity     One row that rarely changes: the node that owns the directory, and its layout.
-    metadata     The node's metadata entries (`core/store/metadata.py`), such as Merkle checkpoints
-                 and GC watermarks.
+The table `records` has one row per key: its value and its expiry, each with a version, and a
+checksum (`core/record.py`). A NULL value is a tombstone, and an empty value is an empty blob. The
+other tables hold the node's own state, and are defined in `storage/node_metadata.py`.
 
 `records` is a rowid table with the value in its last column and a separate unique index. A WITHOUT
 ROWID table would store whole values in the index pages; with values of 1,000 bytes it inserted
@@ -30,6 +23,7 @@ from typing import Final
 import apsw
 
 from dynakv.errors import CorruptionError, StorageError
+from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages
 
 FORMAT: Final = 6
@@ -50,27 +44,7 @@ TABLES: Final = {
             value BLOB
         )""",
     "records_by_key": "CREATE UNIQUE INDEX records_by_key ON records (keyspace, grp, key)",
-    "node_state": """
-        CREATE TABLE node_state (
-            id INTEGER PRIMARY KEY CHECK (id = 1),
-            commit_sequence INTEGER NOT NULL,
-            hlc_upper_bound_ms INTEGER NOT NULL,
-            rows_written INTEGER NOT NULL
-        )""",
-    "identity": """
-        CREATE TABLE identity (
-            id INTEGER PRIMARY KEY CHECK (id = 1),
-            node_id TEXT NOT NULL,
-            incarnation INTEGER NOT NULL,
-            starts INTEGER NOT NULL,
-            layout BLOB NOT NULL
-        )""",
-    "metadata": "CREATE TABLE metadata (key TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID",
-    "commit_log": """
-        CREATE TABLE commit_log (
-            id INTEGER PRIMARY KEY CHECK (id = 1),
-            in_use INTEGER NOT NULL
-        )""",
+    **node_metadata.TABLES,
 }
 
 _SIGN: Final = 1 << 63
@@ -104,9 +78,8 @@ def create_database(path: Path, node_id: str, incarnation: int, layout: bytes) -
         connection.execute("BEGIN")
         for statement in TABLES.values():
             connection.execute(statement)
-        connection.execute("INSERT INTO node_state VALUES (1, 0, 0, 0)")
-        connection.execute(
-            "INSERT INTO identity VALUES (1, ?, ?, 0, ?)", (node_id, signed(incarnation), layout)
+        node_metadata.initialize(
+            connection, node_metadata.Identity(node_id, incarnation, 0, layout)
         )
         connection.execute(f"PRAGMA user_version = {FORMAT}")
         connection.execute("COMMIT")

@@ -45,6 +45,7 @@ from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.errors import CorruptionError, StorageError
 from dynakv.node.status import StoreMemory, StoreStats
+from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import directory as directories
 from dynakv.storage.sqlite import flush, identity, pages, schema
 from dynakv.storage.sqlite.committer import Committer
@@ -413,7 +414,7 @@ def _load(
     schema.verify(connection, f"database {directory.database}")
     flush.replay(connection, directory.path)
     persisted = identity.load_and_count_start(connection, directory.path, node_id, configured)
-    rows_written = connection.execute("SELECT rows_written FROM node_state").get
+    rows_written = node_metadata.read_node_state(connection).rows_written
     return persisted, rows_written
 
 
@@ -422,7 +423,7 @@ def _mark_log_in_use(connection: apsw.Connection, database: Path) -> None:
 
     The mark is checkpointed into the main file, because an operator may copy only that file.
     """
-    flush.set_log_in_use(connection, in_use=True)
+    node_metadata.set_log_in_use(connection, in_use=True)
     schema.checkpoint(connection, database)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import apsw
 import pytest
-from msgspec import structs
+from msgspec import msgpack, structs
 
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import MergeRecords, PutMetadata, RaiseClockBound, ReadRecords
@@ -58,9 +58,9 @@ def create_snapshot(path: Path, node_id: str = "n1", value: bytes = b"old") -> P
 
     async def scenario(store: Store) -> None:
         kept: dict[str, bytes | None] = {
-            metadata.group_key(metadata.MERKLE_CHECKPOINT, KEYSPACE, 0): b"leaves",
-            metadata.group_key(metadata.GC_STATE, KEYSPACE, 0): b"gc state",
-            metadata.peer_key(metadata.PEER, "n2"): b"sequence",
+            metadata.group_key(metadata.MERKLE_CHECKPOINT, KEYSPACE, 0): msgpack.encode((b"", 0)),
+            metadata.group_key(metadata.GC_STATE, KEYSPACE, 0): msgpack.encode((3, 2, 1)),
+            metadata.peer_key(metadata.PEER, "n2"): msgpack.encode((1, 2, 0)),
         }
         await store.commit([put(b"k", value), PutMetadata(kept), RaiseClockBound(1_000)])
         snapshots = SnapshotService(store)

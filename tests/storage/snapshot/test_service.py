@@ -63,7 +63,7 @@ def test_a_snapshot_contains_all_earlier_commits_and_no_partial_transaction(
 ) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
-        await store.commit([puts(500, 2_000), PutMetadata({"gc_state/1/0": b"entry"})])
+        await store.commit([puts(500, 2_000), PutMetadata({"recovering/1/0": b"entry"})])
         started = snapshots.begin("one")
         assert started.state is SnapshotState.RUNNING
         later = 0
@@ -82,7 +82,7 @@ def test_a_snapshot_contains_all_earlier_commits_and_no_partial_transaction(
         assert 0 <= extra <= 2 * later
         assert {b"%06d" % i for i in range(500)} <= set(keys)
         assert sequence == done.commit_sequence == 1 + extra // 2
-        assert metadata == {"gc_state/1/0": b"entry"}
+        assert metadata == {"recovering/1/0": b"entry"}
         assert done.bytes_done == path.stat().st_size
         assert verify_snapshot(path) == len(keys)
 

@@ -9,13 +9,16 @@ from pathlib import Path
 import apsw
 import pytest
 
+from dynakv.core.topology.layout import encode
 from dynakv.node.status import SnapshotState
+from dynakv.storage import node_metadata
 from dynakv.storage.snapshot.detached import run_detached
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
-from dynakv.storage.sqlite import flush, pages, schema
+from dynakv.storage.sqlite import pages, schema
 from dynakv.storage.sqlite.store import Store
 from tests.storage.snapshot.test_service import Mount, wait_for_snapshot
+from tests.storage.sqlite.test_identity import layout_of
 from tests.storage.sqlite.test_store import put, puts, with_store
 
 
@@ -47,7 +50,7 @@ class EndlessSource:
 
     def __init__(self, directory: Path) -> None:
         self.database = directory / "endless.db"
-        schema.create_database(self.database, "n1", 1, b"")
+        schema.create_database(self.database, "n1", 1, encode(layout_of()))
         connection = pages.connect(self.database, "create")
         connection.execute("DROP TABLE records")
         connection.execute(
@@ -55,7 +58,7 @@ class EndlessSource:
             "SELECT id FROM n"
         )
         connection.execute("CREATE TABLE records_by_key (id INTEGER)")
-        flush.set_log_in_use(connection, in_use=True)
+        node_metadata.set_log_in_use(connection, in_use=True)
         connection.close()
 
     def flush_soon(

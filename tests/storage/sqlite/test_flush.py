@@ -11,9 +11,12 @@ import pytest
 
 from dynakv import limits
 from dynakv.core.record import RowKey, make_record
+from dynakv.core.topology.layout import encode
 from dynakv.errors import StorageError
+from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import commit_log, flush, pages, rows, schema
 from dynakv.storage.sqlite.commit_log import Batch, Segment
+from tests.storage.sqlite.test_identity import layout_of
 
 ROWS = 2 * limits.storage.TRANSACTION_ROWS_MAX + 500
 
@@ -37,7 +40,7 @@ def batches() -> list[Batch]:
 def create_directory(tmp_path: Path) -> Path:
     directory = tmp_path / "node"
     directory.mkdir()
-    schema.create_database(directory / "dynakv.db", "n1", 7, b"")
+    schema.create_database(directory / "dynakv.db", "n1", 7, encode(layout_of()))
     segment = Segment(directory, 7, 0)
     for batch in batches():
         segment.append(batch)
@@ -58,7 +61,7 @@ def assert_everything_is_there(connection: apsw.Connection) -> None:
     expected, _ = commit_log.merge_batches(batches())
     row_keys = [row_key(n) for n in range(ROWS)]
     assert rows.fetch(connection, row_keys) == [expected[each] for each in row_keys]
-    assert connection.execute("SELECT * FROM metadata ORDER BY key").fetchall() == [
+    assert connection.execute("SELECT key, value FROM metadata ORDER BY key").fetchall() == [
         ("b", b"1"),
         ("c", b"3"),
     ]
@@ -84,7 +87,7 @@ def test_replay_recovers_from_a_crash_between_any_two_transactions(
 ) -> None:
     directory = create_directory(tmp_path)
     with connect(directory) as connection:
-        flush.set_log_in_use(connection, in_use=True)
+        node_metadata.set_log_in_use(connection, in_use=True)
         all_batches = batches()
         steps = flush.write_to_database(
             connection, *commit_log.merge_batches(all_batches), all_batches[-1]
@@ -147,12 +150,12 @@ def test_a_replay_keeps_the_wal_short(tmp_path: Path) -> None:
 def test_a_database_without_its_log_is_rejected(tmp_path: Path) -> None:
     directory = create_directory(tmp_path)
     with connect(directory) as connection:
-        flush.set_log_in_use(connection, in_use=True)
+        node_metadata.set_log_in_use(connection, in_use=True)
         for path in commit_log.list_segments(directory):
             path.unlink()
         with pytest.raises(StorageError, match=r"is missing its commit log \(commitlog-\*\.log\)"):
             flush.replay(connection, directory)
-        flush.set_log_in_use(connection, in_use=False)
+        node_metadata.set_log_in_use(connection, in_use=False)
         flush.replay(connection, directory)
 
 

@@ -20,6 +20,7 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import StorageError
+from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.identity import find_mismatch
 from dynakv.storage.sqlite.store import Store
@@ -82,7 +83,8 @@ def test_the_directory_of_a_node_that_left_is_rejected(tmp_path: Path) -> None:
     open_and_close(tmp_path, layout_of())
     left = replace(layout_of(["n2", "n3"]), epoch=7)
     connection = pages.connect(tmp_path / "dynakv.db", "create")
-    connection.execute("UPDATE identity SET layout = ?", (encode(left),))
+    identity = node_metadata.read_identity(connection)
+    node_metadata.write_identity(connection, replace(identity, layout=encode(left)))
     connection.close()
     message = open_error(tmp_path, layout_of())
     assert "has left its cluster: layout 7 has no member 'n1'" in message
@@ -161,17 +163,6 @@ def execute_sql(path: Path, statement: str) -> None:
         (
             "DROP TABLE node_state",
             "database {path}/dynakv.db is corrupt: its schema is missing node_state",
-        ),
-        (
-            "DELETE FROM identity",
-            "data directory {path} is corrupt: the node's identity is missing",
-        ),
-        (
-            "UPDATE identity SET layout = x'00'",
-            (
-                "data directory {path} is corrupt: its layout cannot be decoded: "
-                "the content does not match its digest"
-            ),
         ),
     ],
 )

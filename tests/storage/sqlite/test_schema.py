@@ -88,7 +88,7 @@ def test_a_failed_checkpoint_raises_an_error(tmp_path: Path) -> None:
     connection.execute("PRAGMA busy_timeout = 0")
     other.execute("BEGIN")
     other.execute("SELECT * FROM metadata").fetchall()
-    connection.execute("INSERT INTO metadata VALUES ('a', zeroblob(100000))")
+    connection.execute("INSERT INTO metadata VALUES ('a', zeroblob(100000), 0)")
     with pytest.raises(StorageError, match="is in use by another process"):
         schema.checkpoint(connection, path)
     other.close()
