@@ -113,12 +113,8 @@ class NodeAdmin(Protocol):
     def status(self) -> ServerStatus:
         """Return the node's status, uptime and queue lengths."""
 
-    async def store_stats(self) -> StoreStats:
-        """Return the store's disk usage. Use a timeout, because a failing disk can hang.
-
-        Raises:
-            StorageError: The store could not be read.
-        """
+    def store_stats(self) -> StoreStats:
+        """Return the store's disk usage. Raises StorageError if the storage engine has stopped."""
 
     def tasks(self) -> tuple[list[TaskStatus], bool]:
         """Return the node's background tasks, and True if background repair is paused."""

@@ -104,6 +104,3 @@ CLIENT_KEEPALIVE_MS: Final = 30_000
 
 # The server closes a client connection that does not answer a ping within this time.
 CLIENT_KEEPALIVE_TIMEOUT_MS: Final = 10_000
-
-# A status request waits this long for the storage statistics.
-STATUS_DISK_TIMEOUT_MS: Final = 500

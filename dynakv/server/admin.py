@@ -52,9 +52,9 @@ class AdminService:
         memory = build_memory_stats(self._shares, node, self._disk.memory_usage(), buffers_bytes)
         return ServerStatus(node, driver.uptime_ms(), driver.queue_stats(), clients, peers, memory)
 
-    async def store_stats(self) -> StoreStats:
-        """Return the store's disk usage. Raises StorageError if the store cannot be read."""
-        return await self._disk.stats()
+    def store_stats(self) -> StoreStats:
+        """Return the store's disk usage. Raises StorageError if the storage engine has stopped."""
+        return self._disk.stats()
 
     def tasks(self) -> tuple[list[TaskStatus], bool]:
         """Return the node's background tasks, and True if background repair is paused."""

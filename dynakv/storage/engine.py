@@ -67,8 +67,12 @@ class StorageEngine(Protocol):
     def memory_usage(self) -> StoreMemory:
         """Return the memory of the engine's memtables and page caches, without any scan."""
 
-    async def stats(self) -> StoreStats:
-        """Return the size statistics. Raises StorageError if the engine has failed or is closed."""
+    def stats(self) -> StoreStats:
+        """Return the size statistics at once, also while commits and reads are stalled.
+
+        Raises:
+            StorageError: The engine has failed or is closed.
+        """
 
     async def close(self) -> None:
         """Finish the submitted work and release all resources. A second call has no effect."""

@@ -105,7 +105,7 @@ class MemoryEngine:
         """Return zeros, because there are no caches. `disk_space` has the size of the rows."""
         return StoreMemory()
 
-    async def stats(self) -> StoreStats:
+    def stats(self) -> StoreStats:
         """Return the size statistics. Raises StorageError if the engine has failed or is closed."""
         if self._failure is not None:
             raise self._failure

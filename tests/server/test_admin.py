@@ -54,16 +54,16 @@ def test_store_stats_and_their_errors_come_from_the_disk() -> None:
         harness = DriverHarness(Node())
         disk: Any = harness.disk
 
-        async def return_stats() -> StoreStats:
+        def return_stats() -> StoreStats:
             return STORE
 
-        async def fail() -> StoreStats:
+        def fail() -> StoreStats:
             raise StorageError("gone")
 
         disk.stats = return_stats
-        assert await harness.admin.store_stats() is STORE
+        assert harness.admin.store_stats() is STORE
         disk.stats = fail
         with pytest.raises(StorageError):
-            await harness.admin.store_stats()
+            harness.admin.store_stats()
 
     run(test)

@@ -208,7 +208,7 @@ def test_orphaned_rows_are_found_a_page_at_a_time(run: Run) -> None:
 def test_the_statistics_count_the_rows_written(run: Run) -> None:
     async def scenario(engine: StorageEngine) -> None:
         await commit(engine, put(b"k", b"v"))
-        stats, space = await engine.stats(), engine.disk_space()
+        stats, space = engine.stats(), engine.disk_space()
         assert stats.rows_written == 1
         assert stats.database_bytes > 0
         assert 0 < space.free_bytes < space.total_bytes
@@ -224,6 +224,6 @@ def test_closing_finishes_submitted_commits_and_rejects_later_requests(run: Run)
         assert isinstance(await submit(engine.commit_soon, put(b"k", b"w")), StorageError)
         assert isinstance(await submit(engine.read_soon, CountRecords(KEYSPACE)), StorageError)
         with pytest.raises(StorageError, match="closed"):
-            await engine.stats()
+            engine.stats()
 
     run(scenario)

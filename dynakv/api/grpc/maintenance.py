@@ -257,16 +257,10 @@ class StatusMethods:
         node: PeerHandler,
         admin: NodeAdmin,
         wall_ms: Callable[[], int],
-        disk_timeout_ms: int = limits.api.STATUS_DISK_TIMEOUT_MS,
     ) -> None:
-        """Create the methods for one node.
-
-        `wall_ms` returns the Unix time in ms. If the disk does not respond within
-        `disk_timeout_ms`, the status omits the storage statistics.
-        """
+        """Create the methods for one node. `wall_ms` returns the Unix time in ms."""
         self._node = node
         self._admin = admin
-        self._disk_timeout_ms = disk_timeout_ms
         self._wall_ms = wall_ms
 
     async def get(
@@ -275,10 +269,8 @@ class StatusMethods:
         """Return the node's status and statistics."""
         del request, context
         response = _encode_status(self._admin.status(), self._node.header(), self._wall_ms())
-        # A node whose disk hangs or has failed still reports everything else.
-        with contextlib.suppress(TimeoutError, StorageError):
-            async with asyncio.timeout(self._disk_timeout_ms / 1000):
-                response.store.CopyFrom(_encode_store_stats(await self._admin.store_stats()))
+        with contextlib.suppress(StorageError):  # The node still reports everything else.
+            response.store.CopyFrom(_encode_store_stats(self._admin.store_stats()))
         return response
 
     async def inspect(

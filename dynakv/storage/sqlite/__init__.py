@@ -15,7 +15,7 @@ Read `store.py` first; it is the interface that the server uses. The other modul
     schema.py           the tables and the data format number
     rows.py             reading and writing rows by key
     scan.py             range scans
-    queries.py          counts, statistics and the search for orphaned rows
+    queries.py          counts and the search for orphaned rows
     vacuum.py           returning free pages to the file system
     directory.py        the files of a data directory and its lock
     identity.py         the check that a directory belongs to this node and cluster

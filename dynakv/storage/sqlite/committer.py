@@ -61,7 +61,7 @@ class Committer(Connection):
         self._incarnation = 0
         self._commit_sequence = 0
         self._hlc_upper_bound_ms = 0
-        self._rows_written = 0
+        self.rows_written = 0  # Since the directory was created. Other threads may read it.
         # Rows that are visible in the memtable, but not logged yet.
         self._deferred: dict[RowKey, Record | None] = {}
         self._deferred_bytes = 0  # total size of the deferred values
@@ -74,7 +74,7 @@ class Committer(Connection):
         self._incarnation = persisted.incarnation
         self._commit_sequence = persisted.commit_sequence
         self._hlc_upper_bound_ms = persisted.hlc_upper_bound_ms
-        self._rows_written = rows_written
+        self.rows_written = rows_written
         self._memtables.begin(self._new_segment())
 
     def transact(
@@ -139,9 +139,9 @@ class Committer(Connection):
         """Append a transaction to the commit log, fsync it, and add it to the active memtable."""
         self._deferred, self._deferred_bytes = {}, 0
         self._commit_sequence += 1
-        self._rows_written += len(writes)
+        self.rows_written += len(writes)
         sequence, hlc_upper_bound_ms = self._commit_sequence, self._hlc_upper_bound_ms
-        batch = Batch(sequence, hlc_upper_bound_ms, self._rows_written, writes, metadata)
+        batch = Batch(sequence, hlc_upper_bound_ms, self.rows_written, writes, metadata)
         self._memtables.active.segment.append(batch)
         self._memtables.add_batch(batch)
 

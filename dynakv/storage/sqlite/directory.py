@@ -17,7 +17,6 @@ because it probably belongs to another application.
 import errno
 import fcntl
 import os
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -60,13 +59,9 @@ class Directory:
         """The file in which a restore saves the replaced database's node ID and metadata."""
         return self.path / _OLD_IDENTITY
 
-    def database_bytes(self) -> int:
-        """Return the size of the database and its write-ahead log. A missing file counts as 0."""
-        size = 0
-        for name in (DATABASE, f"{DATABASE}-wal"):
-            with suppress(OSError):
-                size += (self.path / name).stat().st_size
-        return size
+    def database_sizes(self) -> tuple[int, int]:
+        """Return the bytes of the database and of its write-ahead log. A missing file has 0."""
+        return _file_bytes(self.path / DATABASE), _file_bytes(self.path / f"{DATABASE}-wal")
 
     def remove_temporary_files(self) -> None:
         """Delete the temporary files of an interrupted first start or restore."""
@@ -244,3 +239,10 @@ def free_bytes(path: Path) -> tuple[int, int]:
     if not stats.f_blocks:
         return 1 << 63, 1 << 63
     return stats.f_bavail * stats.f_frsize, stats.f_blocks * stats.f_frsize
+
+
+def _file_bytes(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except OSError:
+        return 0

@@ -107,11 +107,6 @@ class Memtables:
         """True if no flush is running."""
         return self._idle.is_set()
 
-    @property
-    def can_flush_quickly(self) -> bool:
-        """True if flushing all unflushed rows would take only a few milliseconds."""
-        return self.is_idle and len(self._active.rows) <= limits.storage.TRANSACTION_ROWS_MAX
-
     def is_full(self, log_bytes_max: int) -> bool:
         """Return True if the active memtable is at its limit of rows, memory or logged bytes."""
         active = self._active

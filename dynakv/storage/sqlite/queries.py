@@ -1,11 +1,10 @@
-"""Aggregate queries: row counts, database statistics and the search for dropped keyspaces' rows.
+"""Aggregate queries: row counts and the search for dropped keyspaces' rows.
 
 These queries read only the database and not the memtables, so `Store` flushes the memtables before
-it runs them. For statistics, it waits for the flush only if that is quick.
+it runs them.
 """
 
 import time
-from pathlib import Path
 from typing import Final
 
 import apsw
@@ -20,8 +19,6 @@ from dynakv.core.store.operations import (
     FindOrphanedRows,
     FindOrphanedRowsResult,
 )
-from dynakv.node.status import StoreStats
-from dynakv.storage import node_metadata
 from dynakv.storage.sqlite.schema import signed, unsigned
 
 _PROGRESS_STEPS: Final = 1_000  # SQLite VM instructions between two checks of the time limit
@@ -64,16 +61,6 @@ def count_live(connection: apsw.Connection, request: CountLive) -> CountLiveResu
     finally:
         connection.set_progress_handler(None, 0)
     return CountLiveResult([count for count, _ in counts], [total for _, total in counts])
-
-
-def read_stats(connection: apsw.Connection, database: Path, disk_free_share: float) -> StoreStats:
-    """Return the statistics of a database without scanning it. Raises apsw.Error or OSError."""
-    rows_written = node_metadata.read_node_state(connection).rows_written
-    pages = connection.execute("PRAGMA page_count").get
-    page_bytes = connection.execute("PRAGMA page_size").get
-    wal = Path(f"{database}-wal")
-    wal_bytes = wal.stat().st_size if wal.exists() else 0
-    return StoreStats(rows_written, pages * page_bytes, wal_bytes, disk_free_share)
 
 
 # The index is sorted by keyspace, so one lookup skips all rows of a keyspace.

@@ -52,7 +52,6 @@ from dynakv.storage.sqlite.committer import Committer
 from dynakv.storage.sqlite.connection import Connection, Reader, Writer
 from dynakv.storage.sqlite.directory import Directory
 from dynakv.storage.sqlite.memtable import Memtables
-from dynakv.storage.sqlite.queries import read_stats
 
 T = TypeVar("T")
 Callback = Callable[[T | StorageError], None]
@@ -242,7 +241,7 @@ class Store:
             # flush ends. Wait on the writer's queue instead.
             self._writer.submit(_no_op, freeze)
 
-    async def _flush(self) -> None:
+    async def flush(self) -> None:
         """Wait until everything committed so far is in the database, or the store has failed."""
         flushed = asyncio.Event()
         self.flush_soon(flushed.set)
@@ -289,30 +288,20 @@ class Store:
         """Return the memory of the memtables, and all memory that SQLite uses in this process."""
         return StoreMemory(self._memtables.memory_bytes, apsw.memory_used())
 
-    async def stats(self) -> StoreStats:
-        """Return the size statistics of the database. Raises StorageError.
+    def stats(self) -> StoreStats:
+        """Return the statistics without waiting for a storage thread. Raises StorageError.
 
-        A small memtable is flushed first. For a large one, this method starts the flush but does
-        not wait for it, so up to a few tens of thousands of recent rows may not be counted yet.
+        The sizes are those of the files, so they do not include the rows in the memtables.
         """
         unavailable = self.failure or self._closed
         if unavailable is not None:
             raise unavailable
-        if self._memtables.can_flush_quickly:
-            await self._flush()
-        elif self._memtables.is_idle:
-            self.flush_soon(_no_op)
         space = self.disk_space()
-        database = self._directory.database
-        job = partial(
-            read_stats, database=database, disk_free_share=space.free_bytes / space.total_bytes
+        return StoreStats(
+            self._committer.rows_written,
+            *self._directory.database_sizes(),
+            space.free_bytes / space.total_bytes,
         )
-        if self.failure is not None:
-            raise self.failure
-        try:
-            return await self._readers[0].run(job)
-        except (OSError, apsw.Error) as error:
-            raise self.fail(error) from error
 
     @property
     def database(self) -> Path:
@@ -338,7 +327,7 @@ class Store:
             except OSError as error:
                 self.fail(error)
                 free, total = 0, 1
-            self._disk_space = DiskSpace(self._directory.database_bytes(), free, total)
+            self._disk_space = DiskSpace(sum(self._directory.database_sizes()), free, total)
             self._disk_space_expiry_s = now + limits.storage.FREE_SPACE_POLL_MS / 1000
             self._writer.disk_almost_full = classify_disk_usage(free, total) is not DiskUsage.NORMAL
             if self._writer.disk_almost_full:
@@ -365,7 +354,7 @@ class Store:
         try:
             with _as_storage_error(database):
                 if self.failure is None:
-                    await self._flush()
+                    await self.flush()
                 await self._committer.close()
                 if self.failure is not None:
                     # SQLite checkpoints when the last connection closes, unless that connection is

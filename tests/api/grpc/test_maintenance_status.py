@@ -1,15 +1,13 @@
 """GetNodeStatus and InspectKey, tested over real gRPC with a fake node."""
 
-import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
 import grpc
 import pytest
 
 from dynakv import __version__
-from dynakv.api.grpc.maintenance import StatusMethods
 from dynakv.api.grpc.server import serve_clients
 from dynakv.core.record import make_expiry_record, make_record
 from dynakv.core.topology.layout import token_of
@@ -66,15 +64,15 @@ class FakeAdmin(FakeNodeHandle):
 
     def __init__(self) -> None:
         super().__init__()
-        self.store: Callable[[], Awaitable[StoreStats]] = self._fixed_stats
+        self.store: Callable[[], StoreStats] = self._fixed_stats
 
     def status(self) -> ServerStatus:
         return STATUS
 
-    async def store_stats(self) -> StoreStats:
-        return await self.store()
+    def store_stats(self) -> StoreStats:
+        return self.store()
 
-    async def _fixed_stats(self) -> StoreStats:
+    def _fixed_stats(self) -> StoreStats:
         return StoreStats(21, 22, 23, 0.25)
 
 
@@ -148,7 +146,7 @@ def test_the_status_contains_every_field(run: Run) -> None:
 
 
 def test_a_failed_disk_omits_only_the_store_status(run: Run) -> None:
-    async def failed() -> StoreStats:
+    def failed() -> StoreStats:
         raise StorageError("gone")
 
     node = FakeAdmin()
@@ -156,22 +154,6 @@ def test_a_failed_disk_omits_only_the_store_status(run: Run) -> None:
     reply = status_of(node, run)
     assert not reply.HasField("store")
     assert reply.starts == 4
-
-
-def test_a_hanging_disk_omits_only_the_store_status(run: Run) -> None:
-    async def hanging() -> StoreStats:
-        await asyncio.Event().wait()
-        raise AssertionError
-
-    async def scenario() -> None:
-        node: Any = FakeAdmin()
-        node.store = hanging
-        status = StatusMethods(node, node, lambda: NOW_MS, disk_timeout_ms=1)
-        reply = await status.get(pb.GetNodeStatusRequest(), None)
-        assert not reply.HasField("store")
-        assert reply.counters["puts"] == 6
-
-    run(scenario())
 
 
 def inspect_key(

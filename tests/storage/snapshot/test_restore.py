@@ -341,7 +341,7 @@ def test_the_newer_layout_is_kept_and_all_its_groups_are_recovering(
         store = await Store.open(tmp_path / "d", "n1", encode(LAYOUT))
         await store.commit([PutMetadata({metadata.LAYOUT: encode(layout)})])
         if location == "write-ahead log":
-            await store._flush()
+            await store.flush()
         if location != "database":
             store.fail(OSError("killed"))
         await store.close()

@@ -130,7 +130,7 @@ def test_the_writer_resumes_if_the_directory_hangs(tmp_path: Path) -> None:
         await store.commit([put(b"k", b"v")])
         snapshots.begin("a")
         await source.paused.wait()
-        await store.stats()  # completes only once the writer thread has resumed
+        await store.flush()  # completes only once the writer thread has resumed
         assert not Mount.responsive.is_set()
         assert snapshots.running()
         Mount.responsive.set()

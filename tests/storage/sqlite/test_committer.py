@@ -171,7 +171,7 @@ def test_acknowledged_commits_are_recovered_from_the_log(tmp_path: Path) -> None
         assert not store.persisted.empty
         found = await store.read(ReadRecords(1, [0, 0], [b"a", b"b"]))
         assert found.rows == [make_record(b"a", b"v", 0, 1, 7), make_record(b"b", b"v", 0, 2, 7)]
-        assert (await store.stats()).rows_written == 2
+        assert store.stats().rows_written == 2
 
     with_store(tmp_path / "node", scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
     connection = pages.connect(tmp_path / "crashed" / "dynakv.db", "create")
@@ -227,7 +227,7 @@ def test_the_number_of_segments_is_bounded_and_a_clean_shutdown_deletes_them(
             await store.commit([put(b"%d" % i, i + 1, bytes(1000))])
             segments = commit_log.list_segments(tmp_path)
             assert len(segments) <= 3  # a third one may be about to be deleted
-        await store._flush()
+        await store.flush()
         (segment,) = commit_log.list_segments(tmp_path)
         assert segment.stat().st_size < 100
         assert int(segment.stem.partition("-")[2], 16) == store.commit_sequence == 100
@@ -306,7 +306,7 @@ def test_deleting_large_rows_does_not_load_them_all_into_memory(tmp_path: Path) 
             await store.commit([MergeRecords(1, [0], [record])])
         for i in range(4):  # until the large rows have left all memtables
             await store.commit([put(b"small", i + 1)])
-            await store._flush()
+            await store.flush()
         tracemalloc.start()
         gone = 0
         while gone < count:
@@ -338,7 +338,7 @@ def test_deleting_large_rows_does_not_load_them_all_into_memory(tmp_path: Path) 
 def test_deferred_rows_are_logged_before_a_flush_and_limited_in_number(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([deferred_put(b"v", 1)])
-        await store._flush()
+        await store.flush()
         assert await read_value(store) == b"v"
         await store.commit([put(b"a", 1)])
         assert store.commit_sequence == 2

@@ -78,7 +78,7 @@ def test_the_wal_is_reused_after_checkpoints_and_stays_small(tmp_path: Path) -> 
     async def scenario(store: Store) -> None:
         for i in range(60):  # 60 MB in total
             await store.commit([puts(100, 10_000, TIME + i)])
-        await store.stats()  # waits for the flush
+        await store.flush()
         wal_bytes = (tmp_path / "dynakv.db-wal").stat().st_size
         assert (
             limits.storage.CHECKPOINT_BYTES // 2 < wal_bytes < 2 * limits.storage.CHECKPOINT_BYTES
@@ -99,11 +99,11 @@ def test_a_wal_that_grew_during_a_long_read_is_truncated_afterwards(tmp_path: Pa
         while wal.stat().st_size < limits.storage.WAL_BYTES_MAX:
             i += 1
             await store.commit([puts(8, 1 << 20, TIME + i)])
-            await store.stats()  # waits for the flush
+            await store.flush()
         long_reader.execute("COMMIT")
         long_reader.close()
         await store.commit([puts(8, 1 << 20, TIME + i + 1)])
-        await store.stats()  # waits for the checkpoint
+        await store.flush()  # waits for the checkpoint
         assert wal.stat().st_size < 2 * limits.storage.CHECKPOINT_BYTES
 
     with_store(tmp_path, scenario)
@@ -112,7 +112,7 @@ def test_a_wal_that_grew_during_a_long_read_is_truncated_afterwards(tmp_path: Pa
 def test_wal_frames_matches_the_count_of_sqlite(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([puts(50, 1000)])
-        await store.stats()  # flushes the rows
+        await store.flush()
         frames = store._writer.wal_frames()
         counted = await store._writer.run(
             lambda c: c.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
@@ -131,7 +131,8 @@ def test_a_full_database_stops_the_store_and_keeps_acknowledged_writes(tmp_path:
         await store.commit([put(b"confirmed", b"v")])
         await store._writer.run(lambda c: c.execute("PRAGMA max_page_count = 20").fetchone())
         await store.commit([puts(100, 1000)])
-        failure = await storage_error_of(store.stats())
+        await store.flush()
+        failure = await storage_error_of(store.read(ReadRecords(1, [0], [b"k"])))
         assert str(failure) == (
             f"database {tmp_path / 'dynakv.db'} failed: database or disk is full (SQLITE_FULL)"
             "; free space on that disk, then start the node again"

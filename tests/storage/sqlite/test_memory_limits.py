@@ -79,7 +79,7 @@ async def test_an_oversized_memtable_is_not_kept_after_its_flush(tmp_path: Path)
     store = await Store.open(tmp_path, "n1", LAYOUT, memory=SHARES)
     try:
         await store.commit([put([b"k"], limits.api.VALUE_BYTES_HARD_MAX)])
-        await store.stats()  # This flushes the memtable.
+        await store.flush()
         assert store.memory_usage().memtables_bytes == 0
     finally:
         await store.close()

@@ -90,22 +90,21 @@ def puts(count: int, time: int) -> MergeRecords:
 
 def test_rows_written_counts_every_write_of_a_row(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        assert (await store.stats()).rows_written == 0
+        assert store.stats().rows_written == 0
         await store.commit([puts(300, 1 << 58)])
         await store.commit([puts(200, 1 << 59)])
         await store.commit([puts(301, 1 << 60)])
-        assert (await store.stats()).rows_written == 801
+        assert store.stats().rows_written == 801
 
     with_store(tmp_path / "d", scenario)
 
 
 def test_the_reported_sizes_match_the_files(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        empty = await store.stats()
         await store.commit([puts(1_000, 1 << 58)])
-        stats = await store.stats()
-        assert stats.database_bytes > empty.database_bytes + 100_000
-        assert stats.database_bytes % 4096 == 0
+        await store.flush()
+        stats = store.stats()
+        assert stats.database_bytes == (tmp_path / "d" / "dynakv.db").stat().st_size
         assert stats.wal_bytes == (tmp_path / "d" / "dynakv.db-wal").stat().st_size > 100_000
         assert 0 <= stats.disk_free_share <= 1
 
@@ -116,7 +115,7 @@ def test_statistics_of_a_failed_store_raise_its_failure(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         store.fail(OSError("gone"))
         with pytest.raises(StorageError, match="gone"):
-            await store.stats()
+            store.stats()
 
     with_store(tmp_path / "d", scenario)
 
@@ -129,7 +128,7 @@ def test_statistics_of_a_closed_store_raise_an_error(tmp_path: Path) -> None:
 
     with_store(tmp_path / "d", scenario)
     with pytest.raises(StorageError, match="is closed"):
-        asyncio.run(stores[0].stats())
+        stores[0].stats()
 
 
 HIGH_KEYSPACE = (1 << 64) - 3  # stored as a negative number in SQLite

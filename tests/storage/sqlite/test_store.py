@@ -224,17 +224,12 @@ def test_one_call_reads_several_requests(tmp_path: Path) -> None:
     with_store(tmp_path, scenario)
 
 
-def test_statistics_do_not_wait_for_a_large_flush(tmp_path: Path) -> None:
+def test_statistics_neither_wait_for_a_flush_nor_start_one(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        most = limits.storage.TRANSACTION_ROWS_MAX
-        await store.commit([put(b"%d" % n, b"v") for n in range(most)])
-        assert (await store.stats()).rows_written == most
-        await store.commit([put(b"more%d" % n, b"v") for n in range(most + 1)])
-        assert (await store.stats()).rows_written == most
-        # each call advances the flush
-        while (await store.stats()).rows_written == most:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        assert (await store.stats()).rows_written == 2 * most + 1
+        await store.commit([put(b"k", b"v")])
+        assert store.stats().rows_written == 1
+        await store.commit([put(b"other", b"v")])
+        assert len(store._memtables.active.rows) == 2
 
     with_store(tmp_path, scenario)
 
@@ -272,7 +267,7 @@ def test_a_read_stops_at_its_byte_limit_for_flushed_and_unflushed_rows(
     async def scenario(store: Store) -> None:
         keys = [b"%03d" % n for n in range(2 * limits.storage.READ_KEYS_MAX)]
         await store.commit([put(key, b"v" * 10_000) for key in keys[::2]])
-        await store._flush()
+        await store.flush()
         await store.commit([put(key, b"v" * 10) for key in keys[1::2]])
         for bytes_max, count in ((1, 1), (25_000, 4), (200 * 10_010, 400), (1 << 30, len(keys))):
             found = (await store.read(ReadRecords(1, [0] * len(keys), keys, bytes_max))).rows

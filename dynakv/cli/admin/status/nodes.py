@@ -322,8 +322,8 @@ def _find_problems(
     offset_ms = _clock_offset_ms(name, replies)
     if offset_ms is not None and abs(offset_ms) > limits.clock.OFFSET_WARNING_MS:
         yield f"has a clock offset of {offset_ms:+,} ms"
-    if not status.HasField("store") and "disk_stalled" not in _problem_kinds(status):
-        yield "has an unresponsive disk"
+    if not status.HasField("store"):
+        yield "has stopped its storage engine after an error"
     keys_max = status.load.client_keys_max
     if keys_max and status.load.client_keys > keys_max // 2:
         load = format_percent(status.load.client_keys, keys_max)

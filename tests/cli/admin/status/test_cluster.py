@@ -89,8 +89,7 @@ def test_a_peer_port_is_distinguished_from_a_timeout() -> None:
     ("reply", "problem"),
     [
         (status("n2", problems={"from_a_newer_version": "has a problem"}), "has a problem"),
-        (status("n2", store=None, problems={"disk_stalled": "is stalled"}), "is stalled"),
-        (status("n2", store=None), "has an unresponsive disk"),
+        (status("n2", store=None), "has stopped its storage engine after an error"),
         (
             status("n2", load=pb.LoadStatus(client_keys=15_000, client_keys_max=20_000)),
             "is at 75 % of its limit of pending keys",
