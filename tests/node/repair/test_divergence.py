@@ -52,6 +52,8 @@ def test_repairs_that_succeed_without_effect_are_reported_also_during_writes() -
 
 def test_new_differences_that_are_repaired_are_not_a_divergence() -> None:
     cluster = pair()
+    for node in cluster.nodes.values():  # No exchange may find the replicas equal in between.
+        node.context.tasks.set_repair_paused(paused=True)
     key = keys_of(cluster, GROUP, 1)[0]
     for ms in range(6):
         write_to(cluster, "n1", record(key, ms=ms))
