@@ -3,7 +3,7 @@
 A restored node has lost every write that it acknowledged after the snapshot, and it may hold values
 that have been deleted since. The restore therefore changes the copy as follows:
 
-* Every shard group is marked as recovering (`core/store/metadata.py`), and serves no reads until it
+* Every shard group is marked as recovering (`core/store/salvage.py`), and serves no reads until it
   has been repaired from enough other replicas.
 * The data directory gets a new random ID, its *incarnation*. This ID is part of the version of each
   write and of each call ID, and the old one was used for writes that the snapshot does not contain.
@@ -38,6 +38,7 @@ from msgspec.structs import replace
 
 from dynakv.core.store import metadata
 from dynakv.core.store.disk_space import reserve_bytes
+from dynakv.core.store.salvage import plan_restore
 from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.core.topology.layout import encode as encode_layout
@@ -145,12 +146,12 @@ def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) ->
     )
     starts = max(new.starts, 0 if old is None else old.starts)
     _check_free_space(directory.path, source)
-    entries = metadata.entries_for_restore(layout, new.node_id, RECOVERY_REASON)
-    entries |= _former_group_entries(new, layout)
     directory.remove_temporary_files()
     try:
         shutil.copyfile(source, directory.unfinished)
-        _rewrite(directory.unfinished, layout, entries, incarnation, starts, hlc_upper_bound_ms)
+        groups = _rewrite(
+            directory.unfinished, new, layout, incarnation, starts, hlc_upper_bound_ms
+        )
         corrupt_rows = _count_corrupt_rows(directory.unfinished)
         if old is not None and directory.database.exists():
             _save_old_identity(directory, old)
@@ -163,7 +164,6 @@ def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) ->
     if discard and old_database is not None:
         shutil.rmtree(old_database)
         old_database = None
-    groups = sum(1 for _ in metadata.group_entries(entries, metadata.RECOVERING))
     return RestoreResult(
         new.node_id,
         new.commit_sequence,
@@ -183,25 +183,6 @@ def _count_corrupt_rows(copy: Path) -> int:
         return reader.count_corrupt_records(connection)
     finally:
         connection.close()
-
-
-def _former_group_entries(snapshot: _Identity, layout: Layout) -> dict[str, bytes]:
-    """Return the handoff markers for the shard groups that the node has left since the snapshot.
-
-    Without these metadata entries, the groups' rows would never be removed. If such a group later
-    returned to this node, it would start with values that the other replicas have deleted and
-    purged. The markers say that the node was recovering, because it may have been when the snapshot
-    was taken. Its rows may then be incomplete, so the handoff must not rely on its tombstone GC
-    state.
-    """
-    keyspace_ids = {int(keyspace.keyspace_id) for keyspace in layout.all_keyspaces}
-    current_groups = metadata.replicated_groups(layout.all_keyspaces, snapshot.node_id)
-    return {
-        metadata.group_key(metadata.FORMER_GROUP, *group_id): metadata.WAS_RECOVERING
-        for group_id in metadata.replicated_groups(snapshot.layout.all_keyspaces, snapshot.node_id)
-        # Dropped keyspaces are cleaned up separately.
-        if group_id not in current_groups and group_id[0] in keyspace_ids
-    }
 
 
 def _read_identity(path: Path) -> _Identity:
@@ -285,33 +266,33 @@ def _check_free_space(path: Path, source: Path) -> None:
 
 def _rewrite(
     path: Path,
+    snapshot: _Identity,
     layout: Layout,
-    entries: dict[str, bytes],
     incarnation: int,
     starts: int,
     hlc_upper_bound_ms: int,
-) -> None:
+) -> int:
     """Durably turn the copy of the snapshot into a database on which the node can start.
 
-    `entries` are the metadata entries to add. `incarnation` is the new ID of the data directory,
-    and `starts` is the number of times that the node has started.
+    `incarnation` is the new ID of the data directory, and `starts` is the number of times that the
+    node has started. The result is the number of shard groups that were marked as recovering.
     """
     connection = pages.connect(path, "write")
     try:
         connection.pragma("journal_mode", "WAL")
         execute = connection.execute
         execute("BEGIN IMMEDIATE")
-        node_id = node_metadata.read_identity(connection).node_id
+        node_id = snapshot.node_id
         identity = node_metadata.Identity(node_id, incarnation, starts, encode_layout(layout))
         node_metadata.write_identity(connection, identity)
         state = node_metadata.read_node_state(connection)
         node_metadata.write_node_state(
             connection, replace(state, hlc_upper_bound_ms=hlc_upper_bound_ms)
         )
-        stale_kinds = (metadata.MERKLE_CHECKPOINT, metadata.PEER, metadata.LAYOUT)
+        present = metadata.replicated_groups(snapshot.layout.all_keyspaces, node_id)
         stored = node_metadata.read_metadata(connection)
-        stale = dict.fromkeys(key for key in stored if key.split("/")[0] in stale_kinds)
-        node_metadata.write_metadata(connection, {**stale, **entries})
+        changes = plan_restore(present, layout, node_id, stored, RECOVERY_REASON)
+        node_metadata.write_metadata(connection, changes | {metadata.LAYOUT: None})
         execute("COMMIT")
         schema.checkpoint(connection, path)
     finally:
@@ -321,6 +302,7 @@ def _rewrite(
         os.fsync(descriptor)  # sync the whole copy, not only the pages that SQLite wrote
     finally:
         os.close(descriptor)
+    return sum(key.startswith(f"{metadata.RECOVERING}/") for key in changes)
 
 
 def _move_old_database(directory: Directory) -> Path | None:
