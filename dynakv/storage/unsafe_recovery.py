@@ -39,10 +39,10 @@ from dynakv.core.statemachine.schema import (
     log_keyspace,
     number_key,
     session_keyspace,
-    state_from_row,
     state_keyspace,
     state_to_row,
     system_keyspaces,
+    verified_state,
 )
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import Keyspace, Layout, Mode, NodeId
@@ -223,10 +223,8 @@ def _groups_without_raft_state(
 
 
 def _is_unusable_state(row: Row) -> bool:
-    try:
-        return not isinstance(row, Record) or state_from_row(row).uninitialized
-    except msgspec.DecodeError:
-        return True
+    state = verified_state(row)
+    return state is None or state.uninitialized
 
 
 def _check_applicable(path: Path, stored: DirectoryState, recovery: UnsafeRecovery) -> None:
@@ -353,7 +351,7 @@ def _rebootstrap_group(
     keyspace_id, nodes = int(keyspace.keyspace_id), keyspace.placement[group]
     state_key = (state_keyspace(keyspace_id), group, STATE_KEY)
     (row,) = rows.fetch(connection, [state_key])
-    state = state_from_row(row) if isinstance(row, Record) else None
+    state = verified_state(row)
     writes: dict[RowKey, Record | None] = {}
     if state is None or state.uninitialized:
         # The state is corrupt or this member never caught up, so the other members have the data.

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType, encode_change
 from dynakv.core.raft.messages import Entry, EntryType, MemberId
-from dynakv.core.record import Record, Row, make_record
+from dynakv.core.record import Record, Row
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
@@ -230,13 +230,15 @@ def test_a_recovering_group_that_moves_away_is_marked_as_was_recovering() -> Non
     assert changed[metadata.group_key(metadata.FORMER_GROUP, DATA, healthy)] == b""
 
 
-def test_a_recovery_that_fails_halfway_changes_nothing(tmp_path: Path) -> None:
-    async def write(store: Store) -> None:
-        no_state = make_record(STATE_KEY, b"no state", 0, 1, 1)
-        await store.commit([MergeRecords(state_keyspace(LOG), [0], [no_state])])
+def test_a_recovery_that_fails_halfway_changes_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError("the disk failed")
 
-    with_store(tmp_path / "d", write)
+    with_store(tmp_path / "d")
     before = unsafe_recovery.read_state(tmp_path / "d")
+    monkeypatch.setattr(unsafe_recovery, "_rebootstrap_group", fail)
     with pytest.raises(StorageError, match="unsafe recovery failed"):
         unsafe_recovery.apply_plan(tmp_path / "d", make_plan())
     assert unsafe_recovery.read_state(tmp_path / "d") == before

@@ -22,7 +22,7 @@ from functools import lru_cache
 from struct import Struct as Layout
 from typing import Final
 
-from msgspec import Struct, msgpack
+from msgspec import DecodeError, Struct, msgpack
 from xxhash import xxh3_64_intdigest
 
 from dynakv.core.raft.messages import EMPTY_CONF_STATE, ConfState, Entry, EntryType, MemberId
@@ -48,7 +48,7 @@ class ReplacementMember(Struct, frozen=True, array_like=True, gc=False):
 class GroupState(Struct, frozen=True, array_like=True):
     """The state that a node persists for its member of a Raft group, besides the log and the data.
 
-    Invariant: offset <= applied <= commit, and the log contains all entries in (offset, last].
+    Invariant: offset <= applied <= commit <= last, and the log has all entries in (offset, last].
     """
 
     incarnation: int  # only this incarnation of the data directory may vote as this member
@@ -163,6 +163,18 @@ def state_from_row(row: Record) -> GroupState:
     """Decode a row that was written by `state_to_row`. Raises msgspec.DecodeError otherwise."""
     assert row.value is not None
     return _decode_state(row.value)
+
+
+def verified_state(row: Row) -> GroupState | None:
+    """Decode a stored state. Return None if it is missing, malformed or breaks its invariant."""
+    if row is None or row.value is None:
+        return None
+    try:
+        state = state_from_row(row)
+    except DecodeError:
+        return None
+    indexes_are_ordered = 0 <= state.offset <= state.applied <= state.commit <= state.last
+    return state if indexes_are_ordered and state.offset_term <= state.term else None
 
 
 def session_to_row(client: int, session: bytes) -> Record:

@@ -30,9 +30,9 @@ from dynakv.core.statemachine.schema import (
     entry_from_row,
     log_keyspace,
     number_key,
-    state_from_row,
     state_keyspace,
     uninitialized_state,
+    verified_state,
 )
 from dynakv.core.store.operations import (
     ReadRecords,
@@ -147,30 +147,31 @@ class GroupLoader:
     def _handle_state_row(self, placement: Placement, group_id: GroupId, row: Row) -> None:
         """Load, bootstrap or stop a group, based on its stored Raft state (None if absent)."""
         mark = self._ctx.store.raft_recovering.get(group_id)
+        state = verified_state(row)
+        if mark is None and row is not None and state is None:
+            mark = "this replica's Raft state is corrupt"
+            self._ctx.store.mark_raft_group(group_id, mark)
         if mark is not None:
-            generation = 0 if row is None else state_from_row(row).generation
-            self._report_stopped(group_id, mark, generation)
-        elif row is None and placement.keyspace.initial_members:
+            self._report_stopped(group_id, mark, 0 if state is None else state.generation)
+        elif state is None and placement.keyspace.initial_members:
             self._report_stopped(group_id, JOINING_REASON)
-        elif row is None and self._ctx.topology.restored:
+        elif state is None and self._ctx.topology.restored:
             self._report_stopped(
                 group_id, "this node lost data and may have been in the Raft group before"
             )
-        elif row is None:
+        elif state is None:
             self._create_group(
                 placement, group_id, self._bootstrap_state(placement, group_id[1]), []
             )
+        elif state.incarnation != self._ctx.store.persisted.incarnation:
+            # The restore lost everything that the member acknowledged after the snapshot.
+            reason = "this node's data directory was restored from a snapshot"
+            self._report_stopped(group_id, reason, state.generation)
+        elif state.uninitialized:
+            reason = "this replica had not caught up yet when the node stopped"
+            self._report_stopped(group_id, reason, state.generation)
         else:
-            state = state_from_row(row)
-            if state.incarnation != self._ctx.store.persisted.incarnation:
-                # The restore lost everything that the member acknowledged after the snapshot.
-                reason = "this node's data directory was restored from a snapshot"
-                self._report_stopped(group_id, reason, state.generation)
-            elif state.uninitialized:
-                reason = "this replica had not caught up yet when the node stopped"
-                self._report_stopped(group_id, reason, state.generation)
-            else:
-                self._load_log(placement, group_id, state, [], None)
+            self._load_log(placement, group_id, state, [], None)
 
     def _report_stopped(self, group_id: GroupId, reason: str, generation: int = 0) -> None:
         del self.in_progress[group_id]

@@ -2,10 +2,17 @@
 
 from collections import deque
 
+import pytest
 from msgspec.structs import replace
 
 from dynakv.core.record import Record
-from dynakv.core.statemachine.schema import STATE_KEY, log_keyspace, state_keyspace
+from dynakv.core.statemachine.schema import (
+    STATE_KEY,
+    log_keyspace,
+    state_from_row,
+    state_keyspace,
+    state_to_row,
+)
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import ReadRecords, ScanRecords
 from dynakv.core.topology.keyspace_changes import CreateKeyspace
@@ -45,6 +52,21 @@ def test_a_member_with_a_corrupt_log_or_state_is_not_started() -> None:
         assert (nodes.keyspace_id, group) not in nodes.nodes["n3"].raft.host.groups
         assert nodes.value(b"k", at="n3") == b"v"
         rows[where] = intact
+
+
+@pytest.mark.parametrize("field", ["offset", "applied", "commit", "offset_term"])
+def test_a_member_whose_state_breaks_its_invariant_is_rebuilt(field: str) -> None:
+    nodes = RaftNodes()
+    nodes.put(b"k", b"v")
+    group_id = (nodes.keyspace_id, nodes.group_of(b"k"))
+    rows, where = nodes.disks["n3"].rows, (state_keyspace(group_id[0]), group_id[1], STATE_KEY)
+    state = state_from_row(rows[where])
+    rows[where] = state_to_row(replace(state, **{field: 1 << 20}))
+    nodes.restart("n3")
+    assert group_id in nodes.nodes["n3"].raft.host.recovering()
+    assert nodes.value(b"k", at="n3") == b"v"
+    nodes.wait_until_recovered()
+    assert nodes.member("n3", b"k").raft.member.id != state.member_id
 
 
 def test_a_member_with_a_missing_log_entry_is_not_started() -> None:
