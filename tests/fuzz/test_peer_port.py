@@ -15,6 +15,7 @@ import grpc
 import msgspec
 import pytest
 from hypothesis import strategies as st
+from xxhash import xxh3_64_digest
 
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.validation import find_layout_defect
@@ -71,7 +72,7 @@ def damage(random: Random, value: Any) -> Any:
 @st.composite
 def sequences(draw: st.DrawFn, layout: bytes) -> list[pb.Frame]:
     random, builder = draw_random(draw), MessageBuilder()
-    fields = msgspec.msgpack.decode(layout)
+    fields = msgspec.msgpack.decode(layout[8:])  # The digest comes first.
     header = pb.Header(version=PROTOCOL_VERSION, node_id=STRANGER, cluster_id=fields["cluster_id"])
     frames: list[pb.Frame] = []
     for _ in range(20):
@@ -87,6 +88,8 @@ def sequences(draw: st.DrawFn, layout: bytes) -> list[pb.Frame]:
         pushed = msgspec.msgpack.encode({**damage(random, fields), "epoch": fields["epoch"] + 1})
         if chance(random, 20):
             pushed = DEEPLY_NESTED if chance(random, 20) else mutate(random, pushed)
+        # Most layouts get a valid digest, so that they reach the structural checks.
+        pushed = (xxh3_64_digest(pushed) if chance(random, 95) else bytes(8)) + pushed
         if not is_acceptable(pushed, layout):
             push = pb.PeerRequest(push_layout=pb.PushLayoutRequest(layout=pushed))
             frames.append(pb.Frame(header=header, requests=[push]))
