@@ -130,6 +130,18 @@ class NodeAdmin(Protocol):
     def pause_repair(self, *, paused: bool) -> None:
         """Pause or resume background repair."""
 
+    def accept_raft_data_loss(self, keyspace_id: int | None) -> int:
+        """Restart the Raft groups in which the node lost data and that have too few voters left.
+
+        Each restarts from its best remaining copy. Acknowledged writes may be missing afterwards.
+
+        Args:
+            keyspace_id: The keyspace, or None for all keyspaces and the meta group.
+
+        Returns:
+            The ID of the task that restarts the groups, or 0 if no replica is damaged.
+        """
+
     def accept_data_loss(self, keyspace_id: int | None) -> int:
         """Stop waiting for lost data, and continue with the data that is left.
 

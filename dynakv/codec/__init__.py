@@ -11,7 +11,7 @@ Start with `frame.py`, which is the only module that the transport and the simul
     membership.py     heartbeats and gossip
     repair.py         anti-entropy, tombstone GC and key counts
     topology.py       proposing, pushing and fetching layouts, and rebalancing progress
-    raft.py           Raft messages, joining a group, and snapshot chunks
+    raft.py           Raft messages, joining a group, snapshot chunks, and the repair of groups
     forwarding.py     commands and reads that are forwarded to a Raft leader
     layout.py         keyspaces, members and their changes, which the public API also uses
 

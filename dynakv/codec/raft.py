@@ -1,4 +1,4 @@
-"""The wire format of Raft message batches, group joins and snapshot chunks.
+"""The wire format of Raft message batches, group joins, snapshot chunks and the repair of groups.
 
 The messages are defined in `node/messages/raft.py`. A batch travels as parallel lists ("columns"),
 one per field. Decoding rejects columns of unequal length. It also rejects content that the receiver
@@ -31,9 +31,15 @@ from dynakv.errors import PeerError
 from dynakv.node.messages.raft import (
     RaftBatchRequest,
     RaftBatchResponse,
+    RaftCopyRequest,
+    RaftCopyResponse,
+    RaftHashRequest,
+    RaftHashResponse,
     RaftJoinRequest,
     RaftJoinResponse,
     RaftJoinResult,
+    RaftRestartRequest,
+    RaftRestartResponse,
     SnapshotChunkRequest,
     SnapshotChunkResponse,
 )
@@ -262,15 +268,19 @@ def _decode_join_request(wire: pb.RaftJoinRequest) -> RaftJoinRequest:
     _check_length("members", len(wire.members), count)
     if wire.applied:
         _check_length("applied indexes", len(wire.applied), count)
-    if not all(NO_MEMBER < member < APPLY_THREAD for member in wire.members):
-        raise PeerError(
-            f"a peer sent a join request for the members {wire.members}, but member IDs must be"
-            f" between 1 and {APPLY_THREAD - 1}"
-        )
+    _check_member_ids(wire.members)
     members = [MemberId(member) for member in wire.members]
     return RaftJoinRequest(
         wire.keyspaces[:], wire.groups[:], members, wire.incarnation, wire.applied[:]
     )
+
+
+def _check_member_ids(members: Sequence[int]) -> None:
+    if not all(NO_MEMBER < member < APPLY_THREAD for member in members):
+        raise PeerError(
+            f"a peer sent a request for the members {members}, but member IDs must be"
+            f" between 1 and {APPLY_THREAD - 1}"
+        )
 
 
 def _fill_join_response(out: pb.RaftJoinResponse, response: RaftJoinResponse) -> None:
@@ -289,13 +299,18 @@ def _decode_join_response(wire: pb.RaftJoinResponse) -> RaftJoinResponse:
 
 
 def _decode_join_result(wire: pb.RaftJoinResult) -> RaftJoinResult:
+    return RaftJoinResult(wire.admitted, _decode_members(wire), wire.removed)
+
+
+def _decode_members(
+    wire: pb.RaftJoinResult | pb.RaftRestartRequest,
+) -> tuple[ReplacementMember, ...]:
     _check_length("nodes", len(wire.nodes), len(wire.members))
     _check_length("incarnations", len(wire.incarnations), len(wire.members))
     rows = zip(wire.members, wire.nodes, wire.incarnations, strict=True)
-    replacements = tuple(
+    return tuple(
         ReplacementMember(MemberId(member), node, incarnation) for member, node, incarnation in rows
     )
-    return RaftJoinResult(wire.admitted, replacements, wire.removed)
 
 
 def _join_shape_matches(request: RaftJoinRequest, response: RaftJoinResponse) -> bool:
@@ -336,7 +351,87 @@ def _decode_chunk_response(wire: pb.SnapshotChunkResponse) -> SnapshotChunkRespo
     return SnapshotChunkResponse(wire.gone, records, sessions, wire.last)
 
 
+# --- Consistency checks and restarts ---------------------------------------------------------
+
+
+def _fill_hash_request(out: pb.RaftHashRequest, request: RaftHashRequest) -> None:
+    out.keyspace, out.group, out.check_id = request.keyspace, request.group, request.check_id
+
+
+def _decode_hash_request(wire: pb.RaftHashRequest) -> RaftHashRequest:
+    return RaftHashRequest(wire.keyspace, wire.group, wire.check_id)
+
+
+def _fill_hash_response(out: pb.RaftHashResponse, response: RaftHashResponse) -> None:
+    out.is_scanning = response.is_scanning
+    if response.hash is not None:
+        out.hash = response.hash
+
+
+def _decode_hash_response(wire: pb.RaftHashResponse) -> RaftHashResponse:
+    return RaftHashResponse(wire.hash if wire.HasField("hash") else None, wire.is_scanning)
+
+
+def _fill_copy_request(out: pb.RaftCopyRequest, request: RaftCopyRequest) -> None:
+    out.keyspace, out.epoch, out.group = request.keyspace, request.epoch, request.group
+
+
+def _decode_copy_request(wire: pb.RaftCopyRequest) -> RaftCopyRequest:
+    return RaftCopyRequest(wire.keyspace, wire.epoch, wire.group)
+
+
+def _fill_copy_response(out: pb.RaftCopyResponse, response: RaftCopyResponse) -> None:
+    out.member, out.is_voter, out.rows = response.member, response.is_voter, response.rows
+    out.last_term, out.last_index = response.last_term, response.last_index
+
+
+def _decode_copy_response(wire: pb.RaftCopyResponse) -> RaftCopyResponse:
+    return RaftCopyResponse(
+        MemberId(wire.member), wire.is_voter, wire.last_term, wire.last_index, wire.rows
+    )
+
+
+def _fill_restart_request(out: pb.RaftRestartRequest, request: RaftRestartRequest) -> None:
+    out.keyspace, out.epoch, out.group = request.keyspace, request.epoch, request.group
+    out.old_member, out.is_source = request.old_member, request.is_source
+    out.members.extend([member.member for member in request.members])
+    out.nodes.extend([member.node for member in request.members])
+    out.incarnations.extend([member.incarnation for member in request.members])
+
+
+def _decode_restart_request(wire: pb.RaftRestartRequest) -> RaftRestartRequest:
+    _check_member_ids(wire.members)
+    _check_length("distinct members", len(set(wire.members)), len(wire.members))
+    old_member, members = MemberId(wire.old_member), _decode_members(wire)
+    return RaftRestartRequest(
+        wire.keyspace, wire.epoch, wire.group, old_member, members, wire.is_source
+    )
+
+
+def _fill_restart_response(out: pb.RaftRestartResponse, response: RaftRestartResponse) -> None:
+    out.accepted = response.accepted
+
+
+def _decode_restart_response(wire: pb.RaftRestartResponse) -> RaftRestartResponse:
+    return RaftRestartResponse(wire.accepted)
+
+
 CODECS: Final = (
+    MessageCodec(
+        "raft_hash",
+        Converter(RaftHashRequest, _fill_hash_request, _decode_hash_request),
+        Converter(RaftHashResponse, _fill_hash_response, _decode_hash_response),
+    ),
+    MessageCodec(
+        "raft_copy",
+        Converter(RaftCopyRequest, _fill_copy_request, _decode_copy_request),
+        Converter(RaftCopyResponse, _fill_copy_response, _decode_copy_response),
+    ),
+    MessageCodec(
+        "raft_restart",
+        Converter(RaftRestartRequest, _fill_restart_request, _decode_restart_request),
+        Converter(RaftRestartResponse, _fill_restart_response, _decode_restart_response),
+    ),
     MessageCodec(
         "raft_batch",
         Converter(RaftBatchRequest, _fill_batch_request, _decode_batch_request),

@@ -155,3 +155,18 @@ SNAPSHOT_IDLE_TICKS: Final = 100
 
 # Retries of one snapshot chunk after the first attempt. The follower then abandons the snapshot.
 SNAPSHOT_FETCH_ATTEMPTS_MAX: Final = 5
+
+# A member that has hashed its records waits at most this long for the other members to finish.
+CHECK_WAIT_MS_MAX: Final = 3_600_000
+
+# It asks a member that has not started to hash its records this many times, once per tick.
+CHECK_MISSES_MAX: Final = 30
+
+# The scrub asks a group's leader this many times to start a consistency check.
+CHECK_ATTEMPTS_MAX: Final = 10
+
+# A group whose replicas differ without a majority is checked again after this time.
+ALARM_RECHECK_MS: Final = 60_000
+
+# The time for a replica to take one step of a group's restart, which may read all of its keys.
+RESTART_STEP_MS_MAX: Final = 60_000

@@ -396,11 +396,13 @@ class Node:
     def repair(self, keyspace_id: int | None, group: int | None, now: Now) -> list[int]:
         """Start anti-entropy with each peer that shares data with this node. Return the task IDs.
 
+        Raft groups get a consistency check instead.
         `keyspace_id` limits the repair to one keyspace, and `group` to one shard group. None means
         all.
         """
         self._set_time(now)
-        return self.repair_scheduler.repair(keyspace_id, group)
+        task_ids = self.repair_scheduler.repair(keyspace_id, group)
+        return [*task_ids, *self.raft.scrubber.repair(keyspace_id, group)]
 
     def take_leadership(self, keyspace_id: int, group: int, now: Now) -> str:
         """Request the leadership of a Raft group.

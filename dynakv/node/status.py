@@ -89,6 +89,8 @@ class NodeStatus(Struct, frozen=True):
     # Raft groups, including the meta group, in which this replica lost data and is not a voter
     # again yet. `RaftStatus.reason` gives the reasons.
     recovering_raft_groups: int = 0
+    # Raft groups in which this replica differs from another one while no majority agrees.
+    differing_raft_groups: int = 0
     exchanges: list[ExchangeStatus] = []  # Sorted by keyspace, then by node ID.
     tree_drifts: int = 0  # The number of times that a Merkle tree was found not to match its rows.
     downtime_ms_max: int = 0  # A member that was down for longer must recover from other replicas.
@@ -222,6 +224,7 @@ def build_node_status(
         disk_full=ctx.store.is_low_on_space,
         recovering_groups=len(ctx.store.recovering),
         recovering_raft_groups=0 if raft is None else len(raft.host.recovering()),
+        differing_raft_groups=0 if raft is None else len(raft.checker.alarms()),
         peers=[
             PeerStatus(
                 str(peer),

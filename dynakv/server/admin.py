@@ -80,6 +80,12 @@ class AdminService:
         self._driver.schedule()
         return accepted
 
+    def accept_raft_data_loss(self, keyspace_id: int | None) -> int:
+        """Restart the damaged Raft groups that have no majority. Return the task's ID, or 0."""
+        task_id = self._node.raft.accept_loss(keyspace_id)
+        self._driver.schedule()
+        return task_id
+
     def raft_status(self) -> list[RaftStatus]:
         """Return the status of the node's Raft groups."""
         return self._node.raft_status()

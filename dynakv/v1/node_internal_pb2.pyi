@@ -51,6 +51,7 @@ class RaftResult(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     RAFT_RESULT_BUSY: _ClassVar[RaftResult]
     RAFT_RESULT_UNKNOWN: _ClassVar[RaftResult]
     RAFT_RESULT_RESULT_TOO_LARGE: _ClassVar[RaftResult]
+    RAFT_RESULT_MAJORITY_LOST: _ClassVar[RaftResult]
 FAILURE_REASON_UNSPECIFIED: FailureReason
 FAILURE_REASON_UNREACHABLE: FailureReason
 FAILURE_REASON_CONNECTION_LOST: FailureReason
@@ -81,6 +82,7 @@ RAFT_RESULT_NOT_LEADER: RaftResult
 RAFT_RESULT_BUSY: RaftResult
 RAFT_RESULT_UNKNOWN: RaftResult
 RAFT_RESULT_RESULT_TOO_LARGE: RaftResult
+RAFT_RESULT_MAJORITY_LOST: RaftResult
 
 class ReplicateRequest(_message.Message):
     __slots__ = ("key", "value", "timestamp", "keyspace", "delete", "expires_at_ms")
@@ -187,7 +189,7 @@ class Frame(_message.Message):
     def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., requests: _Optional[_Iterable[_Union[PeerRequest, _Mapping]]] = ..., responses: _Optional[_Iterable[_Union[PeerResponse, _Mapping]]] = ...) -> None: ...
 
 class PeerRequest(_message.Message):
-    __slots__ = ("call_id", "timeout_ms", "replica_write", "replica_read", "heartbeat", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "ping", "ping_req", "push_pull")
+    __slots__ = ("call_id", "timeout_ms", "replica_write", "replica_read", "heartbeat", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "raft_hash", "raft_copy", "raft_restart", "ping", "ping_req", "push_pull")
     CALL_ID_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     REPLICA_WRITE_FIELD_NUMBER: _ClassVar[int]
@@ -209,6 +211,9 @@ class PeerRequest(_message.Message):
     FORWARD_SCAN_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_CHUNK_FIELD_NUMBER: _ClassVar[int]
     RAFT_JOIN_FIELD_NUMBER: _ClassVar[int]
+    RAFT_HASH_FIELD_NUMBER: _ClassVar[int]
+    RAFT_COPY_FIELD_NUMBER: _ClassVar[int]
+    RAFT_RESTART_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
     PING_REQ_FIELD_NUMBER: _ClassVar[int]
     PUSH_PULL_FIELD_NUMBER: _ClassVar[int]
@@ -233,13 +238,16 @@ class PeerRequest(_message.Message):
     forward_scan: ForwardScanRequest
     snapshot_chunk: SnapshotChunkRequest
     raft_join: RaftJoinRequest
+    raft_hash: RaftHashRequest
+    raft_copy: RaftCopyRequest
+    raft_restart: RaftRestartRequest
     ping: GossipPing
     ping_req: PingReq
     push_pull: PushPull
-    def __init__(self, call_id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteRequest, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadRequest, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatRequest, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanRequest, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareRequest, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsRequest, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceRequest, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkRequest, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutRequest, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutRequest, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutRequest, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusRequest, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountRequest, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchRequest, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeRequest, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadRequest, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkRequest, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinRequest, _Mapping]] = ..., ping: _Optional[_Union[GossipPing, _Mapping]] = ..., ping_req: _Optional[_Union[PingReq, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
+    def __init__(self, call_id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteRequest, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadRequest, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatRequest, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanRequest, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareRequest, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsRequest, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceRequest, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkRequest, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutRequest, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutRequest, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutRequest, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusRequest, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountRequest, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchRequest, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeRequest, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadRequest, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkRequest, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinRequest, _Mapping]] = ..., raft_hash: _Optional[_Union[RaftHashRequest, _Mapping]] = ..., raft_copy: _Optional[_Union[RaftCopyRequest, _Mapping]] = ..., raft_restart: _Optional[_Union[RaftRestartRequest, _Mapping]] = ..., ping: _Optional[_Union[GossipPing, _Mapping]] = ..., ping_req: _Optional[_Union[PingReq, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
 
 class PeerResponse(_message.Message):
-    __slots__ = ("call_id", "replica_write", "replica_read", "heartbeat", "failure", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "ping", "ping_req", "push_pull")
+    __slots__ = ("call_id", "replica_write", "replica_read", "heartbeat", "failure", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "raft_hash", "raft_copy", "raft_restart", "ping", "ping_req", "push_pull")
     CALL_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_WRITE_FIELD_NUMBER: _ClassVar[int]
     REPLICA_READ_FIELD_NUMBER: _ClassVar[int]
@@ -261,6 +269,9 @@ class PeerResponse(_message.Message):
     FORWARD_SCAN_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_CHUNK_FIELD_NUMBER: _ClassVar[int]
     RAFT_JOIN_FIELD_NUMBER: _ClassVar[int]
+    RAFT_HASH_FIELD_NUMBER: _ClassVar[int]
+    RAFT_COPY_FIELD_NUMBER: _ClassVar[int]
+    RAFT_RESTART_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
     PING_REQ_FIELD_NUMBER: _ClassVar[int]
     PUSH_PULL_FIELD_NUMBER: _ClassVar[int]
@@ -285,10 +296,13 @@ class PeerResponse(_message.Message):
     forward_scan: ForwardScanResponse
     snapshot_chunk: SnapshotChunkResponse
     raft_join: RaftJoinResponse
+    raft_hash: RaftHashResponse
+    raft_copy: RaftCopyResponse
+    raft_restart: RaftRestartResponse
     ping: Ack
     ping_req: PingReqAck
     push_pull: PushPull
-    def __init__(self, call_id: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteResponse, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadResponse, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatResponse, _Mapping]] = ..., failure: _Optional[_Union[PeerFailure, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanResponse, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareResponse, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsResponse, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceResponse, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkResponse, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutResponse, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutResponse, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutResponse, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusResponse, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountResponse, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchResponse, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeResponse, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadResponse, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanResponse, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkResponse, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinResponse, _Mapping]] = ..., ping: _Optional[_Union[Ack, _Mapping]] = ..., ping_req: _Optional[_Union[PingReqAck, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
+    def __init__(self, call_id: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteResponse, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadResponse, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatResponse, _Mapping]] = ..., failure: _Optional[_Union[PeerFailure, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanResponse, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareResponse, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsResponse, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceResponse, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkResponse, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutResponse, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutResponse, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutResponse, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusResponse, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountResponse, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchResponse, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeResponse, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadResponse, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanResponse, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkResponse, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinResponse, _Mapping]] = ..., raft_hash: _Optional[_Union[RaftHashResponse, _Mapping]] = ..., raft_copy: _Optional[_Union[RaftCopyResponse, _Mapping]] = ..., raft_restart: _Optional[_Union[RaftRestartResponse, _Mapping]] = ..., ping: _Optional[_Union[Ack, _Mapping]] = ..., ping_req: _Optional[_Union[PingReqAck, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
 
 class PeerFailure(_message.Message):
     __slots__ = ("reason",)
@@ -643,6 +657,74 @@ class RaftJoinResult(_message.Message):
     incarnations: _containers.RepeatedScalarFieldContainer[int]
     removed: bool
     def __init__(self, admitted: bool = ..., members: _Optional[_Iterable[int]] = ..., nodes: _Optional[_Iterable[str]] = ..., incarnations: _Optional[_Iterable[int]] = ..., removed: bool = ...) -> None: ...
+
+class RaftHashRequest(_message.Message):
+    __slots__ = ("keyspace", "group", "check_id")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    CHECK_ID_FIELD_NUMBER: _ClassVar[int]
+    keyspace: int
+    group: int
+    check_id: int
+    def __init__(self, keyspace: _Optional[int] = ..., group: _Optional[int] = ..., check_id: _Optional[int] = ...) -> None: ...
+
+class RaftHashResponse(_message.Message):
+    __slots__ = ("hash", "is_scanning")
+    HASH_FIELD_NUMBER: _ClassVar[int]
+    IS_SCANNING_FIELD_NUMBER: _ClassVar[int]
+    hash: int
+    is_scanning: bool
+    def __init__(self, hash: _Optional[int] = ..., is_scanning: bool = ...) -> None: ...
+
+class RaftCopyRequest(_message.Message):
+    __slots__ = ("keyspace", "epoch", "group")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    keyspace: int
+    epoch: int
+    group: int
+    def __init__(self, keyspace: _Optional[int] = ..., epoch: _Optional[int] = ..., group: _Optional[int] = ...) -> None: ...
+
+class RaftCopyResponse(_message.Message):
+    __slots__ = ("member", "is_voter", "last_term", "last_index", "rows")
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    IS_VOTER_FIELD_NUMBER: _ClassVar[int]
+    LAST_TERM_FIELD_NUMBER: _ClassVar[int]
+    LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    member: int
+    is_voter: bool
+    last_term: int
+    last_index: int
+    rows: int
+    def __init__(self, member: _Optional[int] = ..., is_voter: bool = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., rows: _Optional[int] = ...) -> None: ...
+
+class RaftRestartRequest(_message.Message):
+    __slots__ = ("keyspace", "epoch", "group", "old_member", "members", "nodes", "incarnations", "is_source")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    OLD_MEMBER_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    INCARNATIONS_FIELD_NUMBER: _ClassVar[int]
+    IS_SOURCE_FIELD_NUMBER: _ClassVar[int]
+    keyspace: int
+    epoch: int
+    group: int
+    old_member: int
+    members: _containers.RepeatedScalarFieldContainer[int]
+    nodes: _containers.RepeatedScalarFieldContainer[str]
+    incarnations: _containers.RepeatedScalarFieldContainer[int]
+    is_source: bool
+    def __init__(self, keyspace: _Optional[int] = ..., epoch: _Optional[int] = ..., group: _Optional[int] = ..., old_member: _Optional[int] = ..., members: _Optional[_Iterable[int]] = ..., nodes: _Optional[_Iterable[str]] = ..., incarnations: _Optional[_Iterable[int]] = ..., is_source: bool = ...) -> None: ...
+
+class RaftRestartResponse(_message.Message):
+    __slots__ = ("accepted",)
+    ACCEPTED_FIELD_NUMBER: _ClassVar[int]
+    accepted: bool
+    def __init__(self, accepted: bool = ...) -> None: ...
 
 class ForwardProposeRequest(_message.Message):
     __slots__ = ("keyspace", "epoch", "group", "commands")

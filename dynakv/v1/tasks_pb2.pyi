@@ -93,9 +93,11 @@ class AcceptDataLossRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ...) -> None: ...
 
 class AcceptDataLossResponse(_message.Message):
-    __slots__ = ("node_id", "groups")
+    __slots__ = ("node_id", "groups", "raft_task_id")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
+    RAFT_TASK_ID_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     groups: int
-    def __init__(self, node_id: _Optional[str] = ..., groups: _Optional[int] = ...) -> None: ...
+    raft_task_id: int
+    def __init__(self, node_id: _Optional[str] = ..., groups: _Optional[int] = ..., raft_task_id: _Optional[int] = ...) -> None: ...

@@ -24,9 +24,15 @@ from dynakv.errors import PeerError
 from dynakv.node.messages.raft import (
     RaftBatchRequest,
     RaftBatchResponse,
+    RaftCopyRequest,
+    RaftCopyResponse,
+    RaftHashRequest,
+    RaftHashResponse,
     RaftJoinRequest,
     RaftJoinResponse,
     RaftJoinResult,
+    RaftRestartRequest,
+    RaftRestartResponse,
 )
 from dynakv.v1 import node_internal_pb2 as pb
 from tests.support.frames import (
@@ -46,6 +52,29 @@ def test_join_requests_and_responses_round_trip() -> None:
     for request in (JOIN, REMOVAL_CHECK):
         assert round_trip_request(request) == request
     assert round_trip_response(JOINED) == JOINED
+
+
+def test_the_messages_of_consistency_checks_and_restarts_round_trip() -> None:
+    for request in (
+        RaftHashRequest(7, 3, 1 << 63),
+        RaftCopyRequest(7, 2, 3),
+        RaftRestartRequest(7, 2, 3, MemberId(5), KNOWN, is_source=True),
+    ):
+        assert round_trip_request(request) == request
+    for response in (
+        RaftHashResponse(0),
+        RaftHashResponse(None, is_scanning=True),
+        RaftCopyResponse(MemberId(5), True, 4, 9, 100),
+        RaftRestartResponse(accepted=True),
+    ):
+        assert round_trip_response(response) == response
+
+
+@pytest.mark.parametrize("members", [[0, 1], [1, 1]])
+def test_a_restart_with_invalid_member_ids_is_rejected(members: list[int]) -> None:
+    request = pb.RaftRestartRequest(members=members, nodes=["n1", "n2"], incarnations=[1, 2])
+    with pytest.raises(PeerError):
+        decode_request(raft_restart=request)
 
 
 def test_stale_members_round_trip() -> None:

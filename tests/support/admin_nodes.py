@@ -99,6 +99,7 @@ class FakeNode(ClientPortServicer):
         self.paused: list[bool] = []  # The values of the PauseRepair requests, in order.
         self.snapshots: list[snapshots_pb2.Snapshot] = []
         self.recovering_groups = 0
+        self.recovering_raft_groups = 0  # If there are any, task 7 restarts them.
         self.accepted: list[str] = []  # The keyspaces of the AcceptDataLoss requests.
         self.keyspaces = keyspaces_pb2.ListKeyspacesResponse(answered_by=name, epoch=1)
         self.changes: list[Any] = []  # The keyspace and ring change requests that it has received.
@@ -115,7 +116,11 @@ class FakeNode(ClientPortServicer):
 
     def GetNodeStatus(self, request: Any, context: Any) -> pb.GetNodeStatusResponse:
         self._wait()
-        return status(self.name, recovering_groups=self.recovering_groups)
+        return status(
+            self.name,
+            recovering_groups=self.recovering_groups,
+            recovering_raft_groups=self.recovering_raft_groups,
+        )
 
     def InspectKey(self, request: Any, context: Any) -> pb.InspectKeyResponse:
         self._wait()
@@ -135,7 +140,11 @@ class FakeNode(ClientPortServicer):
     def AcceptDataLoss(self, request: Any, context: Any) -> tasks_pb2.AcceptDataLossResponse:
         self._wait()
         self.accepted.append(request.keyspace)
-        return tasks_pb2.AcceptDataLossResponse(node_id=self.name, groups=self.recovering_groups)
+        return tasks_pb2.AcceptDataLossResponse(
+            node_id=self.name,
+            groups=self.recovering_groups,
+            raft_task_id=7 if self.recovering_raft_groups else 0,
+        )
 
     def PauseRepair(self, request: Any, context: Any) -> tasks_pb2.PauseRepairResponse:
         self._wait()

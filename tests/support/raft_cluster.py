@@ -6,6 +6,7 @@ from dynakv.core.store import metadata
 from dynakv.core.topology.layout import Mode
 from dynakv.node.messages.client import GetRequest, GetResponse, PutRequest
 from dynakv.node.multiraft.group import RaftGroup
+from dynakv.node.state.tasks import TaskStatus
 from tests.support.cluster import Cluster, put_response_of
 
 
@@ -87,6 +88,16 @@ class RaftNodes(Cluster):
                 return
             self.pass_ms(100)
         raise AssertionError("the condition did not become true within a minute")
+
+    def wait_for_task(self, node_id: str, task_id: int) -> TaskStatus:
+        """Advance time until a node's task has ended, and return its status."""
+
+        def find_task() -> TaskStatus:
+            tasks = self.nodes[node_id].context.tasks.statuses(self.now.mono_ms)
+            return next(task for task in tasks if task.task_id == task_id)
+
+        self.wait_until(lambda: find_task().state != "running")
+        return find_task()
 
     def wait_until_recovered(self) -> None:
         """Advance time until no node has a Raft member that is stopped or rejoining."""

@@ -131,11 +131,13 @@ class TaskMethods:
         The affected shard groups (token ranges) then serve reads again from the data that is left.
         """
         del context
-        groups = self._admin.accept_data_loss(
-            resolve_keyspace_id(self._node.layout(), request.keyspace, None)
-        )
+        keyspace_id = resolve_keyspace_id(self._node.layout(), request.keyspace, None)
+        groups = self._admin.accept_data_loss(keyspace_id)
+        raft_task_id = self._admin.accept_raft_data_loss(keyspace_id)
         node_id = self._node.header().node_id
-        return tasks_pb2.AcceptDataLossResponse(node_id=node_id, groups=groups)
+        return tasks_pb2.AcceptDataLossResponse(
+            node_id=node_id, groups=groups, raft_task_id=raft_task_id
+        )
 
 
 def resolve_keyspace_id(layout: Layout, name: str, group: int | None) -> int | None:
@@ -408,6 +410,7 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
         disk_full=node.disk_full,
         recovering_groups=node.recovering_groups,
         recovering_raft_groups=node.recovering_raft_groups,
+        differing_raft_groups=node.differing_raft_groups,
         shared_settings={"protocol version": header.version, **node.shared_settings},
         hints=[
             pb.HintStatus(node_id=h.node_id, rows=h.rows, bytes=h.bytes, age_ms=h.age_ms)

@@ -3,18 +3,24 @@
 A node that may have lost data serves no reads from the affected shard groups (token ranges) until
 it has repaired them from enough other replicas (`node/repair/recovery.py`). After this command, the
 node serves these shard groups with the data that it has.
+
+A Raft group in which the node lost data, and which has too few voters left, restarts from the best
+remaining copy on any node (`node/multiraft/repair/restart.py`).
 """
 
+import asyncio
 from typing import Final
 
+from dynakv.cli.admin.tasks import fetch_tasks
 from dynakv.cli.common import fanout
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.terminal import EXIT_FAILED, print_stderr
 from dynakv.errors import UsageError
 from dynakv.v1.node_status_pb2 import GetNodeStatusResponse
-from dynakv.v1.tasks_pb2 import AcceptDataLossResponse
+from dynakv.v1.tasks_pb2 import TASK_STATE_DONE, TASK_STATE_RUNNING, AcceptDataLossResponse
 
 TIMEOUT_MS: Final = 5_000
+POLL_INTERVAL_MS: Final = 200
 
 
 async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -> int:
@@ -39,18 +45,67 @@ async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -
     status = (await fanout.call_each(addresses, fetch_status, TIMEOUT_MS))[node]
     if isinstance(status, str):
         return _report_no_response(node, status)
-    if not status.recovering_groups:
+    if not (status.recovering_groups or _has_raft_loss(status)):
         print_stderr(f"{node} is not recovering: nothing to accept")
         return 0
-    scope = f"keyspace {keyspace}" if keyspace else "all keyspaces"
-    print_stderr(_recovering_groups_warning(node, scope, status.recovering_groups))
+    _print_warnings(node, keyspace, status)
     if not yes:
         raise UsageError("nothing was done: add --yes to accept the data loss")
     accepted = (await fanout.call_each(addresses, accept_loss, TIMEOUT_MS))[node]
     if isinstance(accepted, str):
         return _report_no_response(node, accepted)
-    print_stderr(f"{node}: now serving reads for {_count(accepted.groups, 'shard group')}")
+    if status.recovering_groups:
+        print_stderr(f"{node}: now serving reads for {_count(accepted.groups, 'shard group')}")
+    if accepted.raft_task_id:
+        return await _wait_for_restart(addresses, node, accepted.raft_task_id)
     return 0
+
+
+async def _wait_for_restart(addresses: dict[str, str], node: str, task_id: int) -> int:
+    """Wait until the node has restarted its Raft groups, and return the exit code."""
+    while True:
+        response = (await fetch_tasks(addresses, TIMEOUT_MS))[node]
+        if isinstance(response, str):
+            return _report_no_response(node, response)
+        task = next((task for task in response.tasks if task.task_id == task_id), None)
+        if task is None or task.state != TASK_STATE_RUNNING:
+            break
+        await asyncio.sleep(POLL_INTERVAL_MS / 1000)
+    if task is None or task.state != TASK_STATE_DONE:
+        reason = "the node has restarted. Try again" if task is None else task.reason
+        print_stderr(f"dynakv-admin: {node} could not restart all of its Raft groups: {reason}")
+        return EXIT_FAILED
+    print_stderr(
+        f"{node}: its Raft groups can elect leaders again, and are now rebuilding their damaged"
+        " replicas (see 'dynakv-admin status')"
+    )
+    return 0
+
+
+def _has_raft_loss(status: GetNodeStatusResponse) -> bool:
+    return bool(status.recovering_raft_groups or status.differing_raft_groups)
+
+
+def _print_warnings(node: str, keyspace: str, status: GetNodeStatusResponse) -> None:
+    scope = f"keyspace {keyspace}" if keyspace else "all keyspaces"
+    if status.recovering_groups:
+        print_stderr(_recovering_groups_warning(node, scope, status.recovering_groups))
+    if _has_raft_loss(status):
+        print_stderr(_raft_warning(node, scope, status))
+
+
+def _raft_warning(node: str, scope: str, status: GetNodeStatusResponse) -> str:
+    groups = _count(status.recovering_raft_groups + status.differing_raft_groups, "Raft group")
+    return (
+        f"Node {node} has lost data, or differs from the other replicas, in {groups}.\n"
+        f"If you accept the loss in {scope}, a copy on this node that differs is discarded, and"
+        " each group that has too few intact replicas up restarts from the best remaining copy:\n"
+        "- acknowledged writes that this copy lacks are lost, even if a node that is down has"
+        " them;\n"
+        "- deleted and overwritten values may reappear;\n"
+        "- the other copies are deleted.\n"
+        "If you do nothing, a group recovers as soon as a majority of intact replicas is up."
+    )
 
 
 def _recovering_groups_warning(node: str, scope: str, groups: int) -> str:

@@ -1,9 +1,10 @@
 """`dynakv-admin repair`: start anti-entropy repair and wait for it, or pause automatic repair.
 
 Each selected node compares and repairs its data with every peer that replicates some of the same
-shard groups (token ranges). With `--wait`, the command restarts a failed repair until the timeout
-expires. A repair can fail temporarily, for example while a Merkle tree is being rebuilt or a peer
-is down.
+shard groups (token ranges). In Raft keyspaces, the replicas compare hashes of their records, and
+one that differs is rebuilt. With `--wait`, the command restarts a failed repair until the timeout
+expires. A repair can fail temporarily, for example while a Merkle tree or a Raft replica is being
+rebuilt, or while a peer is down.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.terminal import EXIT_FAILED
 from dynakv.errors import UsageError
 from dynakv.v1 import tasks_pb2 as pb
-from dynakv.v1.ring_pb2 import MODE_RAFT, GetRingStateResponse
+from dynakv.v1.ring_pb2 import GetRingStateResponse
 
 REQUEST_TIMEOUT_MS: Final = 1_200
 POLL_INTERVAL_MS: Final = 500
@@ -38,10 +39,10 @@ async def run(endpoints: list[str], options: RepairOptions) -> int:
     """Start the repairs, wait for them if `options.wait_ms` is set, and return the exit code.
 
     Raises:
-        UsageError: A node or the keyspace does not exist, or the keyspace is in Raft mode.
+        UsageError: A node or the keyspace does not exist.
     """
     state = await fanout.first_ring_state(endpoints)
-    _check_repairable(state, options.keyspace)
+    _check_keyspace(state, options.keyspace)
     addresses = fanout.addresses(state)
     addresses = fanout.select_nodes(addresses, options.nodes or list(addresses))
     started = await _start(addresses, options)
@@ -63,16 +64,11 @@ async def run(endpoints: list[str], options: RepairOptions) -> int:
     return 0 if succeeded else EXIT_FAILED
 
 
-def _check_repairable(state: GetRingStateResponse, name: str) -> None:
-    """Raise UsageError if the keyspace cannot be repaired. An empty name selects all keyspaces."""
-    modes = {keyspace.name: keyspace.mode for keyspace in state.keyspaces}
-    if name and name not in modes:
-        raise UsageError(f"keyspace {name!r} does not exist; there are: {', '.join(modes)}")
-    if modes.get(name) == MODE_RAFT:
-        raise UsageError(
-            f"keyspace {name!r} is in Raft mode and needs no repair;"
-            f" 'dynakv-admin raft status -k {name}' shows the lag of its replicas"
-        )
+def _check_keyspace(state: GetRingStateResponse, name: str) -> None:
+    """Raise UsageError if the keyspace does not exist. An empty name selects all keyspaces."""
+    names = [keyspace.name for keyspace in state.keyspaces]
+    if name and name not in names:
+        raise UsageError(f"keyspace {name!r} does not exist; there are: {', '.join(names)}")
 
 
 async def pause(endpoints: list[str], nodes: tuple[str, ...], *, paused: bool) -> int:
@@ -159,7 +155,7 @@ async def _wait_for_repairs(
     terminal.print_stderr(
         f"all replicas are in sync, {formats.format_size(transferred_bytes)} transferred"
         if finished_tasks
-        else "nothing to repair: no two nodes share a shard group of a leaderless keyspace"
+        else "nothing to repair: no two nodes share any of the selected shard groups"
     )
     return True
 

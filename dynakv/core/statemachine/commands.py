@@ -183,6 +183,8 @@ class RaftCommand(Struct, frozen=True, array_like=True):
     issued_ms: int = 0  # the client's wall clock at the first attempt
     # Include records in the results. The session then stores those records for retries too.
     return_previous: bool = True
+    # If this is not 0, each replica hashes its records after the command (see `state_hash.py`).
+    check_id: Uint64 = 0
 
 
 class Applied(Struct, frozen=True, tag=0, array_like=True):

@@ -9,7 +9,8 @@ A command of a few bytes can read or write megabytes, so each transaction has a 
 stops applying commands when that is used up. The caller must then submit the rest
 (`remaining_write`). Until the rest is written, the stored applied index does not advance, and
 `GroupState.commands_ahead` counts the commands that are already applied. After a crash, those
-commands are skipped instead of being applied twice.
+commands are skipped instead of being applied twice. A write also stops after a command with a
+`check_id`, so that the caller can start to hash the rows at exactly that point.
 """
 
 from collections.abc import Iterator, Mapping
@@ -263,6 +264,8 @@ class _CommandRunner:
                     self.budget_bytes -= len(row.value or b"")
             if outcome.session is not None:
                 self._session_cache[client] = self._changed_sessions[client] = outcome.session
+            if command.check_id:
+                return
 
     def get(self, key: bytes) -> Record | None:
         """Return a key's current record, and count it towards the transaction's byte limit."""

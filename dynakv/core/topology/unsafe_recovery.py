@@ -163,7 +163,7 @@ def _has_lost_quorum(keyspace: Keyspace, lost: Collection[NodeId]) -> bool:
         in_transition = {transition.group: transition for transition in keyspace.transitions}
         pairs = enumerate(keyspace.placement)
         return not all(
-            _can_elect(replicas, in_transition.get(group), lost) for group, replicas in pairs
+            can_elect(replicas, in_transition.get(group), lost) for group, replicas in pairs
         )
     return any(
         sum(node not in lost for node in replicas) < majority(len(replicas))
@@ -213,14 +213,14 @@ def _recover_raft(
     previous_initial = keyspace.initial_members or keyspace.placement
     for group, replicas in enumerate(keyspace.placement):
         transition = in_transition.get(group)
-        can_elect = _can_elect(replicas, transition, lost)
+        has_majority = can_elect(replicas, transition, lost)
         all_members = (
-            replicas if can_elect or transition is None else _with_previous(replicas, transition)
+            replicas if has_majority or transition is None else _with_previous(replicas, transition)
         )
         replicas_left = _survivors(all_members, lost)
         # Two survivors are re-bootstrapped even if they are a majority. Both would be needed for a
         # quorum anyway, and one may not be a voter, because it was down or has been restored.
-        if can_elect and (len(replicas_left) > 2 or replicas_left == replicas):
+        if has_majority and (len(replicas_left) > 2 or replicas_left == replicas):
             placement.append(replicas_left)
             initial_members.append(previous_initial[group])
         else:
@@ -241,7 +241,7 @@ def _recover_raft(
     return recovered, tuple(rebootstrapped)
 
 
-def _can_elect(
+def can_elect(
     replicas: _Replicas, transition: ReplicaTransition | None, lost: Collection[NodeId]
 ) -> bool:
     """Return True if a Raft group can elect a leader without the lost nodes.

@@ -6,6 +6,9 @@
     ForwardReadRequest     forwards a client's reads to the leader
     ForwardScanRequest     forwards a client's range scan to the leader
     SnapshotChunkRequest   fetches one chunk of a snapshot
+    RaftHashRequest        starts a consistency check, or fetches a member's hash for one
+    RaftCopyRequest        asks what a replica has left of a group that lost its majority
+    RaftRestartRequest     makes a replica take part in the restart of such a group
 
 `node/multiraft/service.py` serves these requests. In all of them, a keyspace is given by its ID.
 """
@@ -68,7 +71,7 @@ class RaftJoinRequest(Struct, frozen=True, gc=False):
 class RaftJoinResult(Struct, frozen=True, gc=False):
     """The answer to a `RaftJoinRequest` for one Raft group: whether the replica was admitted."""
 
-    admitted: bool  # The responding node leads the group, and the member is at least a learner.
+    admitted: bool  # The member is at least a learner.
     # The group's replacement members. The new member needs them to map member IDs to nodes.
     replacements: tuple[ReplacementMember, ...]
     removed: bool = False  # The member once belonged to the group and has been removed.
@@ -97,10 +100,14 @@ class RaftResult(IntEnum):
     UNKNOWN = 3
     # The command was applied, but its results did not fit in this response. A retry fetches them.
     RESULT_TOO_LARGE = 5
+    # Nothing was done. A majority of the replicas, including the responding one, have lost data.
+    MAJORITY_LOST = 6
 
 
 # After one of these results, it is certain that the command had no effect.
-NOT_EXECUTED_RESULTS: Final = frozenset({RaftResult.NOT_LEADER, RaftResult.BUSY})
+NOT_EXECUTED_RESULTS: Final = frozenset(
+    {RaftResult.NOT_LEADER, RaftResult.BUSY, RaftResult.MAJORITY_LOST}
+)
 
 
 class ForwardProposeRequest(Struct, frozen=True, gc=False):
@@ -199,6 +206,57 @@ class SnapshotChunkResponse(Struct, frozen=True, gc=False):
     last: bool
 
 
+class RaftHashRequest(Struct, frozen=True, gc=False):
+    """A request for a member's hash in a consistency check (`node/multiraft/repair/`)."""
+
+    keyspace: int
+    group: int
+    check_id: int  # 0 asks the leader to start a check.
+
+
+class RaftHashResponse(Struct, frozen=True, gc=False):
+    """A member's hash of its records, or None if it has none for the requested check."""
+
+    hash: int | None
+    is_scanning: bool = False  # The member is still computing the hash.
+
+
+class RaftCopyRequest(Struct, frozen=True, gc=False):
+    """A request for the state of a replica's copy of a group, before the group is restarted."""
+
+    keyspace: int
+    epoch: int
+    group: int
+
+
+class RaftCopyResponse(Struct, frozen=True, gc=False):
+    """The state of a replica's copy of a group. The log position is 0 if the copy is damaged."""
+
+    # The ID under which the replica runs or waits to join, or 0 if it cannot take part now.
+    member: MemberId
+    is_voter: bool = False
+    last_term: int = 0
+    last_index: int = 0
+    rows: int = 0  # The number of records in a damaged copy.
+
+
+class RaftRestartRequest(Struct, frozen=True, gc=False):
+    """A request to give up the member `old_member`, and to take part in a restarted group."""
+
+    keyspace: int
+    epoch: int
+    group: int
+    old_member: MemberId
+    members: tuple[ReplacementMember, ...]  # The voters of the restarted group.
+    is_source: bool  # The group restarts from the receiver's copy.
+
+
+class RaftRestartResponse(Struct, frozen=True, gc=False):
+    """The response to a `RaftRestartRequest`. If it was accepted, the change is durable."""
+
+    accepted: bool
+
+
 RaftRequest = (
     RaftBatchRequest
     | RaftJoinRequest
@@ -206,6 +264,9 @@ RaftRequest = (
     | ForwardReadRequest
     | ForwardScanRequest
     | SnapshotChunkRequest
+    | RaftHashRequest
+    | RaftCopyRequest
+    | RaftRestartRequest
 )
 RaftResponse = (
     RaftBatchResponse
@@ -214,6 +275,9 @@ RaftResponse = (
     | ForwardReadResponse
     | ForwardScanResponse
     | SnapshotChunkResponse
+    | RaftHashResponse
+    | RaftCopyResponse
+    | RaftRestartResponse
 )
 
 OutgoingMessages = list[tuple[tuple[int, int], Message]]  # Each with its (keyspace ID, group).

@@ -21,7 +21,7 @@ Read `service.py` first, then `host.py` and `group.py`.
     batching.py           makes all groups submit their proposals together
     full_disks.py         decides which writes a group accepts when disks are almost full
     membership/           adds and removes members, and rejoins those that lost their state
-    repair/               finds members with damaged data, and reports their recovery
+    repair/               finds members with damaged data, and restarts groups without a majority
     leadership.py         balances and transfers leadership
     expiry.py             removes expired records and client sessions
 

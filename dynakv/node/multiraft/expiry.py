@@ -107,6 +107,8 @@ class ExpiryWorker:
         time = min(
             [group.state.time, *(snapshot.time for snapshot in group.outgoing_snapshots.values())]
         )
+        if group.state_hash is not None:  # So does a consistency check.
+            time = min(time, group.state_hash.time)
         has_expired = _is_expired_session if self._scanning_sessions else _is_expired_record
         expired = [
             (key, row.checksum)

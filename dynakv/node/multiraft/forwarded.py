@@ -25,6 +25,7 @@ from dynakv.node.multiraft.full_disks import propose_all
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
+from dynakv.node.multiraft.repair.lost_replicas import find_lost_replicas, has_lost_majority
 from dynakv.node.replica.responses import count_fitting
 from dynakv.node.state.context import Context
 
@@ -51,7 +52,8 @@ class ForwardedRequests:
         group = self._find_group(message, respond)
         if isinstance(group, str):
             count = len(message.commands)
-            respond(ForwardProposeResponse([RaftResult.NOT_LEADER] * count, [()] * count, group))
+            statuses = [self._rejection(message)] * count
+            respond(ForwardProposeResponse(statuses, [()] * count, group))
         elif group is not None:
             callback = partial(self._respond_to_propose, group, message.commands, respond)
             _ForwardedProposal(self._ctx, group, message.commands, self._overflow, callback).start()
@@ -62,7 +64,7 @@ class ForwardedRequests:
         """Serve a linearizable read, responding with as many records as fit in one message."""
         group = self._find_group(message, respond)
         if isinstance(group, str):
-            respond(ForwardReadResponse(RaftResult.NOT_LEADER, [], group))
+            respond(ForwardReadResponse(self._rejection(message), [], group))
         elif group is not None:
             term_ack = message.term_ack
             if term_ack is not None and not self._host.is_valid_term_ack(sender, group, term_ack):
@@ -74,12 +76,22 @@ class ForwardedRequests:
         """Serve one page of a linearizable range scan."""
         group = self._find_group(message, respond)
         if isinstance(group, str):
-            respond(ForwardScanResponse(RaftResult.NOT_LEADER, [], None, group))
+            respond(ForwardScanResponse(self._rejection(message), [], None, group))
         elif group is not None:
             scan_range = ScanRange(
                 message.start, message.after, message.end, message.rows_max, message.keys_only
             )
             self._reads.scan(group, scan_range, partial(self._respond_to_scan, group, respond))
+
+    def _rejection(
+        self, message: ForwardProposeRequest | ForwardReadRequest | ForwardScanRequest
+    ) -> RaftResult:
+        """Return the status for a request to a group that this node does not lead."""
+        node_id, group_id = self._ctx.node_id, (message.keyspace, message.group)
+        lost = find_lost_replicas(self._host, node_id, group_id)
+        if node_id in lost and has_lost_majority(self._host, group_id, lost):
+            return RaftResult.MAJORITY_LOST
+        return RaftResult.NOT_LEADER
 
     def _find_group(
         self,

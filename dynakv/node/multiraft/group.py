@@ -41,6 +41,7 @@ from dynakv.core.raft.messages import (
 from dynakv.core.raft.raw_node import InitialState, RawNode, Ready
 from dynakv.core.statemachine.commands import OperationResult, RaftCommand, decode_all, encode_all
 from dynakv.core.statemachine.schema import GroupState, ReplacementMember
+from dynakv.core.statemachine.state_hash import StateHash
 from dynakv.core.statemachine.write_batch import GroupWrite, GroupWriteResult, remaining_write
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.raft import RaftResult, TermAck
@@ -131,7 +132,7 @@ def build_write(
         ready: The Ready to persist and apply.
         log: The in-memory log, whose offset shows how far it has been compacted.
         return_old_rows: Also return the previous version of each changed row. Outgoing snapshots
-            need these versions.
+            and consistency checks need these versions.
     """
     if not (
         ready.hard_state
@@ -264,7 +265,9 @@ class RaftGroup:
         )
         self.raft = RawNode(config, initial_state, random, self._create_snapshot)
         self.failed = False  # The member has stopped, for example because it lost its state.
-        self.paused = False  # A snapshot chunk is being read, so no Ready may be processed.
+        self.paused = False  # A page of rows is being read, so no Ready may be processed.
+        # The hash for a consistency check, while the rows are being scanned for it.
+        self.state_hash: StateHash | None = None
         # The snapshots that followers are fetching from this leader.
         self.outgoing_snapshots: dict[MemberId, OutgoingSnapshot] = {}
         # A snapshot that has been received completely and is about to be installed.
@@ -402,6 +405,10 @@ class RaftGroup:
             self._queued_commands.append(RaftCommand(time + 1, 0, ()))
         self._time_waiters.append((time, callback))
 
+    def propose_check(self, check_id: int) -> None:
+        """Queue the command that makes every member hash its records. It may get lost."""
+        self._queued_commands.append(RaftCommand(0, 0, (), check_id=check_id))
+
     def propose_queued(self, time: int, writer: int) -> None:
         """Propose the queued commands to Raft, with the leader's timestamp and writer ID.
 
@@ -499,9 +506,12 @@ class RaftGroup:
         """
         write, self._write = self._write, None
         assert write is not None
+        self._update_state_hash(write, outcome)
         self._remaining_write = remaining_write(write, outcome)
         if self._remaining_write is None:
             self._finish_ready(outcome.state, send)
+        elif self.state_hash is not None:
+            self._remaining_write = replace(self._remaining_write, return_old_rows=True)
         self._update_outgoing_snapshots(write, outcome)
         if self._proposal_waiters:
             for command, results in zip(write.commands, outcome.results, strict=False):
@@ -510,6 +520,19 @@ class RaftGroup:
             self._time_waiters.remove((time, callback))
             callback(RaftResult.OK)
         self._release_confirmed_reads()
+
+    def _update_state_hash(self, write: GroupWrite, outcome: GroupWriteResult) -> None:
+        """Start a hash if the write ended with a check command, or update the running one."""
+        state, state_hash = outcome.state, self.state_hash
+        check_id = write.commands[len(outcome.results) - 1].check_id if outcome.results else 0
+        if check_id:
+            self.state_hash = StateHash(check_id, state.time, state.generation)
+        elif state_hash is None:
+            return
+        elif outcome.rows_before is None or state.generation != state_hash.generation:
+            self.state_hash = None
+        else:
+            state_hash.add_changes(outcome.rows_before, outcome.rows)
 
     def _finish_ready(
         self, state: GroupState, send: Callable[["RaftGroup", tuple[Message, ...]], None]
@@ -540,7 +563,7 @@ class RaftGroup:
             snapshot_state,
             ready,
             log,
-            return_old_rows=bool(self.outgoing_snapshots),
+            return_old_rows=bool(self.outgoing_snapshots) or self.state_hash is not None,
         )
 
     # --- snapshots ---------------------------------------------------------------------------
@@ -576,7 +599,7 @@ class RaftGroup:
     def pause_between_writes(self, callback: Callable[[], None]) -> None:
         """Stop processing Raft work as soon as no disk write is in progress, then call `callback`.
 
-        This lets the caller read a snapshot chunk while the rows cannot change. The caller must
+        This lets the caller read a page while the rows cannot change. The caller must
         reset `paused` when it has finished.
         """
         self._pause_callbacks.append(callback)

@@ -20,6 +20,7 @@ from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.raft.messages import MemberId, Message, MessageType, Refusal
 from dynakv.core.statemachine.schema import data_keyspace
+from dynakv.core.statemachine.state_hash import StateHash
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite, RaftWriteResult
 from dynakv.core.topology.layout import Layout, NodeId
 from dynakv.node.messages.effects import STORE
@@ -51,17 +52,20 @@ class RaftHost:
         self.groups: dict[GroupId, RaftGroup] = {}
         # The members that have stopped, each with the reason.
         self.stopped: dict[GroupId, str] = {}
+        # The peers that wait to be admitted to each group, recorded while no leader is known.
+        self.waiting_peers: dict[GroupId, dict[str, None]] = {}
         self.on_leader_change: Callable[[GroupId], None] = _do_nothing
         # Called with the sender, the group and the message when a leader announces a snapshot.
         self.on_snapshot: Callable[[str, RaftGroup, Message], None] = _do_nothing
         self.on_snapshot_installed: Callable[[RaftGroup], None] = _do_nothing
-        # Called with the group, with True if the member lost its Raft state (False if it was only
-        # removed from the group), and with the generation of its rows on disk.
-        self.on_stopped: Callable[[GroupId, bool, int], None] = _do_nothing
+        # Called with the group of a stopped member, and with the generation of its rows on disk.
+        self.on_stopped: Callable[[GroupId, int], None] = _do_nothing
         # Called for each loaded group whose log is not empty.
         self.on_loaded: Callable[[RaftGroup], None] = _do_nothing
         # Called for each loaded member that became a learner in an earlier run of this node.
         self.on_learner: Callable[[RaftGroup], None] = _do_nothing
+        # Called when a member has applied the command that starts a consistency check.
+        self.on_check: Callable[[RaftGroup, StateHash], None] = _do_nothing
         self._leaders: dict[GroupId, NodeId | None] = {}
         self._scheduled: dict[GroupId, None] = {}
         self._active: dict[GroupId, None] = {}
@@ -89,19 +93,22 @@ class RaftHost:
         return self._layout is self._ctx.topology.layout and not self.loader.in_progress
 
     def recovering(self) -> dict[GroupId, str]:
-        """Return the groups in which this replica lost data and is not a voter again yet.
+        """Return the groups for which `is_recovering` is true, each with the reason."""
+        reasons = self.stopped | self._ctx.store.raft_recovering
+        return {key: reason for key, reason in reasons.items() if self.is_recovering(key)}
 
-        Each group maps to the reason. Groups that have moved to other nodes are left out.
+    def is_recovering(self, group_id: GroupId) -> bool:
+        """Return True if this replica of a group may have lost data, and is not a voter again yet.
+
+        A replica that a ring change adds or removes has lost nothing.
         """
-        return {
-            (keyspace, number): reason
-            for (keyspace, number), reason in (
-                self.stopped | self._ctx.store.raft_recovering
-            ).items()
-            if reason != JOINING_REASON
-            and (placement := self.placement(keyspace)) is not None
-            and placement.is_replica[number]
-        }
+        placement, group = self.placement(group_id[0]), self.groups.get(group_id)
+        reason = self._ctx.store.raft_recovering.get(group_id, self.stopped.get(group_id))
+        if reason is None or placement is None or not placement.is_replica[group_id[1]]:
+            return False
+        if group is not None and group.raft.member.id in group.state.membership.voters:
+            return False
+        return not placement.is_joining(group_id[1], self._ctx.node_id)
 
     def placement(self, keyspace: int) -> Placement | None:
         """Return the placement of the Raft keyspace with this ID, or None if there is none."""
@@ -113,6 +120,11 @@ class RaftHost:
         if group_id in self.groups:
             self._scheduled[group_id] = None
             self.activate(group_id)
+
+    def process(self, group_id: GroupId) -> None:
+        """Mark a Raft group as having work for the next `flush`, but do not resume its timers."""
+        if group_id in self.groups:
+            self._scheduled[group_id] = None
 
     def activate(self, group_id: GroupId) -> None:
         """Resume the heartbeat and election timers of a Raft group that stopped them while idle."""
@@ -195,6 +207,8 @@ class RaftHost:
             if group is None or group.nodes.get(member) != sender:
                 if group is not None and group.initial_members.get(member) == sender:
                     from_removed.append(position)
+                elif group is not None and batch.messages[position].term > group.raft.member.term:
+                    self.activate(group_id)  # The group may have been restarted without this node.
                 # Drop the message. The group is not loaded, or the sender is not a member.
                 continue
             if member not in group.incarnations:
@@ -238,9 +252,7 @@ class RaftHost:
             if message.to == group.raft.member.id:
                 if has_lost_entries(group, message):
                     self._stop_member(
-                        group,
-                        "this replica is missing log entries that it had acknowledged",
-                        lost_state=True,
+                        group, "this replica is missing log entries that it had acknowledged"
                     )
                     continue
                 message = strip_entries_if_disk_full(self._ctx, group, message)
@@ -316,25 +328,25 @@ class RaftHost:
                 keyspace = data_keyspace(group_id[0], outcome.state.generation)
                 for key, row in outcome.rows.items():
                     self._ctx.store.cache.apply_write(keyspace, key, row)
-            generation = group.state.generation
+            generation, state_hash = group.state.generation, group.state_hash
             group.handle_write_result(outcome, self._transport.send)
             if group.state.generation != generation:
                 self.on_snapshot_installed(group)
+            if group.state_hash is not state_hash and group.state_hash is not None:
+                self.on_check(group, group.state_hash)
             self.compaction.compact(group)
             self._scheduled[group_id] = None
 
-    def _stop_member(self, group: RaftGroup, reason: str, *, lost_state: bool) -> None:
+    def _stop_member(self, group: RaftGroup, reason: str) -> None:
         """Stop a local Raft member that has lost state or has been removed."""
         self._unload(group.id)
-        self._record_stopped(group.id, reason, group.state.generation, lost_state=lost_state)
+        self._record_stopped(group.id, reason, group.state.generation)
 
-    def _record_stopped(
-        self, group_id: GroupId, reason: str, generation: int = 0, *, lost_state: bool = True
-    ) -> None:
+    def _record_stopped(self, group_id: GroupId, reason: str, generation: int = 0) -> None:
         self.stopped[group_id] = reason
         if reason != JOINING_REASON:
             self._ctx.runtime.log_event("raft_group_stopped", group=group_id[1], reason=reason)
-        self.on_stopped(group_id, lost_state, generation)
+        self.on_stopped(group_id, generation)
 
     def handle_data_loss(self, reason: str) -> None:
         """Stop the local Raft members, because this node's disk has lost acknowledged writes.
@@ -345,12 +357,12 @@ class RaftHost:
             self._record_stopped(group_id, reason)
         for group in list(self.groups.values()):
             if not group.state.uninitialized:
-                self._stop_member(group, reason, lost_state=True)
+                self._stop_member(group, reason)
 
     def mark_recovering(self, group: RaftGroup, reason: str) -> None:
         """Stop a member whose rows cannot be trusted, so that it rejoins with a new copy."""
         self._ctx.store.mark_raft_group(group.id, reason)
-        self._stop_member(group, reason, lost_state=True)
+        self._stop_member(group, reason)
 
     def start_uninitialized(self, group_id: GroupId, member: MemberId) -> RaftGroup | None:
         """Start an empty Raft member that will get its state from the leader, and return it.
@@ -364,6 +376,7 @@ class RaftHost:
         """Unload a group that has moved to other nodes, so that its rows can be deleted."""
         self._unload(group_id)
         self.stopped.pop(group_id, None)
+        self.waiting_peers.pop(group_id, None)
 
     def _unload(self, group_id: GroupId) -> None:
         group = self.groups.pop(group_id, None)
@@ -380,6 +393,7 @@ class RaftHost:
             self._leaders[group.id] = leader
             self.leadership.handle_leader_change(group)
             if leader is not None:
+                self.waiting_peers.pop(group.id, None)
                 self.on_leader_change(group.id)
 
     def stop_stale_members(self, stale: StaleMembers, reason: str) -> None:
@@ -397,7 +411,7 @@ class RaftHost:
             if group is None or placement is None or not placement.is_replica[number]:
                 continue
             if group.raft.member.id == member:
-                self._stop_member(group, reason, lost_state=True)
+                self._stop_member(group, reason)
 
     # --- time --------------------------------------------------------------------------------
 
@@ -476,6 +490,8 @@ class RaftHost:
             loaded_id for loaded_id in self.groups if self.placement(loaded_id[0]) is None
         ]:
             self._unload(group_id)
+        for group_id in [key for key in self.waiting_peers if self.placement(key[0]) is None]:
+            del self.waiting_peers[group_id]
         self._incarnations.remove_dropped_keyspaces()
         for placement in list(ctx.topology.by_id.values()):
             if placement.raft:

@@ -7,7 +7,8 @@ never applies it twice (`core/statemachine/apply.py`). Retries to a busy remote 
 exponentially, because each attempt carries the whole payload.
 
 A write that reaches its deadline fails with an unknown outcome if any attempt may have reached a
-log. Otherwise the error says that nothing was done.
+log. Otherwise the error says that nothing was done. A request to a group whose majority has lost
+its data fails at once, because only an operator can make that group work again.
 
 `ProposeRequest`, `ReadRequest` and `ScanRequest` are the kinds of request. `RequestIds` allocates
 IDs for commands whose client did not supply one.
@@ -40,6 +41,7 @@ from dynakv.node.multiraft.full_disks import propose_all
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
+from dynakv.node.multiraft.repair.lost_replicas import find_lost_replicas, has_lost_majority
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
@@ -61,6 +63,7 @@ class LeaderRequest:
         "has_more",
         "in_flight",
         "last_status",
+        "lost_replica",
         "maybe_applied",
         "placement",
         "redirects",
@@ -80,6 +83,7 @@ class LeaderRequest:
         self.unanswered_attempts = 0
         self.redirects = 0  # The number of consecutive redirects that were followed.
         self.last_status: RaftResult | None = None  # The status of the last failed attempt.
+        self.lost_replica = ""  # If the request failed, a replica that is known to have lost data.
         self.has_more = False  # The last response was partial, and the rest must be fetched.
         self.retry_at_ms = 0  # A busy remote leader is not retried before this monotonic time.
         self.backoff_ms = 0  # The delay to use the next time that the leader is busy.
@@ -180,6 +184,11 @@ class Router:
             request.run_locally(group, partial(self._on_attempt_done, request, ""))
             self._host.schedule(group_id)
             return
+        if group is None or group.leader is None:
+            lost = find_lost_replicas(self._host, self._ctx.node_id, group_id)
+            if has_lost_majority(self._host, group_id, lost):
+                self._fail_without_majority(request, lost[0])
+                return
         leader = self._choose_target(request, self._informed_member(group_id))
         if leader is None or leader == self._ctx.node_id:
             self._retry_later(request)
@@ -228,6 +237,10 @@ class Router:
         if isinstance(response, ForwardProposeResponse) and self._is_far_ahead(response.time):
             self._future_group_times[request.group_id] = response.time
         status, leader = request.handle_response(response)
+        if status is RaftResult.MAJORITY_LOST:
+            self._leader_hints.pop(request.group_id, None)
+            self._fail_without_majority(request, target)
+            return
         if status is RaftResult.BUSY:
             request.retry_at_ms = self._ctx.runtime.now.mono_ms + request.backoff_ms
             longer_ms = 2 * max(request.backoff_ms, limits.raft.RETRY_MS)
@@ -267,6 +280,13 @@ class Router:
         else:
             self._retry_later(request)
 
+    def _fail_without_majority(self, request: LeaderRequest, lost_replica: str) -> None:
+        if not request.finished:
+            request.finished = True
+            request.last_status, request.lost_replica = RaftResult.MAJORITY_LOST, lost_replica
+            del self._deadlines[request.deadline_ms][request]
+            request.fail("")
+
     def _retry_later(self, request: LeaderRequest) -> None:
         self._waiting.setdefault(request.group_id, []).append(request)
         if not self._retry_scheduled:
@@ -298,6 +318,8 @@ class Router:
         for request in self._deadlines.pop(deadline_ms):
             request.finished = True
             request.maybe_applied = request.maybe_applied or request.in_flight
+            lost = find_lost_replicas(self._host, self._ctx.node_id, request.group_id)
+            request.lost_replica = lost[0] if lost else ""
             request.fail(self.leader(request.group_id))
 
 
@@ -313,10 +335,28 @@ def _describe_group(request: LeaderRequest) -> str:
 
 
 def _describe_no_leader(request: LeaderRequest, verb: str) -> str:
-    return (
+    command = f"dynakv-admin accept-data-loss --node {request.lost_replica}"
+    if request.last_status is RaftResult.MAJORITY_LOST:
+        return (
+            f"nothing was {verb}: too many replicas of {_describe_group(request)} have lost data."
+            f" To restart the group from the best remaining copy, run '{command}'"
+        )
+    message = (
         f"nothing was {verb}: no leader of {_describe_group(request)} responded in time. A "
         f"majority of its {request.placement.keyspace.n} replicas must be up"
     )
+    if request.lost_replica:
+        message += (
+            f" with their data, but {request.lost_replica} has lost data. If the replicas that are"
+            f" down will not return, run '{command}'"
+        )
+    return message
+
+
+def _read_failure(request: LeaderRequest) -> Failure:
+    kinds = {RaftResult.BUSY: ErrorKind.EXHAUSTED, RaftResult.MAJORITY_LOST: ErrorKind.UNAVAILABLE}
+    kind = kinds.get(request.last_status or RaftResult.OK, ErrorKind.TIMEOUT)
+    return Failure(kind, _describe_no_leader(request, "read"))
 
 
 class ProposeRequest(LeaderRequest):
@@ -521,8 +561,7 @@ class ReadRequest(LeaderRequest):
 
     def fail(self, leader: str) -> None:
         """Fail the unread keys, because no leader served them before the deadline."""
-        kind = ErrorKind.EXHAUSTED if self.last_status is RaftResult.BUSY else ErrorKind.TIMEOUT
-        self._on_failure(self._entries, Failure(kind, _describe_no_leader(self, "read")), leader)
+        self._on_failure(self._entries, _read_failure(self), leader)
 
 
 class ScanRequest(LeaderRequest):
@@ -586,7 +625,7 @@ class ScanRequest(LeaderRequest):
 
     def fail(self, leader: str) -> None:
         """Fail the scan, because no leader served it before the deadline."""
-        self._on_failure([0], Failure(ErrorKind.TIMEOUT, _describe_no_leader(self, "read")), leader)
+        self._on_failure([0], _read_failure(self), leader)
 
 
 # (client ID, sequence number, lowest outstanding sequence number)

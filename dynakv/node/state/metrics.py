@@ -24,6 +24,7 @@ class Metrics:
         "hints_stored",
         "merkle_checkpoints",
         "puts",
+        "raft_checks",
         "read_repairs",
         "rebuilds",
         "rebuilt_rows",
@@ -76,6 +77,7 @@ class Metrics:
     rebuilds: int  # Merkle trees that were rebuilt from the rows.
     rebuilt_rows: int  # Rows that rebuilds and scrubs have read.
     scrubbed_groups: int
+    raft_checks: int  # Consistency checks of Raft groups that this node has completed.
 
     # Tombstone GC.
     gc_groups: int  # Completed GC runs of a group that this node coordinated.

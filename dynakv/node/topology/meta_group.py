@@ -245,6 +245,13 @@ class _FindLeaderRequest(LeaderRequest):
     def fail(self, leader: str) -> None:
         del leader
         nodes = ", ".join(self.placement.replicas[0])
+        if self.lost_replica:
+            self._on_failure(
+                f"too few replicas of the meta group ({nodes}) are up and have their data. The"
+                " group is re-bootstrapped as soon as all nodes are up. If a node will not"
+                f" return, run 'dynakv-admin accept-data-loss --node {self.lost_replica}'"
+            )
+            return
         self._on_failure(
             f"a majority of the meta group ({nodes}) did not respond. If most of these nodes are"
             " permanently lost, run 'dynakv unsafe-recover'"
@@ -275,7 +282,8 @@ class MetaRebootstrap:
     node may be the only one that knows a keyspace, and it would have to reject every layout that
     lacks that keyspace. Fewer responses would be enough in a large cluster in which few nodes lost
     data, but that case does not justify a separate rule. A node that is permanently gone has to be
-    started with an empty data directory.
+    started with an empty data directory, unless an operator accepts that its layout may conflict
+    with the new one (`node/multiraft/repair/restart.py`).
     """
 
     def __init__(self, ctx: Context, raft: MultiRaft, layouts: LayoutSync) -> None:
@@ -290,6 +298,7 @@ class MetaRebootstrap:
 
     def start(self) -> None:
         """Start to check periodically whether the metadata Raft group must be replaced."""
+        self._raft.restarts.rebootstrap_meta = self._rebootstrap
         self._schedule_poll()
 
     def _schedule_poll(self) -> None:
@@ -355,13 +364,17 @@ class MetaRebootstrap:
             if sum(node not in lost for node in members) >= majority(len(members)):
                 return
         if self._may_rebootstrap(group) and not self._layouts.is_persisting:
-            layout = meta_group.rebootstrap(
-                ctx.topology.layout, KeyspaceId(1 + ctx.runtime.random.getrandbits(63))
-            )
-            ctx.runtime.log_event(
-                "meta_group_rebootstrapped", epoch=layout.epoch, lost_members=", ".join(lost)
-            )
-            self._layouts.install(layout, _do_nothing)
+            self._rebootstrap(lost)
+
+    def _rebootstrap(self, lost: list[NodeId]) -> None:
+        ctx = self._ctx
+        layout = meta_group.rebootstrap(
+            ctx.topology.layout, KeyspaceId(1 + ctx.runtime.random.getrandbits(63))
+        )
+        ctx.runtime.log_event(
+            "meta_group_rebootstrapped", epoch=layout.epoch, lost_members=", ".join(lost)
+        )
+        self._layouts.install(layout, _do_nothing)
 
 
 def _do_nothing() -> None:

@@ -62,8 +62,8 @@ class RaftChecker:
         self._entries: dict[tuple[GroupId, int, int], tuple[int, Entry]] = {}
         # For each group: index -> (term in which the entry was committed, entry).
         self._committed: dict[GroupId, dict[int, tuple[int, Entry]]] = {}
-        # (group, applied index) -> XOR of the checksums of all rows
-        self._states: dict[tuple[GroupId, int], int] = {}
+        # (group, applied index, further applied commands) -> XOR of the checksums of all rows
+        self._states: dict[tuple[GroupId, int, int], int] = {}
         # The same XOR for the current rows, by (node, group, parity of the generation).
         self._sums: dict[tuple[str, GroupId, int], int] = {}
         self._seen: dict[tuple[str, GroupId], _Observation] = {}
@@ -87,6 +87,15 @@ class RaftChecker:
             "{} received an invalid Raft message",
             process.name,
         )
+        # No fault leaves a running member with other records than its peers have.
+        for event in ("raft_replica_diverged", "raft_replicas_differ"):
+            _require(
+                not process.log_events.get(event),
+                "equal hashes",
+                "the consistency check on {} reported {}",
+                process.name,
+                event,
+            )
         for group_id, group in process.node.raft.host.groups.items():
             for member, node in group.nodes.items():
                 self._names.setdefault((group_id, member), node)
@@ -348,7 +357,7 @@ class RaftChecker:
         """Check that all replicas have the same rows after applying the same log index."""
         parity = state.generation % 2
         total = self._sums.get((process.name, group_id, parity), 0) ^ state.time
-        known = self._states.setdefault((group_id, state.applied), total)
+        known = self._states.setdefault((group_id, state.applied, state.commands_ahead), total)
         self.states_compared += known == total
         _require(
             known == total,

@@ -35,6 +35,9 @@ class FakeAdmin(FakeNodeHandle):
         self.repairs.append((keyspace_id, None))
         return 37
 
+    def accept_raft_data_loss(self, keyspace_id: int | None) -> int:
+        return 0 if keyspace_id is None else 6
+
     def pause_repair(self, *, paused: bool) -> None:
         self.paused = paused
 
@@ -100,6 +103,7 @@ def test_a_loss_is_accepted_in_all_keyspaces_or_in_one() -> None:
     for request in (pb.AcceptDataLossRequest(), pb.AcceptDataLossRequest(keyspace="default")):
         response = asyncio.run(tasks.accept_data_loss(request, None))
         assert (response.node_id, response.groups) == ("n1", 37)
+        assert response.raft_task_id == (6 if request.keyspace else 0)
     assert node.repairs == [(None, None), (keyspace_id, None)]
     with pytest.raises(UsageError, match="keyspace 'x' does not exist"):
         asyncio.run(tasks.accept_data_loss(pb.AcceptDataLossRequest(keyspace="x"), None))

@@ -4,6 +4,7 @@ import pytest
 
 from dynakv.cli.admin.commands.main import app
 from dynakv.cli.common import terminal
+from dynakv.v1 import tasks_pb2 as pb
 from tests.support.admin_nodes import cluster
 
 
@@ -27,6 +28,22 @@ def test_the_loss_of_recovering_groups_is_described_and_accepted_only_with_yes(
         assert run(*args, "--yes") == 0
         assert [node.accepted for node in nodes] == [[], ["default"], []]
     assert "n2: now serving reads for 37 shard groups" in capsys.readouterr().err
+
+
+def test_the_command_waits_for_the_restart_of_raft_groups_and_reports_a_failure(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    with cluster(1) as nodes:
+        nodes[0].recovering_raft_groups = 2
+        args = ["--node", "n1", "-e", nodes[0].address]
+        assert run(*args) == 64
+        assert "in 2 Raft groups" in capsys.readouterr().err
+        failed = pb.Task(task_id=7, state=pb.TASK_STATE_FAILED, reason="n2 did not")
+        nodes[0].task_lists = [[pb.Task(task_id=7, state=pb.TASK_STATE_RUNNING)], [failed]]
+        assert run(*args, "--yes") == 1
+        assert "n2 did not" in capsys.readouterr().err
+        nodes[0].task_lists = [[pb.Task(task_id=7, state=pb.TASK_STATE_DONE)]]
+        assert run(*args, "--yes") == 0
 
 
 def test_a_healthy_node_has_nothing_to_accept(

@@ -8,7 +8,6 @@ from dynakv.cli.admin import repair
 from dynakv.cli.admin.commands import main
 from dynakv.cli.admin.repair import RepairOptions
 from dynakv.errors import UsageError
-from dynakv.v1 import ring_pb2
 from dynakv.v1 import tasks_pb2 as pb
 from tests.support.admin_nodes import FakeNode, cluster
 
@@ -64,13 +63,10 @@ def test_replicas_are_not_reported_in_sync_if_nothing_was_repaired(
     assert "in sync" not in stderr
 
 
-def test_an_unknown_or_raft_keyspace_is_rejected() -> None:
+def test_an_unknown_keyspace_is_rejected() -> None:
     with cluster(2) as nodes:
         with pytest.raises(UsageError, match="keyspace 'no' does not exist; there are: default"):
             run(nodes, RepairOptions("no"))
-        nodes[0].ring.keyspaces[0].mode = ring_pb2.MODE_RAFT
-        with pytest.raises(UsageError, match="'dynakv-admin raft status -k default' shows"):
-            run(nodes, RepairOptions("default"))
         assert [node.repairs for node in nodes] == [[], []]
 
 

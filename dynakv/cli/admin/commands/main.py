@@ -224,7 +224,8 @@ def run_repair(
     """Start, pause or resume anti-entropy repair.
 
     In a repair, each node compares its data with the other replicas, and they exchange the
-    differences. Nodes do this automatically every 10 minutes, and whenever a node comes back.
+    differences. Nodes do this automatically every 10 minutes, and whenever a node comes back. In
+    Raft keyspaces, the replicas compare a hash of their records, and one that differs is rebuilt.
 
     --pause stops automatic repair until --resume or until the node restarts. Hinted handoff,
     recovery and tombstone GC continue.
@@ -271,6 +272,8 @@ def accept_data_loss(
     A node that was restored from a snapshot, was down for too long or had corrupt files repairs
     itself from the other replicas. Use this command only if too few of them will ever return.
     Acknowledged writes may be lost, and deleted keys may reappear.
+
+    A Raft group that has too few intact replicas restarts from the best remaining copy.
 
     Without --yes, the command only prints what may be lost.
     """

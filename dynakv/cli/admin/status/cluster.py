@@ -15,7 +15,7 @@ from msgspec import Struct
 from dynakv.cli.admin.ring.progress import ChangeProgress, change_progress
 from dynakv.cli.admin.status import outage
 from dynakv.cli.admin.status.nodes import NodeReport, build_node_reports
-from dynakv.cli.admin.status.raft_groups import describe_leaderless_groups, describe_stopped_members
+from dynakv.cli.admin.status.raft_groups import describe_leaderless_groups
 from dynakv.cli.admin.status.repairs import RepairStatus, build_repair_statuses
 from dynakv.cli.common.fanout import NOT_A_CLIENT_PORT, ClusterReplies
 from dynakv.v1 import ring_pb2
@@ -75,7 +75,7 @@ def build_status(cluster: ClusterReplies) -> ClusterStatus:
     impacts = outage.compute_impacts(layout, down, read_only, fully_recovering)
     worst_case = outage.compute_impacts(layout, down, read_only, recovering)
     leaderless = describe_leaderless_groups(cluster, layout)
-    problems = [*leaderless, *describe_stopped_members(cluster, layout)]
+    problems = [*leaderless]
     problems += [f"{node.node} {problem}" for node in nodes for problem in node.problems]
     if not any(n.clock_in_sync is not False for n in nodes if n.state == "up"):
         problems.insert(0, _describe_clock_outage(nodes))

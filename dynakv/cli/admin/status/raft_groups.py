@@ -35,32 +35,6 @@ def describe_leaderless_groups(
     return messages
 
 
-def describe_stopped_members(
-    cluster: ClusterReplies, layout: ring_pb2.GetRingStateResponse
-) -> list[str]:
-    """Return a message for each node that has stopped participating in some of its Raft groups.
-
-    Groups whose replicas are being moved are ignored, because it is normal that a new replica has
-    not joined its Raft group yet.
-    """
-    stable_groups = {
-        (keyspace.name, group)
-        for keyspace in layout.keyspaces
-        for group in range(len(keyspace.groups))
-        if group not in keyspace.groups_in_transition
-    }
-    reasons: dict[str, dict[tuple[str, int], str]] = {}
-    for node, group_state in _reported_groups(cluster):
-        group_id = (group_state.keyspace, group_state.group)
-        if group_state.reason and group_id in stable_groups:
-            reasons.setdefault(node, {})[group_id] = group_state.reason
-    return [
-        f"{node} is not participating in {len(groups)} of its Raft groups:"
-        f" {next(iter(groups.values()))}"
-        for node, groups in sorted(reasons.items())
-    ]
-
-
 def _reported_groups(cluster: ClusterReplies) -> Iterator[tuple[str, raft_pb2.RaftGroup]]:
     """Yield (node ID, group state) for every Raft group that a node has reported.
 

@@ -13,13 +13,15 @@ a new replica joins in the same way:
 
 The procedure can restart at any point, because the leader decides each step from the configuration
 alone. A node that restarts in the middle generates another ID, and the leader replaces the earlier
-learner with it. Without a majority of the group, nothing happens.
+learner with it. Without a majority of the group, nothing happens until an operator accepts the loss
+(`node/multiraft/repair/restart.py`).
 
 Source: Ongaro, "Consensus: Bridging Theory and Practice" (2014), sections 4.2.1 and 4.3.
 """
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from msgspec import Struct
 
@@ -39,9 +41,11 @@ from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import RaftJoinRequest, RaftJoinResponse, RaftJoinResult
 from dynakv.node.multiraft.group import GroupId, RaftGroup, encode_replacement
 from dynakv.node.multiraft.host import RaftHost
-from dynakv.node.multiraft.repair.progress import RejoinProgress
+from dynakv.node.multiraft.membership.progress import RejoinProgress
 from dynakv.node.multiraft.snapshot_transfer import GenerationCleanup
 from dynakv.node.state.context import Context
+
+_NOT_ADMITTED: Final = RaftJoinResult(admitted=False, replacements=())
 
 
 class _JoinAttempt(Struct):
@@ -89,18 +93,37 @@ class MemberRejoin:
         is_waiting = attempt is not None and attempt.old_id_retired and not attempt.admitted
         return attempt.member if attempt is not None and is_waiting else 0
 
-    def _on_member_stopped(self, group_id: GroupId, lost_state: bool, generation: int) -> None:
+    def old_generation(self, group_id: GroupId) -> int:
+        """Return the generation in which a stopped member has its rows, or 0 if it is not known."""
+        attempt = self._attempts.get(group_id)
+        return 0 if attempt is None else attempt.generation
+
+    def wait_as(self, group_id: GroupId, member: MemberId, callback: Callable[[], None]) -> None:
+        """Make a stopped member join under the given ID. Call back when its old ID is retired."""
+        attempt = self._attempts[group_id] = _JoinAttempt(member, self.old_generation(group_id))
+
+        def on_written(_: object) -> None:
+            attempt.old_id_retired = True
+            callback()
+
+        self._write_uninitialized_state(group_id, attempt, on_written)
+        self._schedule_join_requests()
+
+    def update_progress(self) -> None:
+        """Update the task that shows the members that are recovering from a loss of data."""
+        self._progress.update(self._host.recovering())
+
+    def _on_member_stopped(self, group_id: GroupId, generation: int) -> None:
         attempt = _JoinAttempt(MemberId(1 + self._ctx.runtime.random.getrandbits(63)), generation)
         self._attempts[group_id] = attempt
         if not self._retry_scheduled:
-            self._progress.update(self._host.recovering())
+            self.update_progress()
 
         def on_written(_: object) -> None:
             attempt.old_id_retired = True
 
         # The old member must never vote again, even if the new one is never admitted.
-        if lost_state:
-            self._write_uninitialized_state(group_id, attempt, on_written)
+        self._write_uninitialized_state(group_id, attempt, on_written)
         self._schedule_join_requests()
 
     def _write_uninitialized_state(
@@ -143,7 +166,7 @@ class MemberRejoin:
                 self._host.stopped.pop(group_id, None)
             elif placement.is_replica[group_id[1]]:
                 pending.append(group_id)
-        self._progress.update(self._host.recovering())
+        self.update_progress()
         # An admitted member is included every time until it is a voter. The other groups rotate,
         # because some of them may be waiting for nodes that never return.
         admitted = [group_id for group_id in pending if self._attempts[group_id].admitted]
@@ -183,6 +206,7 @@ class MemberRejoin:
             group = self._host.groups.get(group_id)
             if not attempt.admitted:
                 attempt.admitted = True
+                self._host.waiting_peers.pop(group_id, None)
                 self._reset_group(group_id, attempt, outcome.replacements)
             elif group is not None and group.state.uninitialized:
                 group.update_members(outcome.replacements)
@@ -249,18 +273,29 @@ class MemberRejoin:
             elif group is not None and placement is not None and placement.keyspace.initial_members:
                 # A quiesced group would not notice that its leader is gone.
                 self._host.activate(group.id)
-            if placement is None or group is None or not group.is_leader:
-                outcomes.append(RaftJoinResult(admitted=False, replacements=()))
-                continue
             candidate = ReplacementMember(member, sender, message.incarnation)
-            if (
-                sender in placement.replicas[number]
-                and not self._ctx.peers[sender].suspected_rollback
-            ):
-                self._admit(group, candidate)
-            admitted = member in members_of(group.state.membership)
-            outcomes.append(RaftJoinResult(admitted, group.state.replacements))
+            outcomes.append(self._handle_candidate((keyspace, number), candidate))
         respond(RaftJoinResponse(outcomes))
+
+    def _handle_candidate(self, group_id: GroupId, candidate: ReplacementMember) -> RaftJoinResult:
+        placement, group = self._host.placement(group_id[0]), self._host.groups.get(group_id)
+        if placement is None:
+            return _NOT_ADMITTED
+        node = candidate.node
+        is_replica = (
+            group_id[1] < len(placement.replicas) and node in placement.replicas[group_id[1]]
+        )
+        if group is not None and group.is_leader:
+            if is_replica and not self._ctx.peers[node].suspected_rollback:
+                self._admit(group, candidate)
+            admitted = candidate.member in members_of(group.state.membership)
+            return RaftJoinResult(admitted, group.state.replacements)
+        if group is not None and candidate.member in group.state.membership.voters:
+            # A restarted group cannot elect a leader until its new voters have started.
+            return RaftJoinResult(admitted=True, replacements=group.state.replacements)
+        if is_replica and (group is None or group.leader is None):
+            self._host.waiting_peers.setdefault(group_id, {})[node] = None
+        return _NOT_ADMITTED
 
     def _reset_leader(self, group: RaftGroup) -> None:
         """Wake an idle Raft group and clear its leader, so that it can elect a new one.

@@ -1,4 +1,4 @@
-"""Tests that Raft groups without a leader or with stopped members affect the cluster's health."""
+"""Tests that Raft groups without a leader affect the cluster's health."""
 
 from msgspec.structs import replace
 
@@ -12,7 +12,6 @@ STOP_REASON = "its directory was empty"
 def raft_status(
     leader: str,
     stopped: tuple[str, ...] = (),
-    moving: tuple[int, ...] = (),
     unresponsive: tuple[str, ...] = (),
 ) -> ClusterStatus:
     """Return the status of three nodes with a Raft keyspace in which `leader` leads all groups.
@@ -24,7 +23,6 @@ def raft_status(
         assert reply.state is not None
         name, keyspace = reply.state.answered_by, reply.state.keyspaces[0]
         keyspace.mode = ring_pb2.MODE_RAFT
-        keyspace.groups_in_transition[:] = moving
         role = "leader" if name == leader else "stopped" if name in stopped else "follower"
         groups = [
             raft_pb2.RaftGroup(
@@ -49,11 +47,7 @@ def test_groups_that_have_a_leader_and_all_members_are_healthy() -> None:
 def test_groups_without_a_leader_are_unavailable_although_all_nodes_are_up() -> None:
     result = raft_status("", stopped=("n1", "n3"))
     assert (result.health, result.exit_code) == (Health.UNAVAILABLE, 3)
-    assert result.problems == [
-        "256 of 256 Raft groups of keyspace default have no leader",
-        f"n1 is not participating in 256 of its Raft groups: {STOP_REASON}",
-        f"n3 is not participating in 256 of its Raft groups: {STOP_REASON}",
-    ]
+    assert result.problems == ["256 of 256 Raft groups of keyspace default have no leader"]
 
 
 def test_a_leader_counts_even_if_the_command_cannot_reach_it() -> None:
@@ -67,9 +61,3 @@ def test_groups_that_no_node_reports_have_no_leader() -> None:
         assert reply.state is not None
         reply.state.keyspaces[0].mode = ring_pb2.MODE_RAFT
     assert build_status(cluster_replies(replies)).health is Health.UNAVAILABLE
-
-
-def test_a_stopped_member_degrades_the_cluster_unless_its_group_is_in_transition() -> None:
-    assert raft_status("n1", stopped=("n3",)).health is Health.DEGRADED
-    result = raft_status("n1", stopped=("n3",), moving=tuple(range(256)))
-    assert (result.health, result.problems) == (Health.HEALTHY, [])
