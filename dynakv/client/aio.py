@@ -666,14 +666,14 @@ class AsyncClient:
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> int:
-        """Count the keys in a range. This costs as much as listing them without values.
+        """Count the keys in a range on the servers. The count is not a snapshot.
 
         Args:
             prefix: Only keys with this prefix. Cannot be combined with `start` or `end`.
             start: The first key, inclusive. Default: the start of the keyspace.
             end: The end of the range, exclusive. Default: the end of the keyspace.
             keyspace: Default: the client's keyspace.
-            timeout: Seconds or a timedelta for each page. Default: the client's.
+            timeout: Seconds or a timedelta for each request of the count. Default: the client's.
 
         Returns:
             The number of keys.
@@ -682,10 +682,9 @@ class AsyncClient:
             UsageError: The request is invalid. Do not retry.
             RefusedError: The read failed. It is safe to retry.
         """
-        entries = self.list(
-            prefix=prefix, start=start, end=end, keys_only=True, keyspace=keyspace, timeout=timeout
-        )
-        return await entries.count()
+        request = bulk.build_list_request(prefix, start, end, keys_only=True, page_keys=None)
+        request.keyspace = self._options(keyspace, None).keyspace
+        return await bulk.count_keys(self._dispatcher, request, *self._timeouts_ms(timeout))
 
     # --- the cluster -------------------------------------------------------------------------
 

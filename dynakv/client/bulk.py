@@ -1,4 +1,4 @@
-"""Calls that cover many keys: `get_many`, `put_many`, `delete_many` and range listings.
+"""Calls that cover many keys: `get_many`, `put_many`, `delete_many`, listings and counts.
 
 A bulk request submits one operation per key to the dispatcher, which batches and retries them
 independently. A listing is fetched page by page with a cursor. A cursor is valid on every node, so
@@ -129,6 +129,27 @@ def build_list_request(
     )
 
 
+async def count_keys(
+    dispatcher: Dispatcher, listing: pb.ListRequest, timeout_ms: int, attempt_timeout_ms: int
+) -> int:
+    """Make the nodes count the keys of a listing. `timeout_ms` applies to each call."""
+    cluster, total = dispatcher.cluster, 0
+    request = pb.CountRequest(
+        keyspace=listing.keyspace, prefix=listing.prefix, start=listing.start, end=listing.end
+    )
+    while True:
+        dispatcher.attach()
+        response: pb.CountResponse = await cluster.read_from_any_node(
+            lambda endpoint, call_ms: cluster.channels.count(endpoint, request, call_ms),
+            mono_ms() + timeout_ms,
+            attempt_timeout_ms,
+        )
+        total += response.count
+        if not response.next_cursor:
+            return total
+        request.cursor = response.next_cursor
+
+
 class AsyncEntryIterator:
     """An async iterator over the entries of a listing, which fetches pages on demand.
 
@@ -158,14 +179,6 @@ class AsyncEntryIterator:
             raise StopAsyncIteration
         return self.buffer.popleft()
 
-    async def count(self) -> int:
-        """Consume the listing and return the number of its entries."""
-        total = 0
-        while await self.fill():
-            total += len(self.buffer)
-            self.buffer.clear()
-        return total
-
     async def fill(self) -> bool:
         """Fetch pages until the buffer has an entry. Return False at the end of the listing."""
         cluster, request = self._dispatcher.cluster, self._request
@@ -178,10 +191,7 @@ class AsyncEntryIterator:
             )
             request.cursor = response.next_cursor
             self._has_more_pages = bool(response.next_cursor)
-            self.buffer.extend(
-                codec.decode_listed(entry, keys_only=request.keys_only)
-                for entry in response.entries
-            )
+            self.buffer.extend(codec.decode_page(response, keys_only=request.keys_only))
         return bool(self.buffer)
 
     @property

@@ -513,10 +513,12 @@ def _decode_previous(key: bytes, previous_value: pb.PreviousValue) -> Entry:
     )
 
 
-def decode_listed(entry: pb.ListedEntry, *, keys_only: bool) -> Entry:
-    """Convert one key of a List response to the public `Entry` type."""
-    value = None if keys_only else entry.value
-    return Entry(entry.key, value, _decode_stamp(entry.stamp), entry.expires_at_ms)
+def decode_page(page: pb.ListResponse, *, keys_only: bool) -> list[Entry]:
+    """Convert the keys of a List response to the public `Entry` type."""
+    return [
+        Entry(e.key, None if keys_only else e.value, _decode_stamp(e.stamp), e.expires_at_ms)
+        for e in page.entries
+    ]
 
 
 def _decode_stamp(stamp: pb.Stamp) -> Stamp:

@@ -662,14 +662,14 @@ class Client:
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> int:
-        """Count the keys in a range. This costs as much as listing them without values.
+        """Count the keys in a range on the servers. The count is not a snapshot.
 
         Args:
             prefix: Only keys with this prefix. Cannot be combined with `start` or `end`.
             start: The first key, inclusive. Default: the start of the keyspace.
             end: The end of the range, exclusive. Default: the end of the keyspace.
             keyspace: Default: the client's keyspace.
-            timeout: Seconds or a timedelta for each page. Default: the client's.
+            timeout: Seconds or a timedelta for each request of the count. Default: the client's.
 
         Returns:
             The number of keys.

@@ -152,10 +152,16 @@ def _fill_count_request(out: pb.ReplicaCountRequest, request: ReplicaCountReques
     out.epoch = request.epoch
     out.groups.extend(request.groups)
     out.now_ms = request.now_ms
+    out.start = request.start
+    if request.end is not None:
+        out.end = request.end
 
 
 def _decode_count_request(wire: pb.ReplicaCountRequest) -> ReplicaCountRequest:
-    return ReplicaCountRequest(wire.keyspace, wire.epoch, wire.groups[:], wire.now_ms)
+    end = wire.end if wire.HasField("end") else None
+    return ReplicaCountRequest(
+        wire.keyspace, wire.epoch, wire.groups[:], wire.now_ms, wire.start, end
+    )
 
 
 def _fill_count_response(out: pb.ReplicaCountResponse, response: CountLiveResult) -> None:
@@ -168,7 +174,13 @@ def _decode_count_response(wire: pb.ReplicaCountResponse) -> CountLiveResult:
 
 
 def _count_shape_matches(request: ReplicaCountRequest, response: CountLiveResult) -> bool:
-    return len(response.counts) == len(response.sums) == len(request.groups)
+    """Return True if the response covers the first groups of the request, and at least one."""
+    return (
+        min(len(request.groups), 1)
+        <= len(response.counts)
+        == len(response.sums)
+        <= len(request.groups)
+    )
 
 
 CODECS: Final = (

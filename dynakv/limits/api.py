@@ -19,8 +19,12 @@ REQUEST_KEYS_MAX: Final = 1000
 # 42,000.
 REQUEST_FIELDS_MAX: Final = 50_000
 
-# Keys in one page of a list request. A page ends earlier if it reaches its size limit.
+# Keys in one page of a list request, and rows that a replica reads for it. A page ends earlier if
+# it reaches its size limit.
 LIST_KEYS_MAX: Final = 1000
+
+# A Count call returns a cursor instead of starting another request to the node after this time.
+COUNT_CALL_MS: Final = 200
 
 # Total size of the values in one request. A node may have this much in flight to one peer.
 REQUEST_BYTES_MAX: Final = 16 << 20

@@ -40,8 +40,12 @@ READ_BUDGET_POLL_MS: Final = 20
 # Shard groups whose keys one reader task counts.
 COUNT_GROUPS_MAX: Final = 32
 
-# Time for counting the keys of `COUNT_GROUPS_MAX` shard groups. It is half a request timeout, so
-# that there is time left to try another replica.
+# A reader task begins to count no further shard group after this time, because client reads may be
+# queued behind it. The next count request continues with the remaining groups.
+COUNT_TASK_MS: Final = 50
+
+# A reader task interrupts its count after this time, and a group that is so large is listed
+# instead. It is half a request timeout, so that there is time left to try another replica.
 COUNT_TIMEOUT_MS: Final = REQUEST_TIMEOUT_MS // 2
 
 # Count requests that may wait on one node. The node runs one at a time.

@@ -88,8 +88,8 @@ CURSORS_MAX: Final = 10_000
 # Keys in one reply to KEYS. Larger keyspaces need SCAN.
 KEYS_REPLY_MAX: Final = 1_000_000
 
-# Pages of keys from which RANDOMKEY chooses.
-RANDOMKEY_PAGES_MAX: Final = 64
+# Pages of keys from which RANDOMKEY chooses. It reads more only until it has found a live key.
+RANDOMKEY_PAGES_MAX: Final = 16
 
 # Size of a value of CLIENT SETNAME or CLIENT SETINFO.
 CLIENT_NAME_BYTES_MAX: Final = 1_024

@@ -28,15 +28,18 @@ READERS: Final = 2
 # Values up to this size are read from SQLite many per statement. Larger ones are read one by one.
 INLINE_VALUE_BYTES_MAX: Final = 4096
 
-# Rows in one page of a scan. A page keeps a reader thread busy for a few milliseconds.
+# Rows in one page of a background scan. A page keeps a reader thread busy for a few milliseconds.
 PAGE_ROWS_MAX: Final = 256
 
 # Bytes in one page of a scan.
 PAGE_BYTES_MAX: Final = 256 << 10
 
-# A scan over many shard groups reads at least this many rows from each, so that most pages are
-# full.
-SCAN_ROWS_PER_GROUP_MIN: Final = 8
+# A scan that divides a page among shard groups reads this many additional rows, so that small pages
+# are full too.
+SCAN_EXTRA_ROWS: Final = 4
+
+# A scan of many shard groups reads one in N of them first, to estimate where its page ends.
+SCAN_SAMPLE_STEP: Final = 16
 
 # The row cache tracks this many keys that were written while a slow read was in flight: about one
 # second of writes.

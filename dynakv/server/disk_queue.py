@@ -161,8 +161,8 @@ class DiskQueue:
         while self._skip_expired_reads(now_ms) and (
             not task or keys < limits.storage.READ_KEYS_MAX
         ):
-            if task and isinstance(self._reads[0][1], CountLive):
-                break  # Counting is slow, so the other reads of this task should not wait for it.
+            if task and _read_cost(self._reads[0][1]) > limits.storage.READ_KEYS_MAX:
+                break  # The other reads of this task should not wait for a long one.
             task.append(self._reads.popleft())
             keys += _read_cost(task[-1][1])
         self._reads_started_ms.append(now_ms)
@@ -192,4 +192,4 @@ def _read_cost(request: ReadOperation) -> int:
         case FindOrphanedRows():
             return request.rows_max
         case CountRecords() | CountLive():
-            return limits.storage.READ_KEYS_MAX
+            return limits.api.LIST_KEYS_MAX

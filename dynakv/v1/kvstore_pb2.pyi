@@ -466,6 +466,32 @@ class ListedEntry(_message.Message):
     expires_at_ms: int
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., expires_at_ms: _Optional[int] = ...) -> None: ...
 
+class CountRequest(_message.Message):
+    __slots__ = ("keyspace", "prefix", "start", "end", "cursor", "cluster_id")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    prefix: bytes
+    start: bytes
+    end: bytes
+    cursor: bytes
+    cluster_id: int
+    def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., cursor: _Optional[bytes] = ..., cluster_id: _Optional[int] = ...) -> None: ...
+
+class CountResponse(_message.Message):
+    __slots__ = ("hlc", "count", "next_cursor")
+    HLC_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    NEXT_CURSOR_FIELD_NUMBER: _ClassVar[int]
+    hlc: int
+    count: int
+    next_cursor: bytes
+    def __init__(self, hlc: _Optional[int] = ..., count: _Optional[int] = ..., next_cursor: _Optional[bytes] = ...) -> None: ...
+
 class PipelineRequest(_message.Message):
     __slots__ = ("keyspace", "level", "r", "w", "steps", "max_age_ms", "cluster_id")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]

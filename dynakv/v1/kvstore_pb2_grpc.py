@@ -66,6 +66,11 @@ class KVStoreStub(object):
                 request_serializer=dynakv_dot_v1_dot_kvstore__pb2.ListRequest.SerializeToString,
                 response_deserializer=dynakv_dot_v1_dot_kvstore__pb2.ListResponse.FromString,
                 _registered_method=True)
+        self.Count = channel.unary_unary(
+                '/dynakv.v1.KVStore/Count',
+                request_serializer=dynakv_dot_v1_dot_kvstore__pb2.CountRequest.SerializeToString,
+                response_deserializer=dynakv_dot_v1_dot_kvstore__pb2.CountResponse.FromString,
+                _registered_method=True)
         self.Pipeline = channel.unary_unary(
                 '/dynakv.v1.KVStore/Pipeline',
                 request_serializer=dynakv_dot_v1_dot_kvstore__pb2.PipelineRequest.SerializeToString,
@@ -140,6 +145,14 @@ class KVStoreServicer(object):
     def List(self, request, context):
         """Lists one page of keys in order. It is not a snapshot: each key may be read at a different
         time.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Count(self, request, context):
+        """Counts the keys that List would return, without transferring them. A large count takes several
+        calls.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -221,6 +234,11 @@ def add_KVStoreServicer_to_server(servicer, server):
                     servicer.List,
                     request_deserializer=dynakv_dot_v1_dot_kvstore__pb2.ListRequest.FromString,
                     response_serializer=dynakv_dot_v1_dot_kvstore__pb2.ListResponse.SerializeToString,
+            ),
+            'Count': grpc.unary_unary_rpc_method_handler(
+                    servicer.Count,
+                    request_deserializer=dynakv_dot_v1_dot_kvstore__pb2.CountRequest.FromString,
+                    response_serializer=dynakv_dot_v1_dot_kvstore__pb2.CountResponse.SerializeToString,
             ),
             'Pipeline': grpc.unary_unary_rpc_method_handler(
                     servicer.Pipeline,
@@ -416,6 +434,33 @@ class KVStore(object):
             '/dynakv.v1.KVStore/List',
             dynakv_dot_v1_dot_kvstore__pb2.ListRequest.SerializeToString,
             dynakv_dot_v1_dot_kvstore__pb2.ListResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Count(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dynakv.v1.KVStore/Count',
+            dynakv_dot_v1_dot_kvstore__pb2.CountRequest.SerializeToString,
+            dynakv_dot_v1_dot_kvstore__pb2.CountResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -497,16 +497,20 @@ class GCWatermarkResponse(_message.Message):
     def __init__(self, accepted: _Optional[_Iterable[bool]] = ...) -> None: ...
 
 class ReplicaCountRequest(_message.Message):
-    __slots__ = ("keyspace", "epoch", "groups", "now_ms")
+    __slots__ = ("keyspace", "epoch", "groups", "now_ms", "start", "end")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     NOW_MS_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
     keyspace: int
     epoch: int
     groups: _containers.RepeatedScalarFieldContainer[int]
     now_ms: int
-    def __init__(self, keyspace: _Optional[int] = ..., epoch: _Optional[int] = ..., groups: _Optional[_Iterable[int]] = ..., now_ms: _Optional[int] = ...) -> None: ...
+    start: bytes
+    end: bytes
+    def __init__(self, keyspace: _Optional[int] = ..., epoch: _Optional[int] = ..., groups: _Optional[_Iterable[int]] = ..., now_ms: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
 
 class ReplicaCountResponse(_message.Message):
     __slots__ = ("counts", "sums")

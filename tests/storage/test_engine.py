@@ -187,6 +187,10 @@ def test_counts_cover_exactly_the_requested_rows(run: Run) -> None:
         ]
         assert live.counts == list(map(len, expected))
         assert live.sums == [sum(row.checksum % (1 << 32) for row in each) for each in expected]
+        keys = sorted(row.key for row in expected[2])
+        for start, end, count in ((keys[2], keys[5], 3), (keys[2], None, len(keys) - 2)):
+            in_range = await read(engine, CountLive(KEYSPACE, [0], NOW_MS, start, end))
+            assert in_range.counts == [count]
 
     run(scenario)
 

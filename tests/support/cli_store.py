@@ -61,6 +61,12 @@ class FakeStore(ClientPortServicer):
 
     def List(self, request: pb.ListRequest, context: Any) -> pb.ListResponse:
         self.record_request(request, context)
+        size = min(request.limit or PAGE_KEYS, PAGE_KEYS)
+        return self._page(request, size, keys_only=request.keys_only)
+
+    def _page(
+        self, request: pb.ListRequest | pb.CountRequest, size: int, *, keys_only: bool
+    ) -> pb.ListResponse:
         keys = [
             key
             for key in sorted(self.values)
@@ -69,11 +75,10 @@ class FakeStore(ClientPortServicer):
             and (not request.end or key < request.end)
             and key > request.cursor
         ]
-        size = min(request.limit or PAGE_KEYS, PAGE_KEYS)
         entries = [
             pb.ListedEntry(
                 key=key,
-                value=b"" if request.keys_only else self.values[key],
+                value=b"" if keys_only else self.values[key],
                 stamp=STAMP,
                 expires_at_ms=self.expiries.get(key, 0),
             )
@@ -81,6 +86,11 @@ class FakeStore(ClientPortServicer):
         ]
         cursor = keys[size - 1] if len(keys) > size else b""
         return pb.ListResponse(entries=entries, next_cursor=cursor)
+
+    def Count(self, request: pb.CountRequest, context: Any) -> pb.CountResponse:
+        self.record_request(request, context)
+        page = self._page(request, PAGE_KEYS, keys_only=True)
+        return pb.CountResponse(count=len(page.entries), next_cursor=page.next_cursor)
 
     def Pipeline(self, request: pb.PipelineRequest, context: Any) -> pb.PipelineResponse:
         self.record_request(request, context)

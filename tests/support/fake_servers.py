@@ -216,6 +216,11 @@ class FakeNode(ClientPortServicer):
         cursor = b"\x01" + page[-1] if len(page) < len(keys) else b""
         return pb.ListResponse(hlc=self.world.wall_ms() << 16, entries=entries, next_cursor=cursor)
 
+    async def Count(self, request: pb.CountRequest, context: Any) -> pb.CountResponse:
+        bounds = {name: getattr(request, name) for name in ("prefix", "start", "end", "cursor")}
+        page = await self.List(pb.ListRequest(keyspace=request.keyspace, **bounds), context)
+        return pb.CountResponse(hlc=page.hlc, count=len(page.entries), next_cursor=page.next_cursor)
+
     async def Pipeline(self, request: pb.PipelineRequest, context: Any) -> pb.PipelineResponse:
         self.requests.append(request)
         await self._refuse_others(request, context)

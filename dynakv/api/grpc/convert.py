@@ -6,7 +6,10 @@ node's messages cannot express, and the node validates everything else.
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
+
+from msgspec import DecodeError, msgpack
 
 from dynakv import limits
 from dynakv.core.record import NO_EXPIRY, Record
@@ -37,9 +40,12 @@ from dynakv.core.statemachine.commands import (
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
 from dynakv.interfaces import NodeView
-from dynakv.node.messages.client import ExecuteRequest
+from dynakv.node.messages.client import ExecuteRequest, ListResponse
+from dynakv.node.request.count_progress import CountProgress
 from dynakv.v1 import kvstore_pb2 as pb
 
+# The cursor of a count holds one key, and three bytes for each shard group.
+_COUNT_CURSOR_BYTES_MAX: Final = limits.api.KEY_BYTES_MAX + 4 * limits.topology.GROUPS_MAX
 _CURSOR_VERSION: Final = b"\x01"  # The first byte of a cursor, so that its format can change.
 
 
@@ -54,7 +60,7 @@ def check_times(name: str, times_ms: Sequence[int]) -> None:
         raise UsageError(f"{name} is {smallest}; it must not be negative")
 
 
-def decode_range(request: pb.ListRequest) -> tuple[bytes, bytes | None]:
+def decode_range(request: pb.ListRequest | pb.CountRequest) -> tuple[bytes, bytes | None]:
     """Return the inclusive start and the exclusive end of a listing. An end of None is unbounded.
 
     Raises:
@@ -93,6 +99,46 @@ def decode_cursor(cursor: bytes) -> bytes | None:
             f"cursor is invalid ({len(cursor)} bytes). Pass the next_cursor of the previous page."
         )
     return cursor[1:]
+
+
+def encode_count_cursor(progress: CountProgress) -> bytes:
+    """Return the cursor that continues a count, or empty bytes if the count is complete."""
+    return b"" if progress.is_complete else msgpack.encode(progress)
+
+
+def decode_count_cursor(cursor: bytes) -> CountProgress:
+    """Return the progress of a count. An empty cursor starts a new count.
+
+    Raises:
+        UsageError: The cursor was not produced by `encode_count_cursor`.
+    """
+    if not cursor:
+        return CountProgress()
+    if len(cursor) <= _COUNT_CURSOR_BYTES_MAX:
+        with suppress(DecodeError, RecursionError):
+            progress = msgpack.decode(cursor, type=CountProgress)
+            if not progress.is_complete and (progress.next_group or 0) >= 0:
+                return progress
+    raise UsageError(
+        f"cursor is invalid ({len(cursor)} bytes). Pass the next_cursor of the previous response."
+    )
+
+
+def encode_page(page: ListResponse, hlc: int) -> pb.ListResponse:
+    """Return the protobuf form of one page of a listing."""
+    response = pb.ListResponse(hlc=hlc, next_cursor=encode_cursor(page.next))
+    add_entry = response.entries.add
+    # Assigning the fields is five times as fast as passing them to the constructors.
+    for record in page.records:
+        entry = add_entry()
+        entry.key = record.key
+        stamp = entry.stamp
+        stamp.time, stamp.writer = record.value_time, record.value_writer
+        if record.value:
+            entry.value = record.value
+        if record.expiry_ms:
+            entry.expires_at_ms = effective_expiry_ms(record)
+    return response
 
 
 def effective_expiry_ms(record: Record) -> int:

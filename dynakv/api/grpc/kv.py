@@ -9,15 +9,17 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from dynakv import limits
 from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.atomic import AtomicMethods
 from dynakv.api.grpc.batching import CallBatcher, batch_timeout_ms
 from dynakv.api.grpc.convert import (
     check_times,
+    decode_count_cursor,
     decode_cursor,
     decode_range,
-    effective_expiry_ms,
-    encode_cursor,
+    encode_count_cursor,
+    encode_page,
 )
 from dynakv.api.grpc.handler import (
     QUEUE_FULL,
@@ -96,6 +98,7 @@ class KVStore:
             "Expire": unary(self.expire, pb.ExpireRequest),
             "Persist": unary(self.persist, pb.PersistRequest),
             "List": unary(require_cluster(self._node, self.list), pb.ListRequest),
+            "Count": unary(require_cluster(self._node, self.count), pb.CountRequest),
             "Pipeline": unary(require_cluster(self._node, self.pipeline), pb.PipelineRequest),
             "Handshake": unary(self.handshake, pb.HandshakeRequest),
             "GetRingState": unary(ring_state, ring_pb2.GetRingStateRequest),
@@ -218,21 +221,33 @@ class KVStore:
         if isinstance(part, ErrorResult):
             return part
         assert isinstance(part, ListResponse)
-        size = sum(len(record.key) + len(record.value or b"") for record in part.records)
+        size = sum([len(record.key) + len(record.value or b"") for record in part.records])
         require_room(context, size, read_only=True)
-        return pb.ListResponse(
-            hlc=self._hlc(),
-            entries=[
-                pb.ListedEntry(
-                    key=record.key,
-                    value=record.value or b"",
-                    stamp=pb.Stamp(time=record.value_time, writer=record.value_writer),
-                    expires_at_ms=effective_expiry_ms(record),
-                )
-                for record in part.records
-            ],
-            next_cursor=encode_cursor(part.next),
+        return encode_page(part, self._hlc())
+
+    async def count(
+        self, request: pb.CountRequest, context: Context
+    ) -> pb.CountResponse | ErrorResult:
+        """Count the keys in a range for a limited time, and return a cursor for the rest."""
+        keyspace, (start, end) = request.keyspace or DEFAULT_KEYSPACE, decode_range(request)
+        progress = decode_count_cursor(request.cursor)
+        # Most of the caller's time is left to the last request, which must not miss the deadline.
+        call_ms = min(
+            limits.api.COUNT_CALL_MS, (timeout_ms(context) or limits.api.DEADLINE_MS_MAX) // 4
         )
+        until_s = time.monotonic() + call_ms / 1000
+        count = 0
+        while True:
+            part = await self._submit(
+                progress.next_request(keyspace, start, end, timeout_ms(context))
+            )
+            if isinstance(part, ErrorResult):
+                return part
+            assert isinstance(part, CountResponse | ListResponse)
+            count += progress.advance(part)
+            if progress.is_complete or time.monotonic() >= until_s:
+                cursor = encode_count_cursor(progress)
+                return pb.CountResponse(hlc=self._hlc(), count=count, next_cursor=cursor)
 
     async def pipeline(
         self, request: pb.PipelineRequest, context: Context

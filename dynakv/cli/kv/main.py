@@ -259,10 +259,14 @@ def list_keys(
     formatter = output.ListFormatter(output_format, keys_only=keys_only)
     total = 0
     with open_client(endpoints, keyspace, timeout or f"{listing.TIMEOUT_MS}ms") as client:
+        common, first, last = (os.fsencode(key) or None for key in (prefix, start, end))
+        if count and keys_max is None:  # With a limit, listing the first keys is less work.
+            print(client.count(prefix=common, start=first, end=last))
+            return
         entries = client.list(
-            prefix=os.fsencode(prefix) or None,
-            start=os.fsencode(start) or None,
-            end=os.fsencode(end) or None,
+            prefix=common,
+            start=first,
+            end=last,
             keys_only=keys_only or count,
             page_keys=min(keys_max or limits.api.LIST_KEYS_MAX, limits.api.LIST_KEYS_MAX),
         )

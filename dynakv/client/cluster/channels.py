@@ -30,6 +30,7 @@ _ChannelClosedError = grpc.aio.UsageError  # Raised by a call on a closed channe
 _METHODS: Final[dict[str, tuple[str, type[Message], type[Message]]]] = {
     "Pipeline": ("KVStore", pb.PipelineRequest, pb.PipelineResponse),
     "List": ("KVStore", pb.ListRequest, pb.ListResponse),
+    "Count": ("KVStore", pb.CountRequest, pb.CountResponse),
     "Handshake": ("KVStore", pb.HandshakeRequest, pb.HandshakeResponse),
     "CreateKeyspace": (
         "Cluster",
@@ -140,6 +141,15 @@ class Channels:
         """Fetch one page of a range listing of keys from the node at `endpoint`."""
         response: pb.ListResponse | AttemptFailure = await self._invoke(
             endpoint, "List", request, attempt_timeout_ms
+        )
+        return response
+
+    async def count(
+        self, endpoint: str, request: pb.CountRequest, attempt_timeout_ms: int
+    ) -> pb.CountResponse | AttemptFailure:
+        """Fetch one part of a key count from the node at `endpoint`."""
+        response: pb.CountResponse | AttemptFailure = await self._invoke(
+            endpoint, "Count", request, attempt_timeout_ms
         )
         return response
 

@@ -11,6 +11,7 @@ stops the node and leads to a salvage (`salvage.py`).
 """
 
 from collections.abc import Iterable, Mapping
+from math import isqrt
 from typing import Final
 
 from msgspec import Struct
@@ -165,6 +166,11 @@ class ScanRecords(Struct, frozen=True, gc=False):
     # value.
     for_purge: bool = False
 
+    @property
+    def first_key(self) -> bytes:
+        """The lowest key that the page may contain."""
+        return self.start if self.after is None else max(self.start, self.after + b"\0")
+
 
 def scan_for_purge(
     keyspace: int, group: int, after: bytes | None, rows_max: int = limits.storage.PAGE_ROWS_MAX
@@ -177,6 +183,16 @@ def scan_for_purge(
     return ScanRecords(
         keyspace, [group], b"", after, None, *page_limits, keys_only=True, for_purge=True
     )
+
+
+def share_of_page(rows: int, groups: int, all_groups: int) -> int:
+    """Return how many rows of a page are at most in `groups` of its `all_groups` shard groups.
+
+    Keys are assigned to groups by hash, so the number has a Poisson distribution. The result is
+    about three standard deviations above its mean. A caller must also be correct if it is exceeded.
+    """
+    mean = rows * groups // all_groups
+    return mean + 3 * isqrt(mean) + limits.storage.SCAN_EXTRA_ROWS
 
 
 class ScanRecordsResult(Struct, frozen=True, gc=False):
@@ -210,6 +226,8 @@ class CountLive(Struct, frozen=True, gc=False):
     keyspace: int
     groups: list[int]
     now_ms: int  # Unix time; records that have expired by then are not counted
+    start: bytes = b""  # the lowest key to count
+    end: bytes | None = None  # count only keys below this one
 
 
 class CountLiveResult(Struct, frozen=True, gc=False):
@@ -217,7 +235,8 @@ class CountLiveResult(Struct, frozen=True, gc=False):
 
     Equal counts do not show that two replicas agree, because one may lack a recent write and the
     other a recent delete. Replicas with the same count and the same sum hold the same live records.
-    Both lists are parallel to the groups of the request.
+    Both lists are parallel to the groups of the request. If the count ran out of time, they cover
+    only the first groups, or none.
     """
 
     counts: list[int]

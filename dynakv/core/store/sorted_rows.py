@@ -42,6 +42,14 @@ def apply_changes(state: dict[_K, _V], changes: Mapping[_K, _V | None]) -> None:
             state[key] = value
 
 
+def _bounds(
+    keyspace: int, group: int, start: bytes, end: bytes | None
+) -> tuple[tuple[object, ...], tuple[object, ...]]:
+    """Return the inclusive lower and the exclusive upper bound of a key range in one group."""
+    upper = (keyspace, group + 1) if end is None else (keyspace, group, end)
+    return (keyspace, group, start), upper
+
+
 class SortedRows:
     """Rows in memory, sorted by keyspace ID, shard group and key.
 
@@ -83,7 +91,10 @@ class SortedRows:
                 sizes = [len(record.key) + len(record.value or b"") for record in records]
                 return CountRecordsResult(len(sizes), sum(sizes))
             case CountLive(keyspace):
-                groups = (self._records((keyspace, g), (keyspace, g + 1)) for g in request.groups)
+                groups = (
+                    self._records(*_bounds(keyspace, group, request.start, request.end))
+                    for group in request.groups
+                )
                 return count_live(groups, request.now_ms)
             case FindOrphanedRows():
                 return self._find_orphaned_rows(request.keyspaces, request.rows_max)
@@ -92,7 +103,7 @@ class SortedRows:
         """Yield the row keys from `start` up to but excluding `end`. Both may be prefixes."""
         return self.rows.irange(start, end, inclusive=(True, False))  # type: ignore[attr-defined,no-any-return]
 
-    def _records(self, start: tuple[int, ...], end: tuple[int, ...]) -> Iterator[Record]:
+    def _records(self, start: tuple[object, ...], end: tuple[object, ...]) -> Iterator[Record]:
         return filter(None, map(self.get, self._keys(start, end)))
 
     def _find_orphaned_rows(self, known: Collection[int], rows_max: int) -> FindOrphanedRowsResult:
@@ -128,14 +139,8 @@ class SortedRows:
     def _keys_in_range(self, scan: ScanRecords) -> Iterator[RowKey]:
         """Yield the row keys that a scan examines, in key order across all its groups."""
         keyspace, end, groups = scan.keyspace, scan.end, dict.fromkeys(scan.groups)
-        start = scan.start if scan.after is None else max(scan.start, scan.after + b"\0")
-        stored = [
-            self._keys(
-                (keyspace, group, start),
-                (keyspace, group + 1) if end is None else (keyspace, group, end),
-            )
-            for group in groups
-        ]
+        start = scan.first_key
+        stored = [self._keys(*_bounds(keyspace, group, start, end)) for group in groups]
         removed = [
             row_key
             for row_key in self.removed

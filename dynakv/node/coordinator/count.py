@@ -7,6 +7,9 @@ number of keys, so the count is used.
 The response lists all other groups: those that are being written to, that have a stale replica, or
 whose replicas did not respond in time. The caller counts them with a scan, which reconciles
 differences between replicas (`node/coordinator/scan.py`).
+
+A replica spends a limited time on one request, and may count only its first groups. The response
+then ends before the first group that was not counted, and the caller's next request begins there.
 """
 
 from functools import partial
@@ -38,10 +41,9 @@ def count_groups(ctx: Context, message: ReplicaCountRequest, respond: Respond) -
         def on_counted(result: object) -> None:
             assert isinstance(result, CountLiveResult)
             ctx.store.count_queue.finish()
-            complete = len(result.counts) == len(message.groups)
-            respond(result if complete else PeerFailure(FailureReason.OVERLOADED))
+            respond(result if result.counts else PeerFailure(FailureReason.OVERLOADED))
 
-        count = CountLive(keyspace, message.groups, message.now_ms)
+        count = CountLive(keyspace, message.groups, message.now_ms, message.start, message.end)
         if not ctx.store.count_queue.submit(
             lambda: ctx.runtime.send_request(STORE, count, 0, on_counted)
         ):
@@ -55,6 +57,7 @@ class QuorumCount:
         """Prepare the count. `deadline_ms` is a monotonic time."""
         self._ctx = ctx
         self._call_id = call_id
+        self._range = message.start, message.end
         self._placement = ctx.topology.by_name[message.keyspace]
         self._deadline_ms = deadline_ms
         groups = len(self._placement.replicas)
@@ -93,7 +96,9 @@ class QuorumCount:
 
     def _send(self, replica: NodeId, groups: list[int]) -> None:
         ctx, placement = self._ctx, self._placement
-        message = ReplicaCountRequest(placement.keyspace_id, placement.epoch, groups, self._now_ms)
+        message = ReplicaCountRequest(
+            placement.keyspace_id, placement.epoch, groups, self._now_ms, *self._range
+        )
         for group in groups:
             self._contacted[group].append(replica)
         callback = partial(self._on_response, groups)
@@ -108,13 +113,22 @@ class QuorumCount:
 
     def _on_response(self, groups: list[int], response: object) -> None:
         if isinstance(response, CountLiveResult):
-            for group, count, total in zip(groups, response.counts, response.sums, strict=True):
-                self._counts[group].append((count, total))
+            for group, count, total in zip(groups, response.counts, response.sums, strict=False):
+                if group in self._counts:
+                    self._counts[group].append((count, total))
+            if len(response.counts) < len(groups):
+                self._end_before(groups[len(response.counts)])
         elif not self._finished:
-            self._try_other_replicas(groups)
+            self._try_other_replicas([group for group in groups if group in self._counts])
         self._in_flight -= 1
         if not (self._in_flight and self._groups_below_quorum()):
             self._finish()
+
+    def _end_before(self, group: int) -> None:
+        """Leave this group and all later ones to the next request."""
+        if group in self._counts:
+            self._next_group = group
+            self._counts = {other: found for other, found in self._counts.items() if other < group}
 
     def _groups_below_quorum(self) -> list[int]:
         """Return the groups that fewer than R replicas have counted."""

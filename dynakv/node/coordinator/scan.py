@@ -12,9 +12,12 @@ A scan is not a snapshot. Unlike a quorum get, it also does not guarantee that a
 stored on a quorum of replicas.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterable
 from functools import partial
-from itertools import islice, repeat
+from itertools import repeat
+from operator import attrgetter
+from typing import Final
 
 from dynakv import limits
 from dynakv.core.gc_watermark import merge_with_watermarks
@@ -38,6 +41,10 @@ from dynakv.node.replica.responses import NO_MEMORY_FOR_PAGE, make_page, value_b
 from dynakv.node.request.timestamps import describe_clock_problem
 from dynakv.node.state.context import Context
 
+# A response with its sender and the groups that it covers.
+_Response = tuple[str, list[int], ReplicaScanResponse]
+_key_of: Final = attrgetter("key")
+
 
 class _KeyVersions:
     """The versions of one key that the replicas returned."""
@@ -60,6 +67,24 @@ class _KeyVersions:
         return winner
 
 
+def _records_up_to(records: list[Record], end: bytes | None) -> list[Record]:
+    return records if end is None else records[: bisect_right(records, end, key=_key_of)]
+
+
+def _find_unequal_watermarks(watermarks: list[dict[int, int]]) -> dict[int, int]:
+    """Return the highest GC watermark of each group for which the replicas reported unequal ones.
+
+    `watermarks` has one item per response, which maps the groups that it covers to watermarks.
+    """
+    first: dict[int, int] = {}
+    highest: dict[int, int] = {}
+    for by_group in watermarks:
+        for group, watermark in by_group.items():
+            if first.setdefault(group, watermark) != watermark:
+                highest[group] = max(watermark, highest.get(group, first[group]))
+    return highest
+
+
 class QuorumScan:
     """Coordinates one `ListRequest`, which returns one page of keys."""
 
@@ -73,16 +98,13 @@ class QuorumScan:
         self._message = message
         self._placement = ctx.topology.by_name[message.keyspace]
         self._deadline_ms = deadline_ms
-        self._limit = min(
-            message.limit or limits.storage.PAGE_ROWS_MAX, limits.storage.PAGE_ROWS_MAX
-        )
+        self._limit = message.limit or limits.api.LIST_KEYS_MAX
         groups = len(self._placement.replicas)
         # The next three lists are indexed by shard group.
         self._needed = [0] * groups  # Responses still needed; negative if there were extra ones.
         self._spare: list[list[NodeId]] = [[] for _ in range(groups)]  # Replicas not contacted yet.
         self._failures_allowed = [0] * groups  # The number of replicas that may still fail.
-        # Each response with its sender and the groups that it covers.
-        self._responses: list[tuple[str, list[int], ReplicaScanResponse]] = []
+        self._responses: list[_Response] = []
         self._held_bytes = 0  # The values in them, which count towards the node's read budget.
         self._recovering: set[str] = set()  # Replicas that are recovering from data loss.
         self._call_ids: list[int] = []
@@ -204,40 +226,57 @@ class QuorumScan:
         ctx = self._ctx
         ends = [response.next for _, _, response in responses if response.next is not None]
         end = min(ends, default=None)
-        versions = self._versions_by_key(responses, end)
+        winners, versions = self._merge(responses, end)
         now_ms = ctx.clock.wall_now_ms()
-        winners = (versions[key].winner() for key in sorted(versions))
-        live = (winner for winner in winners if winner is not None and is_live(winner, now_ms))
-        page = make_page(list(islice(live, self._limit + 1)), self._limit, end)
+        live = [record for record in sorted(winners, key=_key_of) if is_live(record, now_ms)]
+        page = make_page(live, self._limit, end)
         # Invariant: records without their values are never written. Two of them can merge into a
         # record whose checksum matches its empty value, so no replica would reject it.
         if not self._message.keys_only:
             self._repair(versions)
         ctx.runtime.send_response(self._call_id, page)
 
-    def _versions_by_key(
-        self, responses: list[tuple[str, list[int], ReplicaScanResponse]], end: bytes | None
-    ) -> dict[bytes, _KeyVersions]:
-        """Group the records of all responses by key, up to and including the key `end`."""
-        # The highest GC watermark by group. Empty if all are 0.
-        max_watermarks: dict[int, int] = {}
-        for _, groups, response in responses:
-            for group, watermark in zip(groups, response.watermarks or (), strict=False):
-                max_watermarks[group] = max(watermark, max_watermarks.get(group, 0))
+    def _merge(
+        self, responses: list[_Response], end: bytes | None
+    ) -> tuple[list[Record], dict[bytes, _KeyVersions]]:
+        """Merge the records of all responses, up to and including the key `end`.
+
+        Returns:
+            The winning record of each key in no particular order, and the versions of the keys on
+            which the replicas may disagree.
+        """
+        watermarks = [
+            dict(zip(groups, response.watermarks or repeat(0), strict=False))
+            for _, groups, response in responses
+        ]
+        pages = [_records_up_to(response.records, end) for _, _, response in responses]
+        max_watermarks = _find_unequal_watermarks(watermarks)
+        winners: dict[bytes, Record] = {}
+        disputed: dict[bytes, None] = {}
+        for records in pages:
+            for record in records:
+                if winners.setdefault(record.key, record) != record:
+                    disputed[record.key] = None
+        if max_watermarks:
+            # Another replica may have purged the tombstone of a key that only one replica returned.
+            keys = list(winners)
+            pairs = zip(keys, self._placement.groups_of(keys), strict=True)
+            disputed.update({key: None for key, group in pairs if group in max_watermarks})
+        group_of = dict(zip(disputed, self._placement.groups_of(list(disputed)), strict=True))
         versions: dict[bytes, _KeyVersions] = {}
-        for replica, groups, response in responses:
-            records = response.records
-            if end is not None:
-                records = [record for record in records if record.key <= end]
-            watermarks = dict(zip(groups, response.watermarks or (), strict=False))
-            record_groups = (
-                self._placement.groups_of([r.key for r in records]) if max_watermarks else repeat(0)
-            )
-            for record, group in zip(records, record_groups, strict=False):
+        for (replica, _, _), records, by_group in zip(responses, pages, watermarks, strict=True):
+            for record in [record for record in records if record.key in group_of]:
+                group = group_of[record.key]
+                watermark = by_group.get(group, 0)
                 if record.key not in versions:
-                    versions[record.key] = _KeyVersions(max_watermarks.get(group, 0))
-                versions[record.key].records.append((replica, record, watermarks.get(group, 0)))
-        return versions
+                    versions[record.key] = _KeyVersions(max_watermarks.get(group, watermark))
+                versions[record.key].records.append((replica, record, watermark))
+        for key, key_versions in versions.items():
+            if (winner := key_versions.winner()) is None:
+                del winners[key]
+            else:
+                winners[key] = winner
+        return list(winners.values()), versions
 
     def _repair(self, versions: dict[bytes, _KeyVersions]) -> None:
         """Send the winning versions to the replicas that returned older ones."""

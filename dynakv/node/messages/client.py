@@ -144,12 +144,14 @@ class ListRequest(Struct, frozen=True, gc=False):
 class CountRequest(Struct, frozen=True, gc=False):
     """A request to count the live keys in the next few shard groups (token ranges) of a keyspace.
 
-    The caller repeats the request until `CountResponse.next` is None, and adds up the counts.
+    `node/request/count_progress.py` describes how these requests add up to a complete count.
     """
 
     keyspace: str
     first_group: int = 0  # The group to start with, which is `next` of the previous response.
     timeout_ms: int = 0
+    start: bytes = b""  # The lowest key to count.
+    end: bytes | None = None  # Count only keys below this one. None means no upper bound.
 
 
 class ExecuteRequest(Struct, frozen=True, gc=False):

@@ -120,6 +120,8 @@ class ReplicaCountRequest(Struct, frozen=True, gc=False):
     epoch: int
     groups: list[int]
     now_ms: int  # Records that have expired by this Unix time are not counted.
+    start: bytes = b""  # The lowest key to count.
+    end: bytes | None = None  # Count only keys below this one.
 
 
 RepairRequest = (

@@ -273,7 +273,7 @@ class RaftReads:
             scan.start,
             scan.after,
             scan.end,
-            max(1, min(scan.rows_max, limits.storage.PAGE_ROWS_MAX)),
+            max(1, min(scan.rows_max, limits.api.LIST_KEYS_MAX)),
             limits.storage.PAGE_BYTES_MAX,
             scan.keys_only,
         )

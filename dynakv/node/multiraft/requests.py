@@ -20,6 +20,7 @@ entry.
 
 from collections.abc import Callable
 from functools import partial
+from operator import attrgetter
 from typing import Final, cast
 
 from msgspec.structs import replace
@@ -38,6 +39,7 @@ from dynakv.core.statemachine.commands import (
     only_deletes_or_reads,
 )
 from dynakv.core.statemachine.commands import Put as PutOperation
+from dynakv.core.store.operations import share_of_page
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import (
     SESSION_EXPIRED,
@@ -372,9 +374,7 @@ class RaftList:
         self._message = message
         self._placement = placement
         self._deadline_ms = deadline_ms
-        self._limit = min(
-            message.limit or limits.storage.PAGE_ROWS_MAX, limits.storage.PAGE_ROWS_MAX
-        )
+        self._limit = message.limit or limits.api.LIST_KEYS_MAX
         self._remaining_groups = 0
         self._records: list[Record] = []
         self._held_bytes = 0  # The values in `_records`, which count towards the budget.
@@ -385,14 +385,12 @@ class RaftList:
         """Start a scan of each requested group."""
         message = self._message
         groups = len(self._placement.replicas)
-        rows_per_group = min(
-            self._limit, max(limits.storage.SCAN_ROWS_PER_GROUP_MIN, 2 * self._limit // groups)
-        )
+        requested = range(groups) if message.groups is None else frozenset(message.groups)
+        selected = [group for group in range(groups) if group in requested]
+        rows_per_group = min(self._limit, share_of_page(self._limit, 1, len(selected) or 1))
         scan = ScanRange(
             message.start, message.after, message.end, rows_per_group, message.keys_only
         )
-        requested = range(groups) if message.groups is None else frozenset(message.groups)
-        selected = [group for group in range(groups) if group in requested]
         self._remaining_groups = len(selected)
         if not selected:
             self._respond()
@@ -433,7 +431,7 @@ class RaftList:
 
     def _make_page(self) -> ListResponse:
         end = self._end
-        merged = sorted(self._records, key=lambda record: record.key)
+        merged = sorted(self._records, key=attrgetter("key"))
         return make_page([r for r in merged if end is None or r.key <= end], self._limit, end)
 
     def _respond(self) -> None:
@@ -493,8 +491,8 @@ class RaftRequests:
                     placement,
                     deadline_ms,
                 ).start()
-            # Raft groups cannot count keys, so report every group as diverged. The client then
-            # counts by listing.
+            # Raft groups cannot count keys, so report every group as diverged. The caller then
+            # counts them by listing (`node/request/count_progress.py`).
             case CountRequest():
                 all_groups = list(range(len(placement.replicas)))
                 self._ctx.runtime.send_response(call_id, CountResponse([0], 0, all_groups, None))

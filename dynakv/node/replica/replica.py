@@ -302,7 +302,7 @@ class Replica:
             return
         watermarks = watermarks_for_groups(ctx.store, ctx.node_id, placement, groups)
         page_limits = (
-            max(1, min(scan.rows_max, limits.storage.PAGE_ROWS_MAX)),
+            max(1, min(scan.rows_max, limits.api.LIST_KEYS_MAX)),
             limits.storage.PAGE_BYTES_MAX,
         )
         span = scan.start, scan.after, scan.end

@@ -37,7 +37,9 @@ def make_page(records: list[Record], limit: int, end: bytes | None) -> ListRespo
 
     `end` is the cursor for the next page if all records fit.
     """
-    count = min(limit, count_fitting(len(record.value or b"") for record in records))
+    count = limit
+    if value_bytes(records) > limits.coordinator.READ_RESPONSE_BYTES_MAX:
+        count = min(limit, count_fitting(len(record.value or b"") for record in records))
     if count < len(records):
         end = records[count - 1].key
     return ListResponse([0], records[:count], end)

@@ -10,6 +10,7 @@ from dynakv.core.topology.layout import Mode, NodeId
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
+    CountRequest,
     DataRequest,
     ExecuteRequest,
     ExpireRequest,
@@ -44,7 +45,8 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
     match request:
         case ExecuteRequest():
             reason = reason or check_batches(ctx.config, placement, request)
-        case ListRequest():
+        case ListRequest() | CountRequest():
+            # Any group number is valid, because a missing group has no keys.
             reason = reason or _check_range(request)
         case GetRequest():
             reason = (
@@ -64,8 +66,6 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
                 reason = _check_values(ctx.config, request) or _check_stamps(ctx, request)
         case ReplicateRequest():
             reason = reason or _check_record(ctx, request)
-        case _:
-            pass  # A count accepts any group number, because a missing group has no keys.
     return None if reason is None else _invalid(reason)
 
 
@@ -162,13 +162,14 @@ def _check_keys(keys: list[bytes]) -> str | None:
     return None
 
 
-def _check_range(request: ListRequest) -> str | None:
-    for name, key in (("start", request.start), ("end", request.end), ("after", request.after)):
+def _check_range(request: ListRequest | CountRequest) -> str | None:
+    after, limit = (request.after, request.limit) if isinstance(request, ListRequest) else (None, 0)
+    for name, key in (("start", request.start), ("end", request.end), ("after", after)):
         if key is not None and len(key) > limits.api.KEY_BYTES_MAX:
             return f"{name} has {len(key)} bytes: at most {limits.api.KEY_BYTES_MAX} are allowed"
-    if not 0 <= request.limit <= limits.api.LIST_KEYS_MAX:
+    if not 0 <= limit <= limits.api.LIST_KEYS_MAX:
         return (
-            f"limit is {request.limit}: 1 to {limits.api.LIST_KEYS_MAX} is allowed,"
+            f"limit is {limit}: 1 to {limits.api.LIST_KEYS_MAX} is allowed,"
             " 0 means as many as fit in a page"
         )
     return None

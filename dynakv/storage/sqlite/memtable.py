@@ -9,13 +9,17 @@ check.
 Each memtable may use a third of the memory limit, including the overhead of its Python objects.
 
 The commit thread calls `lookup`, `add_batch` and `freeze`. The writer thread calls `finish_flush`
-and `fail`, and the reader threads only read. No lock is needed, because shared values are replaced
-rather than modified. The exception is the dict of active rows, whose individual operations are
-atomic under the GIL.
+and `fail`, and the reader threads change no rows. No lock is needed, because shared values are
+replaced rather than modified. The exceptions are dicts such as that of the active rows, whose
+individual operations are atomic under the GIL.
 """
 
 import threading
-from collections.abc import Iterable
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from operator import itemgetter
+from typing import Final
 
 from dynakv import limits
 from dynakv.core.record import Record, Row, RowKey
@@ -26,6 +30,7 @@ from dynakv.errors import StorageError
 from dynakv.storage.sqlite.commit_log import Batch, Segment
 
 RowMap = dict[RowKey, Record | None]  # None marks a deleted row
+_key_of: Final = itemgetter(2)
 
 # The memory that a full transaction adds to a memtable.
 _TRANSACTION_BYTES = (
@@ -61,6 +66,36 @@ class Memtable:
         self.memory_bytes += growth_bytes
 
 
+class _KeyOrder:
+    """The row keys of one keyspace in one memtable, sorted by key across the shard groups.
+
+    Scans maintain the order, so that commits do not pay for it. This relies on two facts: a dict
+    keeps its keys in the order of insertion, and no key is ever removed from a memtable.
+    """
+
+    __slots__ = ("_rows", "_state")
+
+    def __init__(self, rows: RowMap) -> None:
+        self._rows = rows
+        # The number of the memtable's rows that have been examined, and the sorted row keys. Both
+        # are replaced together, because two reader threads may run at once.
+        self._state: tuple[int, list[RowKey]] = 0, []
+
+    def first_keys(self, request: ScanRecords) -> Iterator[RowKey]:
+        """Return the first `rows_max + 1` row keys in the range and the groups of a scan."""
+        examined, row_keys = self._state
+        if examined < len(self._rows):
+            added = list(self._rows)[examined:]  # Copying the keys is atomic, unlike a loop.
+            if relevant := [row_key for row_key in added if row_key[0] == request.keyspace]:
+                row_keys = sorted(row_keys + relevant, key=_key_of)
+            self._state = examined + len(added), row_keys
+        start = bisect_left(row_keys, request.first_key, key=_key_of)
+        end = None if request.end is None else bisect_left(row_keys, request.end, key=_key_of)
+        groups = frozenset(request.groups)
+        selected = (row_key for row_key in row_keys[start:end] if row_key[1] in groups)
+        return islice(selected, request.rows_max + 1)
+
+
 class Memtables:
     """A node's three memtables: the active one, the one being flushed, and the last flushed one.
 
@@ -74,6 +109,7 @@ class Memtables:
         "_flushed_bytes",
         "_flushing_bytes",
         "_idle",
+        "_key_orders",
         "row_maps",
     )
 
@@ -86,6 +122,8 @@ class Memtables:
         self._failed = False
         self._each_bytes_max = bytes_max // 3
         self._flushing_bytes = self._flushed_bytes = 0
+        # By the `id` of an unflushed memtable's rows and by keyspace. The reader threads add items.
+        self._key_orders: dict[tuple[int, int], _KeyOrder] = {}
 
     def begin(self, segment: Segment) -> None:
         """Create the first active memtable, for this commit log segment."""
@@ -165,6 +203,7 @@ class Memtables:
         if size_bytes > self._each_bytes_max:  # an oversized transaction is not kept as a cache
             flushing, size_bytes = {}, 0
         self.row_maps, self._flushed_bytes = (active, {}, flushing), size_bytes
+        self._key_orders = {}
         self._idle.set()
 
     def fail(self) -> None:
@@ -173,22 +212,15 @@ class Memtables:
         self._idle.set()
 
     def unflushed_rows(self, request: ScanRecords) -> RowMap:
-        """Return the unflushed rows in the key range and groups of a scan. O(unflushed rows)."""
+        """Return the unflushed rows in the key range and groups of a scan.
+
+        The result has at least the first `rows_max + 1` of them, and may omit the others.
+        """
+        key_orders = self._key_orders
         active, flushing, _ = self.row_maps
-        if not active and not flushing:
-            return {}
-        keyspace, groups = request.keyspace, frozenset(request.groups)
-        return {
-            row_key: row
-            for rows in (flushing, active.copy())  # newer rows overwrite older ones
-            for row_key, row in rows.items()
-            if row_key[1] in groups and row_key[0] == keyspace and _in_range(request, row_key[2])
-        }
-
-
-def _in_range(request: ScanRecords, key: bytes) -> bool:
-    return (
-        key >= request.start
-        and (request.after is None or key > request.after)
-        and (request.end is None or key < request.end)
-    )
+        found: RowMap = {}
+        for rows in (flushing, active):  # Newer rows overwrite older ones.
+            if rows:
+                order = key_orders.setdefault((id(rows), request.keyspace), _KeyOrder(rows))
+                found.update({row_key: rows[row_key] for row_key in order.first_keys(request)})
+        return found

@@ -19,14 +19,15 @@ from dynakv.core.store.operations import (
     FindOrphanedRows,
     FindOrphanedRowsResult,
 )
+from dynakv.storage.sqlite.scan import AFTER_ALL_KEYS
 from dynakv.storage.sqlite.schema import signed, unsigned
 
-_PROGRESS_STEPS: Final = 1_000  # SQLite VM instructions between two checks of the time limit
+_PROGRESS_STEPS: Final = 10_000  # SQLite VM instructions between two checks of the time limit
 # This is `is_live` from `core/record.py` in SQL. The mask is needed because timestamps from the
 # year 6429 on are stored as negative numbers.
 _COUNT_LIVE: Final = (
     f"SELECT count(*), ifnull(sum(checksum & {CHECKSUM_LOW_MASK}), 0) FROM records "  # noqa: S608
-    "WHERE keyspace = ? AND grp = ? AND length(value) IS NOT NULL AND NOT "
+    "WHERE keyspace = ? AND grp = ? AND key >= ? AND key < ? AND length(value) IS NOT NULL AND NOT "
     "(expiry_ms != 0 AND expiry_ms <= ? AND value_time >> 16 & 0xFFFFFFFFFFFF < expiry_ms)"
 )
 _COUNT_ROWS: Final = (
@@ -44,20 +45,29 @@ def count_rows(connection: apsw.Connection, keyspace: int) -> CountRecordsResult
 def count_live(connection: apsw.Connection, request: CountLive) -> CountLiveResult:
     """Count the live records of each group inside SQLite. Raises apsw.Error.
 
-    The result equals that of `count_live` in `core/store/operations.py`. If counting takes longer
-    than `COUNT_TIMEOUT_MS`, it is interrupted and the result is empty, because client reads are
-    queued behind it on the same thread.
+    The result equals that of `count_live` in `core/store/operations.py`, but may cover only the
+    first groups, because client reads are queued behind it on the same thread. No further group is
+    begun after `COUNT_TASK_MS`. The current group, which may be the first one, is interrupted after
+    `COUNT_TIMEOUT_MS`.
     """
     keyspace = signed(request.keyspace)
-    deadline_s = time.monotonic() + limits.coordinator.COUNT_TIMEOUT_MS / 1_000
-    connection.set_progress_handler(lambda: time.monotonic() > deadline_s, _PROGRESS_STEPS)
+    key_range = request.start, AFTER_ALL_KEYS if request.end is None else request.end
+    started_s = time.monotonic()
+
+    def has_taken(limit_ms: int) -> bool:
+        return (time.monotonic() - started_s) * 1_000 > limit_ms
+
+    counts: list[tuple[int, int]] = []
+    timeout_ms = limits.coordinator.COUNT_TIMEOUT_MS
+    connection.set_progress_handler(lambda: has_taken(timeout_ms), _PROGRESS_STEPS)
     try:
-        counts = [
-            connection.execute(_COUNT_LIVE, (keyspace, group, request.now_ms)).get
-            for group in request.groups
-        ]
+        for group in request.groups:
+            parameters = keyspace, group, *key_range, request.now_ms
+            counts.append(connection.execute(_COUNT_LIVE, parameters).get)
+            if has_taken(limits.coordinator.COUNT_TASK_MS):
+                break
     except apsw.InterruptError:
-        return CountLiveResult([], [])
+        pass
     finally:
         connection.set_progress_handler(None, 0)
     return CountLiveResult([count for count, _ in counts], [total for _, total in counts])

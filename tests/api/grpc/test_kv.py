@@ -20,6 +20,8 @@ from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ClientRequest,
     ClientResponse,
+    CountRequest,
+    CountResponse,
     ErrorResponse,
     ExpireRequest,
     ExpireResponse,
@@ -218,6 +220,52 @@ def test_expire_and_persist_report_if_they_applied(node: Any, run: Run) -> None:
     ]
 
 
+@pytest.mark.parametrize(("call_ms", "counts"), [(0, [5, 0, 0, 1]), (60_000, [6])])
+def test_count_continues_at_its_cursor_and_lists_the_unresolved_groups(
+    node: Any, run: Run, monkeypatch: pytest.MonkeyPatch, call_ms: int, counts: list[int]
+) -> None:
+    monkeypatch.setattr(limits.api, "COUNT_CALL_MS", call_ms)
+    responses = [
+        CountResponse([0], 5, [3], 32),
+        CountResponse([0], 0, [40], None),
+        ListResponse([0], [], b"ab"),
+        ListResponse([0], [make_record(b"ac", b"", 0, 9, 2)], None),
+    ]
+
+    async def scenario() -> None:
+        node.client_reply = lambda _: [responses.pop(0)]
+        async with serving(node) as (stub, _):
+            parts = [await stub.Count(pb.CountRequest(prefix=b"a"))]
+            while cursor := parts[-1].next_cursor:
+                parts.append(await stub.Count(pb.CountRequest(prefix=b"a", cursor=cursor)))
+        assert [part.count for part in parts] == counts
+
+    run(scenario())
+    assert node.requests == [
+        CountRequest("default", 0, 0, b"a", b"b"),
+        CountRequest("default", 32, 0, b"a", b"b"),
+        ListRequest("default", b"a", b"b", None, keys_only=True, groups=[3, 40]),
+        ListRequest("default", b"a", b"b", b"ab", keys_only=True, groups=[3, 40]),
+    ]
+
+
+def test_a_count_that_fails_midway_is_an_error(node: Any, run: Run) -> None:
+    timeout = ErrorResponse([0], Failure(ErrorKind.TIMEOUT, "too slow"))
+
+    async def scenario() -> None:
+        node.client_reply = lambda message: [
+            CountResponse([0], 0, [3], None) if isinstance(message, CountRequest) else timeout
+        ]
+        async with serving(node) as (stub, _):
+            request = pb.CountRequest()
+            with pytest.raises(grpc.aio.AioRpcError, match="too slow"):  # noqa: PT012
+                request.cursor = (await stub.Count(request)).next_cursor
+                assert request.cursor
+                await stub.Count(request)
+
+    run(scenario())
+
+
 def test_list_continues_at_its_cursor(node: Any, run: Run) -> None:
     pages = {None: b"b\xff", b"b\xff": None}
 
@@ -282,6 +330,8 @@ def test_a_failure_has_a_status_code_and_a_retry_hint(
         ("Put", pb.PutRequest(key=b"k", ttl_ms=1, keep_ttl=True), "at most one"),
         ("List", pb.ListRequest(prefix=b"a", start=b"b"), "prefix cannot be combined"),
         ("List", pb.ListRequest(cursor=b"forged"), "cursor"),
+        ("Count", pb.CountRequest(cursor=b"forged"), "cursor"),
+        ("Count", pb.CountRequest(cursor=b"\x91\xff"), "cursor"),  # a negative group
         ("List", pb.ListRequest(cursor=b"\x01" + bytes(4097)), "4098 bytes"),
         ("Expire", pb.ExpireRequest(key=b"k"), "ttl_ms or expires_at_ms"),
         ("Expire", pb.ExpireRequest(key=b"k", ttl_ms=-5), "ttl_ms is -5"),
@@ -385,6 +435,7 @@ def test_the_response_to_a_cancelled_call_is_dropped(node: Any, run: Run) -> Non
     [
         ("Pipeline", pb.PipelineRequest),
         ("List", pb.ListRequest),
+        ("Count", pb.CountRequest),
         ("GetRingState", ring_pb2.GetRingStateRequest),
         ("CreateKeyspace", keyspaces_pb2.CreateKeyspaceRequest),
         ("AlterKeyspace", keyspaces_pb2.AlterKeyspaceRequest),

@@ -62,12 +62,12 @@ def test_prefix_start_and_end_reach_the_node(
     assert store.requests[-1].keyspace == "ks"
 
 
-def test_count_prints_a_number_and_fetches_no_values(
+def test_count_prints_a_number_and_fetches_no_keys(
     store: FakeStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("--count") == 0
     assert capsys.readouterr().out == "8\n"
-    assert all(request.keys_only for request in store.requests)
+    assert all(isinstance(request, pb.CountRequest) for request in store.requests)
 
 
 def test_an_empty_listing_prints_nothing_and_succeeds(

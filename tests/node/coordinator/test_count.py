@@ -1,5 +1,8 @@
 """Tests for counting keys from the counts that replicas report."""
 
+import pytest
+
+from dynakv.core.store.operations import CountLiveResult
 from dynakv.core.topology.layout import Mode
 from dynakv.node.messages.client import (
     CountRequest,
@@ -11,7 +14,8 @@ from dynakv.node.messages.client import (
 )
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import ReplicaCountRequest
-from dynakv.node.messages.replica import ReplicaWriteRequest
+from dynakv.node.messages.replica import ReplicaScanRequest, ReplicaWriteRequest
+from dynakv.node.request.count_progress import CountProgress
 from tests.support.cluster import Cluster, warm_cluster
 
 
@@ -114,6 +118,46 @@ def test_groups_without_enough_responses_must_be_listed() -> None:
     assert cluster.responses_to(call_id) == []
     cluster.pass_ms(400)
     assert cluster.responses_to(call_id) == [CountResponse([0], 0, list(range(32)), 32)]
+
+
+def exact_count(cluster: Cluster, start: bytes = b"", end: bytes | None = None) -> int:
+    """Count a range as the APIs do."""
+    progress, keys = CountProgress(), 0
+    while not progress.is_complete:
+        (part,) = cluster.request(progress.next_request("default", start, end))
+        assert isinstance(part, CountResponse | ListResponse)
+        keys += progress.advance(part)
+    return keys
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("groups_counted", [1, 5])
+def test_a_count_continues_with_the_groups_for_which_a_replica_had_no_time(
+    nodes: int, groups_counted: int
+) -> None:
+    cluster = cluster_with_keys(nodes)
+
+    def shorten(node: str, response: object) -> object:
+        if not isinstance(response, CountLiveResult):
+            return response
+        return CountLiveResult(response.counts[:groups_counted], response.sums[:groups_counted])
+
+    cluster.alter = shorten
+    cluster.sent.clear()
+    assert count(cluster).next in range(1, 32)
+    assert exact_count(cluster) == 101
+    assert cluster.requests_sent(ReplicaScanRequest) == []
+
+
+@pytest.mark.parametrize("replicas_count", [True, False])
+def test_a_range_is_counted_exactly_even_if_no_replica_can_count(*, replicas_count: bool) -> None:
+    cluster = cluster_with_keys()
+    for node in () if replicas_count else ("n2", "n3"):
+        cluster.failing[node, ReplicaCountRequest] = FailureReason.OVERLOADED
+    cluster.sent.clear()
+    assert exact_count(cluster, b"k1", b"k2") == 11
+    assert exact_count(cluster, b"k2", b"k1") == 0
+    assert bool(cluster.requests_sent(ReplicaScanRequest)) != replicas_count
 
 
 def test_all_groups_of_a_raft_keyspace_must_be_listed() -> None:

@@ -2,11 +2,13 @@
 
 from collections.abc import Callable
 
+import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.errors import ErrorKind
+from dynakv.node.coordinator import scan
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ExpireRequest,
@@ -39,6 +41,16 @@ def cluster_with_keys(keys: int, nodes: int = 5) -> tuple[Cluster, list[bytes]]:
         put_response_of(cluster.put(name, b"v%d" % i))
     cluster.sent.clear()
     return cluster, names
+
+
+def write_many(cluster: Cluster, keys: int, value: bytes | None) -> list[bytes]:
+    """Write the same value to many keys, with few requests. Return the sorted keys."""
+    names = [b"key%04d" % i for i in range(keys)]
+    for start in range(0, keys, limits.api.REQUEST_KEYS_MAX):
+        batch = names[start : start + limits.api.REQUEST_KEYS_MAX]
+        cluster.request(PutRequest("default", batch, [value] * len(batch), w=3))
+    cluster.sent.clear()
+    return names
 
 
 def listed_of(parts: list[object]) -> ListResponse:
@@ -153,11 +165,12 @@ def test_start_is_inclusive_and_end_and_after_are_exclusive() -> None:
 
 
 def test_a_page_is_bounded_regardless_of_the_requested_limit() -> None:
-    cluster, names = cluster_with_keys(limits.storage.PAGE_ROWS_MAX + 10, nodes=3)
+    cluster = Cluster()
+    names = write_many(cluster, limits.api.LIST_KEYS_MAX + 10, b"v")
     for limit in (0, limits.api.LIST_KEYS_MAX):
         first = page(cluster, limit=limit)
-        assert keys_of(first) == names[: limits.storage.PAGE_ROWS_MAX]
-        assert first.next == names[limits.storage.PAGE_ROWS_MAX - 1]
+        assert keys_of(first) == names[: limits.api.LIST_KEYS_MAX]
+        assert first.next == names[limits.api.LIST_KEYS_MAX - 1]
 
 
 def test_keys_only_lists_the_same_keys_with_stamps_and_no_values() -> None:
@@ -195,6 +208,16 @@ def test_deleted_and_expired_keys_are_left_out() -> None:
     assert all_keys(cluster) == [names[0], *names[2:]]
     cluster.pass_ms(150)
     assert all_keys(cluster) == [names[0], *names[3:]]
+
+
+def test_tombstones_take_one_round_trip_per_page_and_equal_ones_are_not_merged(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = Cluster()
+    write_many(cluster, 2_500, None)
+    monkeypatch.delattr(scan, "merge_with_watermarks")
+    assert all_keys(cluster, keys_only=True) == []
+    assert len(cluster.requests_sent(ReplicaScanRequest)) == 3
 
 
 def partly_written(value: bytes | None, on: str, **options: object) -> Cluster:

@@ -96,6 +96,17 @@ def test_unflushed_rows_are_filtered_by_the_range_and_groups_of_the_scan(
     assert found == {row_key(b"b"): make_record(b"b", b"v", 0, 2, 1), row_key(b"c"): None}
 
 
+def test_a_scan_takes_one_page_of_unflushed_rows_and_sees_later_commits(
+    memtables: Memtables,
+) -> None:
+    for i in reversed(range(0, 200, 2)):
+        put(memtables, row_key(b"%03d" % i, group=i % 3), 1)
+    request = ScanRecords(1, [0, 1, 2], b"", b"010", None, 2, 1 << 20)
+    assert [key for _, _, key in memtables.unflushed_rows(request)] == [b"012", b"014", b"016"]
+    put(memtables, row_key(b"013"), None)
+    assert [key for _, _, key in memtables.unflushed_rows(request)] == [b"012", b"013", b"014"]
+
+
 def test_waiting_for_a_flush_raises_if_the_flush_fails(
     memtables: Memtables, tmp_path: Path
 ) -> None:

@@ -75,6 +75,14 @@ def test_a_count_that_takes_too_long_returns_an_empty_result(
     assert queries.count_live(connection, CountLive(5, [0], NOW_MS)).counts == [2_000]
 
 
+def test_a_slow_count_returns_the_groups_that_it_has_completed(
+    connection: apsw.Connection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rows.store(connection, {(5, 0, b"k"): make_record(b"k", b"v", 0, 9, 9)})
+    monkeypatch.setattr(limits.coordinator, "COUNT_TASK_MS", -1)
+    assert queries.count_live(connection, CountLive(5, [0, 1], NOW_MS)).counts == [1]
+
+
 def test_rows_and_bytes_of_a_keyspace_are_counted(connection: apsw.Connection) -> None:
     places = [(KEYSPACE, 3, b"a"), (KEYSPACE, 3, b"b"), (KEYSPACE, 5, b"gone"), (7, 0, b"other")]
     for row_key, value in zip(places, [b"12", b"3", None, b"123"], strict=True):

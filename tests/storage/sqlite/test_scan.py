@@ -158,9 +158,50 @@ def test_unflushed_rows_take_precedence_over_the_database(
     assert found == sorted(filter(None, (stored | unflushed).values()), key=lambda row: row.key)
 
 
-def test_a_page_of_many_groups_takes_two_statements(connection: apsw.Connection) -> None:
-    rows.store(connection, batch(50))
-    statements: list[str] = []
-    connection.trace_v2(apsw.SQLITE_TRACE_STMT, lambda event: statements.append(event["sql"]))
-    pages = keys_only_pages(connection, list(range(256)), 256)
-    assert sum(one.startswith(("SELECT", "WITH")) for one in statements) == 2 * len(pages)
+def sqlite_steps(connection: apsw.Connection, request: ScanRecords) -> tuple[int, int]:
+    """Return the size of a page, and the number of SQLite instructions that it took."""
+    hundreds: list[None] = []
+    connection.set_progress_handler(lambda: bool(hundreds.append(None)), 100)  # type: ignore[func-returns-value]
+    page = scan_page(connection, request)
+    connection.set_progress_handler(None)
+    return len(page.keys), 100 * len(hundreds)
+
+
+def test_the_work_for_a_page_of_many_groups_is_proportional_to_its_size(
+    connection: apsw.Connection,
+) -> None:
+    rng = random.Random(3)
+    records = [make_record(b"%05d" % i, b"v" * 50, 0, TIME, 1) for i in range(10_000)]
+    rows.store(connection, {(KEYSPACE, rng.randrange(256), r.key): r for r in records})
+    request = ScanRecords(KEYSPACE, list(range(256)), b"", None, None, 1_000, 1 << 20, True)
+    keys, steps = sqlite_steps(connection, request)
+    assert keys == 1_000
+    assert steps < 100 * keys
+
+
+@pytest.mark.parametrize("crowded_group", [0, 1])
+def test_pages_are_full_even_if_the_keys_are_crowded_into_one_group(
+    connection: apsw.Connection, crowded_group: int
+) -> None:
+    # Group 0 is among those from which the end of the page is estimated, and group 1 is not.
+    records = [make_record(b"%05d" % i, b"v", 0, TIME, 1) for i in range(250)]
+    rows.store(connection, {(KEYSPACE, crowded_group, r.key): r for r in records})
+    pages = keys_only_pages(connection, list(range(64)), 100)
+    assert [len(page.keys) for page in pages] == [100, 100, 50]
+
+
+@pytest.mark.parametrize("bytes_max", [3_000, 1 << 20])
+def test_binary_keys_and_values_are_read_unchanged(
+    connection: apsw.Connection, bytes_max: int
+) -> None:
+    rng = random.Random(1)
+    keys = sorted({bytes(rng.choices(b"\0\x80\xff,", k=rng.randint(1, 8))) for _ in range(900)})
+    values = [None, b"", b"\0", b"\xff\0\xc3", rng.randbytes(20)]
+    records = [make_record(key, rng.choice(values), 0, TIME, (1 << 64) - 1) for key in keys]
+    rows.store(connection, {(KEYSPACE, rng.randrange(64), r.key): r for r in records})
+    found: list[Row] = []
+    after: bytes | None = b""
+    while after is not None:
+        page = first_page(connection, list(range(64)), 1_000, bytes_max, after=after)
+        found, after = found + page.rows, page.next
+    assert found == records

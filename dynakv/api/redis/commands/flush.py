@@ -10,7 +10,6 @@ has the condition that the value is unchanged.
 from functools import partial
 from typing import Final
 
-from dynakv import limits
 from dynakv.api.redis.protocol import node_requests, replies
 from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import ClientState, Command, CommandKind
@@ -94,9 +93,7 @@ class _Flush:
             else:
                 self._continue_after(batches, page.next)
 
-        message = ListRequest(
-            batches.keyspace, after=after, limit=limits.storage.PAGE_ROWS_MAX, keys_only=True
-        )
+        message = ListRequest(batches.keyspace, after=after, keys_only=True)
         node_requests.list_page(self._conn, message, on_page, self._tries)
         self._tries = node_requests.SUBMIT_TRIES
 

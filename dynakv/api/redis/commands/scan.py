@@ -21,7 +21,8 @@ from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import SYNTAX_ERROR, CommandError, parse_integer
 from dynakv.core.record import Record
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages.client import CountRequest, CountResponse, ListRequest, ListResponse
+from dynakv.node.messages.client import CountResponse, ListRequest, ListResponse
+from dynakv.node.request.count_progress import CountProgress
 
 _DEFAULT_COUNT: Final = 10  # for SCAN without COUNT, as in Redis
 # Maximum number of pages per SCAN call, so that it returns promptly even among many tombstones.
@@ -66,7 +67,6 @@ class KeyRange(Struct, frozen=True):
     start: bytes = b""
     end: bytes | None = None
     after: bytes | None = None
-    groups: list[int] | None = None  # if set, only the keys in these shard groups
 
 
 class KeyPager:
@@ -82,7 +82,7 @@ class KeyPager:
         keyspace: str,
         on_page: Callable[[ListResponse], bool],
         on_done: Callable[[Failure | None], None],
-        limit: int = limits.storage.PAGE_ROWS_MAX,
+        limit: int = limits.api.LIST_KEYS_MAX,
     ) -> None:
         """Prepare a listing with at most `limit` keys per page."""
         self._conn = conn
@@ -103,7 +103,6 @@ class KeyPager:
             key_range.after,
             limit=self.limit,
             keys_only=True,
-            groups=key_range.groups,
         )
         node_requests.list_page(self._conn, message, self._handle_page, tries)
 
@@ -167,44 +166,23 @@ def dbsize(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
     """
     del request
     count = 0
-    diverged_groups: list[int] = []
-    budget = TimeBudget(conn)
+    progress, budget = CountProgress(), TimeBudget(conn)
 
-    def on_counted(response: CountResponse | Failure) -> None:
+    def on_response(response: CountResponse | ListResponse | Failure) -> None:
         nonlocal count
         if isinstance(response, Failure):
-            on_done(response)
+            conn.set_reply(slot, replies.failure(response))
             return
-        count += response.keys
-        diverged_groups.extend(response.diverged_groups)
-        if response.next is not None:
-            if (failure := budget.check()) is not None:
-                on_done(failure)
-            else:
-                node_requests.count_keys(
-                    conn,
-                    CountRequest(batches.keyspace, response.next),
-                    on_counted,
-                    node_requests.SUBMIT_TRIES,
-                )
-        elif diverged_groups:
-            KeyPager(conn, batches.keyspace, on_page, on_done).start(
-                KeyRange(groups=diverged_groups), node_requests.SUBMIT_TRIES
-            )
+        count += progress.advance(response)
+        if progress.is_complete:
+            conn.set_reply(slot, replies.integer(count))
+        elif (failure := budget.check()) is not None:
+            conn.set_reply(slot, replies.failure(failure))
         else:
-            on_done(None)
+            message = progress.next_request(batches.keyspace)
+            node_requests.count_keys(conn, message, on_response, node_requests.SUBMIT_TRIES)
 
-    def on_page(page: ListResponse) -> bool:
-        nonlocal count
-        count += len(page.records)
-        return True
-
-    def on_done(failure: Failure | None) -> None:
-        conn.set_reply(
-            slot, replies.integer(count) if failure is None else replies.failure(failure)
-        )
-
-    node_requests.count_keys(conn, CountRequest(batches.keyspace), on_counted)
+    node_requests.count_keys(conn, progress.next_request(batches.keyspace), on_response)
 
 
 def randomkey(
@@ -212,8 +190,9 @@ def randomkey(
 ) -> None:
     """Handle `RANDOMKEY`, which picks uniformly among the first keys in sort order.
 
-    It reads at most `RANDOMKEY_PAGES_MAX` pages of keys, and uses reservoir sampling with a
-    reservoir of one key (Vitter, 1985).
+    It reads `RANDOMKEY_PAGES_MAX` pages of keys, and uses reservoir sampling with a reservoir of
+    one key (Vitter, 1985). If those pages hold no live key, it continues until it finds one,
+    because a null reply means that the keyspace is empty.
     """
     del request
     seen = pages = 0
@@ -226,7 +205,7 @@ def randomkey(
             seen += 1
             if conn.server.random.randrange(seen) == 0:
                 chosen = record
-        return pages < limits.redis.RANDOMKEY_PAGES_MAX
+        return chosen is None or pages < limits.redis.RANDOMKEY_PAGES_MAX
 
     def on_done(failure: Failure | None) -> None:
         if failure is not None:
@@ -291,7 +270,7 @@ def _scan_after(
 ) -> None:
     """Reply with the next keys after the key `after`, and with the cursor for the next call."""
     keyspace = batches.keyspace
-    seen = pages = 0
+    seen = pages = rows = 0
     found: list[bytes] = []
     matches = matcher(options.pattern)
     position: bytes | None = None
@@ -299,7 +278,7 @@ def _scan_after(
     last_live_cursor = options.cursor or cursor_of(keyspace, _START)
 
     def on_page(page: ListResponse) -> bool:
-        nonlocal seen, pages, position, last_live_cursor
+        nonlocal seen, pages, rows, position, last_live_cursor
         records = page.records[: options.count - seen]
         seen += len(records)
         pages += 1
@@ -311,8 +290,10 @@ def _scan_after(
         if page.next is None and len(records) == len(page.records):
             position = None
             return False
-        # Any further page is a full one, because a small page may hold mostly tombstones.
-        pager.limit = limits.storage.PAGE_ROWS_MAX
+        # The next page is about twice as large as necessary if it has the same share of tombstones.
+        rows += pager.limit
+        wanted = 2 * (options.count - seen) * rows // max(seen, 1)
+        pager.limit = min(max(wanted, 1), limits.api.LIST_KEYS_MAX)
         return seen < options.count and pages < _SCAN_PAGES_MAX
 
     def on_done(failure: Failure | None) -> None:
@@ -328,7 +309,7 @@ def _scan_after(
         conn.set_reply(slot, replies.array([replies.bulk(b"%d" % cursor), replies.bulks(listed)]))
 
     key_range = range_for_pattern(options.pattern)
-    limit = min(options.count, limits.storage.PAGE_ROWS_MAX)
+    limit = min(options.count, limits.api.LIST_KEYS_MAX)
     pager = KeyPager(conn, keyspace, on_page, on_done, limit)
     pager.start(KeyRange(key_range.start, key_range.end, after))
 
@@ -397,7 +378,7 @@ COMMANDS: Final = (
     _barrier_command(
         "SCAN", -2, scan, "Supports MATCH, COUNT and TYPE. Returns keys in sorted order."
     ),
-    _barrier_command("RANDOMKEY", 1, randomkey, "Chooses uniformly among the first 16,384 keys."),
+    _barrier_command("RANDOMKEY", 1, randomkey, "Chooses uniformly among the first 16,000 keys."),
     _barrier_command(
         "DBSIZE", 1, dbsize, "Returns the exact number of keys, by counting them on disk."
     ),

@@ -190,17 +190,17 @@ def list_page(
 
 def count_keys(
     conn: ClientState,
-    message: CountRequest,
-    callback: Callable[[CountResponse | Failure], None],
+    message: CountRequest | ListRequest,
+    callback: Callable[[CountResponse | ListResponse | Failure], None],
     tries: int = 1,
 ) -> None:
-    """Request the number of keys in a range of shard groups."""
+    """Send one request of a key count (see `node/request/count_progress.py`)."""
 
     def on_response(response: ClientResponse) -> None:
         if isinstance(response, ErrorResponse):
             callback(response.failure)
         else:
-            assert isinstance(response, CountResponse)
+            assert isinstance(response, CountResponse | ListResponse)
             callback(response)
 
     _submit(conn, message, on_response, lambda: callback(OVERLOADED), tries)

@@ -208,6 +208,25 @@ def test_randomkey_reads_a_bounded_number_of_pages(harness: Harness, client: Cli
     assert len(harness.take_requests()) == limits.redis.RANDOMKEY_PAGES_MAX
 
 
+def test_randomkey_finds_a_key_behind_any_number_of_tombstones(
+    harness: Harness, client: Client
+) -> None:
+    keys = write_keys(client, 300)
+    client.call([b"DEL", *keys[:-1]])
+    harness.node.page_keys = 2
+    assert client.call("RANDOMKEY") == keys[-1]
+
+
+def test_scan_reads_only_a_small_page_to_replace_a_few_tombstones(
+    harness: Harness, client: Client
+) -> None:
+    keys = write_keys(client, 300)
+    client.call([b"DEL", *keys[:5]])
+    harness.take_requests()
+    assert client.call("SCAN 0 COUNT 100")[1] == keys[5:105]
+    assert [message.limit for message in harness.take_requests()] == [100, 10]
+
+
 @pytest.mark.parametrize("command", ["KEYS", "SCAN 0 MATCH", "SCAN 77 MATCH", "CONFIG GET"])
 def test_a_pattern_is_no_longer_than_a_key(client: Client, command: str) -> None:
     words = command.encode().split()
