@@ -49,16 +49,25 @@ CACHE_WRITTEN_KEYS_MAX: Final = 20_000
 # hold as many again.
 MEMTABLE_ROWS_MAX: Final = 16_384
 
-# Size of one commit log segment, of which there are at most two. Flushing one, or replaying it at
-# startup, takes about a tenth of a second.
+# The active memtable is also flushed when its batches take this much of the commit log. The log
+# holds about twice as much. Flushing or replaying this amount takes about a tenth of a second.
 COMMIT_LOG_BYTES_MAX: Final = 16 << 20
 
-# On a small disk, a commit log segment takes at most 1/N of the space that is kept free, because
-# its rows may need six times as much space in SQLite.
+# On a small disk, one memtable's batches take at most 1/N of the space that is kept free, because
+# their rows may need six times as much space in the database.
 COMMIT_LOG_RESERVE_DIVISOR: Final = 16
 
-# If no file descriptor is free, opening a commit log segment is tried again after this delay.
-OPEN_RETRY_MS: Final = 50
+# The batches of one full memtable are deleted from the commit log in this many steps.
+COMMIT_LOG_TRIM_STEPS: Final = 32
+
+# The commit log's WAL is checkpointed and reused at about this size. One commit waits for that.
+COMMIT_LOG_CHECKPOINT_BYTES: Final = 2 << 20
+
+# SQLite page cache of the commit log. An append needs only the last pages of the table.
+COMMIT_LOG_CACHE_BYTES: Final = 1 << 20
+
+# The node checks at this interval that its files have not been removed or replaced.
+FILE_CHECK_MS: Final = 500
 
 # The writer checkpoints after SQLite's WAL has grown by this much.
 CHECKPOINT_BYTES: Final = 8 << 20

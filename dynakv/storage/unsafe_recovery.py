@@ -56,6 +56,7 @@ from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import commit_log, flush, pages, rows, schema
 from dynakv.storage.sqlite import directory as directories
 from dynakv.storage.sqlite.directory import RECOVERY_PREFIX, Directory
+from dynakv.storage.sqlite.wal_check import check_wal
 
 _MAGIC: Final = b"DYNKREC1"
 _FROM_GROUP: Final = "FROM records WHERE keyspace = ? AND grp = ?"
@@ -157,6 +158,7 @@ def apply_plan(data_dir: Path, recovery: UnsafeRecovery) -> RecoveryResult:
         connection = pages.connect(directory.database, "write")
         try:
             flush.replay(connection, directory.path)
+            commit_log.delete_log(directory.path)  # its copy of the layout is about to be outdated
             connection.execute("BEGIN IMMEDIATE")
             _write_changes(connection, stored, recovery)
             connection.execute("COMMIT")
@@ -173,6 +175,7 @@ def _lock_directory(data_dir: Path) -> Iterator[Directory]:
     directory = directories.lock(data_dir, create=False)
     try:
         pages.reject_plain_database(directory.database)
+        check_wal(directory.database)
         yield directory
     except (OSError, apsw.Error, msgspec.MsgspecError) as error:
         raise StorageError(
@@ -191,7 +194,7 @@ def _read_state(directory: Directory) -> DirectoryState:
         entries = node_metadata.read_metadata(connection)
         node_id, incarnation = NodeId(identity.node_id), identity.incarnation
         logged, changed = commit_log.merge_batches(
-            commit_log.read_batches(directory.path, incarnation)
+            flush.read_unflushed_batches(connection, directory.path)
         )
         for name, value in changed.items():
             if value is None:

@@ -1,9 +1,9 @@
 """Decide which writes a node accepts when its disk is running out of space.
 
-A node keeps a reserve of free space that client writes cannot use. It needs that space for two
-segments of the commit log, for SQLite's write-ahead log, and for flushing both into the database,
-also when it restarts after a crash. This amount is the same on every disk, so a small disk reserves
-a larger fraction.
+A node keeps a reserve of free space that client writes cannot use. It needs that space for the
+commit log, for SQLite's write-ahead logs, and for flushing them into the database, also when it
+restarts after a crash. This amount is the same on every disk, so a small disk reserves a larger
+fraction.
 
 With less free space than the reserve, the node accepts only deletes, because they free space.
 Deleting an absent key adds a tombstone, however, so with less than half of the reserve the node
@@ -62,7 +62,7 @@ def classify_disk_usage(
     """Return the usage level of a disk, given its free and total bytes.
 
     To return to a lower level than `previous`, the disk needs 25 % more free space than that
-    level's threshold. This keeps the level from flapping as log files are created and deleted.
+    level's threshold. This keeps the level from flapping as write-ahead logs grow and shrink.
     """
     reserve = reserve_bytes(total_bytes)
     if free_bytes >= reserve + (0 if previous is DiskUsage.NORMAL else reserve // 4):

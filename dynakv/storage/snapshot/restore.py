@@ -153,7 +153,7 @@ def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) ->
             directory.unfinished, new, layout, incarnation, starts, hlc_upper_bound_ms
         )
         corrupt_rows = _count_corrupt_rows(directory.unfinished)
-        if old is not None and directory.database.exists():
+        if old is not None and (directory.database.exists() or not directory.old_identity.exists()):
             _save_old_identity(directory, old)
         old_database = _move_old_database(directory)
         directory.install_database()
@@ -206,28 +206,34 @@ def _read_identity(path: Path) -> _Identity:
 
 
 def _read_old_identity(directory: Directory) -> _Identity | None:
-    """Read the identity of the database that is being replaced; None if it is unreadable.
+    """Read the identity of the node whose files are being replaced; None if it is unreadable.
 
-    That database may well be corrupt, since that is a common reason for a restore. Newer values
-    from its commit log take precedence. If an interrupted restore has already moved the database,
-    the identity is read from the file that it saved.
+    The files may well be corrupt, since that is a common reason for a restore. The database and the
+    commit log each have a copy of the identity, and the newer one is used. If an interrupted
+    restore has already moved the database, the identity is read from the file that it saved.
     """
-    if not directory.database.exists():
+    copies: list[_Identity] = []
+    if directory.database.exists():
+        with contextlib.suppress(StorageError, apsw.Error):
+            copies.append(_read_identity(directory.database))
+    else:
         with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
             return msgspec.msgpack.decode(directory.old_identity.read_bytes(), type=_Identity)
-        return None
-    try:
-        identity = _read_identity(directory.database)
-    except (StorageError, apsw.Error):
-        return None
     with contextlib.suppress(StorageError, msgspec.DecodeError):
-        batches = commit_log.read_batches(directory.path, identity.incarnation)
-        if batches:
-            hlc_upper_bound_ms = max(identity.hlc_upper_bound_ms, batches[-1].hlc_upper_bound_ms)
-            newer_layout = commit_log.merge_batches(batches)[1].get(metadata.LAYOUT)
-            layout = identity.layout if newer_layout is None else decode_layout(newer_layout)
-            identity = replace(identity, hlc_upper_bound_ms=hlc_upper_bound_ms, layout=layout)
-    return identity
+        copies.append(_read_logged_identity(directory.path))
+    return max(copies, key=lambda copy: (copy.starts, copy.commit_sequence), default=None)
+
+
+def _read_logged_identity(path: Path) -> _Identity:
+    log = commit_log.read_log(path)
+    return _Identity(
+        log.identity.node_id,
+        log.identity.incarnation,
+        log.identity.starts,
+        log.last.hlc_upper_bound_ms,
+        log.last.sequence,
+        decode_layout(log.identity.layout),
+    )
 
 
 def _save_old_identity(directory: Directory, old: _Identity) -> None:
@@ -310,9 +316,8 @@ def _move_old_database(directory: Directory) -> Path | None:
 
     Return None if there are no such files.
     """
-    database = directory.database
-    files = [Path(f"{database}{suffix}") for suffix in ("", "-wal", "-shm")]
-    files = [f for f in (*files, *commit_log.list_segments(directory.path)) if f.exists()]
+    databases = (directory.database, directory.path / directories.COMMIT_LOG)
+    files = [f for path in databases for f in directories.database_files(path) if f.exists()]
     if not files:
         return None
     stem = directory.path / time.strftime(f"{REPLACED_PREFIX}%Y%m%dT%H%M%SZ", time.gmtime())

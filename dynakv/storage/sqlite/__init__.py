@@ -1,13 +1,16 @@
 """The SQLite storage engine: a commit log and memtables in front of an SQLite database.
 
 A write is appended to the commit log, synced, and added to the active memtable; at that point it is
-durable and can be acknowledged. A background thread later flushes full memtables into the database
-and deletes their part of the log. A read checks the memtables first and the database second.
+durable and can be acknowledged. A background thread later flushes full memtables into the database,
+after which their part of the log is deleted. A read checks the memtables first and the database
+second.
 
 Read `store.py` first; it is the interface that the server uses. The other modules are:
 
     committer.py        the thread that applies transactions and appends them to the commit log
-    commit_log.py       the file format of the commit log
+    commit_log.py       the commit log, which is a table in a second SQLite database
+    wal_check.py        detection of damage to SQLite's write-ahead logs
+    file_watch.py       detection of files that are removed or replaced while they are open
     memtable.py         committed rows that are still held in memory
     flush.py            flushing memtables into SQLite, and replaying the commit log at startup
     pages.py            opening a database, and the authentication of its pages

@@ -1,59 +1,63 @@
-"""The commit log: every transaction is appended and synced here before it is acknowledged.
+"""The commit log: every transaction is synced to an SQLite WAL here before it is acknowledged.
 
-SQLite writes whole pages, so a row of 100 bytes dirties two or three pages of 4 KiB, which are
-written first to SQLite's write-ahead log (WAL) and then to the database. Logging the rows
-themselves costs one append and one fdatasync per transaction. The rows are flushed into the
-database later, in bulk, and only the newest version of each (`flush.py`). The log stores
-the resulting rows rather than the operations, so replaying it is idempotent.
+SQLite writes whole pages, so storing a row of 100 bytes in place dirties two or three pages of
+4 KiB. The log instead appends all rows of a transaction as one *batch* to a table in a second
+database, `commitlog.db`, which costs one INSERT and one sync of its write-ahead log (WAL). The rows
+are flushed into the main database later, in bulk, and only the newest version of each (`flush.py`).
+The log stores the resulting rows rather than the operations, so replaying it is idempotent.
 
-A *batch* is the changes of one transaction, and is numbered by its commit sequence number. The
-*incarnation* is the random ID of the data directory.
+    batches    The commit sequence number and the encoded batch (`_Payload`). The numbers are
+               consecutive. The first row is the log's *base*: a commit that the main database
+               already contains. The log therefore always shows where it starts and ends.
+    identity   One row with a copy of the node's identity and newest layout (`LogIdentity`). A
+               node that has lost its main database is rebuilt from this copy.
 
-    commitlog-<base>.log  a segment; <base> is the sequence number before its first batch, in hex
-    segment               a header, then batches with consecutive sequence numbers
-    segment header        magic, format, incarnation, base, and xxh3_64 of these fields
-    batch                 magic, payload length, sequence number, xxh3_64 of the payload, xxh3_64
-                          of these fields, and the payload in MessagePack (`_Payload`)
+Each stored value starts with the xxh3_64 checksum of its MessagePack payload. The checksum of a
+batch is seeded with the data directory's incarnation and the sequence number, so a batch is valid
+only in its own row of its own log.
 
-Both checksums of a batch are seeded with the data directory's incarnation, so a batch from another
-directory's log never validates.
-
-A batch is written only after the previous one has been synced, so a crash can tear at most the last
-batch. That batch was never acknowledged and is discarded. A torn batch is either too short or
-contains a sector of zeros, because a file system may extend a file before all of its sectors are
-written. Every other mismatch is reported as corruption: an invalid batch that is followed by valid
-ones, or one whose sectors were all written. Two kinds of corruption cannot be distinguished from a
-crash: truncation exactly between two batches, and the later loss of a sector of the last batch.
+SQLite discards a last transaction that a crash has torn, and `wal_check.py` detects damage that
+SQLite would mistake for such a crash. A node creates a new log at every start, after it has
+replayed the old one.
 """
 
-import os
-import struct
+from collections import deque
+from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
+import apsw
 import msgspec
 from msgspec import Struct
-from msgspec.structs import astuple
-from xxhash import xxh3_64_intdigest
+from msgspec.structs import astuple, replace
+from xxhash import xxh3_64_digest
 
+from dynakv import limits
 from dynakv.core.record import Record, RowKey
-from dynakv.errors import StorageError
-from dynakv.storage.sqlite.directory import format_advice
+from dynakv.core.store.metadata import LAYOUT
+from dynakv.errors import CorruptionError
+from dynakv.storage.sqlite import pages
+from dynakv.storage.sqlite.directory import COMMIT_LOG, database_files, storage_error, sync
+from dynakv.storage.sqlite.wal_check import check_wal
 
-FORMAT: Final = 1
-_SEGMENT_MAGIC: Final = b"DYNKLOG\n"
-_BATCH_MAGIC: Final = 0x48435442  # "BTCH"
-_SEGMENT_HEADER = struct.Struct("<8sIQQ")
-_SEGMENT_HEADER_BYTES: Final = _SEGMENT_HEADER.size + 8
-_BATCH_HEADER = struct.Struct("<IIQQ")
-_BATCH_HEADER_BYTES: Final = _BATCH_HEADER.size + 8
-_SECTOR_BYTES: Final = 512  # the smallest unit that a disk writes atomically
+T = TypeVar("T")
+
+_TABLES: Final = """
+    CREATE TABLE batches (sequence INTEGER PRIMARY KEY, batch BLOB NOT NULL);
+    CREATE TABLE identity (id INTEGER PRIMARY KEY, identity BLOB NOT NULL)
+"""
+_INSERT: Final = "INSERT INTO batches VALUES (?, ?)"
+_TRIM: Final = "DELETE FROM batches WHERE sequence < ?"
+_TRIM_ALL: Final = "DELETE FROM batches WHERE sequence < (SELECT max(sequence) FROM batches)"
+_CHECKSUM_BYTES: Final = 8
+# A transaction writes about this much to the WAL in addition to its batch: the partly filled last
+# leaf, and often also that leaf's parent and the database header.
+_OVERHEAD_BYTES: Final = 2 * pages.PAGE_BYTES
 
 _Row = tuple[int, int, bytes, bytes | None, int, int, int, int, int, int]
 # HLC upper bound in ms, total rows written, stored rows, deleted rows, metadata changes.
 _Payload = tuple[int, int, list[_Row], list[RowKey], dict[str, bytes | None]]
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(_Payload).decode
 
 
 class Batch(Struct, frozen=True, gc=False):
@@ -66,212 +70,209 @@ class Batch(Struct, frozen=True, gc=False):
     metadata: dict[str, bytes | None]
 
 
-class Segment:
-    """One file of the commit log, open for appending. `size` is its length in bytes."""
+class LogIdentity(Struct, frozen=True):
+    """The commit log's copy of the node's identity."""
 
-    __slots__ = ("_descriptor", "_incarnation", "path", "size")
+    node_id: str
+    incarnation: int  # the random ID of the data directory
+    starts: int  # the number of times that the node has started
+    layout: bytes  # the newest layout that the node has committed, encoded
 
-    def __init__(self, directory: Path, incarnation: int, base: int) -> None:
-        """Durably create an empty log file whose first transaction has sequence number `base` + 1.
 
-        `incarnation` is the ID of the data directory. Raises StorageError.
+class LogContents(Struct, frozen=True):
+    """The verified contents of a commit log."""
+
+    identity: LogIdentity
+    base: Batch  # the main database must contain this commit and all earlier ones
+    batches: list[Batch]  # the commits after `base`, oldest first; some may have been flushed
+
+    @property
+    def last(self) -> Batch:
+        """The newest commit, which has the node's sequence number and HLC upper bound."""
+        return self.batches[-1] if self.batches else self.base
+
+
+_decode_payload = msgspec.msgpack.Decoder(_Payload)
+_decode_identity = msgspec.msgpack.Decoder(LogIdentity)
+
+
+class CommitLog:
+    """A commit log that is open for appending. Only one thread at a time may use it."""
+
+    def __init__(
+        self, directory: Path, identity: LogIdentity, base: Batch, trim_bytes: int
+    ) -> None:
+        """Durably replace a directory's commit log by an empty one. Raises StorageError, OSError.
+
+        Args:
+            directory: The data directory. Its main database must not depend on the old log.
+            identity: The identity of the node.
+            base: The last commit of the main database. It needs no rows or metadata.
+            trim_bytes: Flushed batches are deleted in steps of this size. SQLite reads the pages
+                that it frees, so deleting a whole memtable's batches would stall a commit.
         """
-        self.path = directory / segment_name(base)
-        self._incarnation = incarnation
-        header = _SEGMENT_HEADER.pack(_SEGMENT_MAGIC, FORMAT, incarnation, base)
-        self.size = 0
+        self._path = directory / COMMIT_LOG
+        self._identity = identity
+        self._trim_bytes = trim_bytes
+        # The last sequence number and the size of each step, and the size of the unfinished step.
+        self._trim_steps: deque[tuple[int, int]] = deque()
+        self._step_bytes = 0
+        self._wal_bytes = 0  # an estimate of the WAL's growth since the last checkpoint
+        delete_log(directory)
         try:
-            # The directory is opened first, so that no file is left if no descriptor is free.
-            directory_descriptor = os.open(directory, os.O_RDONLY)
+            with ExitStack() as cleanup:
+                self._connection = pages.connect(self._path, "create")
+                cleanup.callback(self._connection.close)
+                self._create_tables(base)
+                sync(directory)
+                cleanup.pop_all()
+        except apsw.Error as error:
+            raise storage_error(self._path, error) from error
+        self._execute = self._connection.cursor().execute
+
+    def _create_tables(self, base: Batch) -> None:
+        connection = self._connection
+        connection.pragma("journal_mode", "WAL")
+        connection.pragma("wal_autocheckpoint", 0)  # an automatic checkpoint ignores errors
+        connection.pragma("cache_size", -(limits.storage.COMMIT_LOG_CACHE_BYTES >> 10))
+        connection.execute("BEGIN")
+        connection.execute(_TABLES)
+        connection.execute(_INSERT, (base.sequence, encode_batch(base, self._identity.incarnation)))
+        self._write_identity()
+        connection.execute("COMMIT")
+        self._checkpoint()  # the identity then survives the loss of the WAL
+        connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
+
+    def append(self, batch: Batch, flushed_sequence: int) -> int:
+        """Append a batch and sync it. Return its encoded size in bytes.
+
+        `flushed_sequence` is a commit that is durable in the main database, or 0. The same
+        transaction may delete batches before that commit.
+
+        Raises:
+            StorageError: The disk failed or the log is corrupt. Never append after that.
+        """
+        encoded = encode_batch(batch, self._identity.incarnation)
+        size, steps = len(encoded), self._trim_steps
+        try:
+            if self._wal_bytes >= limits.storage.COMMIT_LOG_CHECKPOINT_BYTES:
+                self._checkpoint()
+            if LAYOUT in batch.metadata or (steps and steps[0][0] <= flushed_sequence):
+                self._append_with_maintenance(batch, encoded, flushed_sequence)
+            else:
+                self._execute(_INSERT, (batch.sequence, encoded))
+        except apsw.Error as error:
+            raise storage_error(self._path, error) from error
+        self._wal_bytes += size + _OVERHEAD_BYTES
+        self._step_bytes += size
+        if self._step_bytes >= self._trim_bytes:
+            steps.append((batch.sequence, self._step_bytes))
+            self._step_bytes = 0
+        return size
+
+    def _append_with_maintenance(self, batch: Batch, encoded: bytes, flushed_sequence: int) -> None:
+        """Append a batch, trim the log and copy a new layout, in one transaction with one sync."""
+        self._execute("BEGIN")
+        # Trimming at least as much as is appended keeps the file from growing.
+        steps, trimmed_bytes = self._trim_steps, 0
+        while steps and steps[0][0] <= flushed_sequence and trimmed_bytes < len(encoded):
+            base, step_bytes = steps.popleft()
+            self._execute(_TRIM, (base,))
+            trimmed_bytes += step_bytes
+        if (layout := batch.metadata.get(LAYOUT)) is not None:
+            self._identity = replace(self._identity, layout=layout)
+            self._write_identity()
+        self._execute(_INSERT, (batch.sequence, encoded))
+        self._execute("COMMIT")
+
+    def _write_identity(self) -> None:
+        stored = _add_checksum(_encode(self._identity), 0)
+        self._connection.execute("INSERT OR REPLACE INTO identity VALUES (1, ?)", (stored,))
+
+    def _checkpoint(self) -> None:
+        """Copy the WAL into the log's database. The next append reuses the WAL from its start."""
+        self._connection.pragma("wal_checkpoint", "PASSIVE")
+        self._wal_bytes = 0
+
+    def close(self, *, clean: bool) -> None:
+        """Close the log. Raises StorageError.
+
+        `clean` means that the main database contains every batch. The log then keeps only its
+        identity and the last batch, and SQLite deletes the WAL. Without it, nothing is written.
+        """
+        with closing(self._connection) as connection:
+            if not clean:
+                return
             try:
-                flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
-                self._descriptor = os.open(self.path, flags, 0o600)
-                self._write(header + xxh3_64_intdigest(header).to_bytes(8, "little"))
-                os.fsync(directory_descriptor)
-            finally:
-                os.close(directory_descriptor)
-        except OSError as error:
-            raise _io_error(self.path, error) from error
-
-    def append(self, batch: Batch) -> None:
-        """Append one transaction's changes and fsync them. Never append after a StorageError."""
-        try:
-            self._write(encode_batch(batch, self._incarnation))
-        except OSError as error:
-            raise _io_error(self.path, error) from error
-
-    def close(self) -> None:
-        """Close the file. Calling this again has no effect."""
-        if self._descriptor >= 0:
-            os.close(self._descriptor)
-            self._descriptor = -1
-
-    def discard(self) -> None:
-        """Delete the file, once all its batches are durable in the database. Raises OSError."""
-        self.close()
-        self.path.unlink()
-
-    def _write(self, content: bytes) -> None:
-        remaining = memoryview(content)
-        while remaining:
-            written = os.pwrite(self._descriptor, remaining, self.size)
-            self.size += written
-            remaining = remaining[written:]
-        os.fdatasync(self._descriptor)
+                self._execute(_TRIM_ALL)
+                self._checkpoint()
+                connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 0)
+            except apsw.Error as error:
+                raise storage_error(self._path, error) from error
 
 
-def segment_name(base: int) -> str:
-    """Return the name of the log file whose first transaction has sequence number `base` + 1."""
-    return f"commitlog-{base:016x}.log"
+def delete_log(directory: Path) -> None:
+    """Durably delete a commit log on which the main database does not depend. Raises OSError."""
+    for file in database_files(directory / COMMIT_LOG):
+        file.unlink(missing_ok=True)
+    sync(directory)  # an old WAL must not reappear next to a new log
 
 
-def list_segments(directory: Path) -> list[Path]:
-    """Return the paths of the commit log segments in a directory, oldest first."""
-    return sorted(directory.glob("commitlog-*.log"))
+def read_log(directory: Path) -> LogContents:
+    """Read and verify the commit log of a stopped node, without changing its database or its WAL.
+
+    A last transaction that a crash left partly written is omitted.
+
+    Raises:
+        CorruptionError: The log is missing or corrupt.
+        StorageError: The disk failed.
+    """
+    path = directory / COMMIT_LOG
+    try:
+        if not path.exists():
+            raise CorruptionError(f"commit log {path} is missing")
+        check_wal(path)
+    except OSError as error:
+        raise storage_error(path, error) from error
+    identity, rows = _read_tables(path)
+    batches: list[Batch] = []
+    for sequence, stored in rows:
+        if batches and sequence != batches[-1].sequence + 1:
+            raise _corruption_error(path, f"batch {sequence} follows batch {batches[-1].sequence}")
+        batches.append(_decode_batch(path, sequence, stored, identity.incarnation))
+    if not batches:
+        raise _corruption_error(path, "its base is missing")
+    return LogContents(identity, batches[0], batches[1:])
+
+
+def _read_tables(path: Path) -> tuple[LogIdentity, list[tuple[int, object]]]:
+    has_wal = Path(f"{path}-wal").exists()  # "read" would otherwise leave an empty WAL behind
+    try:
+        with closing(pages.connect(path, "read" if has_wal else "immutable")) as connection:
+            if not connection.table_exists("main", "identity"):
+                raise _corruption_error(path, "its tables are missing")
+            stored = connection.execute("SELECT identity FROM identity").get
+            identity = _verify(path, "the node's identity", stored, 0, _decode_identity)
+            return identity, list(connection.execute("SELECT * FROM batches ORDER BY sequence"))
+    except apsw.Error as error:
+        raise storage_error(path, error) from error
 
 
 def encode_batch(batch: Batch, incarnation: int) -> bytes:
-    """Encode one transaction's changes for the log, with a header and checksums.
-
-    The checksums are seeded with `incarnation`, the ID of the data directory. Takes about 0.8 us
-    per row.
-    """
+    """Encode a batch and its checksum for the directory `incarnation`. Takes 0.8 us per row."""
     writes = batch.writes.items()
     rows = [row_key[:2] + astuple(record) for row_key, record in writes if record is not None]
     removed = (
         [row_key for row_key, record in writes if record is None] if len(rows) < len(writes) else []
     )
     payload = _encode((batch.hlc_upper_bound_ms, batch.rows_written, rows, removed, batch.metadata))
-    checksum = xxh3_64_intdigest(payload, incarnation)
-    header = _BATCH_HEADER.pack(_BATCH_MAGIC, len(payload), batch.sequence, checksum)
-    return header + xxh3_64_intdigest(header, incarnation).to_bytes(8, "little") + payload
+    return _add_checksum(payload, incarnation ^ batch.sequence)
 
 
-def read_batches(directory: Path, incarnation: int) -> list[Batch]:
-    """Return all transactions in a data directory's commit log, oldest first.
-
-    A last transaction that a crash left partly written is omitted. `incarnation` is the ID of the
-    data directory.
-
-    Raises:
-        StorageError: The log is corrupt or unreadable, has a newer format, or belongs to another
-            data directory.
-    """
-    paths = list_segments(directory)
-    batches: list[Batch] = []
-    expected_base: int | None = None  # the last commit of the previous segment
-    for path in paths:
-        last = path == paths[-1]
-        try:
-            content = path.read_bytes()
-        except OSError as error:
-            raise _io_error(path, error) from error
-        base = _parse_segment_header(path, content, incarnation, last=last)
-        if base is None:
-            break  # the process crashed while creating this segment, so it has no batches
-        if expected_base not in (None, base):
-            raise _corruption_error(
-                path,
-                f"it follows commit {base}, but the previous segment ends at commit "
-                f"{expected_base}",
-            )
-        segment_batches = _parse_batches(path, content, base, incarnation, last=last)
-        batches += segment_batches
-        expected_base = base + len(segment_batches)
-    return batches
-
-
-def read_base_sequence(directory: Path, incarnation: int) -> int | None:
-    """Return the sequence number of the commit before the log's first batch; None without a log."""
-    for path in list_segments(directory):
-        with path.open("rb") as file:
-            return _parse_segment_header(
-                path, file.read(_SEGMENT_HEADER_BYTES), incarnation, last=True
-            )
-    return None
-
-
-def _parse_segment_header(
-    path: Path, content: bytes, incarnation: int, *, last: bool
-) -> int | None:
-    if last and (len(content) < _SEGMENT_HEADER_BYTES or not any(content)):
-        return None
-    if len(content) < _SEGMENT_HEADER_BYTES:
-        raise _corruption_error(path, "the segment header is incomplete")
-    magic, format_number, owner, base = _SEGMENT_HEADER.unpack_from(content)
-    header = content[: _SEGMENT_HEADER.size]
-    checksum = content[_SEGMENT_HEADER.size : _SEGMENT_HEADER_BYTES]
-    if magic != _SEGMENT_MAGIC or checksum != xxh3_64_intdigest(header).to_bytes(8, "little"):
-        raise _corruption_error(path, "the segment header fails its checksum")
-    if format_number > FORMAT:
-        raise StorageError(
-            f"commit log {path} has format {format_number}, and this version of DynaKV reads up "
-            f"to format {FORMAT}"
-        )
-    if owner != incarnation:
-        raise StorageError(
-            f"commit log {path} belongs to another data directory: incarnation {owner:016x}, not "
-            f"{incarnation:016x}"
-        )
-    return int(base)
-
-
-def _parse_batches(
-    path: Path, content: bytes, base: int, incarnation: int, *, last: bool
-) -> list[Batch]:
-    batches: list[Batch] = []
-    start, size = _SEGMENT_HEADER_BYTES, len(content)
-    while start < size:
-        sequence = base + len(batches) + 1
-        end = start + _BATCH_HEADER_BYTES
-        torn = end > size
-        if not torn:
-            magic, length, stored_sequence, checksum = _BATCH_HEADER.unpack_from(content, start)
-            header = content[start : start + _BATCH_HEADER.size]
-            checksum_matches = content[end - 8 : end] == _checksum(header, incarnation)
-            if not checksum_matches and last and _is_torn(content, start, end, incarnation):
-                break
-            if not checksum_matches or magic != _BATCH_MAGIC or stored_sequence != sequence:
-                raise _corruption_error(
-                    path, f"the header of batch {sequence} at byte {start} is invalid"
-                )
-            torn = end + length > size
-        if torn:
-            if not last:
-                raise _corruption_error(path, f"batch {sequence} at byte {start} is incomplete")
-            break
-        payload = content[end : end + length]
-        if xxh3_64_intdigest(payload, incarnation) != checksum:
-            if last and _is_torn(content, start, end + length, incarnation):
-                break
-            raise _corruption_error(path, f"batch {sequence} at byte {start} fails its checksum")
-        batches.append(_decode_batch(path, sequence, payload))
-        start = end + length
-    return batches
-
-
-def _is_torn(content: bytes, start: int, end: int, incarnation: int) -> bool:
-    """Return True if an invalid byte range of the log looks like a write that a crash interrupted.
-
-    That is the case if it touches a sector of zeros and no valid batch follows it.
-    """
-    sectors = range(start - start % _SECTOR_BYTES, end, _SECTOR_BYTES)
-    if all(content[max(start, sector) : sector + _SECTOR_BYTES].strip(b"\0") for sector in sectors):
-        return False
-    magic = _BATCH_MAGIC.to_bytes(4, "little")
-    while (end := content.find(magic, end)) >= 0:
-        header_end = end + _BATCH_HEADER.size
-        if content[header_end : header_end + 8] == _checksum(content[end:header_end], incarnation):
-            return False
-        end += 1
-    return True
-
-
-def _decode_batch(path: Path, sequence: int, payload: bytes) -> Batch:
-    try:
-        hlc_upper_bound_ms, rows_written, rows, removed, metadata = _decode(payload)
-    except msgspec.DecodeError as error:
-        raise _corruption_error(path, f"batch {sequence} cannot be decoded: {error}") from error
+def _decode_batch(path: Path, sequence: int, stored: object, incarnation: int) -> Batch:
+    hlc_upper_bound_ms, rows_written, rows, removed, metadata = _verify(
+        path, f"batch {sequence}", stored, incarnation ^ sequence, _decode_payload
+    )
     writes: dict[RowKey, Record | None] = dict.fromkeys(removed)
     for row in rows:
         keyspace, group, key = row[:3]
@@ -279,8 +280,20 @@ def _decode_batch(path: Path, sequence: int, payload: bytes) -> Batch:
     return Batch(sequence, hlc_upper_bound_ms, rows_written, writes, metadata)
 
 
-def _checksum(header: bytes, incarnation: int) -> bytes:
-    return xxh3_64_intdigest(header, incarnation).to_bytes(8, "little")
+def _add_checksum(payload: bytes, seed: int) -> bytes:
+    return xxh3_64_digest(payload, seed) + payload
+
+
+def _verify(
+    path: Path, name: str, stored: object, seed: int, decoder: msgspec.msgpack.Decoder[T]
+) -> T:
+    """Check the checksum of a stored value, and decode its payload. Raises CorruptionError."""
+    if not isinstance(stored, bytes) or stored != _add_checksum(stored[_CHECKSUM_BYTES:], seed):
+        raise _corruption_error(path, f"{name} fails its checksum")
+    try:
+        return decoder.decode(stored[_CHECKSUM_BYTES:])
+    except msgspec.DecodeError as error:
+        raise _corruption_error(path, f"{name} cannot be decoded: {error}") from error
 
 
 def merge_batches(
@@ -295,14 +308,5 @@ def merge_batches(
     return rows, metadata
 
 
-def _corruption_error(path: Path, reason: str) -> StorageError:
-    return StorageError(
-        f"commit log {path} is corrupt: {reason}. Acknowledged writes may be lost, so the node "
-        "cannot use this data directory"
-    )
-
-
-def _io_error(path: Path, error: OSError) -> StorageError:
-    return StorageError(
-        f"commit log {path} failed: {error.strerror or error}{format_advice(error)}"
-    )
+def _corruption_error(path: Path, reason: str) -> CorruptionError:
+    return CorruptionError(f"commit log {path} is corrupt: {reason}")

@@ -1,9 +1,9 @@
 """The commit thread: it reads the current rows, applies a transaction and logs the result.
 
-The committer's SQLite connection is read-only. Committed rows stay in the active memtable until the
-writer thread has flushed them into the database. If the active memtable is full while the previous
-one is still being flushed, commits wait. This bounds the memory use, the size of the commit log and
-the replay time at startup.
+The committer writes only to the commit log, and its connection to the database is read-only.
+Committed rows stay in the active memtable until the writer thread has flushed them into the
+database. If the active memtable is full while the previous one is still being flushed, commits
+wait. This bounds the memory use, the size of the commit log and the replay time at startup.
 
 A transaction that does not have to be durable immediately (`can_defer_sync` in
 `core/store/operations.py`) is not appended on its own, but together with the next batch. This saves
@@ -15,8 +15,6 @@ Large rows are therefore not prefetched with the others. Each one is read when t
 needs it, and the operation keeps only the parts that it uses.
 """
 
-import errno
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -29,7 +27,7 @@ from dynakv.core.store import operations as store_operations
 from dynakv.core.store.operations import PersistedState, WriteOperation, WriteOperationResult
 from dynakv.errors import StorageError
 from dynakv.storage.sqlite import rows
-from dynakv.storage.sqlite.commit_log import Batch, Segment
+from dynakv.storage.sqlite.commit_log import Batch, CommitLog, LogIdentity
 from dynakv.storage.sqlite.connection import Connection, connect_reader
 from dynakv.storage.sqlite.memtable import Memtable, Memtables
 
@@ -50,7 +48,7 @@ class Committer(Connection):
             database: Path of the SQLite database. The commit log is in the same directory.
             memtables: The memtables that this committer shares with the writer and the readers.
             start_flush: Called on the commit thread with each frozen memtable that must be flushed.
-            log_bytes_max: The segment size at which the active memtable is frozen.
+            log_bytes_max: The logged size at which the active memtable is frozen.
         """
         super().__init__(partial(connect_reader, database))
         self._directory = database.parent
@@ -58,7 +56,7 @@ class Committer(Connection):
         self._start_flush = start_flush
         self._log_bytes_max = log_bytes_max
         self._failed = False  # set once a job has failed; nothing is written after that
-        self._incarnation = 0
+        self._log: CommitLog | None = None
         self._commit_sequence = 0
         self._hlc_upper_bound_ms = 0
         self.rows_written = 0  # Since the directory was created. Other threads may read it.
@@ -67,15 +65,33 @@ class Committer(Connection):
         self._deferred_bytes = 0  # total size of the deferred values
 
     def begin(self, persisted: PersistedState, rows_written: int) -> None:
-        """Open a new commit log segment, and continue from the state that was loaded at startup.
+        """Create a new commit log, and continue from the state that was loaded at startup.
 
-        Raises StorageError.
+        Runs on the commit thread. Raises StorageError or OSError.
         """
-        self._incarnation = persisted.incarnation
         self._commit_sequence = persisted.commit_sequence
         self._hlc_upper_bound_ms = persisted.hlc_upper_bound_ms
         self.rows_written = rows_written
-        self._memtables.begin(self._new_segment())
+        self._log = CommitLog(
+            self._directory,
+            LogIdentity(
+                persisted.node_id, persisted.incarnation, persisted.starts, persisted.layout
+            ),
+            Batch(self._commit_sequence, self._hlc_upper_bound_ms, rows_written, {}, {}),
+            self._log_bytes_max // limits.storage.COMMIT_LOG_TRIM_STEPS,
+        )
+
+    async def finish(self, *, clean: bool) -> None:
+        """Finish the submitted jobs, and close the connection and the log. Raises StorageError.
+
+        `clean` means that the database contains every commit. Without it, nothing is written.
+        """
+        log = self._log
+        try:
+            if log is not None:
+                await self.run(lambda _: log.close(clean=clean))
+        finally:
+            await self.close()
 
     def transact(
         self, operations: Sequence[WriteOperation]
@@ -142,8 +158,8 @@ class Committer(Connection):
         self.rows_written += len(writes)
         sequence, hlc_upper_bound_ms = self._commit_sequence, self._hlc_upper_bound_ms
         batch = Batch(sequence, hlc_upper_bound_ms, self.rows_written, writes, metadata)
-        self._memtables.active.segment.append(batch)
-        self._memtables.add_batch(batch)
+        assert self._log is not None
+        self._memtables.add_batch(batch, self._log.append(batch, self._memtables.flushed_sequence))
 
     def freeze(self) -> None:
         """Start flushing everything that has been committed so far. Runs on the commit thread."""
@@ -160,20 +176,7 @@ class Committer(Connection):
         if self._deferred:
             self._append(self._deferred, {})
         self._memtables.wait_for_flush()
-        self._start_flush(self._memtables.freeze(self._wait_for_new_segment()))
-
-    def _wait_for_new_segment(self) -> Segment:
-        """Create a segment. If no file descriptor is free, commits wait until there is one."""
-        while True:
-            try:
-                return self._new_segment()
-            except StorageError as error:
-                if getattr(error.__cause__, "errno", None) not in (errno.EMFILE, errno.ENFILE):
-                    raise
-            time.sleep(limits.storage.OPEN_RETRY_MS / 1000)
-
-    def _new_segment(self) -> Segment:
-        return Segment(self._directory, self._incarnation, self._commit_sequence)
+        self._start_flush(self._memtables.freeze())
 
 
 class _LazyRows(Mapping[RowKey, Row]):

@@ -11,12 +11,10 @@ then calls `done` and either `set_result` or `set_exception` in the event loop.
 """
 
 import asyncio
-import os
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from struct import unpack
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 import aiosqlite
 import apsw
@@ -37,9 +35,7 @@ from dynakv.errors import StorageError
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import flush, pages, queries, rows, scan, vacuum
 from dynakv.storage.sqlite.memtable import Memtable, Memtables
-
-_FRAME_BYTES: Final = pages.PAGE_BYTES + 24  # a WAL frame is a page with a header
-_WAL_INDEX_VERSION: Final = 3007000  # https://sqlite.org/walformat.html, section 2.1
+from dynakv.storage.sqlite.wal_check import FRAME_BYTES, WalIndex, restart_wal
 
 T = TypeVar("T")
 
@@ -175,8 +171,8 @@ class Writer(Connection):
         super().__init__(partial(_connect_writer, database))
         self._memtables = memtables
         self._on_failure = on_failure
-        self._wal_index_path = Path(f"{database}-shm")
-        self._wal_index = -1
+        self._database = database
+        self._wal_index: WalIndex | None = None
         self._frames_at_checkpoint = 0  # size of the WAL in pages after the last checkpoint
         # True while a flush runs, and permanently after one has failed. Nothing is written after a
         # failure.
@@ -189,17 +185,8 @@ class Writer(Connection):
         self._closing = False
 
     def begin(self) -> None:
-        """Open SQLite's WAL index (the -shm file), from which the writer reads the size of the WAL.
-
-        SQLite must already have created the file. Raises OSError or StorageError.
-        """
-        self._wal_index = os.open(self._wal_index_path, os.O_RDONLY)
-        (version,) = unpack("=I", os.pread(self._wal_index, 4, 0))
-        if version != _WAL_INDEX_VERSION:
-            raise StorageError(
-                f"SQLite {apsw.sqlite_lib_version()} writes WAL index version {version}, but "
-                f"DynaKV supports only version {_WAL_INDEX_VERSION}"
-            )
+        """Open the WAL index, once the connection has been used. Raises OSError or StorageError."""
+        self._wal_index = WalIndex(self._database)
 
     def flush_soon(self, memtable: Memtable) -> None:
         """Schedule the flush of a frozen memtable into the database. Safe to call on any thread."""
@@ -211,20 +198,18 @@ class Writer(Connection):
         if self._flush_incomplete:
             return
         self._flush_incomplete = True  # stays set if anything below raises
+        last = memtable.last_batch
+        assert last is not None  # the committer never freezes an empty memtable
         succeeded = False
         try:
-            if memtable.last_batch is not None:
-                for _ in flush.write_to_database(
-                    self._sqlite, memtable.rows, memtable.metadata, memtable.last_batch
-                ):
-                    if self._is_checkpoint_due():
-                        self._checkpoint()
-            memtable.segment.discard()
+            for _ in flush.write_to_database(self._sqlite, memtable.rows, memtable.metadata, last):
+                if self._is_checkpoint_due():
+                    self._checkpoint()
             succeeded = True
         finally:
             if not succeeded:
                 self._memtables.fail()
-        self._memtables.finish_flush()
+        self._memtables.finish_flush(last.sequence)
         self._flush_incomplete = False
         if vacuum.is_needed(self._sqlite, disk_almost_full=self.disk_almost_full):
             self._loop.call_soon_threadsafe(self._schedule_vacuum)
@@ -292,26 +277,21 @@ class Writer(Connection):
         method waits for them and truncates the file. It does not wait while a long read, such as a
         snapshot, is running.
         """
-        execute = self._sqlite.execute
-        if (
-            self.long_read_running
-            or self.wal_frames() * _FRAME_BYTES < limits.storage.WAL_BYTES_MAX
-        ):
-            _, frames, _ = execute("PRAGMA wal_checkpoint(PASSIVE)").get
+        assert self._wal_index is not None
+        self._wal_index.sync()  # so that `check_wal` notices the loss of any checkpointed frame
+        connection = self._sqlite
+        if self.long_read_running or self.wal_frames() * FRAME_BYTES < limits.storage.WAL_BYTES_MAX:
+            connection.pragma("wal_checkpoint", "PASSIVE")
         else:
-            self._sqlite.set_busy_timeout(limits.storage.WAL_RESTART_WAIT_MS)
-            _, frames, _ = execute("PRAGMA wal_checkpoint(TRUNCATE)").get
-            self._sqlite.set_busy_timeout(limits.storage.BUSY_TIMEOUT_MS)
-        self._frames_at_checkpoint = frames
+            connection.set_busy_timeout(limits.storage.WAL_RESTART_WAIT_MS)
+            restart_wal(connection)
+            connection.set_busy_timeout(limits.storage.BUSY_TIMEOUT_MS)
+        self._frames_at_checkpoint = self.wal_frames()
 
     def wal_frames(self) -> int:
-        """Return the number of pages in the WAL (the field `mxFrame` of the WAL index).
-
-        The number is read from the shared-memory file. SQLite itself reports it only as the result
-        of a checkpoint, and the size of the WAL file is meaningless once the file is being reused.
-        """
-        (frames,) = unpack("=I", os.pread(self._wal_index, 4, 16))
-        return int(frames)
+        """Return the number of pages in the WAL."""
+        assert self._wal_index is not None
+        return self._wal_index.frames()
 
     async def finish(self, *, checkpoint: bool) -> None:
         """Close the connection. Raises apsw.Error.
@@ -325,23 +305,23 @@ class Writer(Connection):
         try:
             if checkpoint and not self._flush_incomplete:
                 await self.run(partial(node_metadata.set_log_in_use, in_use=False))
-                await self.run(_truncate_wal)
+                await self.run(_checkpoint_for_close)
         finally:
             try:
                 await self.close()
             finally:
                 # This must come last, because closing any descriptor of a file releases SQLite's
                 # POSIX locks on that file.
-                if self._wal_index >= 0:
-                    os.close(self._wal_index)
-                    self._wal_index = -1
+                if self._wal_index is not None:
+                    self._wal_index.close()
+                    self._wal_index = None
 
     def _is_checkpoint_due(self) -> bool:
         """Return True if the WAL has grown by `CHECKPOINT_BYTES` since the last checkpoint."""
         frames = self.wal_frames()
         if frames < self._frames_at_checkpoint:
             self._frames_at_checkpoint = 0  # SQLite has restarted the WAL
-        growth_bytes = (frames - self._frames_at_checkpoint) * _FRAME_BYTES
+        growth_bytes = (frames - self._frames_at_checkpoint) * FRAME_BYTES
         return growth_bytes >= limits.storage.CHECKPOINT_BYTES
 
     def _on_flush_done(self, outcome: BaseException | None) -> None:
@@ -352,6 +332,8 @@ class Writer(Connection):
 def _connect_writer(database: Path) -> apsw.Connection:
     connection = pages.connect(database, "write")
     try:
+        # After a failure, closing must leave the database and its WAL as they are.
+        connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         connection.pragma("journal_mode", "WAL")
         connection.pragma("wal_autocheckpoint", 0)
     except BaseException:
@@ -365,5 +347,7 @@ def connect_reader(database: Path) -> apsw.Connection:
     return pages.connect(database, "read")
 
 
-def _truncate_wal(connection: apsw.Connection) -> None:
-    connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+def _checkpoint_for_close(connection: apsw.Connection) -> None:
+    """Checkpoint explicitly, which reports errors, and let SQLite delete the WAL when it closes."""
+    connection.pragma("wal_checkpoint", "FULL")
+    connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 0)

@@ -2,8 +2,8 @@
 
     lock              locked with flock by the process that uses the directory; contains its PID
     dynakv.db         the database; SQLite adds -wal and -shm files while it is open
-    commitlog-*.log   the commit log (`commit_log.py`); it exists while the node runs and
-                      after a crash, and a copy of the directory is incomplete without it
+    commitlog.db      the commit log (`commit_log.py`), also with -wal and -shm files; unless the
+                      node was shut down cleanly, the database is incomplete without it
     snapshots/        snapshots (`storage/snapshot/`), unless they are configured to go elsewhere
     recovery-*        the cluster metadata from an unsafe recovery (`storage/unsafe_recovery.py`),
                       which the operator copies to the other surviving nodes
@@ -22,9 +22,11 @@ from typing import Final
 
 import apsw
 
-from dynakv.errors import StorageError
+from dynakv.errors import CorruptionError, StorageError
+from dynakv.storage.sqlite import pages
 
 DATABASE: Final = "dynakv.db"
+COMMIT_LOG: Final = "commitlog.db"
 LOCK: Final = "lock"
 SNAPSHOTS: Final = "snapshots"
 _UNFINISHED: Final = "dynakv.db.unfinished"
@@ -78,6 +80,11 @@ class Directory:
     def release(self) -> None:
         """Release the lock, so that another process can use the directory."""
         os.close(self._lock)
+
+
+def database_files(database: Path) -> list[Path]:
+    """Return the paths of an SQLite database, its WAL and its WAL index, which need not exist."""
+    return [Path(f"{database}{suffix}") for suffix in ("", "-wal", "-shm")]
 
 
 def is_new(path: Path) -> bool:
@@ -172,11 +179,10 @@ def _check_contents(path: Path, names: list[str], *, create: bool, for_restore: 
             f"data directory {path} contains no {DATABASE} because a restore was interrupted. Run "
             "`dynakv restore` again"
         )
-    sqlite_files = (f"{DATABASE}-wal", f"{DATABASE}-shm")
-    database_files = [n for n in unexpected if n in sqlite_files or n.startswith("commitlog-")]
-    if database_files and not for_restore:
-        raise StorageError(
-            f"data directory {path} contains {database_files[0]} but no {DATABASE}. If the "
+    remains = [name for name in unexpected if name.startswith((f"{DATABASE}-", COMMIT_LOG))]
+    if remains and not for_restore:
+        raise CorruptionError(
+            f"data directory {path} contains {remains[0]} but no {DATABASE}. If the "
             "database was moved, move it back"
         )
     if unexpected == [SNAPSHOTS] and not for_restore:
@@ -185,7 +191,7 @@ def _check_contents(path: Path, names: list[str], *, create: bool, for_restore: 
             f"with `dynakv restore`, or move {SNAPSHOTS} elsewhere to start with an empty database"
         )
     if for_restore:
-        known = (SNAPSHOTS, *database_files)
+        known = (SNAPSHOTS, *remains)
         unexpected = [n for n in unexpected if n not in known and not n.startswith(REPLACED_PREFIX)]
     if unexpected:
         raise StorageError(
@@ -220,6 +226,21 @@ def sync(path: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def storage_error(database: Path, error: BaseException) -> StorageError:
+    """Wrap an exception in a StorageError, or a CorruptionError, that names the database file."""
+    if isinstance(error, StorageError):
+        return error
+    if pages.is_corruption(error):
+        failure: StorageError = CorruptionError(f"database {database} is corrupt: {error}")
+    else:
+        codes = apsw.mapping_result_codes | apsw.mapping_extended_result_codes
+        code = codes.get(getattr(error, "extendedresult", -1), type(error).__name__)
+        advice = format_advice(error)
+        failure = StorageError(f"database {database} failed: {error} ({code}){advice}")
+    failure.__cause__ = error
+    return failure
 
 
 def format_advice(error: BaseException) -> str:

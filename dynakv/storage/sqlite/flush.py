@@ -3,13 +3,13 @@
 A flush writes only the newest version of each row, many rows per SQLite transaction. Its last
 transaction records in the table `node_state` the commit up to which the database is complete. Until
 then the database may contain some newer rows, which is harmless because replaying the log produces
-the same rows. A log segment is deleted only after that last transaction. The database and the log
-together therefore always contain every commit, and a log that starts after the database's last
-commit proves that the database has lost data.
+the same rows. Batches are deleted from the log only after that last transaction. The database and
+the log together therefore always contain every commit, and a log that starts after the database's
+last commit proves that the database has lost data.
 
-Only the last transaction of a flush is synced, which also syncs the earlier ones in SQLite's WAL. A
-crash before that may undo any of them. Syncing every transaction put more load on a busy disk than
-the commits themselves.
+Every transaction is synced, although durability needs that only for the last one. A power failure
+could otherwise leave holes in several transactions, which `wal_check.py` could not distinguish from
+damage.
 """
 
 from collections import defaultdict
@@ -20,12 +20,12 @@ import apsw
 
 from dynakv import limits
 from dynakv.core.record import Record, RowKey
-from dynakv.errors import StorageError
+from dynakv.errors import CorruptionError, StorageError
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import commit_log, rows
 from dynakv.storage.sqlite.commit_log import Batch
-from dynakv.storage.sqlite.directory import DATABASE, sync
-from dynakv.storage.sqlite.schema import checkpoint
+from dynakv.storage.sqlite.directory import DATABASE
+from dynakv.storage.sqlite.wal_check import restart_wal
 
 
 def write_to_database(
@@ -41,14 +41,13 @@ def write_to_database(
     can checkpoint. Raises apsw.Error.
     """
     execute = connection.execute
-    execute("PRAGMA synchronous = NORMAL")  # sync at checkpoints only, not at commits
-    for chunk in _chunks(writes):
-        execute("BEGIN IMMEDIATE")
-        rows.store(connection, chunk)
-        execute("COMMIT")
-        yield
-    execute("PRAGMA synchronous = FULL")
     execute("BEGIN IMMEDIATE")
+    for number, chunk in enumerate(_chunks(writes)):
+        if number:  # the last chunk shares its transaction with the metadata, to save a sync
+            execute("COMMIT")
+            yield
+            execute("BEGIN IMMEDIATE")
+        rows.store(connection, chunk)
     node_metadata.write_metadata(connection, metadata)
     state = node_metadata.NodeState(
         last_batch.sequence, last_batch.hlc_upper_bound_ms, last_batch.rows_written
@@ -58,47 +57,73 @@ def write_to_database(
     yield
 
 
-def replay(connection: apsw.Connection, directory: Path) -> None:
-    """Apply the commit log to the database, then delete the log.
+def read_unflushed_batches(connection: apsw.Connection, directory: Path) -> list[Batch]:
+    """Return the commits that are in the commit log but not in the database, oldest first.
+
+    After a clean shutdown the database is complete, so a missing or corrupt log is then ignored.
 
     Raises:
-        StorageError: The log is missing or corrupt, or the database has lost commits.
-        apsw.Error, OSError: The disk failed.
+        CorruptionError: Commits may have been lost, or the log belongs to another database.
+        StorageError, apsw.Error: The disk failed.
     """
-    database = directory / DATABASE
     incarnation = node_metadata.read_identity(connection).incarnation
     commit_sequence = node_metadata.read_node_state(connection).commit_sequence
-    paths = commit_log.list_segments(directory)
-    if node_metadata.is_log_in_use(connection) and not paths:
-        raise StorageError(
-            f"data directory {directory} is missing its commit log (commitlog-*.log), which "
-            "contains writes that are not in the database yet. If the log files were moved, move "
-            "them back"
+    in_use = node_metadata.is_log_in_use(connection)
+    try:
+        log = commit_log.read_log(directory)
+    except CorruptionError:
+        if in_use:
+            raise
+        return []
+    if log.identity.incarnation != incarnation:
+        reason = (
+            f"the commit log belongs to incarnation {log.identity.incarnation:016x}, but the "
+            f"database to {incarnation:016x}"
         )
-    batches = commit_log.read_batches(directory, incarnation)
-    base = commit_log.read_base_sequence(directory, incarnation)
-    if base is not None and base > commit_sequence:
-        raise StorageError(
-            f"data directory {directory} is corrupt: the database ends at commit "
-            f"{commit_sequence}, but the commit log starts after commit {base}. Acknowledged "
-            "writes have been lost"
+    elif log.base.sequence > commit_sequence:
+        reason = (
+            f"the database ends at commit {commit_sequence}, but the commit log starts after "
+            f"commit {log.base.sequence}"
         )
-    batches = [batch for batch in batches if batch.sequence > commit_sequence]
+    elif in_use and log.last.sequence < commit_sequence:
+        reason = (
+            f"the commit log ends at commit {log.last.sequence}, but the database already contains "
+            f"commit {commit_sequence}"
+        )
+    else:
+        return [batch for batch in log.batches if batch.sequence > commit_sequence]
+    raise CorruptionError(f"data directory {directory} is corrupt: {reason}")
+
+
+def replay(connection: apsw.Connection, directory: Path) -> None:
+    """Apply the commit log to the database, which then no longer depends on the log.
+
+    The caller must have checked the database's WAL before it opened `connection` (`wal_check.py`).
+    Nothing is written unless the log is intact and matches the database.
+
+    Raises:
+        CorruptionError: Commits may have been lost, or the log belongs to another database.
+        StorageError, apsw.Error: The disk failed, or another process is using the database.
+    """
+    batches = read_unflushed_batches(connection, directory)
+    # A sync of the WAL may have failed in an earlier run. The affected pages can still be read from
+    # the page cache, but a power failure would lose them. The checkpoint writes them again.
+    checkpoint(connection, directory)
     if batches:
         for _ in write_to_database(connection, *commit_log.merge_batches(batches), batches[-1]):
-            checkpoint(connection, database)  # keep the WAL short: the disk may be almost full
-    if paths:
-        # A sync of the WAL may have failed in an earlier run. The affected pages can still be read
-        # from the page cache, but a power failure would lose them. Write them again before deleting
-        # the log, which is the only copy that is known to be durable.
-        checkpoint(connection, database)
+            checkpoint(connection, directory)  # keep the WAL short: the disk may be almost full
     node_metadata.set_log_in_use(connection, in_use=False)
-    for path in paths:
-        path.unlink()
-    # The deletion must be durable. If an old segment reappeared next to a new one, its torn end
-    # would be reported as corruption.
-    if paths:
-        sync(directory)
+
+
+def checkpoint(connection: apsw.Connection, directory: Path) -> None:
+    """Copy the whole WAL into the database of a data directory, and restart the WAL.
+
+    Raises:
+        StorageError: Another process is using the database.
+        apsw.Error: The disk failed.
+    """
+    if not restart_wal(connection):
+        raise StorageError(f"database {directory / DATABASE} is in use by another process")
 
 
 def _chunks(writes: Mapping[RowKey, Record | None]) -> Iterator[dict[RowKey, Record | None]]:

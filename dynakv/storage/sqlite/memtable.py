@@ -27,7 +27,7 @@ from dynakv.core.store.cache import ENTRY_OVERHEAD_BYTES
 from dynakv.core.store.memory_budget import DEFAULT_SHARES
 from dynakv.core.store.operations import ScanRecords
 from dynakv.errors import StorageError
-from dynakv.storage.sqlite.commit_log import Batch, Segment
+from dynakv.storage.sqlite.commit_log import Batch
 
 RowMap = dict[RowKey, Record | None]  # None marks a deleted row
 _key_of: Final = itemgetter(2)
@@ -40,16 +40,16 @@ _TRANSACTION_BYTES = (
 
 
 class Memtable:
-    """The rows and metadata changes of all transactions in one commit log segment."""
+    """The rows and metadata changes of a run of consecutive transactions."""
 
-    __slots__ = ("last_batch", "memory_bytes", "metadata", "rows", "segment")
+    __slots__ = ("last_batch", "log_bytes", "memory_bytes", "metadata", "rows")
 
-    def __init__(self, segment: Segment) -> None:
-        """Create an empty memtable for a new segment."""
-        self.segment = segment
+    def __init__(self) -> None:
+        """Create an empty memtable."""
         self.rows: RowMap = {}
         self.metadata: dict[str, bytes | None] = {}
         self.last_batch: Batch | None = None
+        self.log_bytes = 0  # the size of these transactions in the commit log
         self.memory_bytes = 0  # an upper bound on the memory of `rows`
 
     def add_rows(self, writes: RowMap) -> None:
@@ -110,13 +110,15 @@ class Memtables:
         "_flushing_bytes",
         "_idle",
         "_key_orders",
+        "flushed_sequence",
         "row_maps",
     )
 
     def __init__(self, bytes_max: int = DEFAULT_SHARES.memtables_bytes) -> None:
-        """Create an empty set of memtables. `begin` must be called before it is used."""
-        self._active: Memtable
-        self.row_maps: tuple[RowMap, RowMap, RowMap] = ({}, {}, {})
+        """Create an empty set of memtables."""
+        self._active = Memtable()
+        self.row_maps: tuple[RowMap, RowMap, RowMap] = (self._active.rows, {}, {})
+        self.flushed_sequence = 0  # the last commit of the newest flush; 0 before the first
         self._idle = threading.Event()  # set while no flush is running
         self._idle.set()
         self._failed = False
@@ -124,11 +126,6 @@ class Memtables:
         self._flushing_bytes = self._flushed_bytes = 0
         # By the `id` of an unflushed memtable's rows and by keyspace. The reader threads add items.
         self._key_orders: dict[tuple[int, int], _KeyOrder] = {}
-
-    def begin(self, segment: Segment) -> None:
-        """Create the first active memtable, for this commit log segment."""
-        self._active = Memtable(segment)
-        self.row_maps = (self._active.rows, *self.row_maps[1:])
 
     @property
     def active(self) -> Memtable:
@@ -151,7 +148,7 @@ class Memtables:
         return (
             len(active.rows) >= limits.storage.MEMTABLE_ROWS_MAX
             or active.memory_bytes + _TRANSACTION_BYTES > self._each_bytes_max
-            or active.segment.size >= log_bytes_max
+            or active.log_bytes >= log_bytes_max
         )
 
     def lookup(self, row_keys: Iterable[RowKey]) -> tuple[dict[RowKey, Row], list[RowKey]]:
@@ -174,12 +171,13 @@ class Memtables:
                 missing.append(row_key)
         return found, missing
 
-    def add_batch(self, batch: Batch) -> None:
-        """Add a transaction that is durable in the commit log to the active memtable."""
+    def add_batch(self, batch: Batch, log_bytes: int) -> None:
+        """Add a transaction that takes `log_bytes` in the commit log to the active memtable."""
         active = self._active
         active.add_rows(batch.writes)
         active.metadata.update(batch.metadata)
         active.last_batch = batch
+        active.log_bytes += log_bytes
 
     def wait_for_flush(self) -> None:
         """Block until no flush is running. Raises StorageError if a flush has failed."""
@@ -187,17 +185,18 @@ class Memtables:
         if self._failed:
             raise StorageError("flushing the memtable into the database failed")
 
-    def freeze(self, segment: Segment) -> Memtable:
-        """Start a new active memtable for `segment`, and return the previous one for flushing."""
+    def freeze(self) -> Memtable:
+        """Start a new active memtable, and return the previous one for flushing."""
         frozen = self._active
         self._idle.clear()
         self._flushing_bytes = frozen.memory_bytes
-        self._active = Memtable(segment)
+        self._active = Memtable()
         self.row_maps = (self._active.rows, frozen.rows, self.row_maps[2])
         return frozen
 
-    def finish_flush(self) -> None:
-        """Record that the flushing memtable is now durable in the database."""
+    def finish_flush(self, sequence: int) -> None:
+        """Record that the flushing memtable, which ends at commit `sequence`, is now durable."""
+        self.flushed_sequence = sequence
         active, flushing, _ = self.row_maps
         size_bytes, self._flushing_bytes = self._flushing_bytes, 0
         if size_bytes > self._each_bytes_max:  # an oversized transaction is not kept as a cache

@@ -56,6 +56,7 @@ def connect(path: Path, access: Access) -> apsw.Connection:
             # By default, this build of SQLite overwrites every page that it frees.
             connection.pragma("secure_delete", "OFF")
     except BaseException:
+        connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)  # leave damaged files unchanged
         connection.close()
         raise
     return connection

@@ -51,7 +51,9 @@ from dynakv.storage.sqlite import flush, identity, pages, schema
 from dynakv.storage.sqlite.committer import Committer
 from dynakv.storage.sqlite.connection import Connection, Reader, Writer
 from dynakv.storage.sqlite.directory import Directory
+from dynakv.storage.sqlite.file_watch import FileWatch
 from dynakv.storage.sqlite.memtable import Memtables
+from dynakv.storage.sqlite.wal_check import check_wal
 
 T = TypeVar("T")
 Callback = Callable[[T | StorageError], None]
@@ -84,6 +86,9 @@ class Store:
         self._closed: StorageError | None = None
         self._disk_space = DiskSpace()
         self._disk_space_expiry_s = float("-inf")
+        self._log_files = FileWatch(directory.path / directories.COMMIT_LOG)
+        self._database_files = FileWatch(directory.database)
+        self._file_timer = self._loop.call_soon(self._watch_files)
 
     @classmethod
     async def open(
@@ -104,8 +109,8 @@ class Store:
             layout: The encoded initial cluster metadata from the configuration. It is stored in a
                 new directory, and checked against an existing one (`identity.py`).
             create: Initialize a missing or empty directory, instead of rejecting it.
-            log_bytes_max: The size limit of a commit log segment, which its last transaction may
-                exceed. There are at most two segments. The limit is lowered on small disks.
+            log_bytes_max: The size in the commit log at which a memtable is flushed. The log holds
+                about twice as much. The limit is lowered on small disks.
             memory: The memory limits of the memtables and of SQLite's page caches.
 
         Raises:
@@ -147,22 +152,24 @@ class Store:
         readers = [Reader(database, memtables) for _ in range(limits.storage.READERS)]
         try:
             with _as_storage_error(database):
+                await asyncio.to_thread(check_wal, database)
                 await writer
                 load = partial(_load, directory=directory, node_id=node_id, configured=configured)
                 persisted, rows_written = await writer.run(load)
                 writer.begin()
                 await committer
-                committer.begin(persisted, rows_written)
+                await committer.run(lambda _: committer.begin(persisted, rows_written))
                 await writer.run(partial(_mark_log_in_use, database=database))
                 for reader in readers:
                     await reader
                 await _divide_page_caches(memory.page_caches_bytes, writer, [committer, *readers])
+                store = cls(directory, persisted)
         except BaseException:
-            for connection in (committer, *readers):
-                await connection.close()
+            await committer.finish(clean=False)
+            for reader in readers:
+                await reader.close()
             await writer.finish(checkpoint=False)
             raise
-        store = cls(directory, persisted)
         store._writer, store._committer, store._memtables = writer, committer, memtables
         store._readers, store._pending_reads = readers, [0] * limits.storage.READERS
         return store
@@ -338,7 +345,7 @@ class Store:
     def fail(self, error: BaseException) -> StorageError:
         """Stop the store permanently, and return the error that all requests now fail with."""
         if self.failure is None:
-            self.failure = _storage_error(self._directory.database, error)
+            self.failure = directories.storage_error(self._directory.database, error)
         return self.failure
 
     async def close(self) -> None:
@@ -355,20 +362,35 @@ class Store:
             with _as_storage_error(database):
                 if self.failure is None:
                     await self.flush()
-                await self._committer.close()
-                if self.failure is not None:
-                    # SQLite checkpoints when the last connection closes, unless that connection is
-                    # read-only. Closing the writer first prevents that write.
-                    await self._writer.finish(checkpoint=False)
-                for reader in self._readers:
-                    await reader.close()
-                if self.failure is None:
-                    await self._writer.finish(checkpoint=True)
-                    self._memtables.active.segment.discard()
-                else:
-                    self._memtables.active.segment.close()
+                self._file_timer.cancel()
+                self._check_files(self._log_files, self._database_files)
+                await self._close_connections()
         finally:
             self._directory.release()
+
+    async def _close_connections(self) -> None:
+        try:
+            await self._committer.finish(clean=self.failure is None)
+        except StorageError as error:
+            self.fail(error)
+            raise
+        finally:
+            for reader in self._readers:
+                await reader.close()
+            await self._writer.finish(checkpoint=self.failure is None)
+
+    def _watch_files(self) -> None:
+        self._check_files(self._log_files, self._database_files)
+        interval_s = limits.storage.FILE_CHECK_MS / 1000
+        self._file_timer = self._loop.call_later(interval_s, self._watch_files)
+
+    def _check_files(self, *watches: FileWatch) -> None:
+        """Stop the store if one of these files was removed or replaced."""
+        try:
+            for watch in watches:
+                watch.check()
+        except (CorruptionError, OSError) as error:
+            self.fail(error)
 
     def _on_commit_done(
         self,
@@ -378,6 +400,9 @@ class Store:
         if isinstance(outcome, BaseException):
             callback(self.fail(outcome))
             return
+        # The check must follow the sync. On the commit thread, each of its system calls would have
+        # to wait for the GIL again.
+        self._check_files(self._log_files)
         results, self.commit_sequence = outcome
         callback(self._result_or_failure(results))
 
@@ -413,7 +438,7 @@ def _mark_log_in_use(connection: apsw.Connection, database: Path) -> None:
     The mark is checkpointed into the main file, because an operator may copy only that file.
     """
     node_metadata.set_log_in_use(connection, in_use=True)
-    schema.checkpoint(connection, database)
+    flush.checkpoint(connection, database.parent)
 
 
 async def _divide_page_caches(total_bytes: int, writer: Writer, readers: list[Connection]) -> None:
@@ -441,19 +466,4 @@ def _as_storage_error(database: Path) -> Iterator[None]:
     try:
         yield
     except (OSError, apsw.Error) as error:
-        raise _storage_error(database, error) from error
-
-
-def _storage_error(database: Path, error: BaseException) -> StorageError:
-    """Wrap an exception in a StorageError, or a CorruptionError, that names the database file."""
-    if isinstance(error, StorageError):
-        return error
-    if pages.is_corruption(error):
-        failure: StorageError = CorruptionError(f"database {database} is corrupt: {error}")
-    else:
-        codes = apsw.mapping_result_codes | apsw.mapping_extended_result_codes
-        code = codes.get(getattr(error, "extendedresult", -1), type(error).__name__)
-        advice = directories.format_advice(error)
-        failure = StorageError(f"database {database} failed: {error} ({code}){advice}")
-    failure.__cause__ = error
-    return failure
+        raise directories.storage_error(database, error) from error

@@ -166,7 +166,8 @@ def test_the_old_database_is_kept_with_its_log_unless_discarded(tmp_path: Path) 
 
 def test_a_directory_with_snapshots_but_no_database_requires_a_restore(tmp_path: Path) -> None:
     source = create_snapshot(tmp_path / "d")
-    (tmp_path / "d" / "dynakv.db").unlink()
+    for name in ("dynakv.db", "commitlog.db"):
+        (tmp_path / "d" / name).unlink()
     with pytest.raises(StorageError, match="Restore a snapshot with `dynakv restore`"):
         with_store(tmp_path / "d", _no_op)
     restore(tmp_path / "d", source)
@@ -199,7 +200,7 @@ def test_a_restore_that_is_killed_at_any_rename_can_be_repeated(
 
     with_store(tmp_path / "d", under_load)
     files = {path.name for path in crashed.iterdir() if path.is_file()} - {"lock"}
-    assert len(files) == 4, files  # the database, its -wal and -shm files, and a log segment
+    assert len(files) == 6, files  # two databases, each with its -wal and -shm files
     rename = Path.rename
 
     for renames in range(len(files) + 1):

@@ -2,7 +2,6 @@
 
 import asyncio
 import errno
-import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -15,7 +14,7 @@ from dynakv.storage import node_metadata
 from dynakv.storage.snapshot.detached import run_detached
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
-from dynakv.storage.sqlite import pages, schema
+from dynakv.storage.sqlite import flush, pages, schema
 from dynakv.storage.sqlite.store import Store
 from tests.storage.snapshot.test_service import Mount, wait_for_snapshot
 from tests.storage.sqlite.test_identity import layout_of
@@ -144,14 +143,14 @@ def test_a_snapshot_of_a_failed_store_fails(
 ) -> None:
     """The database of a failed store lacks acknowledged writes that are only in the commit log."""
 
-    def fails(_: int) -> None:
+    def fails(*_: object) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
     async def scenario(store: Store) -> None:
         await store.commit([puts(10, 10)])
         snapshots = SnapshotService(store)
         with monkeypatch.context() as patched:
-            patched.setattr(os, "fdatasync", fails)
+            patched.setattr(flush, "write_to_database", fails)
             snapshots.begin("one")
             status = await wait_for_snapshot(snapshots)
         assert (status.state, status.error) == (

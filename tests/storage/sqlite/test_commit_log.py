@@ -1,20 +1,23 @@
-"""Tests of the commit log's file format: round trips, torn writes and corruption."""
+"""Tests of the commit log: round trips, trimming, the copy of the identity, and corruption."""
 
+import shutil
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
-from xxhash import xxh3_64_intdigest
+from msgspec.structs import replace
 
+from dynakv import limits
 from dynakv.core.record import make_expiry_record, make_record
-from dynakv.errors import StorageError
-from dynakv.storage.sqlite import commit_log
-from dynakv.storage.sqlite.commit_log import Batch, Segment
-from dynakv.storage.sqlite.pages import PAGE_BYTES
+from dynakv.core.store import metadata
+from dynakv.errors import CorruptionError
+from dynakv.storage.sqlite import commit_log, pages
+from dynakv.storage.sqlite.commit_log import Batch, CommitLog, LogContents, LogIdentity, read_log
 
-INCARNATION = (1 << 64) - 3
 UINT64_MAX = (1 << 64) - 1
+IDENTITY = LogIdentity("n1", UINT64_MAX - 2, 3, b"layout")
+BASE = Batch(0, 1, 0, {}, {})
+TRIM_BYTES = 50_000
 BATCHES = [
     Batch(
         1,
@@ -32,170 +35,115 @@ BATCHES = [
 ]
 
 
-def write_segment(directory: Path, batches: list[Batch], base: int = 0) -> Path:
-    segment = Segment(directory, INCARNATION, base)
+def write_log(directory: Path, batches: list[Batch]) -> None:
+    """Write a log, and leave it as a killed process would."""
+    log = CommitLog(directory, IDENTITY, BASE, TRIM_BYTES)
     for batch in batches:
-        segment.append(batch)
-    assert segment.size == segment.path.stat().st_size
-    segment.close()
-    return segment.path
+        log.append(batch, 0)
+    log.close(clean=False)
 
 
-def read_error(directory: Path) -> str:
-    with pytest.raises(StorageError) as caught:
-        commit_log.read_batches(directory, INCARNATION)
-    return str(caught.value)
+def sized_batch(sequence: int, size: int) -> Batch:
+    record = make_record(b"l", bytes(size), 0, sequence, 1)
+    return Batch(sequence, 9, sequence, {(1, 0, b"l"): record}, {})
 
 
-def test_batches_round_trip_across_several_segments(tmp_path: Path) -> None:
-    write_segment(tmp_path, BATCHES[:2])
-    write_segment(tmp_path, BATCHES[2:], base=2)
-    assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES
-    assert commit_log.read_base_sequence(tmp_path, INCARNATION) == 0
-    assert [path.name for path in commit_log.list_segments(tmp_path)] == [
-        "commitlog-0000000000000000.log",
-        "commitlog-0000000000000002.log",
-    ]
+def test_batches_round_trip(tmp_path: Path) -> None:
+    write_log(tmp_path, BATCHES)
+    assert read_log(tmp_path) == LogContents(IDENTITY, BASE, BATCHES)
+    assert read_log(tmp_path).last == BATCHES[-1]
 
 
-def test_a_directory_without_a_log_has_no_batches(tmp_path: Path) -> None:
-    assert commit_log.read_batches(tmp_path, INCARNATION) == []
-    assert commit_log.read_base_sequence(tmp_path, INCARNATION) is None
+def test_a_new_log_replaces_the_old_one(tmp_path: Path) -> None:
+    write_log(tmp_path, BATCHES)
+    write_log(tmp_path, [])
+    assert read_log(tmp_path) == LogContents(IDENTITY, BASE, [])
+    assert read_log(tmp_path).last == BASE
 
 
-def test_a_log_truncated_at_any_byte_returns_all_complete_batches(tmp_path: Path) -> None:
-    sizes = [write_segment(tmp_path, BATCHES[:count]).stat().st_size for count in range(5)]
-    path = write_segment(tmp_path, BATCHES)
-    original = path.read_bytes()
-    for length in range(len(original) + 1):
-        path.write_bytes(original[:length])
-        count = max(sum(size <= length for size in sizes) - 1, 0)
-        assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES[:count], length
+def test_an_append_is_synced_to_the_wal(tmp_path: Path) -> None:
+    log = CommitLog(tmp_path, IDENTITY, BASE, TRIM_BYTES)
+    assert log._connection.pragma("journal_mode") == "wal"
+    assert log._connection.pragma("synchronous") == 2  # FULL
+    log.close(clean=True)
 
 
-@pytest.mark.parametrize("end", [BATCHES, BATCHES[:1]])
-def test_trailing_zeros_are_ignored(tmp_path: Path, end: list[Batch]) -> None:
-    path = write_segment(tmp_path, end)
-    with path.open("ab") as file:
-        file.write(bytes(5000))
-    assert commit_log.read_batches(tmp_path, INCARNATION) == end
+def test_reading_changes_neither_the_database_nor_the_wal(tmp_path: Path) -> None:
+    write_log(tmp_path, BATCHES)
+    files = [tmp_path / "commitlog.db", tmp_path / "commitlog.db-wal"]
+    before = [file.read_bytes() for file in files]
+    read_log(tmp_path)
+    assert [file.read_bytes() for file in files] == before
 
 
-def large_batch(sequence: int) -> Batch:
-    """Return a batch that spans several pages, none of which is all zeros."""
-    value = b"".join(b"%d," % n for n in range(4_000))
-    return Batch(
-        sequence, 9, sequence, {(1, 0, b"l"): make_record(b"l", value, 0, sequence, 1)}, {}
-    )
+def test_the_identity_keeps_the_newest_layout_after_a_clean_close(tmp_path: Path) -> None:
+    log = CommitLog(tmp_path, IDENTITY, BASE, TRIM_BYTES)
+    log.append(Batch(1, 5, 0, {}, {metadata.LAYOUT: b"newer"}), 0)
+    log.append(BATCHES[1], 0)
+    log.close(clean=True)
+    assert [path.name for path in tmp_path.iterdir()] == ["commitlog.db"]
+    assert read_log(tmp_path) == LogContents(replace(IDENTITY, layout=b"newer"), BATCHES[1], [])
 
 
-@pytest.mark.parametrize("unit_bytes", [PAGE_BYTES, 512])
-def test_a_last_batch_with_an_unwritten_sector_is_discarded(
-    tmp_path: Path, unit_bytes: int
+def test_only_flushed_batches_are_trimmed_and_the_files_stay_small(tmp_path: Path) -> None:
+    log = CommitLog(tmp_path, IDENTITY, BASE, TRIM_BYTES)
+    count = 4 * limits.storage.COMMIT_LOG_CHECKPOINT_BYTES // 100_000
+    batches = [sized_batch(n, 20_000 if n <= 20 else 100_000) for n in range(1, count + 1)]
+    for batch in batches:
+        log.append(batch, max(0, batch.sequence - 6))
+    log.close(clean=False)
+    assert read_log(tmp_path) == LogContents(IDENTITY, batches[-7], batches[-6:])
+    assert (tmp_path / "commitlog.db").stat().st_size < 1_000_000
+    wal_bytes = (tmp_path / "commitlog.db-wal").stat().st_size
+    assert wal_bytes < 1.5 * limits.storage.COMMIT_LOG_CHECKPOINT_BYTES
+
+
+@pytest.mark.parametrize("name", ["commitlog.db", "commitlog.db-wal"])
+def test_a_missing_or_emptied_file_is_corruption(tmp_path: Path, name: str) -> None:
+    for damage in (Path.unlink, lambda path: path.write_bytes(b"")):
+        write_log(tmp_path, BATCHES)
+        damage(tmp_path / name)
+        with pytest.raises(CorruptionError):
+            read_log(tmp_path)
+
+
+def test_no_flipped_bit_changes_the_contents_unnoticed(tmp_path: Path) -> None:
+    intact = tmp_path / "intact"
+    intact.mkdir()
+    write_log(intact, BATCHES)
+    detected = 0
+    for name in ("commitlog.db", "commitlog.db-wal"):
+        for offset in range(0, (intact / name).stat().st_size, 997):
+            damaged = shutil.copytree(intact, tmp_path / f"{name}-{offset}")
+            content = bytearray((intact / name).read_bytes())
+            content[offset] ^= 1 << offset % 8
+            (damaged / name).write_bytes(content)
+            try:
+                assert read_log(damaged) == LogContents(IDENTITY, BASE, BATCHES)
+            except CorruptionError:
+                detected += 1
+    assert detected > 20
+
+
+@pytest.mark.parametrize(
+    ("statement", "reason"),
+    [
+        ("DELETE FROM batches WHERE sequence = 2", "batch 3 follows batch 1"),
+        ("DELETE FROM batches", "its base is missing"),
+        ("UPDATE batches SET batch = zeroblob(20) WHERE sequence = 4", "batch 4 fails its"),
+        ("UPDATE batches SET sequence = sequence + 10", "batch 10 fails its checksum"),
+        ("UPDATE identity SET identity = zeroblob(20)", "identity fails its checksum"),
+        ("DELETE FROM identity", "identity fails its checksum"),
+    ],
+)
+def test_wrong_rows_in_intact_pages_are_corruption(
+    tmp_path: Path, statement: str, reason: str
 ) -> None:
-    start = write_segment(tmp_path, BATCHES).stat().st_size
-    path = write_segment(tmp_path, [*BATCHES, large_batch(5)])
-    original = path.read_bytes()
-    assert len(original) > 4 * PAGE_BYTES
-    for offset in range(start - start % unit_bytes, len(original), unit_bytes):
-        lost, end = max(offset, start), min(offset + unit_bytes, len(original))
-        path.write_bytes(original[:lost] + bytes(end - lost) + original[end:])
-        assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES, offset
-
-
-def test_a_zeroed_page_before_another_batch_is_corruption(tmp_path: Path) -> None:
-    start = write_segment(tmp_path, BATCHES).stat().st_size
-    path = write_segment(tmp_path, [*BATCHES, large_batch(5), large_batch(6)])
-    original = path.read_bytes()
-    for lost in (start, PAGE_BYTES):
-        end = (lost // PAGE_BYTES + 1) * PAGE_BYTES
-        path.write_bytes(original[:lost] + bytes(end - lost) + original[end:])
-        assert "batch 5 at byte" in read_error(tmp_path) or "of batch 5 at byte" in read_error(
-            tmp_path
-        )
-
-
-def test_a_flipped_bit_in_a_large_last_batch_is_corruption(tmp_path: Path) -> None:
-    path = write_segment(tmp_path, [*BATCHES, large_batch(5)])
-    content = bytearray(path.read_bytes())
-    content[-PAGE_BYTES] ^= 1
-    path.write_bytes(content)
-    assert "fails its checksum" in read_error(tmp_path)
-
-
-def test_every_flipped_bit_is_detected(tmp_path: Path) -> None:
-    path = write_segment(tmp_path, BATCHES)
-    original = path.read_bytes()
-    for offset in range(len(original)):
-        content = bytearray(original)
-        content[offset] ^= 1 << offset % 8
-        path.write_bytes(content)
-        with pytest.raises(StorageError):
-            commit_log.read_batches(tmp_path, INCARNATION)
-
-
-@settings(max_examples=60)
-@given(st.data())
-def test_a_zeroed_range_before_the_end_of_the_log_is_corruption(
-    tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
-) -> None:
-    directory = tmp_path_factory.mktemp("log")
-    path = write_segment(directory, BATCHES)
-    content = bytearray(path.read_bytes())
-    start = data.draw(st.integers(0, len(content) - 2))
-    end = data.draw(st.integers(start + 1, len(content) - 1))
-    if any(content[start:end]):
-        content[start:end] = bytes(end - start)  # simulates a lost disk block
-        path.write_bytes(content)
-        read_error(directory)
-
-
-def test_an_incomplete_batch_before_another_segment_is_corruption(tmp_path: Path) -> None:
-    start = write_segment(tmp_path, BATCHES[:1]).stat().st_size
-    path = write_segment(tmp_path, BATCHES[:2])
-    write_segment(tmp_path, BATCHES[2:], base=2)
-    path.write_bytes(path.read_bytes()[:-1])
-    assert read_error(tmp_path).startswith(
-        f"commit log {path} is corrupt: batch 2 at byte {start} is incomplete. Acknowledged"
-    )
-    path.write_bytes(b"")
-    assert "the segment header is incomplete" in read_error(tmp_path)
-
-
-def test_a_missing_segment_is_corruption(tmp_path: Path) -> None:
-    write_segment(tmp_path, BATCHES[:1])
-    last = write_segment(tmp_path, BATCHES[2:], base=2)
-    assert read_error(tmp_path).startswith(
-        f"commit log {last} is corrupt: it follows commit 2, but the previous segment"
-        " ends at commit 1"
-    )
-
-
-def test_a_last_segment_with_a_torn_header_is_empty(tmp_path: Path) -> None:
-    write_segment(tmp_path, BATCHES[:2])
-    (tmp_path / commit_log.segment_name(2)).write_bytes(b"DYNK")
-    assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES[:2]
-
-
-def test_a_log_of_another_directory_is_rejected(tmp_path: Path) -> None:
-    path = write_segment(tmp_path, BATCHES)
-    with pytest.raises(StorageError) as caught:
-        commit_log.read_batches(tmp_path, 7)
-    assert str(caught.value) == (
-        f"commit log {path} belongs to another data directory: incarnation fffffffffffffffd,"
-        " not 0000000000000007"
-    )
-
-
-def test_a_newer_format_is_rejected(tmp_path: Path) -> None:
-    path = write_segment(tmp_path, BATCHES)
-    content = bytearray(path.read_bytes())
-    head = commit_log._SEGMENT_HEADER.pack(b"DYNKLOG\n", 2, INCARNATION, 0)
-    content[:36] = head + xxh3_64_intdigest(head).to_bytes(8, "little")
-    path.write_bytes(content)
-    assert read_error(tmp_path) == (
-        f"commit log {path} has format 2, and this version of DynaKV reads up to format 1"
-    )
+    write_log(tmp_path, BATCHES)
+    with closing(pages.connect(tmp_path / "commitlog.db", "write")) as connection:
+        connection.execute(statement)
+    with pytest.raises(CorruptionError, match=reason):
+        read_log(tmp_path)
 
 
 def test_merging_batches_keeps_the_newest_rows_and_metadata() -> None:
@@ -203,20 +151,7 @@ def test_merging_batches_keeps_the_newest_rows_and_metadata() -> None:
         Batch(5, 9, 6, {(1, 0, b"z"): None}, {"entry": None}),
         Batch(6, 9, 7, {(1, 0, b"x"): make_record(b"x", b"v", 0, 9, 1)}, {"gone": b"2"}),
     ]
-    rows, metadata = commit_log.merge_batches(BATCHES + later)
+    rows, entries = commit_log.merge_batches(BATCHES + later)
     assert rows[1, 0, b"z"] is None
     assert rows[1, 0, b"x"] == make_record(b"x", b"v", 0, 9, 1)
-    assert metadata == {"entry": None, "gone": b"2"}
-
-
-def test_discarding_a_segment_deletes_its_file(tmp_path: Path) -> None:
-    segment = Segment(tmp_path, INCARNATION, 0)
-    segment.discard()
-    assert list(tmp_path.iterdir()) == []
-
-
-def test_a_failure_to_create_a_segment_reports_its_path(tmp_path: Path) -> None:
-    with pytest.raises(StorageError) as caught:
-        Segment(tmp_path / "none", INCARNATION, 0)
-    path = tmp_path / "none" / "commitlog-0000000000000000.log"
-    assert str(caught.value) == f"commit log {path} failed: No such file or directory"
+    assert entries == {"entry": None, "gone": b"2"}

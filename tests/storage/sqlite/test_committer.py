@@ -1,8 +1,6 @@
 """Tests that commits are logged before they are acknowledged, and flushed afterwards."""
 
 import asyncio
-import errno
-import os
 import random
 import shutil
 import tracemalloc
@@ -33,18 +31,20 @@ from dynakv.core.store.operations import (
     strip_values,
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
-from dynakv.errors import StorageError
+from dynakv.errors import CorruptionError
 from dynakv.storage.sqlite import commit_log, pages
 from dynakv.storage.sqlite.store import Store
+from dynakv.storage.sqlite.wal_check import FRAME_BYTES
 
 LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
-SMALL_SEGMENT_BYTES = 3_000  # a segment size in bytes at which most commits cause a flush
+DATABASES = ("dynakv.db", "commitlog.db")
+SMALL_LOG_BYTES = 3_000  # a memtable size in bytes at which most commits cause a flush
 
 
 def with_store(
     path: Path,
     scenario: Callable[[Store], Awaitable[None]],
-    log_bytes_max: int = SMALL_SEGMENT_BYTES,
+    log_bytes_max: int = SMALL_LOG_BYTES,
 ) -> None:
     async def run() -> None:
         store = await Store.open(path, "n1", LAYOUT, log_bytes_max=log_bytes_max)
@@ -147,9 +147,7 @@ def test_reads_scans_and_counts_see_unflushed_rows(tmp_path: Path, seed: int) ->
         )
         assert await read_one(store, CountRecords(1)) == CountRecordsResult(len(records), size)
 
-    with_store(
-        tmp_path, run, rng.choice([SMALL_SEGMENT_BYTES, limits.storage.COMMIT_LOG_BYTES_MAX])
-    )
+    with_store(tmp_path, run, rng.choice([SMALL_LOG_BYTES, limits.storage.COMMIT_LOG_BYTES_MAX]))
     with_store(tmp_path, run)
 
 
@@ -193,47 +191,55 @@ def test_a_torn_commit_is_discarded_and_the_next_run_continues_after_it(tmp_path
         assert store.commit_sequence == 2
 
     with_store(tmp_path / "node", scenario)
-    (log,) = commit_log.list_segments(tmp_path / "crashed")
-    log.write_bytes(log.read_bytes()[:-1])
+    log = tmp_path / "crashed" / "commitlog.db-wal"
+    log.write_bytes(log.read_bytes()[: 2 * FRAME_BYTES])
     with_store(tmp_path / "crashed", after)
     with_store(tmp_path / "crashed", lambda store: store.commit([put(b"d", 4)]))  # type: ignore[arg-type, return-value]
 
 
-def test_a_corrupt_log_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["commitlog.db-wal", "dynakv.db-wal"])
+@pytest.mark.parametrize("offset", [20, 100])
+def test_a_corrupt_wal_is_rejected_and_all_files_are_left_unchanged(
+    tmp_path: Path, name: str, offset: int
+) -> None:
     async def scenario(store: Store) -> None:
-        await store.commit([put(b"a", 1)])
-        await store.commit([put(b"b", 2)])
-        copy_as_crashed(tmp_path / "node", tmp_path / "crashed")
+        for time in (1, 2):
+            await store.commit([put(b"a", time)])
+            await store.flush()
+        copy_as_crashed(tmp_path / "node", crashed)
 
     async def nothing(store: Store) -> None:
         raise AssertionError
 
+    def read_files() -> list[bytes]:
+        return [(crashed / n).read_bytes() for db in DATABASES for n in (db, f"{db}-wal")]
+
+    crashed = tmp_path / "crashed"
     with_store(tmp_path / "node", scenario)
-    (log,) = commit_log.list_segments(tmp_path / "crashed")
-    content = bytearray(log.read_bytes())
-    content[60] ^= 1
-    log.write_bytes(content)
+    content = bytearray((crashed / name).read_bytes())
+    content[offset] ^= 1
+    (crashed / name).write_bytes(content)
+    before = read_files()
     for _ in range(2):
-        with pytest.raises(StorageError, match="is corrupt: "):
-            with_store(tmp_path / "crashed", nothing)
-        assert log.read_bytes() == content
+        with pytest.raises(CorruptionError, match=f"{name} is corrupt: "):
+            with_store(crashed, nothing)
+        assert read_files() == before
 
 
-def test_the_number_of_segments_is_bounded_and_a_clean_shutdown_deletes_them(
-    tmp_path: Path,
-) -> None:
+def test_the_log_is_trimmed_and_keeps_the_identity_after_a_clean_shutdown(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        for i in range(100):
+        for i in range(40):
             await store.commit([put(b"%d" % i, i + 1, bytes(1000))])
-            segments = commit_log.list_segments(tmp_path)
-            assert len(segments) <= 3  # a third one may be about to be deleted
         await store.flush()
-        (segment,) = commit_log.list_segments(tmp_path)
-        assert segment.stat().st_size < 100
-        assert int(segment.stem.partition("-")[2], 16) == store.commit_sequence == 100
+        log = commit_log.read_log(copy_as_crashed(tmp_path / "node", tmp_path / "crashed"))
+        assert log.last.sequence == 40
+        assert len(log.batches) <= 9
 
-    with_store(tmp_path, scenario)
-    assert commit_log.list_segments(tmp_path) == []
+    with_store(tmp_path / "node", scenario)
+    assert {path.name for path in (tmp_path / "node").iterdir()} == {*DATABASES, "lock"}
+    log = commit_log.read_log(tmp_path / "node")
+    assert (log.base.sequence, log.batches) == (40, [])
+    assert (log.identity.node_id, log.identity.starts, log.identity.layout) == ("n1", 1, LAYOUT)
 
 
 def deferred_put(value: bytes, index: int) -> RaftWrite:
@@ -282,9 +288,9 @@ def test_deferred_rows_are_visible_immediately_and_logged_with_the_next_commit(
 
 def test_large_values_are_not_deferred(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        await store.commit([deferred_put(bytes(SMALL_SEGMENT_BYTES // 2), 1)])
+        await store.commit([deferred_put(bytes(SMALL_LOG_BYTES // 2), 1)])
         assert store.commit_sequence == 0
-        await store.commit([deferred_put(bytes(SMALL_SEGMENT_BYTES // 2 + 1), 2)])
+        await store.commit([deferred_put(bytes(SMALL_LOG_BYTES // 2 + 1), 2)])
         assert store.commit_sequence == 1
 
     with_store(tmp_path, scenario)
@@ -352,28 +358,3 @@ def test_deferred_rows_are_logged_before_a_flush_and_limited_in_number(tmp_path:
         assert store.commit_sequence == 3
 
     with_store(tmp_path, scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
-
-
-def test_nothing_is_written_after_a_disk_error_while_switching_segments(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A queued commit would make the log inconsistent, and the node could not restart."""
-    sync = os.fdatasync
-
-    def fails_once(_: int) -> None:
-        monkeypatch.setattr(os, "fdatasync", sync)
-        raise OSError(errno.EIO, "Input/output error")
-
-    async def scenario(store: Store) -> None:
-        await store.commit([put(b"acknowledged", 1)])
-        monkeypatch.setattr(os, "fdatasync", fails_once)
-        store.flush_soon(lambda: None)
-        with pytest.raises(StorageError, match="Input/output error"):
-            await store.commit([put(b"behind", 2)])
-
-    async def check(store: Store) -> None:
-        found = await store.read(ReadRecords(1, [0, 0], [b"acknowledged", b"behind"]))
-        assert [row is not None for row in found.rows] == [True, False]
-
-    with_store(tmp_path, scenario)
-    with_store(tmp_path, check)

@@ -182,8 +182,7 @@ def test_write_error_stops_the_store(tmp_path: Path) -> None:
         await store.commit([put(b"confirmed", b"v")])
         with limit_file_size(1 << 20):
             failure = await storage_error_of(store.commit([puts(20, 100_000)]))
-        log = tmp_path / "commitlog-0000000000000000.log"
-        assert str(failure) == f"commit log {log} failed: File too large"
+        assert f"{tmp_path / 'commitlog.db'} failed" in str(failure)
         assert store.commit_sequence == 1
         assert await storage_error_of(store.commit([put(b"k", b"v")])) is failure
 

@@ -1,7 +1,7 @@
 """Tests that replaying the commit log gives the same state wherever a flush was interrupted."""
 
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
@@ -12,10 +12,10 @@ import pytest
 from dynakv import limits
 from dynakv.core.record import RowKey, make_record
 from dynakv.core.topology.layout import encode
-from dynakv.errors import StorageError
+from dynakv.errors import CorruptionError
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import commit_log, flush, pages, rows, schema
-from dynakv.storage.sqlite.commit_log import Batch, Segment
+from dynakv.storage.sqlite.commit_log import Batch, CommitLog, LogIdentity
 from tests.storage.sqlite.test_identity import layout_of
 
 ROWS = 2 * limits.storage.TRANSACTION_ROWS_MAX + 500
@@ -41,11 +41,15 @@ def create_directory(tmp_path: Path) -> Path:
     directory = tmp_path / "node"
     directory.mkdir()
     schema.create_database(directory / "dynakv.db", "n1", 7, encode(layout_of()))
-    segment = Segment(directory, 7, 0)
-    for batch in batches():
-        segment.append(batch)
-    segment.close()
+    write_log(directory, batches())
     return directory
+
+
+def write_log(directory: Path, logged: list[Batch], base: int = 0, incarnation: int = 7) -> None:
+    log = CommitLog(directory, LogIdentity("n1", incarnation, 1, b""), Batch(base, 0, 0, {}, {}), 1)
+    for batch in logged:
+        log.append(batch, 0)
+    log.close(clean=False)
 
 
 @contextmanager
@@ -70,18 +74,16 @@ def assert_everything_is_there(connection: apsw.Connection) -> None:
     ).fetchall() == [(3, 20, ROWS + ROWS // 2 + 25)]
 
 
-def test_only_the_last_transaction_of_a_flush_is_synced(tmp_path: Path) -> None:
-    normal, full = (1,), (2,)
-    directory = create_directory(tmp_path)
-    with connect(directory) as connection:
+def test_every_transaction_of_a_flush_is_synced(tmp_path: Path) -> None:
+    """The check of the WAL relies on this."""
+    with connect(create_directory(tmp_path)) as connection:
         steps = flush.write_to_database(
             connection, *commit_log.merge_batches(batches()), batches()[-1]
         )
-        synced = [connection.execute("PRAGMA synchronous").fetchone() for _ in steps]
-    assert synced == [normal] * 3 + [full]
+        assert [connection.pragma("synchronous") for _ in steps] == [2] * 3  # FULL
 
 
-@pytest.mark.parametrize("transactions", range(5))
+@pytest.mark.parametrize("transactions", range(4))
 def test_replay_recovers_from_a_crash_between_any_two_transactions(
     tmp_path: Path, transactions: int
 ) -> None:
@@ -92,38 +94,21 @@ def test_replay_recovers_from_a_crash_between_any_two_transactions(
         steps = flush.write_to_database(
             connection, *commit_log.merge_batches(all_batches), all_batches[-1]
         )
-        assert len(list(islice(steps, transactions))) == min(transactions, 4)
+        assert len(list(islice(steps, transactions))) == transactions
     with connect(directory) as connection:  # after the restart
         flush.replay(connection, directory)
         assert_everything_is_there(connection)
-        assert commit_log.list_segments(directory) == []
         flush.replay(connection, directory)
         assert_everything_is_there(connection)
 
 
 def test_batches_that_were_already_flushed_are_not_replayed(tmp_path: Path) -> None:
     directory = create_directory(tmp_path)
-    kept = tmp_path / "kept"
-    shutil.copytree(directory, kept)
     with connect(directory) as connection:
         flush.replay(connection, directory)
-        for path in commit_log.list_segments(kept):  # as if the deletion had not been durable
-            shutil.copy(path, directory)
         connection.execute("DELETE FROM records")  # makes any replayed row visible
         flush.replay(connection, directory)
         assert connection.execute("SELECT count(*) FROM records").fetchone() == (0,)
-        assert commit_log.list_segments(directory) == []
-
-
-def test_replay_syncs_the_directory_after_deleting_the_log(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    directory = create_directory(tmp_path)
-    left: list[list[Path]] = []
-    monkeypatch.setattr(flush, "sync", lambda path: left.append(commit_log.list_segments(path)))
-    with connect(directory) as connection:
-        flush.replay(connection, directory)
-    assert left == [[]]
 
 
 def test_a_replay_keeps_the_wal_short(tmp_path: Path) -> None:
@@ -147,32 +132,42 @@ def test_a_replay_keeps_the_wal_short(tmp_path: Path) -> None:
     assert 0 < max(sizes) < unchecked_wal_bytes * 2 // 3
 
 
-def test_a_database_without_its_log_is_rejected(tmp_path: Path) -> None:
+@pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_bytes(b"x" * 5000)])
+def test_a_missing_or_corrupt_log_matters_only_while_it_is_in_use(
+    tmp_path: Path, damage: Callable[[Path], object]
+) -> None:
     directory = create_directory(tmp_path)
+    (directory / "commitlog.db-wal").unlink()
+    damage(directory / "commitlog.db")
     with connect(directory) as connection:
         node_metadata.set_log_in_use(connection, in_use=True)
-        for path in commit_log.list_segments(directory):
-            path.unlink()
-        with pytest.raises(StorageError, match=r"is missing its commit log \(commitlog-\*\.log\)"):
+        with pytest.raises(CorruptionError, match=r"commitlog\.db"):
             flush.replay(connection, directory)
         node_metadata.set_log_in_use(connection, in_use=False)
         flush.replay(connection, directory)
 
 
-def test_a_database_that_lost_commits_is_rejected(tmp_path: Path) -> None:
-    """This happens if a flipped bit in SQLite's WAL hides the transactions after it."""
+@pytest.mark.parametrize(
+    ("base", "incarnation", "reason"),
+    [
+        (4, 7, "the database ends at commit 3, but the commit log starts after commit 4"),
+        (2, 7, "the commit log ends at commit 2, but the database already contains commit 3"),
+        (3, 8, "the commit log belongs to incarnation 0000000000000008"),
+    ],
+)
+def test_a_log_that_does_not_match_the_database_is_corruption(
+    tmp_path: Path, base: int, incarnation: int, reason: str
+) -> None:
     directory = create_directory(tmp_path)
-    for path in commit_log.list_segments(directory):
-        path.unlink()
-    Segment(directory, 7, 3).close()
-    with connect(directory) as connection, pytest.raises(StorageError) as caught:
+    with connect(directory) as connection:
         flush.replay(connection, directory)
-    assert "the database ends at commit 0, but the commit log starts after commit 3" in str(
-        caught.value
-    )
+        node_metadata.set_log_in_use(connection, in_use=True)
+        write_log(directory, [], base, incarnation)
+        with pytest.raises(CorruptionError, match=reason):
+            flush.replay(connection, directory)
 
 
-def test_the_log_is_deleted_only_after_the_wal_has_been_checkpointed(tmp_path: Path) -> None:
+def test_a_replay_checkpoints_the_wal_even_if_every_batch_was_flushed(tmp_path: Path) -> None:
     """The content of SQLite's WAL may not be on disk, because an earlier sync may have failed."""
     directory = create_directory(tmp_path)
     with connect(directory) as connection:

@@ -1,22 +1,18 @@
 """Tests of looking up, freezing and flushing memtables."""
 
-from pathlib import Path
-
 import pytest
 
 from dynakv import limits
 from dynakv.core.record import Record, RowKey, make_record
 from dynakv.core.store.operations import ScanRecords
 from dynakv.errors import StorageError
-from dynakv.storage.sqlite.commit_log import Batch, Segment
+from dynakv.storage.sqlite.commit_log import Batch
 from dynakv.storage.sqlite.memtable import Memtables
 
 
 @pytest.fixture
-def memtables(tmp_path: Path) -> Memtables:
-    memtables = Memtables()
-    memtables.begin(Segment(tmp_path, 7, 0))
-    return memtables
+def memtables() -> Memtables:
+    return Memtables()
 
 
 def row_key(key: bytes, keyspace: int = 1, group: int = 0) -> RowKey:
@@ -25,7 +21,7 @@ def row_key(key: bytes, keyspace: int = 1, group: int = 0) -> RowKey:
 
 def put(memtables: Memtables, key_tuple: RowKey, time: int | None) -> None:
     record = None if time is None else make_record(key_tuple[2], b"v", 0, time, 1)
-    memtables.add_batch(Batch(1, 0, 0, {key_tuple: record}, {}))
+    memtables.add_batch(Batch(1, 0, 0, {key_tuple: record}, {}), 10)
 
 
 def times(memtables: Memtables, *row_keys: RowKey) -> list[int | None]:
@@ -34,32 +30,30 @@ def times(memtables: Memtables, *row_keys: RowKey) -> list[int | None]:
 
 
 def test_lookup_returns_the_newest_row_and_reports_other_keys_as_missing(
-    memtables: Memtables, tmp_path: Path
+    memtables: Memtables,
 ) -> None:
     for time in (1, 2, 3):
         put(memtables, row_key(b"a"), time)
         assert times(memtables, row_key(b"a")) == [time]
-        memtables.freeze(Segment(tmp_path, 7, time))
+        memtables.freeze()
         assert times(memtables, row_key(b"a")) == [time]
-        memtables.finish_flush()
+        memtables.finish_flush(1)
         assert times(memtables, row_key(b"a")) == [time]  # still cached
     other_keys = [row_key(b"b"), row_key(b"a", keyspace=2), row_key(b"a", group=1)]
     assert memtables.lookup(other_keys) == ({}, other_keys)
 
 
-def test_a_flushed_memtable_is_dropped_when_the_next_one_is_flushed(
-    memtables: Memtables, tmp_path: Path
-) -> None:
+def test_a_flushed_memtable_is_dropped_when_the_next_one_is_flushed(memtables: Memtables) -> None:
     put(memtables, row_key(b"a"), 1)
-    for base in (1, 2):
-        memtables.freeze(Segment(tmp_path, 7, base))
-        memtables.finish_flush()
+    for _ in range(2):
+        memtables.freeze()
+        memtables.finish_flush(1)
     assert memtables.lookup([row_key(b"a")]) == ({}, [row_key(b"a")])
 
 
-def test_a_deleted_row_is_found_as_none(memtables: Memtables, tmp_path: Path) -> None:
+def test_a_deleted_row_is_found_as_none(memtables: Memtables) -> None:
     put(memtables, row_key(b"a"), 1)
-    memtables.freeze(Segment(tmp_path, 7, 1))
+    memtables.freeze()
     put(memtables, row_key(b"a"), None)
     assert memtables.lookup([row_key(b"a")]) == ({row_key(b"a"): None}, [])
 
@@ -67,22 +61,23 @@ def test_a_deleted_row_is_found_as_none(memtables: Memtables, tmp_path: Path) ->
 def test_the_active_memtable_is_full_at_the_row_limit_or_the_byte_limit(
     memtables: Memtables,
 ) -> None:
-    assert not memtables.is_full(1000)
-    assert memtables.is_full(memtables.active.segment.size)
+    put(memtables, row_key(b"a"), 1)
+    assert not memtables.is_full(11)
+    assert memtables.is_full(10)
     rows = {row_key(b"%d" % i): None for i in range(limits.storage.MEMTABLE_ROWS_MAX)}
-    memtables.add_batch(Batch(1, 0, 0, dict(rows), {}))
+    memtables.add_batch(Batch(1, 0, 0, dict(rows), {}), 10)
     assert memtables.is_full(1000)
 
 
 def test_unflushed_rows_are_filtered_by_the_range_and_groups_of_the_scan(
-    memtables: Memtables, tmp_path: Path
+    memtables: Memtables,
 ) -> None:
     put(memtables, row_key(b"flushed"), 1)
-    memtables.freeze(Segment(tmp_path, 7, 1))
-    memtables.finish_flush()
+    memtables.freeze()
+    memtables.finish_flush(1)
     put(memtables, row_key(b"b"), 1)
     put(memtables, row_key(b"c"), 1)
-    memtables.freeze(Segment(tmp_path, 7, 2))
+    memtables.freeze()
     put(memtables, row_key(b"b"), 2)
     put(memtables, row_key(b"c"), None)
     for other_key in (
@@ -107,11 +102,9 @@ def test_a_scan_takes_one_page_of_unflushed_rows_and_sees_later_commits(
     assert [key for _, _, key in memtables.unflushed_rows(request)] == [b"012", b"013", b"014"]
 
 
-def test_waiting_for_a_flush_raises_if_the_flush_fails(
-    memtables: Memtables, tmp_path: Path
-) -> None:
+def test_waiting_for_a_flush_raises_if_the_flush_fails(memtables: Memtables) -> None:
     memtables.wait_for_flush()  # no flush is running
-    memtables.freeze(Segment(tmp_path, 7, 1))
+    memtables.freeze()
     memtables.fail()
     with pytest.raises(StorageError, match="flushing the memtable into the database failed"):
         memtables.wait_for_flush()

@@ -169,12 +169,16 @@ def test_raising_the_hlc_upper_bound_leaves_the_directory_marked_as_empty(tmp_pa
     with_store(tmp_path, second)
 
 
-def test_a_closed_directory_contains_only_the_database_and_the_lock(tmp_path: Path) -> None:
+def test_a_closed_directory_contains_only_the_databases_and_the_lock(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([put(b"k", b"v")])
 
     with_store(tmp_path, scenario)
-    assert sorted(entry.name for entry in tmp_path.iterdir()) == ["dynakv.db", "lock"]
+    assert sorted(entry.name for entry in tmp_path.iterdir()) == [
+        "commitlog.db",
+        "dynakv.db",
+        "lock",
+    ]
 
 
 def test_a_second_store_on_the_same_directory_is_rejected(tmp_path: Path) -> None:
@@ -403,7 +407,7 @@ def test_the_store_works_on_after_the_process_ran_out_of_descriptors(tmp_path: P
             for _ in range(limits.storage.READERS):
                 reads = [store.read(ReadRecords(1, [0], [b"x"])) for _ in range(4)]
                 await asyncio.gather(*reads)
-            store.flush_soon(lambda: None)  # This needs a new segment of the commit log.
+            store.flush_soon(lambda: None)
             waiting = asyncio.create_task(store.commit(write(b"b")))
             await asyncio.wait([waiting], timeout=0.1)
         await waiting
