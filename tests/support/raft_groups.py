@@ -36,6 +36,8 @@ from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ClientRequest,
     ClientResponse,
+    CountRequest,
+    CountResponse,
     DataRequest,
     ErrorResponse,
     ExecuteRequest,
@@ -125,6 +127,10 @@ class RaftGroups:
                 ]
             case ListRequest():
                 return [self._list(message)]
+            case CountRequest():  # Like a real node, leave all groups to be listed.
+                keyspace = self.layout.keyspace(message.keyspace)
+                assert keyspace is not None
+                return [CountResponse(entries, 0, list(range(keyspace.settings.groups)), None)]
             case ExecuteRequest():
                 return [self._execute(message, i) for i in entries]
             case _:
@@ -184,7 +190,7 @@ class RaftGroups:
 
 def entry_count(message: ClientRequest) -> int:
     match message:
-        case ListRequest():
+        case ListRequest() | CountRequest():
             return 1
         case ExecuteRequest():
             return len(message.batches)

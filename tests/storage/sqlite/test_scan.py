@@ -176,7 +176,7 @@ def test_the_work_for_a_page_of_many_groups_is_proportional_to_its_size(
     request = ScanRecords(KEYSPACE, list(range(256)), b"", None, None, 1_000, 1 << 20, True)
     keys, steps = sqlite_steps(connection, request)
     assert keys == 1_000
-    assert steps < 100 * keys
+    assert steps < 62 * keys  # It takes 52, and 74 without an estimate of the page's end.
 
 
 @pytest.mark.parametrize("crowded_group", [0, 1])
