@@ -69,6 +69,10 @@ class CorruptionError(StorageError):
     """Stored data failed verification, or one of the node's files was removed or replaced."""
 
 
+class OperatorNeededError(StorageError):
+    """The data directory is corrupt, and starting the node again will not repair it."""
+
+
 class ErrorKind(Enum):
     """The category of a `Failure`, which determines its exception class and API status code."""
 

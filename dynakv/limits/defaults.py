@@ -57,6 +57,10 @@ IN_MEMORY_BYTES_MAX: Final = 256 << 20
 # ended that may have counted an acknowledgement from before the restart.
 RECOVERY_DELAY_MS: Final = DEADLINE_MS_MAX + 1_000
 
+# A node that finds corruption again within this time (one day) of a salvage waits for an operator,
+# because its disk or memory is probably failing.
+SALVAGE_INTERVAL_MS_MIN: Final = 24 * 3_600_000
+
 # A recovering node checks at this interval whether it can start on more shard groups.
 RECOVERY_POLL_MS: Final = 100
 

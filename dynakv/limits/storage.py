@@ -94,6 +94,24 @@ VACUUM_PAGES_MAX: Final = 1_024
 # Pause between vacuum steps, so that writes have priority.
 VACUUM_PAUSE_MS: Final = 100
 
+# A node that halts on corruption waits this long for its report to be durable, and otherwise exits.
+CORRUPTION_REPORT_WRITE_MS_MAX: Final = 30_000
+
+# A salvage reports its progress, and notices a termination signal, at this interval.
+SALVAGE_PROGRESS_INTERVAL_MS: Final = 2_000
+
+# systemd is asked to wait this long for the next progress of a salvage.
+SALVAGE_STALL_MS_MAX: Final = 300_000
+
+# SQLite page cache of the new database during a salvage.
+SALVAGE_CACHE_BYTES: Final = 64 << 20
+
+# A salvage shortens the reason that it stores in each recovery mark to this length.
+RECOVERY_REASON_CHARACTERS_MAX: Final = 300
+
+# After a salvage, the node checks at this interval whether it can delete the damaged files.
+SALVAGE_POLL_MS: Final = 500
+
 # Fraction of the disk that stays free (see `core/store/disk_space.py`).
 DISK_RESERVE_SHARE: Final = 0.05
 

@@ -276,7 +276,7 @@ def _find_request_problems(ctx: Context) -> Iterator[Problem]:
             ProblemKind.RECOVERING,
             f"is recovering {len(store.recovering):,} shard groups and serves no reads for them"
             " until it has repaired them from other replicas"
-            f" (if those are permanently lost, run {accept_loss})",
+            f" (if those are permanently lost, run {accept_loss}). Reason: {store.recovery_reason}",
         )
     if check_restored_without_peers(ctx.topology, ctx.peers, ctx.node_id):
         yield Problem(

@@ -92,7 +92,7 @@ class Driver:
             disk,
             self._on_store_results,
             node.set_commit_sequence,
-            self._halt,
+            self.halt,
             lambda: clocks().mono_ms,
         )
         self._scheduled = False
@@ -251,7 +251,7 @@ class Driver:
             completed = True
         finally:
             if not completed:
-                self._halt(
+                self.halt(
                     "unexpected exception in the node; this is a bug in DynaKV, see the "
                     "traceback in the log"
                 )
@@ -351,7 +351,7 @@ class Driver:
                 write_log(effect.event, **effect.fields)
             else:
                 assert isinstance(effect, Halt)
-                self._halt(effect.reason)
+                self.halt(effect.reason)
         # Send to the peers first, so that they work while this node writes to its own disk.
         self._transport.flush()
         self._disk_queue.pump()
@@ -365,7 +365,8 @@ class Driver:
         if not self._clients.respond(call_id, response, now_s):  # type: ignore[arg-type]
             self._peers.respond(call_id, response)  # type: ignore[arg-type]
 
-    def _halt(self, reason: str) -> None:
+    def halt(self, reason: str) -> None:
+        """Stop the node permanently, and log the reason. Later calls have no effect."""
         if not self.halted.done():
             # Set the result first, so that the node halts even if logging fails.
             self.halted.set_result(reason)

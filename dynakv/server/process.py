@@ -14,6 +14,7 @@ cluster or the discovery of a second process with the same node ID:
 
 A second signal exits immediately, which loses no acknowledged write. If the driver halts, for
 example after a disk failure, the process exits immediately with code 70 and writes nothing more.
+If it halts on corruption, the process instead restarts itself (`server/salvage.py`).
 """
 
 import asyncio
@@ -42,7 +43,7 @@ from dynakv.errors import EXIT_SOFTWARE, RefusedError, StorageError, UsageError
 from dynakv.faults import handle_loop_exception
 from dynakv.node.messages.topology import PushLayoutRequest
 from dynakv.node.node import Node, NodeConfig
-from dynakv.server import join, systemd
+from dynakv.server import join, salvage, systemd
 from dynakv.server.admin import AdminService
 from dynakv.server.config.load import resume_at_stored_address
 from dynakv.server.config.schema import ServerConfig
@@ -134,7 +135,9 @@ async def serve(config: ServerConfig, *, until_stdin_closes: bool = False) -> in
     elif is_first_start and len(layout.members) == 1:
         layout = replace(layout, cluster_id=secrets.randbits(64) or 1)
     with _startup_errors(config):
-        store = await _open_engine(config, topology_layout.encode(layout))
+        store = await _open_engine(config, topology_layout.encode(layout), stop)
+    if store is None:
+        return 0
     try:
         stored_layout = topology_layout.decode(store.persisted.layout)
         config = resume_at_stored_address(config, stored_layout)
@@ -148,16 +151,19 @@ async def serve(config: ServerConfig, *, until_stdin_closes: bool = False) -> in
     return 0
 
 
-async def _open_engine(config: ServerConfig, layout: bytes) -> StorageEngine:
-    """Open the configured storage engine. `layout` is used only if the engine has no data yet."""
+async def _open_engine(
+    config: ServerConfig, layout: bytes, stop: asyncio.Event
+) -> StorageEngine | None:
+    """Open the configured storage engine, or return None if `stop` is set during a salvage.
+
+    `layout` is used only if the engine has no data yet.
+    """
     if config.in_memory:
         log.warning(
             "not_durable", reason="storage.engine is 'memory', so no data is written to disk"
         )
         return MemoryEngine(config.node_id, layout, config.storage.in_memory_bytes_max)
-    return await Store.open(
-        config.node.data_dir, config.node_id, layout, memory=config.storage.memory_shares
-    )
+    return await salvage.open_store(config, layout, stop)
 
 
 def _snapshot_service(store: StorageEngine, config: ServerConfig) -> SnapshotService | NoSnapshots:
@@ -185,7 +191,7 @@ def _startup_errors(config: ServerConfig) -> Iterator[None]:
     try:
         yield
     except StorageError as error:
-        raise StorageError(f"node {config.node_id} cannot start: {error}") from None
+        raise type(error)(f"node {config.node_id} cannot start: {error}") from None
 
 
 def _check_ports(config: ServerConfig) -> None:
@@ -213,7 +219,10 @@ async def _serve_with(
     admin = AdminService(node, store, driver, resources, config.storage.memory_shares)
     snapshots = _snapshot_service(store, config)
     async with AsyncExitStack() as cleanup:
-        cleanup.callback(_ignore_later_halts, driver)
+        cleanup.callback(driver.halted.cancel)  # A closed store is not a failed disk.
+        cleanup.push_async_callback(_exit_if_halted, driver, store, node, stop)
+        if isinstance(store, Store):
+            cleanup.callback(salvage.watch_store(store, driver, node).cancel)
         cleanup.push_async_callback(snapshots.stop)
         peers = PeerTransport(driver, peer_addresses(config, driver.layout()))
         cleanup.push_async_callback(peers.close)
@@ -252,6 +261,7 @@ async def _serve_with(
         _log_ready(config, store, driver, client_listener.port)
         systemd.notify_ready()
         await _wait_for_stop(stop, driver)
+        await _exit_if_halted(driver, store, node, stop)
         log.info("draining", node_id=config.node_id, unanswered_keys=driver.unanswered())
         systemd.notify_stopping()
         await client_listener.set_serving(serving=False)
@@ -266,25 +276,21 @@ async def _wait_for_stop(stop: asyncio.Event, driver: Driver) -> None:
     events: list[asyncio.Future[Any]] = [stopped, driver.halted]
     await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)
     stopped.cancel()
-    _exit_if_halted(driver)
 
 
-def _ignore_later_halts(driver: Driver) -> None:
-    """Exit the process if the driver has stopped on a fatal error, and ignore any later one.
-
-    The store is closed next, whether after a graceful shutdown or a failed start. If the driver
-    then still accesses the closed store, that must not be reported as a disk failure.
-    """
-    _exit_if_halted(driver)
-    driver.halted.cancel()
-
-
-def _exit_if_halted(driver: Driver) -> None:
-    if driver.halted.done():  # The driver has already logged the reason.
-        with suppress(OSError, ValueError):
-            sys.stderr.flush()
-        # Skip all cleanup, because storage threads may be stuck on the failed disk.
-        os._exit(EXIT_SOFTWARE)
+async def _exit_if_halted(
+    driver: Driver, store: StorageEngine, node: Node, stop: asyncio.Event
+) -> None:
+    """If the driver has halted, restart the process after corruption, and otherwise end it."""
+    if not driver.halted.done():
+        return
+    is_reported = isinstance(store, Store) and await salvage.report_corruption(store, node)
+    if is_reported and not stop.is_set():
+        salvage.restart_process()
+    with suppress(OSError, ValueError):  # The driver has already logged the reason.
+        sys.stderr.flush()
+    # Skip all cleanup, because storage threads may be stuck on the failed disk.
+    os._exit(EXIT_SOFTWARE)
 
 
 def _serve_redis(

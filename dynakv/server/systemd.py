@@ -28,6 +28,11 @@ def notify_stopping() -> None:
     _send(b"STOPPING=1")
 
 
+def extend_start_timeout(duration_ms: int) -> None:
+    """Ask the service manager to wait at least this much longer for the node to become ready."""
+    _send(b"EXTEND_TIMEOUT_USEC=%d" % (duration_ms * 1000))
+
+
 def _send(message: bytes) -> None:
     address = os.environ.get(SOCKET_VARIABLE)
     if not address:

@@ -4,7 +4,8 @@ Each command imports its implementation when it runs, so that `--help` and shell
 fast.
 
 Exit codes: 0 for success, 1 if the command failed or the node could not start, 64 for a usage or
-configuration error, and 70 if the node halted after a disk failure or an internal error.
+configuration error, and 70 if the node halted after a disk failure or an internal error, or if its
+corrupt data directory needs an operator.
 """
 
 # The parameters only declare the flags. `_flags` reads their values from the typer context.
@@ -17,7 +18,7 @@ from typing import Annotated, NoReturn
 import typer
 
 from dynakv.cli.common import terminal
-from dynakv.errors import UsageError
+from dynakv.errors import EXIT_SOFTWARE, OperatorNeededError, UsageError
 
 app = terminal.create_app(
     "dynakv", "DynaKV: a replicated key-value store with leaderless and Raft keyspaces."
@@ -268,6 +269,24 @@ def restore(
 
 
 @app.command()
+def salvage(
+    *,
+    data_dir: Annotated[
+        Path, typer.Option("--data-dir", metavar="DIR", help="Data directory of the stopped node.")
+    ],
+) -> None:
+    """Replace a stopped node's corrupt database with a copy of everything that still verifies.
+
+    A node normally does this by itself, and names this command when it does not. After the next
+    start, the node repairs the damaged token ranges from other replicas and then deletes the
+    damaged files.
+    """
+    from dynakv.cli.server.salvage import run_salvage
+
+    run_salvage(data_dir)
+
+
+@app.command()
 def unsafe_recover(
     *,
     data_dir: Annotated[
@@ -481,4 +500,4 @@ def _flags(ctx: typer.Context) -> dict[str, object]:
 
 def main() -> NoReturn:
     """Run the `dynakv` command."""
-    terminal.run("dynakv", app)
+    terminal.run("dynakv", app, {OperatorNeededError: EXIT_SOFTWARE})

@@ -18,10 +18,11 @@ def run_restore(data_dir: Path, snapshot: Path, *, discard: bool) -> None:
         f"node {result.node_id} restored as of commit {result.commit_sequence:,}: {result.rows:,} "
         f"rows; new incarnation {result.incarnation:016x}"
     )
-    if result.corrupt_rows:
+    if result.damaged_groups:
         terminal.print_stderr(
-            f"{result.corrupt_rows:,} of these rows are corrupt. They will not be served, and will "
-            "be repaired from other replicas if there are any. Otherwise, restore another snapshot."
+            f"The snapshot is corrupt, and rows of {result.damaged_groups:,} shard groups may have "
+            "been left out. They will be repaired from other replicas if there are any. Otherwise, "
+            "restore another snapshot."
         )
     if result.old_database is not None:
         terminal.print_stderr(f"the old database is in {result.old_database}")

@@ -67,7 +67,10 @@ class ReplicaRecovery:
         )
         if ctx.store.recovering:
             ctx.runtime.log_event(
-                "recovering", groups=len(ctx.store.recovering), what_to_do=self._advice
+                "recovering",
+                groups=len(ctx.store.recovering),
+                reason=ctx.store.recovery_reason,
+                what_to_do=self._advice,
             )
             self._start_polling()
 
@@ -82,6 +85,7 @@ class ReplicaRecovery:
         marked = [group_id for group_id in groups if group_id not in known]
         if not marked:
             return
+        ctx.store.recovery_reason = reason
         for group_id in marked:
             ctx.store.start_recovery(group_id)
             self._finishing.pop(group_id, None)
@@ -260,9 +264,8 @@ class RecoveryProgress:
         ctx.runtime.call_at(now_ms + ctx.config.repair_poll_ms, self._poll)
         remaining = dict.fromkeys(ctx.store.recovering)
         if remaining and self._task is None:
-            self._task = ctx.tasks.begin(
-                TaskKind.RECOVERY, "groups that may have lost data", 0, now_ms
-            )
+            subject = f"groups that may have lost data ({ctx.store.recovery_reason})"
+            self._task = ctx.tasks.begin(TaskKind.RECOVERY, subject, 0, now_ms)
         task = self._task
         if task is None:
             return

@@ -33,6 +33,7 @@ class LocalStore:
         pending_writes: Submits row changes to the disk and tracks those in progress.
         recovering: The shard groups that may have lost acknowledged data and therefore serve no
             reads. Each maps to the replicas whose data has been merged since then.
+        recovery_reason: The reason with which one of these groups was marked most recently.
         raft_recovering: The Raft groups that are marked as recovering on disk, each with the
             reason. Their members must not be started from the local rows.
         former_groups: The shard groups that this node no longer replicates.
@@ -57,6 +58,7 @@ class LocalStore:
         self.gc_watermarks = GCWatermarks(persisted.metadata)
         self.pending_writes = PendingWrites(self._send_to_store)
         self.recovering: dict[GroupId, dict[NodeId, None]] = {}
+        self.recovery_reason = ""
         self.raft_recovering: dict[GroupId, str] = {}
         marks = metadata.group_entries(persisted.metadata, metadata.RECOVERING)
         for keyspace, group, reason in marks:
@@ -64,6 +66,7 @@ class LocalStore:
                 self.raft_recovering[keyspace, group] = reason.decode(errors="replace")
             else:
                 self.recovering[keyspace, group] = {}
+                self.recovery_reason = reason.decode(errors="replace")
         self.former_groups = FormerGroups(self.recovering)
         self.count_queue = SerialQueue()
         self.disk_space = DiskSpace()

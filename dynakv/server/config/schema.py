@@ -147,6 +147,10 @@ class StorageSection(Section):
     # The default is `snapshots` in the data directory.
     snapshots_dir: Path | None = None
     snapshot_wal_bytes_max: WalBytes = limits.defaults.SNAPSHOT_WAL_BYTES_MAX
+    # The shortest time between two salvages without an operator. 0 allows any number of them.
+    salvage_interval_ms_min: Annotated[Int, Field(ge=0, le=limits.api.TTL_MS_MAX)] = (
+        limits.defaults.SALVAGE_INTERVAL_MS_MIN
+    )
 
     @property
     def memory_shares(self) -> MemoryShares:

@@ -5,19 +5,12 @@ left behind.
 """
 
 from pathlib import Path
-from typing import Final
 
 import apsw
 
 from dynakv.errors import CorruptionError
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages, schema
-from dynakv.storage.sqlite.rows import INTEGER_COLUMNS_SQL, build_verified_record
-
-_SELECT_RECORDS: Final = (
-    f"SELECT CAST(key AS BLOB), CAST(value AS BLOB), {INTEGER_COLUMNS_SQL} "  # noqa: S608
-    "FROM records NOT INDEXED"
-)
 
 
 def open_snapshot(path: Path) -> apsw.Connection:
@@ -40,7 +33,7 @@ def verify(connection: apsw.Connection, path: Path) -> int:
 
     The snapshot must have the current format and all tables, the node's own state must pass
     verification, and the index must have as many entries as there are records. Values are not
-    checked; see `count_corrupt_records`. Raises StorageError or apsw.Error.
+    checked; a restore does that. Raises StorageError or apsw.Error.
     """
     schema.verify(connection, f"snapshot {path}")
     node_metadata.read_identity(connection)
@@ -53,20 +46,6 @@ def verify(connection: apsw.Connection, path: Path) -> int:
             f"snapshot {path} is corrupt: it has {rows} rows, but {indexed} index entries"
         )
     return int(rows)
-
-
-def count_corrupt_records(connection: apsw.Connection) -> int:
-    """Return the number of records that fail their checksum. Raises apsw.Error.
-
-    This reads the whole file and takes about 6 us per record, so do not run it in a serving node.
-    """
-    count = 0
-    for columns in connection.execute(_SELECT_RECORDS):
-        try:
-            build_verified_record(*columns)
-        except CorruptionError:
-            count += 1
-    return count
 
 
 def read_commit_sequence(path: Path) -> int:

@@ -13,8 +13,9 @@ that have been deleted since. The restore therefore changes the copy as follows:
   clock.
 * The newer of the snapshot's and the old directory's layout (cluster metadata) is kept. The
   metadata key `metadata.RESTORED` records that the node may have applied an even newer one.
-* Groups that the node replicated at the time of the snapshot, but no longer does, are marked for
+* Groups that have rows in the snapshot, but that the node no longer replicates, are marked for
   handoff so that their rows are removed.
+* Records that fail verification are left out, as in a salvage (`storage/salvage/rebuild.py`).
 * Merkle checkpoints and the metadata about peers are deleted, because they are out of date.
 
 All changes are made to a copy with a temporary name. The old database and its logs are moved into a
@@ -25,9 +26,7 @@ the old database is saved in a file beforehand, because its files may have been 
 
 import contextlib
 import os
-import secrets
 import shutil
-import time
 from pathlib import Path
 from typing import Final
 
@@ -37,15 +36,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dynakv.core.store import metadata
-from dynakv.core.store.disk_space import reserve_bytes
-from dynakv.core.store.salvage import plan_restore
-from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
-from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage import node_metadata
+from dynakv.storage.salvage.rebuild import RebuildResult, rebuild
+from dynakv.storage.salvage.report import NodeIdentity
+from dynakv.storage.salvage.source import connect_unchanged
+from dynakv.storage.salvage.state import SalvagedState
 from dynakv.storage.snapshot import reader
-from dynakv.storage.sqlite import commit_log, pages, schema
+from dynakv.storage.sqlite import commit_log, schema
 from dynakv.storage.sqlite import directory as directories
 from dynakv.storage.sqlite.directory import REPLACED_PREFIX, Directory
 
@@ -58,22 +57,11 @@ class RestoreResult(Struct, frozen=True):
     node_id: str
     commit_sequence: int  # the last commit in the snapshot
     rows: int
-    corrupt_rows: int  # rows that fail their checksum
+    damaged_groups: int  # shard groups of which some rows in the snapshot may be corrupt
     recovering_groups: int  # shard groups that were marked as recovering
     members: int  # members in the node's layout, including itself
     incarnation: int
     old_database: Path | None  # the directory with the old database, if it was kept
-
-
-class _Identity(Struct, frozen=True):
-    """The identity and state of a node, as read from a snapshot or an old database."""
-
-    node_id: str
-    incarnation: int
-    starts: int
-    hlc_upper_bound_ms: int
-    commit_sequence: int
-    layout: Layout
 
 
 def restore(data_dir: Path, source: Path, *, discard: bool = False) -> RestoreResult:
@@ -92,18 +80,18 @@ def restore(data_dir: Path, source: Path, *, discard: bool = False) -> RestoreRe
         StorageError: The directory is in use, is not a data directory or has too little free space,
             or the disk failed.
     """
-    rows = _verify_snapshot(source)
+    _verify_snapshot(source)
     directory = directories.lock(data_dir, create=True, for_restore=True)
     try:
-        return _restore(directory, source.absolute(), rows, discard=discard)
+        return _restore(directory, source.absolute(), discard=discard)
     except (OSError, apsw.Error) as error:
         raise StorageError(f"data directory {directory.path}: restore failed: {error}") from error
     finally:
         directory.release()
 
 
-def _verify_snapshot(source: Path) -> int:
-    """Verify a snapshot and return its number of records. Raises UsageError if it is invalid."""
+def _verify_snapshot(source: Path) -> None:
+    """Raise UsageError unless the file is a snapshot in the current format."""
     if not source.is_file():
         raise UsageError(f"snapshot {source} does not exist or is not a file")
     wal = Path(f"{source}-wal")
@@ -115,7 +103,7 @@ def _verify_snapshot(source: Path) -> int:
     try:
         connection = reader.open_snapshot(source)
         try:
-            rows = reader.verify(connection, source)
+            schema.verify(connection, f"snapshot {source}")
             in_use = node_metadata.is_log_in_use(connection)
         finally:
             connection.close()
@@ -129,33 +117,27 @@ def _verify_snapshot(source: Path) -> int:
             "incomplete without its commit log. Create a snapshot with `dynakv-admin snapshot "
             "create`"
         )
-    return rows
 
 
-def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) -> RestoreResult:
+def _restore(directory: Directory, source: Path, *, discard: bool) -> RestoreResult:
     new = _read_identity(source)
     old = _read_old_identity(directory)
     if old is not None:
         _check_same_node(directory.path, source, new, old)
-    layout = new.layout if old is None or old.layout.epoch < new.layout.epoch else old.layout
-    incarnation = secrets.randbits(64) or 1
-    hlc_upper_bound_ms = max(
-        time.time_ns() // 1_000_000,
-        new.hlc_upper_bound_ms,
-        0 if old is None else old.hlc_upper_bound_ms,
-    )
-    starts = max(new.starts, 0 if old is None else old.starts)
+        new = replace(
+            new,
+            starts=max(new.starts, old.starts),
+            hlc_upper_bound_ms=max(new.hlc_upper_bound_ms, old.hlc_upper_bound_ms),
+            layout=max(old.layout, new.layout, key=lambda layout: decode_layout(layout).epoch),
+        )
     _check_free_space(directory.path, source)
     directory.remove_temporary_files()
     try:
-        shutil.copyfile(source, directory.unfinished)
-        groups = _rewrite(
-            directory.unfinished, new, layout, incarnation, starts, hlc_upper_bound_ms
-        )
-        corrupt_rows = _count_corrupt_rows(directory.unfinished)
+        rebuilt = _copy_snapshot(source, directory.unfinished, new)
         if old is not None and (directory.database.exists() or not directory.old_identity.exists()):
             _save_old_identity(directory, old)
-        old_database = _move_old_database(directory)
+        old_database = directory.move_database_aside(REPLACED_PREFIX)
+        directory.salvaged.unlink(missing_ok=True)  # the result of an interrupted salvage
         directory.install_database()
     except BaseException:
         directory.remove_temporary_files()  # the copy may have filled the disk
@@ -167,25 +149,26 @@ def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) ->
     return RestoreResult(
         new.node_id,
         new.commit_sequence,
-        rows,
-        corrupt_rows,
-        groups,
-        len(layout.members),
-        incarnation,
+        rebuilt.rows,
+        rebuilt.damaged_groups,
+        rebuilt.recovering_groups,
+        len(decode_layout(new.layout).members),
+        rebuilt.incarnation,
         old_database,
     )
 
 
-def _count_corrupt_rows(copy: Path) -> int:
-    """Return the number of records in the copy that fail their checksum."""
-    connection = reader.open_snapshot(copy)
-    try:
-        return reader.count_corrupt_records(connection)
-    finally:
-        connection.close()
+def _copy_snapshot(source: Path, target: Path, identity: NodeIdentity) -> RebuildResult:
+    """Write everything in the snapshot that verifies into a new database with this identity."""
+    with contextlib.closing(connect_unchanged(source)) as connection:
+        entries, damage = node_metadata.read_intact_metadata(connection)
+        entries.pop(metadata.LAYOUT, None)
+        rows_written = node_metadata.read_node_state(connection).rows_written
+        state = SalvagedState(identity, rows_written, entries, {}, str(damage or ""))
+        return rebuild(target, connection, state, RECOVERY_REASON, lambda _: None, is_outdated=True)
 
 
-def _read_identity(path: Path) -> _Identity:
+def _read_identity(path: Path) -> NodeIdentity:
     """Read the node's identity from a database file. Raises StorageError or apsw.Error."""
     connection = reader.open_snapshot(path)
     try:
@@ -195,48 +178,48 @@ def _read_identity(path: Path) -> _Identity:
         entries, _ = node_metadata.read_intact_metadata(connection)
     finally:
         connection.close()
-    return _Identity(
+    return NodeIdentity(
         identity.node_id,
         identity.incarnation,
         identity.starts,
-        state.hlc_upper_bound_ms,
         state.commit_sequence,
-        decode_layout(identity.current_layout(entries)),
+        state.hlc_upper_bound_ms,
+        identity.current_layout(entries),
     )
 
 
-def _read_old_identity(directory: Directory) -> _Identity | None:
+def _read_old_identity(directory: Directory) -> NodeIdentity | None:
     """Read the identity of the node whose files are being replaced; None if it is unreadable.
 
     The files may well be corrupt, since that is a common reason for a restore. The database and the
     commit log each have a copy of the identity, and the newer one is used. If an interrupted
     restore has already moved the database, the identity is read from the file that it saved.
     """
-    copies: list[_Identity] = []
+    copies: list[NodeIdentity] = []
     if directory.database.exists():
         with contextlib.suppress(StorageError, apsw.Error):
             copies.append(_read_identity(directory.database))
     else:
         with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
-            return msgspec.msgpack.decode(directory.old_identity.read_bytes(), type=_Identity)
+            return msgspec.msgpack.decode(directory.old_identity.read_bytes(), type=NodeIdentity)
     with contextlib.suppress(StorageError, msgspec.DecodeError):
         copies.append(_read_logged_identity(directory.path))
     return max(copies, key=lambda copy: (copy.starts, copy.commit_sequence), default=None)
 
 
-def _read_logged_identity(path: Path) -> _Identity:
+def _read_logged_identity(path: Path) -> NodeIdentity:
     log = commit_log.read_log(path)
-    return _Identity(
+    return NodeIdentity(
         log.identity.node_id,
         log.identity.incarnation,
         log.identity.starts,
-        log.last.hlc_upper_bound_ms,
         log.last.sequence,
-        decode_layout(log.identity.layout),
+        log.last.hlc_upper_bound_ms,
+        log.identity.layout,
     )
 
 
-def _save_old_identity(directory: Directory, old: _Identity) -> None:
+def _save_old_identity(directory: Directory, old: NodeIdentity) -> None:
     """Durably save the old database's identity, before its files are moved away."""
     with directory.old_identity.open("wb") as file:
         file.write(msgspec.msgpack.encode(old))
@@ -245,22 +228,22 @@ def _save_old_identity(directory: Directory, old: _Identity) -> None:
     directories.sync(directory.path)
 
 
-def _check_same_node(path: Path, source: Path, new: _Identity, old: _Identity) -> None:
+def _check_same_node(path: Path, source: Path, new: NodeIdentity, old: NodeIdentity) -> None:
     if new.node_id != old.node_id:
         raise UsageError(
             f"snapshot {source} belongs to node {new.node_id!r}, but data directory {path} "
             f"belongs to node {old.node_id!r}. A node can only be restored from its own snapshots"
         )
-    if new.layout.cluster_id != old.layout.cluster_id:
+    new_id, old_id = decode_layout(new.layout).cluster_id, decode_layout(old.layout).cluster_id
+    if new_id != old_id:
         raise UsageError(
-            f"snapshot {source} belongs to cluster {new.layout.cluster_id:016x}, but data "
-            f"directory {path} belongs to cluster {old.layout.cluster_id:016x}"
+            f"snapshot {source} belongs to cluster {new_id:016x}, but data "
+            f"directory {path} belongs to cluster {old_id:016x}"
         )
 
 
 def _check_free_space(path: Path, source: Path) -> None:
-    free, total_bytes = directories.free_bytes(path)
-    available = max(0, free - reserve_bytes(total_bytes))
+    available = directories.bytes_above_reserve(path)
     size = source.stat().st_size
     if size > available:
         raise StorageError(
@@ -268,68 +251,3 @@ def _check_free_space(path: Path, source: Path) -> None:
             f"and {available:,} are free above the reserve. The old database is kept until the "
             "new one is in place"
         )
-
-
-def _rewrite(
-    path: Path,
-    snapshot: _Identity,
-    layout: Layout,
-    incarnation: int,
-    starts: int,
-    hlc_upper_bound_ms: int,
-) -> int:
-    """Durably turn the copy of the snapshot into a database on which the node can start.
-
-    `incarnation` is the new ID of the data directory, and `starts` is the number of times that the
-    node has started. The result is the number of shard groups that were marked as recovering.
-    """
-    connection = pages.connect(path, "write")
-    try:
-        connection.pragma("journal_mode", "WAL")
-        execute = connection.execute
-        execute("BEGIN IMMEDIATE")
-        node_id = snapshot.node_id
-        identity = node_metadata.Identity(node_id, incarnation, starts, encode_layout(layout))
-        node_metadata.write_identity(connection, identity)
-        state = node_metadata.read_node_state(connection)
-        node_metadata.write_node_state(
-            connection, replace(state, hlc_upper_bound_ms=hlc_upper_bound_ms)
-        )
-        present = metadata.replicated_groups(snapshot.layout.all_keyspaces, node_id)
-        stored = node_metadata.read_metadata(connection)
-        changes = plan_restore(present, layout, node_id, stored, RECOVERY_REASON)
-        node_metadata.write_metadata(connection, changes | {metadata.LAYOUT: None})
-        execute("COMMIT")
-        schema.checkpoint(connection, path)
-    finally:
-        connection.close()
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)  # sync the whole copy, not only the pages that SQLite wrote
-    finally:
-        os.close(descriptor)
-    return sum(key.startswith(f"{metadata.RECOVERING}/") for key in changes)
-
-
-def _move_old_database(directory: Directory) -> Path | None:
-    """Move the old database and its logs into a new subdirectory, and return that subdirectory.
-
-    Return None if there are no such files.
-    """
-    databases = (directory.database, directory.path / directories.COMMIT_LOG)
-    files = [f for path in databases for f in directories.database_files(path) if f.exists()]
-    if not files:
-        return None
-    stem = directory.path / time.strftime(f"{REPLACED_PREFIX}%Y%m%dT%H%M%SZ", time.gmtime())
-    destination, number = stem, 1
-    while destination.exists():
-        number += 1
-        destination = Path(f"{stem}-{number}")
-    destination.mkdir(mode=0o700)
-    # Move the database first, and durably. A node does not start without the database, but it might
-    # start on a database that lacks its WAL, and so lose acknowledged writes.
-    for file in files:
-        file.rename(destination / file.name)
-        directories.sync(destination)
-        directories.sync(directory.path)
-    return destination

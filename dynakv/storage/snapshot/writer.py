@@ -54,6 +54,9 @@ class SnapshotSource(Protocol):
     ) -> None:
         """Flush all committed rows, run `job` on the writer thread, then call `callback`."""
 
+    def fail(self, error: BaseException) -> StorageError:
+        """Stop the store permanently."""
+
     def set_long_read(self, *, running: bool) -> None:
         """Report the start or end of a snapshot's long read, so checkpoints do not wait for it."""
 
@@ -95,9 +98,7 @@ class SnapshotWriter:
             # If the directory hangs, let it hang here, before the writer thread is paused.
             self._unfinished.touch()
             run_detached(self._monitor)
-            with self._interruptible(connect_reader(self._source.database)) as source:
-                self._pause_writer()
-                _vacuum_into(source, self._unfinished, self._read_started.set)
+            self._copy_database()
             _mark_self_contained(self._unfinished)
             with self._interruptible(reader.open_snapshot(self._unfinished)) as copy:
                 reader.verify(copy, self._unfinished)
@@ -109,6 +110,17 @@ class SnapshotWriter:
         finally:
             self._read_started.set()
             self._ended.set()
+
+    def _copy_database(self) -> None:
+        """Write the copy. Corruption that this finds in the database also stops the store."""
+        try:
+            with self._interruptible(connect_reader(self._source.database)) as source:
+                self._pause_writer()
+                _vacuum_into(source, self._unfinished, self._read_started.set)
+        except apsw.Error as error:
+            if pages.is_corruption(error):
+                self._loop.call_soon_threadsafe(self._source.fail, error)
+            raise
 
     def abort(self, reason: str) -> None:
         """Abort the snapshot. Safe to call on any thread.

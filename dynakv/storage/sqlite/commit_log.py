@@ -22,6 +22,7 @@ replayed the old one.
 """
 
 from collections import deque
+from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final, TypeVar
@@ -234,28 +235,34 @@ def read_log(directory: Path) -> LogContents:
         check_wal(path)
     except OSError as error:
         raise storage_error(path, error) from error
-    identity, rows = _read_tables(path)
-    batches: list[Batch] = []
-    for sequence, stored in rows:
-        if batches and sequence != batches[-1].sequence + 1:
-            raise _corruption_error(path, f"batch {sequence} follows batch {batches[-1].sequence}")
-        batches.append(_decode_batch(path, sequence, stored, identity.incarnation))
+    has_wal = Path(f"{path}-wal").exists()  # "read" would otherwise leave an empty WAL behind
+    try:
+        with closing(pages.connect(path, "read" if has_wal else "immutable")) as connection:
+            identity = read_identity(connection, path)
+            batches = list(read_batches(connection, path, identity.incarnation))
+    except apsw.Error as error:
+        raise storage_error(path, error) from error
     if not batches:
         raise _corruption_error(path, "its base is missing")
     return LogContents(identity, batches[0], batches[1:])
 
 
-def _read_tables(path: Path) -> tuple[LogIdentity, list[tuple[int, object]]]:
-    has_wal = Path(f"{path}-wal").exists()  # "read" would otherwise leave an empty WAL behind
-    try:
-        with closing(pages.connect(path, "read" if has_wal else "immutable")) as connection:
-            if not connection.table_exists("main", "identity"):
-                raise _corruption_error(path, "its tables are missing")
-            stored = connection.execute("SELECT identity FROM identity").get
-            identity = _verify(path, "the node's identity", stored, 0, _decode_identity)
-            return identity, list(connection.execute("SELECT * FROM batches ORDER BY sequence"))
-    except apsw.Error as error:
-        raise storage_error(path, error) from error
+def read_identity(connection: apsw.Connection, path: Path) -> LogIdentity:
+    """Return the identity in the open log at `path`. Raises CorruptionError or apsw.Error."""
+    if not connection.table_exists("main", "identity"):
+        raise _corruption_error(path, "its tables are missing")
+    stored = connection.execute("SELECT identity FROM identity").get
+    return _verify(path, "the node's identity", stored, 0, _decode_identity)
+
+
+def read_batches(connection: apsw.Connection, path: Path, incarnation: int) -> Iterator[Batch]:
+    """Yield the base and the batches of an open log. Raises CorruptionError or apsw.Error."""
+    previous = None
+    for sequence, stored in connection.execute("SELECT * FROM batches ORDER BY sequence"):
+        if previous is not None and sequence != previous + 1:
+            raise _corruption_error(path, f"batch {sequence} follows batch {previous}")
+        previous = sequence
+        yield _decode_batch(path, sequence, stored, incarnation)
 
 
 def encode_batch(batch: Batch, incarnation: int) -> bytes:

@@ -7,6 +7,9 @@
     snapshots/        snapshots (`storage/snapshot/`), unless they are configured to go elsewhere
     recovery-*        the cluster metadata from an unsafe recovery (`storage/unsafe_recovery.py`),
                       which the operator copies to the other surviving nodes
+    corruption-report written by a node that halts on corruption (`storage/salvage/report.py`)
+    damaged-*/        the files that a salvage has replaced, until the node has recovered
+    last-salvage      the reason for the last salvage; its modification time limits the next one
 
 A new database is written under a temporary name and renamed once it is complete and durable. A
 `dynakv.db` that is empty or has no tables is therefore corrupt; it cannot result from an
@@ -17,11 +20,13 @@ because it probably belongs to another application.
 import errno
 import fcntl
 import os
+import time
 from pathlib import Path
 from typing import Final
 
 import apsw
 
+from dynakv.core.store.disk_space import reserve_bytes
 from dynakv.errors import CorruptionError, StorageError
 from dynakv.storage.sqlite import pages
 
@@ -35,6 +40,10 @@ RECOVERY_PREFIX: Final = "recovery-"
 # A restore moves the old database into a directory with this prefix, for the operator to inspect or
 # delete.
 REPLACED_PREFIX: Final = "dynakv.db.replaced-"
+CORRUPTION_REPORT: Final = "corruption-report"
+LAST_SALVAGE: Final = "last-salvage"
+DAMAGED_PREFIX: Final = "damaged-"
+_SALVAGED: Final = "dynakv.db.salvaged"
 
 
 class Directory:
@@ -57,6 +66,11 @@ class Directory:
         return self.path / _UNFINISHED
 
     @property
+    def salvaged(self) -> Path:
+        """The path of the complete result of a salvage, until it replaces the database."""
+        return self.path / _SALVAGED
+
+    @property
     def old_identity(self) -> Path:
         """The file in which a restore saves the replaced database's node ID and metadata."""
         return self.path / _OLD_IDENTITY
@@ -71,6 +85,30 @@ class Directory:
             Path(f"{self.unfinished}{suffix}").unlink(missing_ok=True)
         if self.database.exists():
             self.old_identity.unlink(missing_ok=True)
+
+    def move_database_aside(self, prefix: str) -> Path | None:
+        """Durably move the database, its log and a corruption report into a new subdirectory.
+
+        Return that subdirectory, whose name is `prefix` and the time, or None if there are no such
+        files. Raises OSError.
+        """
+        files = [*database_files(self.database), *database_files(self.path / COMMIT_LOG)]
+        files = [file for file in (*files, self.path / CORRUPTION_REPORT) if file.exists()]
+        if not files:
+            return None
+        stem = self.path / time.strftime(f"{prefix}%Y%m%dT%H%M%SZ", time.gmtime())
+        destination, number = stem, 1
+        while destination.exists():
+            number += 1
+            destination = Path(f"{stem}-{number}")
+        destination.mkdir(mode=0o700)
+        # Move the database first. A node does not start without the database, but it might start on
+        # a database that lacks its WAL, and so lose acknowledged writes.
+        for file in files:
+            file.rename(destination / file.name)
+            sync(destination)
+            sync(self.path)
+        return destination
 
     def install_database(self) -> None:
         """Durably rename the new database from its temporary name to its final name."""
@@ -88,20 +126,20 @@ def database_files(database: Path) -> list[Path]:
 
 
 def is_new(path: Path) -> bool:
-    """Return True if the directory does not exist or contains no database yet.
+    """Return True if the directory does not exist or no node has used it yet.
 
     Raises:
         StorageError: The directory cannot be accessed.
     """
     try:
-        (path / DATABASE).stat()
+        names = {entry.name for entry in path.iterdir()}
     except (FileNotFoundError, NotADirectoryError):
         return True
     except OSError as error:
         raise StorageError(
             f"data directory {path.absolute()} cannot be read and written: {error.strerror}"
         ) from error
-    return False
+    return names.isdisjoint((DATABASE, COMMIT_LOG, CORRUPTION_REPORT, _SALVAGED))
 
 
 def lock(path: Path, *, create: bool, for_restore: bool = False) -> Directory:
@@ -111,9 +149,10 @@ def lock(path: Path, *, create: bool, for_restore: bool = False) -> Directory:
         path: The data directory.
         create: Create the directory and its parents if necessary, and accept it without a database.
         for_restore: Also accept a directory that has lost its database but still contains
-            snapshots, log files or the remains of an interrupted restore.
+            snapshots, log files or the remains of an interrupted restore, or that needs a salvage.
 
     Raises:
+        CorruptionError: The directory needs a salvage.
         StorageError: The directory is missing, inaccessible, in use, or not a data directory.
     """
     path = path.absolute()
@@ -168,10 +207,13 @@ def _create(path: Path) -> None:
 
 def _check_contents(path: Path, names: list[str], *, create: bool, for_restore: bool) -> None:
     """Raise StorageError if a directory has no database and must not receive a new one."""
+    pending = [name for name in (CORRUPTION_REPORT, _SALVAGED) if name in names]
+    if pending and not for_restore:
+        raise CorruptionError(f"data directory {path} needs a salvage: it contains {pending[0]}")
     if DATABASE in names:
         return
     # These come from a new file system, from locking, or from an interrupted first start.
-    expected = ("lost+found", LOCK)
+    expected = ("lost+found", LOCK, *pending)
     prefixes = (_UNFINISHED, RECOVERY_PREFIX)
     unexpected = [name for name in names if name not in expected and not name.startswith(prefixes)]
     if not for_restore and any(name.startswith(REPLACED_PREFIX) for name in unexpected):
@@ -191,8 +233,8 @@ def _check_contents(path: Path, names: list[str], *, create: bool, for_restore: 
             f"with `dynakv restore`, or move {SNAPSHOTS} elsewhere to start with an empty database"
         )
     if for_restore:
-        known = (SNAPSHOTS, *remains)
-        unexpected = [n for n in unexpected if n not in known and not n.startswith(REPLACED_PREFIX)]
+        known, kept = (SNAPSHOTS, LAST_SALVAGE, *remains), (REPLACED_PREFIX, DAMAGED_PREFIX)
+        unexpected = [n for n in unexpected if n not in known and not n.startswith(kept)]
     if unexpected:
         raise StorageError(
             f"{path} is not a DynaKV data directory: it contains {unexpected[0]!r} and no "
@@ -249,6 +291,12 @@ def format_advice(error: BaseException) -> str:
     if no_space or isinstance(error, apsw.FullError):
         return "; free space on that disk, then start the node again"
     return ""
+
+
+def bytes_above_reserve(path: Path) -> int:
+    """Return the free bytes at `path` that a copy of the database may use. Raises OSError."""
+    free, total = free_bytes(path)
+    return max(0, free - reserve_bytes(total))
 
 
 def free_bytes(path: Path) -> tuple[int, int]:

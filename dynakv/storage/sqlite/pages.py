@@ -1,4 +1,4 @@
-"""Open databases whose pages are all authenticated. Every connection is created here.
+"""Open databases whose pages are all authenticated. Every connection gets its key here.
 
 SQLite has no checksums of its own, so a flipped bit in an index page makes keys disappear silently.
 The APSW wheel includes SQLite3 Multiple Ciphers, whose ChaCha20-Poly1305 page format stores a tag
@@ -49,8 +49,7 @@ def connect(path: Path, access: Access) -> apsw.Connection:
     )
     try:
         connection.set_busy_timeout(limits.storage.BUSY_TIMEOUT_MS)
-        connection.pragma("cipher", "chacha20")
-        connection.pragma("key", PUBLIC_KEY)
+        set_key(connection)
         if access in ("create", "write"):
             connection.pragma("synchronous", "FULL")
             # By default, this build of SQLite overwrites every page that it frees.
@@ -60,6 +59,12 @@ def connect(path: Path, access: Access) -> apsw.Connection:
         connection.close()
         raise
     return connection
+
+
+def set_key(connection: apsw.Connection) -> None:
+    """Select the page format and the key. This must precede the first read. Raises apsw.Error."""
+    connection.pragma("cipher", "chacha20")
+    connection.pragma("key", PUBLIC_KEY)
 
 
 def reject_plain_database(path: Path) -> None:

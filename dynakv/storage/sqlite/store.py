@@ -69,6 +69,7 @@ class Store:
         commit_sequence: The number of durable transactions. It is updated before a transaction's
             results are delivered.
         failure: The error that stopped the store, or None.
+        on_failure: Called once with that error, even if no request is waiting for the store.
     """
 
     def __init__(self, directory: Directory, persisted: PersistedState) -> None:
@@ -76,6 +77,7 @@ class Store:
         self.persisted = persisted
         self.commit_sequence = persisted.commit_sequence
         self.failure: StorageError | None = None
+        self.on_failure: Callable[[StorageError], object] = lambda _: None
         self._directory = directory
         self._loop = asyncio.get_running_loop()
         self._writer: Writer
@@ -346,6 +348,7 @@ class Store:
         """Stop the store permanently, and return the error that all requests now fail with."""
         if self.failure is None:
             self.failure = directories.storage_error(self._directory.database, error)
+            self.on_failure(self.failure)
         return self.failure
 
     async def close(self) -> None:

@@ -24,6 +24,7 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import StorageError, UsageError
+from dynakv.storage.salvage import rebuild
 from dynakv.storage.snapshot.restore import restore
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.sqlite import pages, schema
@@ -31,6 +32,7 @@ from dynakv.storage.sqlite.directory import lock
 from dynakv.storage.sqlite.store import Store
 from tests.storage.sqlite.test_schema import set_format
 from tests.storage.sqlite.test_store import put
+from tests.support.file_damage import flip_bit, live_pages
 
 MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 5)]
 LAYOUT = first_layout(MEMBERS, [KeyspaceSettings("default", groups=16)])
@@ -235,12 +237,12 @@ def test_an_incomplete_copy_is_deleted_on_failure_or_at_the_next_start(
     source = create_snapshot(tmp_path / "d")
     half = tmp_path / "d" / "dynakv.db.unfinished"
 
-    def full(_: Path, to: Path) -> None:
-        to.write_bytes(b"half")
+    def full(*_: object) -> None:
+        assert half.exists()
         raise OSError(errno.ENOSPC, "No space left on device")
 
     with monkeypatch.context() as patched:
-        patched.setattr(shutil, "copyfile", full)
+        patched.setattr(rebuild, "copy_records", full)
         with pytest.raises(StorageError, match=r"restore failed: .*No space left"):
             restore(tmp_path / "d", source)
     assert not half.exists()
@@ -291,13 +293,17 @@ def test_a_snapshot_of_an_older_format_is_rejected(tmp_path: Path) -> None:
         restore(tmp_path / "new", source)
 
 
-def test_a_restore_reports_the_number_of_corrupt_records(tmp_path: Path) -> None:
+def test_a_restore_leaves_out_a_damaged_record_and_reports_its_group(tmp_path: Path) -> None:
     source = create_snapshot(tmp_path / "d", value=b"large" * 20_000)
-    assert restore(tmp_path / "intact", source).corrupt_rows == 0
     connection = pages.connect(source, "write")
-    connection.execute("UPDATE records SET checksum = 1 WHERE id = 1")
+    connection.execute("UPDATE records SET keyspace = ?", (schema.signed(KEYSPACE),))
     connection.close()
-    assert restore(tmp_path / "d", source).corrupt_rows == 1
+    result = restore(tmp_path / "intact", source)
+    assert (result.rows, result.damaged_groups) == (1, 0)
+    page = next(page for page in live_pages(source) if page.kind == "overflow")
+    flip_bit(source, page.offset + 100)
+    result = restore(tmp_path / "d", source)
+    assert (result.rows, result.damaged_groups) == (0, 1)
 
 
 def test_a_file_that_is_not_a_snapshot_is_rejected_with_the_reason(tmp_path: Path) -> None:
@@ -360,9 +366,14 @@ def test_the_newer_layout_is_kept_and_all_its_groups_are_recovering(
 def test_groups_that_the_node_left_since_the_snapshot_are_marked_for_handoff(
     tmp_path: Path,
 ) -> None:
+    gone = LOCAL_GROUPS[0]
+
+    async def write_row(store: Store) -> None:
+        await store.commit([MergeRecords(KEYSPACE, [gone], put(b"k", b"v").records)])
+
+    with_store(tmp_path / "d", write_row)
     source = create_snapshot(tmp_path / "d")
     (keyspace,) = LAYOUT.keyspaces
-    gone = LOCAL_GROUPS[0]
     placement = list(keyspace.placement)
     placement[gone] = tuple(NodeId(f"n{i}") for i in (2, 3, 4))
     moved = structs.replace(keyspace, placement=tuple(placement))

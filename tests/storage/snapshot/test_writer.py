@@ -9,6 +9,7 @@ import apsw
 import pytest
 
 from dynakv.core.topology.layout import encode
+from dynakv.errors import StorageError
 from dynakv.node.status import SnapshotState
 from dynakv.storage import node_metadata
 from dynakv.storage.snapshot.detached import run_detached
@@ -43,6 +44,9 @@ class HangingSource:
 
         self._store.flush_soon(callback, hang)
 
+    def fail(self, error: BaseException) -> StorageError:
+        raise AssertionError(error)
+
 
 class EndlessSource:
     """A store whose table of records is infinite, so that verifying its snapshot never ends."""
@@ -65,6 +69,9 @@ class EndlessSource:
     ) -> None:
         assert job is not None
         run_detached(job).add_done_callback(lambda _: callback())
+
+    def fail(self, error: BaseException) -> StorageError:
+        raise AssertionError(error)
 
     def set_long_read(self, *, running: bool) -> None:
         pass
