@@ -157,6 +157,7 @@ def _fill_scan_response(out: pb.ReplicaScanResponse, response: ReplicaScanRespon
         out.next = response.next
     if response.watermarks is not None:
         out.watermarks.extend(response.watermarks)
+    out.recovering_groups.extend(response.recovering_groups)
 
 
 def _decode_scan_response(wire: pb.ReplicaScanResponse) -> ReplicaScanResponse:
@@ -164,6 +165,7 @@ def _decode_scan_response(wire: pb.ReplicaScanResponse) -> ReplicaScanResponse:
         decode_present_records(wire.records),
         wire.next if wire.HasField("next") else None,
         wire.watermarks[:] or None,
+        wire.recovering_groups[:],
     )
 
 

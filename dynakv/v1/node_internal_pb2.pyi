@@ -403,14 +403,16 @@ class ReplicaScanRequest(_message.Message):
     def __init__(self, keyspace: _Optional[int] = ..., epoch: _Optional[int] = ..., groups: _Optional[_Iterable[int]] = ..., start: _Optional[bytes] = ..., after: _Optional[bytes] = ..., end: _Optional[bytes] = ..., rows_max: _Optional[int] = ..., keys_only: bool = ...) -> None: ...
 
 class ReplicaScanResponse(_message.Message):
-    __slots__ = ("records", "next", "watermarks")
+    __slots__ = ("records", "next", "watermarks", "recovering_groups")
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     WATERMARKS_FIELD_NUMBER: _ClassVar[int]
+    RECOVERING_GROUPS_FIELD_NUMBER: _ClassVar[int]
     records: Records
     next: bytes
     watermarks: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, records: _Optional[_Union[Records, _Mapping]] = ..., next: _Optional[bytes] = ..., watermarks: _Optional[_Iterable[int]] = ...) -> None: ...
+    recovering_groups: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, records: _Optional[_Union[Records, _Mapping]] = ..., next: _Optional[bytes] = ..., watermarks: _Optional[_Iterable[int]] = ..., recovering_groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class MerkleCompareRequest(_message.Message):
     __slots__ = ("keyspace", "epoch", "groups", "roots")

@@ -168,6 +168,11 @@ class QuorumScan:
             self._record_failure(groups)
             return
         assert isinstance(response, ReplicaScanResponse)
+        recovering = frozenset(response.recovering_groups)
+        skipped = [group for group in groups if group in recovering]
+        if skipped:
+            self._recovering.add(replica)
+            groups = [group for group in groups if group not in recovering]
         self._responses.append((replica, groups, response))
         for group in groups:
             self._needed[group] -= 1
@@ -182,6 +187,7 @@ class QuorumScan:
         else:
             self._held_bytes += size
             budget.used_bytes += size
+            self._record_failure(skipped)
 
     def _is_valid(self, replica: str, response: object) -> bool:
         """Verify the checksums in a remote response. That is impossible in a keys-only scan."""

@@ -99,8 +99,10 @@ class ReplicaScanResponse(Struct, frozen=True, gc=False):
 
     records: list[Record]
     next: bytes | None  # The last key that was examined, or None if the groups have no more keys.
-    # The GC watermark of each group of the request. None if all are 0.
+    # The GC watermark of each group that was scanned. None if all are 0.
     watermarks: list[int] | None = None
+    # The groups of the request that were not scanned, because they may have lost data.
+    recovering_groups: list[int] = []
 
 
 ReplicaRequest = ReplicaWriteRequest | ReplicaReadRequest | ReplicaScanRequest

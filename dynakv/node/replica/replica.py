@@ -288,7 +288,10 @@ class Replica:
         self.read(replace(request, keys=keys), on_read, deadline_ms, local=local)
 
     def scan(self, scan: ReplicaScanRequest, respond: Respond, deadline_ms: int = 0) -> None:
-        """Respond with one page of rows from disk, read by `deadline_ms` (0 for no limit)."""
+        """Respond with one page of rows from disk, read by `deadline_ms` (0 for no limit).
+
+        Recovering groups are left out. The scan fails if no other group was requested.
+        """
         ctx, groups = self._ctx, scan.groups
         placement = placement_for(ctx.topology, scan.keyspace, scan.epoch, respond)
         if placement is None:
@@ -297,7 +300,10 @@ class Replica:
             respond(PeerFailure(FailureReason.WRONG_EPOCH))
             return
         recovering, keyspace = ctx.store.recovering, placement.keyspace_id
-        if recovering and any((keyspace, group) in recovering for group in groups):
+        skipped = [group for group in groups if (keyspace, group) in recovering]
+        if skipped:
+            groups = [group for group in groups if (keyspace, group) not in recovering]
+        if not groups:
             respond(PeerFailure(FailureReason.RECOVERING))
             return
         watermarks = watermarks_for_groups(ctx.store, ctx.node_id, placement, groups)
@@ -315,7 +321,7 @@ class Replica:
             if watermarks_for_groups(ctx.store, ctx.node_id, placement, groups) != watermarks:
                 self.scan(scan, respond, deadline_ms)  # A watermark rose; see `_read`.
             else:
-                respond(ReplicaScanResponse(result.rows, result.next, watermarks))
+                respond(ReplicaScanResponse(result.rows, result.next, watermarks, skipped))
 
         ctx.runtime.send_request(STORE, message, deadline_ms, on_read)
 

@@ -349,6 +349,13 @@ def test_a_page_of_a_recovering_group_is_served_by_another_replica() -> None:
         assert listed.records[7].value == b"v7"
 
 
+def test_a_list_succeeds_while_each_replica_recovers_another_group() -> None:
+    cluster, names = cluster_with_keys(20, nodes=3)
+    for node, name in zip(cluster.nodes, names, strict=False):
+        cluster.lose_row(node, name)
+    assert keys_of(page(cluster)) == names
+
+
 def test_two_recovering_replicas_fail_the_list_with_advice() -> None:
     cluster, names = cluster_with_keys(20, nodes=3)
     cluster.lose_row("n1", names[3])
