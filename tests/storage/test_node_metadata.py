@@ -17,7 +17,7 @@ from dynakv.core.gc_watermark import GCState
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PutMetadata, RaiseClockBound
 from dynakv.core.topology.layout import encode
-from dynakv.errors import CorruptionError, UsageError
+from dynakv.errors import CorruptionError
 from dynakv.storage import node_metadata, unsafe_recovery
 from dynakv.storage.node_metadata import NodeState
 from dynakv.storage.snapshot.restore import restore
@@ -142,9 +142,16 @@ def test_the_intact_entries_can_be_read_next_to_a_damaged_one(directory: Path) -
     assert isinstance(damage, CorruptionError)
 
 
-def test_restore_and_unsafe_recovery_reject_damaged_metadata(directory: Path) -> None:
+def test_unsafe_recovery_rejects_damaged_metadata(directory: Path) -> None:
     change(directory, lambda connection: connection.execute("DELETE FROM metadata"))
-    with pytest.raises(UsageError, match="entry is missing"):
-        restore(directory.parent / "new", directory / "dynakv.db")
     with pytest.raises(CorruptionError, match="entry is missing"):
         unsafe_recovery.read_state(directory)
+
+
+def test_a_restore_does_not_copy_a_damaged_entry(directory: Path) -> None:
+    statement = "UPDATE metadata SET value = x'93030301' WHERE key GLOB 'gc_state/*'"
+    change(directory, lambda connection: connection.execute(statement))
+    restore(directory.parent / "new", directory / "dynakv.db")
+    entries = open_and_close(directory.parent / "new", LAYOUT).metadata
+    assert GC_KEY not in entries
+    assert metadata.RESTORED in entries
