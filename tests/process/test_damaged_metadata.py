@@ -39,7 +39,7 @@ def flip_clock_bound(connection: apsw.Connection) -> None:
 @pytest.mark.parametrize(
     "damage",
     [
-        flip_epoch_and_keyspace_id,
+        pytest.param(flip_epoch_and_keyspace_id, marks=pytest.mark.slow),
         pytest.param(flip_commit_sequence, marks=pytest.mark.nightly),
         pytest.param(flip_clock_bound, marks=pytest.mark.nightly),
     ],
