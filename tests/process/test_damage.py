@@ -34,17 +34,22 @@ TRIAL_TIMEOUT_S: Final = 60
 HARM: Final = ("halted", "corruption_detected", "data_loss_detected", "raft_group_stopped")
 STOPPED, KILLED, RUNNING = "stopped", "killed", "running"
 ANY_STATE: Final = (STOPPED, KILLED, RUNNING)
-METADATA_TABLES: Final = ("identity", "node_state", "metadata", "commit_log", "sqlite_schema")
+METADATA_TABLES: Final = ("identity", "node_state", "metadata", "metadata_total", "commit_log")
 
 
 def damage_page(
     directory: Path, random: Random, *, trees: tuple[str, ...] = (), span: int = 0, kind: str = ""
 ) -> str:
-    """Flip a bit in the first `span` bytes of a page in use, or zero the page if `span` is 0."""
+    """Flip a bit in the first `span` bytes of a page in use, or zero the page if `span` is 0.
+
+    Return "" if the WAL has newer versions of all matching pages.
+    """
     database = directory / DATABASE
     pages = live_pages(database)
     matching = [p for p in pages if p.tree in (trees or (p.tree,)) and kind in ("", p.kind)]
-    page = random.choice(matching or pages)
+    if not matching:
+        return ""
+    page = random.choice(matching)
     if span:
         flip_bit(database, page.offset + random.randrange(span), random)
     else:
@@ -97,7 +102,9 @@ class Damage(NamedTuple):
 
 
 DAMAGES: Final = {
-    "page-header-bit": Damage(partial(damage_page, trees=("records", "records_by_key"), span=8)),
+    "page-header-bit": Damage(
+        partial(damage_page, trees=("records", "records_by_key"), kind="leaf", span=8)
+    ),
     "table-bit": Damage(partial(damage_page, trees=("records",), span=PAGE_BYTES)),
     "index-bit": Damage(partial(damage_page, trees=("records_by_key",), span=PAGE_BYTES)),
     "interior-bit": Damage(partial(damage_page, kind="internal", span=PAGE_BYTES)),
@@ -124,6 +131,25 @@ def count_harm(node: NodeProcess) -> int:
     return sum(event in HARM for event in node.events())
 
 
+async def apply_damage(
+    checked: CheckedCluster, victim: NodeProcess, name: str, state: str, random: Random
+) -> None:
+    """Stop, kill or pause a node, and damage its files."""
+    while True:
+        if state == STOPPED:
+            await checked.stop(victim)
+        elif state == KILLED:
+            victim.kill()
+        else:
+            victim.send(signal.SIGSTOP)
+        if description := DAMAGES[name].apply(victim.data_dir, random):
+            print(f"{name} on {state} {victim.node_id}: {description}")
+            return
+        victim.kill()
+        checked.start(victim)  # A start moves all pages from the WAL into the main file.
+        await checked.wait_healthy()
+
+
 async def run_trial(checked: CheckedCluster, name: str, state: str, random: Random) -> bool:
     """Damage one node and check the cluster. Return True if the node salvaged its directory.
 
@@ -136,13 +162,7 @@ async def run_trial(checked: CheckedCluster, name: str, state: str, random: Rand
     if "wal" in name:
         await checked.read_every_page(victim)  # flushes the memtable into the WAL of the database
         await checked.write(victim, random, 0.02)
-    if state == STOPPED:
-        await checked.stop(victim)
-    elif state == KILLED:
-        victim.kill()
-    else:
-        victim.send(signal.SIGSTOP)
-    print(f"{name} on {state} {victim.node_id}:", DAMAGES[name].apply(victim.data_dir, random))
+    await apply_damage(checked, victim, name, state, random)
     salvages = victim.events().count("salvage_finished") if state == RUNNING else 0
     if state == RUNNING:
         victim.send(signal.SIGCONT)

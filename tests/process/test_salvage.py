@@ -4,7 +4,9 @@
 """
 
 import asyncio
+import socket
 import sys
+import tempfile
 from contextlib import closing
 from pathlib import Path
 from random import Random
@@ -17,7 +19,8 @@ from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.directory import DATABASE
 from dynakv.v1 import tasks_pb2
 from tests.process.damage import LEADERLESS, RAFT, CheckedCluster, Key, checked_cluster, poll
-from tests.support.processes import NodeProcess, async_test, run_admin, wait_for_status
+from tests.support.file_damage import flip_bit, live_pages
+from tests.support.processes import NodeProcess, async_test, run_admin, wait_for_status, wait_until
 
 GROUPS = {LEADERLESS: 8, RAFT: 4}
 
@@ -166,3 +169,34 @@ async def test_a_single_node_stops_without_its_database_until_it_is_moved_back(
         checked.start(node)
         await checked.wait_healthy()
         await checked.read_all(node)
+
+
+@pytest.mark.nightly
+@async_test
+async def test_damage_that_a_snapshot_finds_is_salvaged_and_reported_to_systemd(
+    tmp_path: Path,
+) -> None:
+    """The scrub is too rare to run, and no client reads, so only the snapshot finds the damage."""
+    with (
+        tempfile.TemporaryDirectory() as short_path,  # a socket's path has at most 107 bytes
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,
+    ):
+        manager.bind(f"{short_path}/notify")
+        manager.setblocking(False)
+        settings = {
+            "NOTIFY_SOCKET": manager.getsockname(),
+            "DYNAKV__REPAIR__SCRUB_INTERVAL_MS": "86400000",
+        }
+        async with checked_cluster(tmp_path, 1, **settings) as checked:
+            (node,) = checked.nodes
+            await checked.stop(node)
+            checked.start(node)
+            await checked.wait_healthy()
+            page = next(p for p in live_pages(node.data_dir / DATABASE) if p.kind == "overflow")
+            flip_bit(node.data_dir / DATABASE, page.offset)
+            assert not await checked.read_every_page(node)
+            await wait_until(lambda: node.events().count("ready") == 2, "the node has restarted")
+            assert {entry["pid"] for entry in node.log_entries() if "pid" in entry} == {node.pid}
+            await checked.stop(node)
+        messages = [manager.recv(100).partition(b"=")[0].decode() for _ in range(5)]
+    assert messages == ["READY", "STOPPING", "READY", "EXTEND_TIMEOUT_USEC", "READY"]

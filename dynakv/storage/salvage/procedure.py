@@ -65,9 +65,9 @@ def salvage(
         The result, or None if only the last steps of an earlier salvage were left to do.
 
     Raises:
-        OperatorNeededError: The policy forbids the salvage, there is too little free space, or the
-            owner of the directory is unknown.
-        StorageError: The directory is in use, has another format or owner, or the disk failed.
+        OperatorNeededError: The policy forbids the salvage, there is too little free space, the
+            owner of the directory is unknown, or the disk failed.
+        StorageError: The directory is in use, or has another format or owner.
     """
     directory = directories.lock(path, create=False, for_restore=True)
     try:
@@ -84,7 +84,7 @@ def salvage(
         directory.salvaged.rename(directory.database)
         directories.sync(directory.path)
     except (OSError, apsw.Error) as error:
-        raise StorageError(
+        raise OperatorNeededError(
             f"data directory {directory.path}: salvage failed: {error}"
             f"{directories.format_advice(error)}"
         ) from error

@@ -63,7 +63,9 @@ def rebuild(
         hlc_upper_bound_ms = max(hlc_upper_bound_ms, time.time_ns() // 1_000_000)
     schema.create_database(path, identity.node_id, incarnation, identity.layout)
     with closing(pages.connect(path, "write")) as target:
-        target.pragma("synchronous", "OFF")  # the whole file is synced at the end
+        # An unfinished copy is discarded, so it needs no journal and is synced only at the end.
+        target.pragma("journal_mode", "OFF")
+        target.pragma("synchronous", "OFF")
         target.pragma("cache_size", -(limits.storage.SALVAGE_CACHE_BYTES >> 10))
         owners, copied = stored_groups(layout), CopiedRecords(0, [], [])
         if source is not None:
@@ -86,7 +88,7 @@ def rebuild(
             identity.node_id, incarnation, identity.starts, identity.layout
         )
         node_metadata.write_identity(target, owner)
-        schema.checkpoint(target, path)
+        target.pragma("journal_mode", "WAL")
     sync(path)
     recovering = sum(1 for _ in metadata.group_entries(entries, metadata.RECOVERING))
     return RebuildResult(incarnation, copied.rows, len({owners[g] for g in damaged}), recovering)

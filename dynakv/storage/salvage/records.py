@@ -69,11 +69,13 @@ def copy_records(
     """
     scan = _TableScan(source)
     copied = 0
+    # In one transaction, an index page is written only when the bounded page cache evicts it.
+    target.execute("BEGIN")
     for chunk in scan.chunks():
-        with target:
-            rows.store(target, chunk)
+        rows.store(target, chunk)
         copied += len(chunk)
         on_progress(copied)
+    target.execute("COMMIT")
     damaged = []
     for group_id in groups:
         indexed = _sum_index_entries(source, group_id, lambda: on_progress(copied))
@@ -91,7 +93,7 @@ class _TableScan:
         self.sums: Counter[GroupId] = Counter()  # of `_hash_entry` over the intact rows
 
     def chunks(self) -> Iterator[dict[RowKey, Record | None]]:
-        """Yield the intact records, in chunks that each fit into one transaction."""
+        """Yield the intact records, in chunks of a bounded size."""
         chunk: dict[RowKey, Record | None] = {}
         size = 0
         for row_id, keyspace, group, key, value, *stamps in self._readable_rows():

@@ -38,6 +38,7 @@ class _SubstitutedFile(apsw.VFSFile):
     def xRead(self, amount: int, offset: int) -> bytes:  # noqa: N802 - the name is SQLite's
         if offset < len(self._first_page):
             return self._first_page[offset : offset + amount]
+        # An I/O error raised here reaches the caller. SQLite alone would report EIO as corruption.
         return super().xRead(amount, offset)
 
 

@@ -216,12 +216,14 @@ def _check_contents(path: Path, names: list[str], *, create: bool, for_restore: 
     expected = ("lost+found", LOCK, *pending)
     prefixes = (_UNFINISHED, RECOVERY_PREFIX)
     unexpected = [name for name in names if name not in expected and not name.startswith(prefixes)]
-    if not for_restore and any(name.startswith(REPLACED_PREFIX) for name in unexpected):
+    remains = [name for name in unexpected if name.startswith((f"{DATABASE}-", COMMIT_LOG))]
+    # A finished restore also leaves its subdirectory, but never the saved identity.
+    has_replaced = any(name.startswith(REPLACED_PREFIX) for name in unexpected)
+    if not for_restore and has_replaced and (_OLD_IDENTITY in names or not remains):
         raise StorageError(
             f"data directory {path} contains no {DATABASE} because a restore was interrupted. Run "
             "`dynakv restore` again"
         )
-    remains = [name for name in unexpected if name.startswith((f"{DATABASE}-", COMMIT_LOG))]
     if remains and not for_restore:
         raise CorruptionError(
             f"data directory {path} contains {remains[0]} but no {DATABASE}. If the "

@@ -4,6 +4,8 @@ import asyncio
 import errno
 import os
 import shutil
+import subprocess
+import sys
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -21,7 +23,7 @@ from dynakv.core.store.operations import (
     ReadRecords,
 )
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
-from dynakv.errors import CorruptionError, OperatorNeededError, StorageError
+from dynakv.errors import EXIT_SOFTWARE, CorruptionError, OperatorNeededError, StorageError
 from dynakv.storage.salvage import procedure, records
 from dynakv.storage.salvage.procedure import SalvageResult, UnattendedPolicy
 from dynakv.storage.salvage.report import CorruptionReport, NodeIdentity, write_report
@@ -30,6 +32,7 @@ from dynakv.storage.sqlite.directory import COMMIT_LOG, DATABASE
 from dynakv.storage.sqlite.pages import PAGE_BYTES
 from dynakv.storage.sqlite.store import Store
 from dynakv.storage.sqlite.wal_check import FRAME_BYTES
+from tests.process.test_disk_faults import skip_without_strace
 from tests.support.file_damage import Page, flip_bit, live_pages, overwrite, wal_frames
 
 GROUPS = 8
@@ -341,7 +344,21 @@ def test_a_failing_disk_is_not_mistaken_for_damage(
         raise error
 
     monkeypatch.setattr(records, "_hash_entry", fail)
-    assert_rejected(stopped, StorageError, "salvage failed")
+    assert_rejected(stopped, OperatorNeededError, "salvage failed")
+
+
+@pytest.mark.slow
+def test_a_read_error_is_not_mistaken_for_damage(stopped: Path, tmp_path: Path) -> None:
+    """SQLite itself reports EIO from a read as SQLITE_CORRUPT."""
+    skip_without_strace(tmp_path)
+    before = read_files(stopped)
+    command = ["strace", "-f", "-o", os.devnull, "-P", str(stopped / DATABASE)]
+    command += ["-e", "trace=pread64", "-e", "inject=pread64:error=EIO:when=20+", "--seccomp-bpf"]
+    command += [sys.executable, "-m", "dynakv", "salvage", "--data-dir", str(stopped)]
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=100)
+    assert result.returncode == EXIT_SOFTWARE, result.stderr
+    assert "salvage failed" in result.stderr
+    assert read_files(stopped) == before
 
 
 def test_a_single_node_is_not_salvaged_without_its_database(tmp_path: Path) -> None:
