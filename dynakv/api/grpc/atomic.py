@@ -227,7 +227,14 @@ class AtomicMethods:
             return part
         result, *others = part.results[0]
         has_no_condition = isinstance(operation, Append | Increment)
-        if others or (has_no_condition and isinstance(result, ConditionFailed)):
+        has_negative_length = (
+            isinstance(operation, Append) and isinstance(result, Applied) and result.number < 0
+        )
+        if (
+            others
+            or has_negative_length
+            or (has_no_condition and isinstance(result, ConditionFailed))
+        ):
             # These are the stored results of an earlier request, which cannot have been this one.
             raise UsageError(
                 f"nothing was done: request_id (client {request_id.client}, sequence"

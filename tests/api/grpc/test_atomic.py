@@ -153,6 +153,12 @@ def test_a_request_id_whose_result_belongs_to_another_request_is_rejected(
             code, text, _ = await error_of(stub.Append(append))
             assert code == CODES.INVALID_ARGUMENT
             assert "sequence 1" in text
+            decrement = pb.IncrementRequest(
+                keyspace="r", key=b"k", amount=-5, request_id=request_id(2)
+            )
+            assert (await stub.Increment(decrement)).number == -5
+            append = pb.AppendRequest(keyspace="r", key=b"k", request_id=request_id(2))
+            assert (await error_of(stub.Append(append)))[0] == CODES.INVALID_ARGUMENT
 
     run(scenario())
 
