@@ -170,3 +170,7 @@ ALARM_RECHECK_MS: Final = 60_000
 
 # The time for a replica to take one step of a group's restart, which may read all of its keys.
 RESTART_STEP_MS_MAX: Final = 60_000
+
+# If all rows of a group's page have expired, the leader reads one more page that is this many times
+# as large before it responds.
+EXPIRED_PAGE_GROWTH: Final = 8

@@ -22,6 +22,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp, wall_ms_of
@@ -53,6 +54,7 @@ class ScanRange(Struct, frozen=True, gc=False):
     end: bytes | None
     rows_max: int
     keys_only: bool
+    is_extension: bool = False  # The page continues one in which all rows had expired.
 
 
 class _PendingRead(Struct, frozen=True, gc=False):
@@ -255,6 +257,7 @@ class RaftReads:
         """Read one page of live records linearizably from a group that this node leads.
 
         `callback` gets the status, the records and the key to continue after (None at the end).
+        If all rows of the page have expired, it gets one larger page after them instead.
         """
 
         def on_confirmed(status: RaftResult) -> None:
@@ -309,10 +312,14 @@ class RaftReads:
             self._host.schedule(group.id)
             return
         now_ms = wall_ms_of(before.time)
-        records = response.rows
-        callback(
-            RaftResult.OK, [row for row in records if not is_expired(row, now_ms)], response.next
-        )
+        records = [row for row in response.rows if not is_expired(row, now_ms)]
+        if records or response.next is None or scan.is_extension:
+            callback(RaftResult.OK, records, response.next)
+            return
+        # Many expired rows are skipped faster in one large read than in many rounds of small ones.
+        rows_max = scan.rows_max * limits.raft.EXPIRED_PAGE_GROWTH
+        extension = replace(scan, after=response.next, rows_max=rows_max, is_extension=True)
+        self._scan(group, extension, callback)
 
 
 def find_overdue_expiries(clock: Clock, rows: Sequence[Row], time: int) -> dict[int, int]:

@@ -55,6 +55,19 @@ def test_deleted_keys_are_not_listed() -> None:
     assert pages(nodes) == [[KEYS[0], KEYS[2], KEYS[3]]]
 
 
+@pytest.mark.parametrize("limit", [1, 8])
+def test_expired_keys_are_skipped_in_few_pages_without_hiding_live_ones(limit: int) -> None:
+    nodes = RaftNodes()
+    expiring = [b"key%04d" % i for i in range(1_000)]
+    live = [b"key0500+", b"key0501+", b"z"]
+    nodes.request(PutRequest("default", expiring, [b"v"] * 1_000, ttls_ms=[20] * 1_000))
+    nodes.request(PutRequest("default", live, [b"v"] * 3))
+    nodes.pass_ms(30)
+    found = pages(nodes, limit=limit)
+    assert [key for page in found for key in page] == live
+    assert len(found) <= max(10 // limit, 1)
+
+
 def test_a_list_fails_once_if_some_groups_are_unavailable() -> None:
     nodes = RaftNodes()
     nodes.unreachable.update(("n2", "n3"))
