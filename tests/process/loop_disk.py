@@ -5,6 +5,7 @@ import os
 import shutil
 import struct
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +15,7 @@ import pytest
 
 _EXT4_IOC_SHUTDOWN: Final = 0x8004587D
 _NOLOGFLUSH: Final = 2  # flush neither the data nor the journal
+_DETACH_TIMEOUT_S: Final = 300
 
 
 class LoopDisk:
@@ -37,16 +39,24 @@ class LoopDisk:
         _run("mount", "-t", "ext4", "-o", "loop", self._image, self.path)
 
     def unmount(self) -> None:
-        """Unmount the image, which also detaches its loop device. No file may be open."""
+        """Unmount the image, and wait until its loop device is detached. No file may be open.
+
+        A mount namespace that another test has created keeps a copy of the mount for a while. A new
+        mount would reuse that file system, which may have been shut down.
+        """
         if self.path.is_mount():
             _run("umount", self.path)
+        end = time.monotonic() + _DETACH_TIMEOUT_S
+        while device := _run("losetup", "--associated", self._image):
+            assert time.monotonic() < end, f"the loop device is still in use: {device}"
+            time.sleep(0.05)
 
 
 @contextmanager
 def loop_disk(path: Path, size_bytes: int) -> Iterator[LoopDisk]:
     """Mount a new file system at `path` during the block. Skip the test if that is impossible."""
-    if os.geteuid() != 0 or shutil.which("mkfs.ext4") is None:
-        pytest.skip("mounting an ext4 image needs root and mkfs.ext4")
+    if os.geteuid() != 0 or not (shutil.which("mkfs.ext4") and shutil.which("losetup")):
+        pytest.skip("mounting an ext4 image needs root, mkfs.ext4 and losetup")
     image = path.with_name(f"{path.name}.img")
     path.mkdir()
     disk = LoopDisk(image, path)
@@ -64,5 +74,5 @@ def loop_disk(path: Path, size_bytes: int) -> Iterator[LoopDisk]:
         image.unlink(missing_ok=True)
 
 
-def _run(*command: str | Path) -> None:
-    subprocess.run(command, check=True, capture_output=True, text=True, timeout=60)
+def _run(*command: str | Path) -> str:
+    return subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout

@@ -156,6 +156,4 @@ async def test_power_cuts_lose_no_acknowledged_write(tmp_path: Path) -> None:
 async def test_power_cuts_lose_writes_if_the_commit_log_is_not_synced(tmp_path: Path) -> None:
     program = ("-m", "tests.process.mutant_node", "unsynced_commit_log")
     with cluster_on_loop_disks(tmp_path, program) as (cluster, disks):
-        problems = await run_cuts(cluster, disks, 5)
-        assert problems
-        print(*problems[:5], sep="\n")
+        assert await run_cuts(cluster, disks, 5) != []
