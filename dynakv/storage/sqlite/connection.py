@@ -5,9 +5,13 @@ switch per statement is too expensive: a single write takes 265 us as three call
 A job is therefore one function that runs on the thread from BEGIN to COMMIT. Its result or
 exception is passed to a callback in the event loop, without a future.
 
-This relies on internals of aiosqlite 0.22.1, which is why that version is pinned. An item of its
-queue `_tx` is a pair of a future and a function. Its thread calls `get_loop` on the future, and
-then calls `done` and either `set_result` or `set_exception` in the event loop.
+This relies on two private attributes of aiosqlite 0.22.1, which is why that version is pinned. Only
+the class `Connection` uses them:
+
+* `_tx` is the queue, whose items are pairs of a future and a function. The thread calls `get_loop`
+  on the future, and then `done` and either `set_result` or `set_exception` in the event loop. The
+  public interface runs only single statements, and cannot be called from another thread.
+* `_thread` is the thread. aiosqlite has no way to make it a daemon or to wait for its end.
 """
 
 import asyncio
@@ -68,23 +72,28 @@ class Connection(aiosqlite.Connection):
     """An SQLite connection with its own thread, which runs jobs in the order of submission."""
 
     def __init__(self, connect: Callable[[], apsw.Connection]) -> None:
+        self._sqlite: apsw.Connection  # set when the connection has been awaited
+        self._loop = asyncio.get_running_loop()
+
+        def open_connection() -> Any:
+            self._sqlite = connect()
+            return self._sqlite
+
         # aiosqlite only creates and closes the connection, which works the same with APSW.
-        super().__init__(cast("Any", connect), iter_chunk_size=limits.storage.PAGE_ROWS_MAX)
+        super().__init__(open_connection, iter_chunk_size=limits.storage.PAGE_ROWS_MAX)
         # A thread that is blocked on a failing disk must not keep the process from exiting.
         self._thread.daemon = True
 
-    @property
-    def _sqlite(self) -> apsw.Connection:
-        return cast("apsw.Connection", self._conn)
-
     def submit(self, job: Callable[[], T], deliver: Callable[[T | BaseException], None]) -> None:
-        """Run `job` on the thread, then pass its result or exception to `deliver` in the loop."""
-        callback = _Callback(asyncio.get_running_loop(), deliver)
-        self._tx.put_nowait((cast("asyncio.Future[T]", callback), job))
+        """Run `job` on the thread, then pass its result or exception to `deliver` in the loop.
+
+        This method may be called on any thread.
+        """
+        self._tx.put_nowait((cast("asyncio.Future[T]", _Callback(self._loop, deliver)), job))
 
     async def run(self, job: Callable[[apsw.Connection], T]) -> T:
         """Run `job` with the SQLite connection on the thread, and return its result."""
-        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[T] = self._loop.create_future()
         self._tx.put_nowait((future, partial(job, self._sqlite)))
         return await future
 
@@ -179,7 +188,6 @@ class Writer(Connection):
         self._flush_incomplete = False
         # A long read pins the WAL, so a checkpoint must not wait for it.
         self.long_read_running = False
-        self._loop = asyncio.get_running_loop()
         self._vacuum_timer: asyncio.TimerHandle | None = None
         self.disk_almost_full = False
         self._closing = False
@@ -190,9 +198,7 @@ class Writer(Connection):
 
     def flush_soon(self, memtable: Memtable) -> None:
         """Schedule the flush of a frozen memtable into the database. Safe to call on any thread."""
-        callback = _Callback(self._loop, self._on_flush_done)
-        job = partial(self._flush, memtable)
-        self._tx.put_nowait((cast("asyncio.Future[None]", callback), job))
+        self.submit(partial(self._flush, memtable), self._on_flush_done)
 
     def _flush(self, memtable: Memtable) -> None:
         if self._flush_incomplete:
