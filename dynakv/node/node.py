@@ -375,7 +375,6 @@ class Node:
             self._commit_sequence,
             self._hints.pending(),
             self.tombstone_gc,
-            self.raft.host.compaction.memory_bytes(),
             self.raft,
         )
 

@@ -198,7 +198,6 @@ def build_node_status(
     commit_sequence: int,
     hints: Sequence[HintStats] = (),
     tombstone_gc: TombstoneGC | None = None,
-    raft_logs_bytes: int = 0,
     raft: MultiRaft | None = None,
 ) -> NodeStatus:
     """Return a node's status report, built from its in-memory state.
@@ -208,7 +207,6 @@ def build_node_status(
         commit_sequence: The sequence number of the last transaction that the disk has committed.
         hints: The statistics of the stored hints, one item per peer.
         tombstone_gc: The source of the tombstone GC statistics. If None, they are left empty.
-        raft_logs_bytes: The memory of the logs and outgoing snapshots of all Raft groups.
         raft: The source of the state of the Raft groups. If None, it is left empty.
     """
     cache, clock_monitor = ctx.store.cache, ctx.clock.monitor
@@ -253,7 +251,7 @@ def build_node_status(
         downtime_ms_max=ctx.config.downtime_ms_max,
         shared_settings=ctx.config.shared_settings,
         problems=[*_find_request_problems(ctx), *ctx.problems.current()],
-        raft_logs_bytes=raft_logs_bytes,
+        raft_logs_bytes=0 if raft is None else raft.host.compaction.memory_bytes(),
         merkle_trees_bytes=ctx.store.trees.memory_bytes,
     )
 

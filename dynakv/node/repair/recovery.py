@@ -39,7 +39,7 @@ from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.repair.session import RepairOutcome, RepairResult
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
-from dynakv.node.state.tasks import Task, TaskKind
+from dynakv.node.state.tasks import RecoveryTask
 
 _GroupId = tuple[int, int]  # The keyspace ID and the shard group.
 
@@ -242,16 +242,14 @@ def _ignore(_: object) -> None:
 class RecoveryProgress:
     """Shows operators how far this node is in repairing the shard groups that may have lost data.
 
-    There is one task for the whole node. It starts when the first group begins to recover and ends
-    when the last one has recovered. This class polls the set of recovering groups, so the code that
-    changes the set need not notify it.
+    This class polls the set of recovering groups, so the code that changes the set need not notify
+    it.
     """
 
     def __init__(self, ctx: Context) -> None:
         """Create the progress report. It does nothing until `start` is called."""
         self._ctx = ctx
-        self._task: Task | None = None
-        self._remaining: dict[tuple[int, int], None] = {}
+        self._task = RecoveryTask(ctx.tasks, "groups that may have lost data")
 
     def start(self) -> None:
         """Start checking periodically which groups are still recovering."""
@@ -262,16 +260,4 @@ class RecoveryProgress:
         ctx = self._ctx
         now_ms = ctx.runtime.now.mono_ms
         ctx.runtime.call_at(now_ms + ctx.config.repair_poll_ms, self._poll)
-        remaining = dict.fromkeys(ctx.store.recovering)
-        if remaining and self._task is None:
-            subject = f"groups that may have lost data ({ctx.store.recovery_reason})"
-            self._task = ctx.tasks.begin(TaskKind.RECOVERY, subject, 0, now_ms)
-        task = self._task
-        if task is None:
-            return
-        task.done += sum(group_id not in remaining for group_id in self._remaining)
-        task.total = task.done + len(remaining)
-        self._remaining = remaining
-        if not remaining:
-            ctx.tasks.end(task, now_ms)
-            self._task = None
+        self._task.update(ctx.store.recovering, ctx.store.recovery_reason, now_ms)

@@ -5,6 +5,7 @@ updates its counts, and ends it. The tasks exist only for reporting; no decision
 """
 
 from collections import deque
+from collections.abc import Iterable
 from enum import Enum
 from operator import attrgetter
 
@@ -19,8 +20,8 @@ class RepairQueue:
 
     A subsystem queues a shard group (token range) when it knows that a peer lacks some of the
     group's data but cannot deliver that data itself. Examples are a hint that expired or did not
-    fit, and a write that the peer rejected as too old for tombstone GC. The queue
-    does not say which data is missing; the comparison of the Merkle trees finds that out.
+    fit, and a write that the peer rejected as too old for tombstone GC. The queue does not say
+    which data is missing; the comparison of the Merkle trees finds that out.
 
     The queue is kept in memory only, because a node compares all its groups after a restart anyway.
     A node coordinates writes for every group, so it may queue a group that it does not replicate.
@@ -189,6 +190,37 @@ class Tasks:
         """Return the ended tasks followed by the running tasks, each sorted by ID."""
         ended = sorted((t for tasks in self._ended.values() for t in tasks), key=_task_id)
         return [_task_status(task, now_ms) for task in (*ended, *self._running.values())]
+
+
+class RecoveryTask:
+    """One task that shows operators the progress of a changing set of recovering shard groups.
+
+    The task starts when the first group begins to recover, and ends when the last one has
+    recovered.
+    """
+
+    def __init__(self, tasks: Tasks, subject: str) -> None:
+        """Start without a task. `subject` describes the groups to operators."""
+        self._tasks = tasks
+        self._subject = subject
+        self._task: Task | None = None
+        self._remaining: dict[tuple[int, int], None] = {}
+
+    def update(self, groups: Iterable[tuple[int, int]], reason: str, now_ms: int) -> None:
+        """Record the groups that are still recovering. A new task shows `reason` as their cause."""
+        remaining = dict.fromkeys(groups)
+        if remaining and self._task is None:
+            subject = f"{self._subject} ({reason})"
+            self._task = self._tasks.begin(TaskKind.RECOVERY, subject, 0, now_ms)
+        task = self._task
+        if task is None:
+            return
+        task.done += sum(group_id not in remaining for group_id in self._remaining)
+        task.total = task.done + len(remaining)
+        self._remaining = remaining
+        if not remaining:
+            self._tasks.end(task, now_ms)
+            self._task = None
 
 
 _task_id = attrgetter("task_id")

@@ -4,7 +4,6 @@ The layout (the cluster metadata) says which nodes should be the replicas of a g
 makes the group's Raft configuration match it. Read `rejoin.py` first.
 
     rejoin.py      adds a new replica, or replaces a member that lost its state
-    progress.py    shows operators the progress of the members that lost data and are rejoining
     reconciler.py  runs on the leader, and removes members whose node is no longer a replica
     removal.py     runs on the removed node, confirms the removal and deletes the group's rows
 

@@ -41,9 +41,9 @@ from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import RaftJoinRequest, RaftJoinResponse, RaftJoinResult
 from dynakv.node.multiraft.group import GroupId, RaftGroup, encode_replacement
 from dynakv.node.multiraft.host import RaftHost
-from dynakv.node.multiraft.membership.progress import RejoinProgress
 from dynakv.node.multiraft.snapshot_transfer import GenerationCleanup
 from dynakv.node.state.context import Context
+from dynakv.node.state.tasks import RecoveryTask
 
 _NOT_ADMITTED: Final = RaftJoinResult(admitted=False, replacements=())
 
@@ -73,7 +73,7 @@ class MemberRejoin:
         self.cleanup = GenerationCleanup(ctx)
         self._attempts: dict[GroupId, _JoinAttempt] = {}
         self._retry_scheduled = False
-        self._progress = RejoinProgress(ctx.runtime, ctx.tasks)
+        self._progress = RecoveryTask(ctx.tasks, "Raft groups that may have lost data")
         host.on_stopped = self._on_member_stopped
         host.on_learner = self._resume_learner
 
@@ -111,7 +111,10 @@ class MemberRejoin:
 
     def update_progress(self) -> None:
         """Update the task that shows the members that are recovering from a loss of data."""
-        self._progress.update(self._host.recovering())
+        reasons = self._host.recovering()
+        self._progress.update(
+            reasons, next(iter(reasons.values()), ""), self._ctx.runtime.now.mono_ms
+        )
 
     def _on_member_stopped(self, group_id: GroupId, generation: int) -> None:
         attempt = _JoinAttempt(MemberId(1 + self._ctx.runtime.random.getrandbits(63)), generation)
