@@ -30,6 +30,7 @@ from msgspec import msgpack
 from dynakv.core.gc_watermark import GCState
 from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store import metadata
+from dynakv.core.store.sorted_rows import apply_changes
 from dynakv.core.topology.layout import Layout, Mode
 
 GroupId = tuple[int, int]  # A keyspace ID and a shard group.
@@ -96,11 +97,13 @@ def plan_restore(
     node_id: str,
     entries: Mapping[str, bytes],
     reason: str,
+    *,
+    damaged: Iterable[GroupId] = (),
 ) -> MetadataChanges:
-    """Return the metadata changes for a directory that is consistent, but has lost recent commits.
+    """Return the metadata changes for a directory that may have lost recent commits.
 
-    All groups of the node are marked as recovering. They keep their GC watermarks, which still
-    describe their rows.
+    All groups of the node must recover. Those that are not `damaged` keep their GC watermarks,
+    which still describe their rows.
 
     Args:
         present: The (keyspace ID, group) pairs that may have rows in the directory. Those that
@@ -108,8 +111,10 @@ def plan_restore(
             never be removed, and deleted values could come back if such a group returned.
         layout: The newest layout that the node is known to have had.
         node_id: The node's ID.
-        entries: The metadata entries of the directory.
+        entries: The metadata entries of the directory that passed verification.
         reason: The explanation that is stored in each mark.
+        damaged: The pairs that may also have lost older rows, as in `plan_salvage`. If any row or
+            metadata entry may be lost, pass `stored_groups(layout)`.
     """
     changes: MetadataChanges = {key: None for key in entries if key.split("/")[0] in _STALE_KINDS}
     changes |= metadata.entries_for_restore(layout, node_id, reason)
@@ -119,21 +124,6 @@ def plan_restore(
         if stored in owners and owners[stored] not in replicated:
             key = metadata.group_key(metadata.FORMER_GROUP, *owners[stored])
             changes[key] = metadata.WAS_RECOVERING
-    return changes
-
-
-def plan_full_salvage(
-    present: Iterable[GroupId],
-    layout: Layout,
-    node_id: str,
-    entries: Mapping[str, bytes],
-    reason: str,
-) -> MetadataChanges:
-    """Return the metadata changes for a directory that may have lost any row, commit or entry.
-
-    This is a restore in which every group is also damaged. The arguments are those of
-    `plan_restore`, and `entries` holds only the entries that passed verification.
-    """
-    changes = plan_restore(present, layout, node_id, entries, reason)
-    restored = {key: value for key, value in {**entries, **changes}.items() if value is not None}
-    return changes | plan_salvage(stored_groups(layout), layout, node_id, restored, reason)
+    restored = dict(entries)
+    apply_changes(restored, changes)
+    return changes | plan_salvage(damaged, layout, node_id, restored, reason)

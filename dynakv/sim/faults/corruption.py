@@ -23,7 +23,7 @@ from random import Random
 
 from dynakv.core.record import RowKey
 from dynakv.core.store import metadata
-from dynakv.core.store.salvage import plan_full_salvage, plan_salvage, stored_groups
+from dynakv.core.store.salvage import plan_restore, plan_salvage, stored_groups
 from dynakv.core.topology.layout import Mode
 from dynakv.sim.env.meta_group import can_lose_member
 from dynakv.sim.env.placement import PlacementView, ids_with_hints
@@ -147,7 +147,9 @@ class Corruptions:
         )
         if lost_commits:
             present = dict.fromkeys(row_key[:2] for row_key in disk.rows)
-            changes = plan_full_salvage(present, layout, process.name, disk.metadata, _REASON)
+            changes = plan_restore(
+                present, layout, process.name, disk.metadata, _REASON, damaged=stored_groups(layout)
+            )
         else:
             changes = plan_salvage(damaged, layout, process.name, disk.metadata, _REASON)
         disk.change_metadata(changes)

@@ -15,6 +15,7 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.store import metadata
 from dynakv.core.store.salvage import plan_restore, plan_salvage, stored_groups
+from dynakv.core.store.sorted_rows import apply_changes
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.storage import node_metadata
 from dynakv.storage.salvage.records import CopiedRecords, copy_records
@@ -72,13 +73,15 @@ def rebuild(
             copied = copy_records(source, target, () if state.loss else owners, on_progress)
         damaged = list(owners) if state.loss else copied.damaged
         mark = reason[: limits.storage.RECOVERY_REASON_CHARACTERS_MAX]
-        entries = state.entries
+        entries = dict(state.entries)
         if has_lost_commits:
             present = sorted({*copied.present, *(row_key[:2] for row_key in state.logged_rows)})
-            entries = _apply(
-                entries, plan_restore(present, layout, identity.node_id, entries, mark)
+            changes = plan_restore(
+                present, layout, identity.node_id, entries, mark, damaged=damaged
             )
-        entries = _apply(entries, plan_salvage(damaged, layout, identity.node_id, entries, mark))
+        else:
+            changes = plan_salvage(damaged, layout, identity.node_id, entries, mark)
+        apply_changes(entries, changes)
         # With 0 rows written, the node would assume that its Merkle trees are empty.
         rows_written = max(state.rows_written, copied.rows)
         last = Batch(identity.commit_sequence, hlc_upper_bound_ms, rows_written, {}, {})
@@ -92,7 +95,3 @@ def rebuild(
     sync(path)
     recovering = sum(1 for _ in metadata.group_entries(entries, metadata.RECOVERING))
     return RebuildResult(incarnation, copied.rows, len({owners[g] for g in damaged}), recovering)
-
-
-def _apply(entries: dict[str, bytes], changes: dict[str, bytes | None]) -> dict[str, bytes]:
-    return {key: value for key, value in {**entries, **changes}.items() if value is not None}

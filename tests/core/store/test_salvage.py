@@ -14,7 +14,7 @@ from dynakv.core.store.metadata import (
     WAS_RECOVERING,
     group_key,
 )
-from dynakv.core.store.salvage import plan_full_salvage, plan_restore, plan_salvage
+from dynakv.core.store.salvage import plan_restore, plan_salvage, stored_groups
 from dynakv.core.topology.layout import KeyspaceSettings, Member, Mode, NodeId, first_layout
 from dynakv.node.hints.store import hint_keyspace_id
 
@@ -76,7 +76,7 @@ def test_a_restore_marks_every_group_and_keeps_the_gc_watermarks() -> None:
 
 def test_a_full_salvage_is_a_restore_that_also_distrusts_watermarks_and_raft_groups() -> None:
     present = [(log_keyspace(RAFT), OTHER)]
-    assert plan_full_salvage(present, LAYOUT, "n1", ENTRIES, "why") == {
+    assert plan_restore(present, LAYOUT, "n1", ENTRIES, "why", damaged=stored_groups(LAYOUT)) == {
         **plan_restore(present, LAYOUT, "n1", ENTRIES, "why"),
         **{group_key(GC_STATE, LEADERLESS, group): GC_RESET for group in OWN},
         group_key(RECOVERING, META, 0): b"why",
