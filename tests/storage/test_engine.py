@@ -26,7 +26,7 @@ from dynakv.core.store.operations import (
     RemoveRows,
     ScanRecords,
     WriteOperation,
-    strip_values,
+    strip_value,
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
@@ -170,7 +170,7 @@ def test_the_pages_of_a_scan_keep_their_limits_and_list_the_range_in_key_order(r
                 for (_, group, key), row in sorted(rows.items(), key=lambda item: item[0][2])
                 if group in groups and start <= key and (end is None or key < end)
             ]
-            assert listed == (strip_values(expected) if scan.keys_only else expected)
+            assert listed == (list(map(strip_value, expected)) if scan.keys_only else expected)
 
     run(scenario)
 

@@ -62,7 +62,7 @@ class MergeRecordsResult(Struct, frozen=True, gc=False):
     before: list[Row]
     after: list[Row]
     # The total size of the large values that were replaced. `before` has those rows without their
-    # values (see `strip_values`).
+    # values (see `strip_value`).
     omitted_bytes: int = 0
 
 
@@ -159,7 +159,7 @@ class ScanRecords(Struct, frozen=True, gc=False):
     end: bytes | None
     rows_max: int
     bytes_max: int
-    # Return the rows without their values (see `strip_values`). The values are not read, so the
+    # Return the rows without their values (see `strip_value`). The values are not read, so the
     # checksums are not verified.
     keys_only: bool = False
     # With `keys_only`, still count the values against `bytes_max`, because purging a row reads its
@@ -410,16 +410,11 @@ def operation_bytes(operation: WriteOperation) -> int:
             return 8
 
 
-def strip_values(rows: Iterable[Record]) -> list[Record]:
-    """Return the rows with their values replaced by empty ones, as a keys-only scan does.
-
-    Each row keeps the checksum of the complete record, so it no longer passes `is_intact`.
-    """
-    return list(map(strip_value, rows))
-
-
 def strip_value(row: Record) -> Record:
-    """Return one row without its value, as `strip_values` does."""
+    """Return a row with its value replaced by an empty one, as a keys-only scan does.
+
+    The row keeps the checksum of the complete record, so it no longer passes `is_intact`.
+    """
     return replace(row, value=b"") if row.value else row
 
 

@@ -27,7 +27,7 @@ from dynakv.core.record import Record, RowKey
 from dynakv.core.store.salvage import GroupId
 from dynakv.errors import CorruptionError
 from dynakv.storage.salvage.source import DAMAGE_ERRORS
-from dynakv.storage.sqlite import rows
+from dynakv.storage.sqlite import flush, rows
 from dynakv.storage.sqlite.schema import signed, unsigned
 
 _SELECT_AFTER: Final = (
@@ -71,7 +71,7 @@ def copy_records(
     copied = 0
     # In one transaction, an index page is written only when the bounded page cache evicts it.
     target.execute("BEGIN")
-    for chunk in scan.chunks():
+    for chunk in flush.split_into_transactions(scan.intact_records()):
         rows.store(target, chunk)
         copied += len(chunk)
         on_progress(copied)
@@ -92,27 +92,17 @@ class _TableScan:
         self.has_gaps = False
         self.sums: Counter[GroupId] = Counter()  # of `_hash_entry` over the intact rows
 
-    def chunks(self) -> Iterator[dict[RowKey, Record | None]]:
-        """Yield the intact records, in chunks of a bounded size."""
-        chunk: dict[RowKey, Record | None] = {}
-        size = 0
+    def intact_records(self) -> Iterator[tuple[RowKey, Record]]:
+        """Yield the records that pass verification, and add them to `sums`."""
         for row_id, keyspace, group, key, value, *stamps in self._readable_rows():
             try:
                 record = rows.build_verified_record(key, value, *stamps)
                 row_key = (unsigned(keyspace), int(group), record.key)
-            except (CorruptionError, TypeError, ValueError):  # the last two: a column's type
+            except (CorruptionError, TypeError, ValueError):  # A column may have the wrong type.
                 self.has_gaps = True
                 continue
             self.sums[row_key[:2]] += _hash_entry(row_id, key)
-            chunk[row_key] = record
-            size += len(value or b"")
-            if (
-                len(chunk) == limits.storage.TRANSACTION_ROWS_MAX
-                or size > limits.storage.TRANSACTION_BYTES_MAX
-            ):
-                yield chunk
-                chunk, size = {}, 0
-        yield chunk
+            yield row_key, record
 
     def _readable_rows(self) -> Iterator[tuple[Any, ...]]:
         after: int | None = 0

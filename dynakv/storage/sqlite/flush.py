@@ -13,7 +13,7 @@ damage.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 import apsw
@@ -42,7 +42,7 @@ def write_to_database(
     """
     execute = connection.execute
     execute("BEGIN IMMEDIATE")
-    for number, chunk in enumerate(_chunks(writes)):
+    for number, chunk in enumerate(split_into_transactions(_in_index_order(writes))):
         if number:  # the last chunk shares its transaction with the metadata, to save a sync
             execute("COMMIT")
             yield
@@ -126,11 +126,13 @@ def checkpoint(connection: apsw.Connection, directory: Path) -> None:
         raise StorageError(f"database {directory / DATABASE} is in use by another process")
 
 
-def _chunks(writes: Mapping[RowKey, Record | None]) -> Iterator[dict[RowKey, Record | None]]:
-    """Yield the rows in index order, in chunks that each fit into one SQLite transaction."""
+def split_into_transactions(
+    writes: Iterable[tuple[RowKey, Record | None]],
+) -> Iterator[dict[RowKey, Record | None]]:
+    """Yield the rows in their order, in chunks that each fit into one SQLite transaction."""
     chunk: dict[RowKey, Record | None] = {}
     size = 0
-    for row_key, record in _in_index_order(writes):
+    for row_key, record in writes:
         chunk[row_key] = record
         size += len(record.value or b"") if record is not None else 0
         if (

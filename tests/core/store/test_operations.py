@@ -36,7 +36,7 @@ from dynakv.core.store.operations import (
     operation_bytes,
     operation_rows,
     read_set,
-    strip_values,
+    strip_value,
 )
 
 A, B = make_record(b"a", b"1", 0, 1 << 16, 1), make_record(b"b", b"1", 0, 1 << 16, 1)
@@ -159,7 +159,7 @@ def model_purge(operation: PurgeRecords, table: Rows) -> PurgeRecordsResult:
         old = table.get((operation.keyspace, group, key))
         same = isinstance(old, Record) and old.checksum == checksum
         gone = table.pop((operation.keyspace, group, key)) if same else None
-        reply.rows.append(gone and strip_values([gone])[0])
+        reply.rows.append(gone and strip_value(gone))
         reply.value_bytes.append(len(gone.value or b"") if isinstance(gone, Record) else 0)
     return reply
 
@@ -275,8 +275,8 @@ def test_a_merge_stops_when_the_replaced_values_reach_the_byte_limit() -> None:
     writes, replies = apply(batch, rows)
     assert writes == {(7, 0, record.key): record for record in new}
     assert replies == [
-        MergeRecordsResult([*strip_values(old[:2])], [*new[:2]], 2 * size),
-        MergeRecordsResult([*strip_values(old[2:])], [*new[2:]], size),
+        MergeRecordsResult([*map(strip_value, old[:2])], [*new[:2]], 2 * size),
+        MergeRecordsResult([*map(strip_value, old[2:])], [*new[2:]], size),
     ]
 
 
@@ -300,9 +300,9 @@ def test_the_last_write_of_a_metadata_entry_wins() -> None:
     assert metadata_changes(batch) == {"a": None, "b": b"1", "c": b"2"}
 
 
-def test_strip_values_removes_only_the_value() -> None:
+def test_strip_value_removes_only_the_value() -> None:
     full, gone = make_record(b"k", b"value", 7, 1, 1), make_record(b"k", None, 0, 1, 1)
-    stripped, *others = strip_values([full, gone])
+    stripped, *others = map(strip_value, [full, gone])
     assert isinstance(stripped, Record)
     assert (stripped.value, stripped.checksum) == (b"", full.checksum)
     assert others == [gone]

@@ -28,7 +28,7 @@ from dynakv.core.store.operations import (
     ScanRecords,
     WriteOperation,
     count_live,
-    strip_values,
+    strip_value,
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import CorruptionError
@@ -132,9 +132,9 @@ def test_reads_scans_and_counts_see_unflushed_rows(tmp_path: Path, seed: int) ->
             expected = list(model.rows_in(groups).values())
             size = rng.choice([1, 7, 256])
             assert await scan_all(store, groups, size, keys_only=False) == expected
-            assert await scan_all(store, groups, size, keys_only=True) == strip_values(
-                filter(None, expected)
-            )
+            assert await scan_all(store, groups, size, keys_only=True) == [
+                strip_value(row) for row in expected if row
+            ]
             keys = [b"k%03d" % i for i in range(200)]
             read = await store.read(ReadRecords(1, [group_of(k) for k in keys], keys))
             assert read.rows == [model.rows.get((1, group_of(k), k)) for k in keys]

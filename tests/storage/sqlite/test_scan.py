@@ -10,7 +10,7 @@ from dynakv.core.record import Row, make_record
 from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
-    strip_values,
+    strip_value,
 )
 from dynakv.errors import CorruptionError
 from dynakv.storage.sqlite import rows
@@ -112,7 +112,7 @@ def test_a_keys_only_scan_returns_every_row_without_its_value(
     pages = keys_only_pages(connection, groups, rows_max)
     expected = [row for (_, group, _), row in sorted(writes.items()) if group in groups]
     found = [row for page in pages for row in page.rows]
-    assert found == strip_values(sorted(expected, key=lambda record: record.key))
+    assert found == sorted(map(strip_value, expected), key=lambda record: record.key)
     assert all(len(page.rows) <= rows_max for page in pages)
 
 
@@ -132,7 +132,7 @@ def test_a_scan_for_purging_counts_values_towards_the_byte_limit(
     )
     page = scan_page(connection, request, unflushed)
     assert (page.keys, page.next) == ([b"00000", b"00000x", b"00001"], b"00001")
-    assert page.rows == strip_values(page.rows)
+    assert page.rows == list(map(strip_value, page.rows))
 
 
 @pytest.mark.parametrize("seed", range(20))
