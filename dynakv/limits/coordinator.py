@@ -40,8 +40,8 @@ READ_BUDGET_POLL_MS: Final = 20
 # Shard groups whose keys one reader task counts.
 COUNT_GROUPS_MAX: Final = 32
 
-# A reader task begins to count no further shard group after this time, because client reads may be
-# queued behind it. The next count request continues with the remaining groups.
+# After this time, a reader task does not start to count another shard group, because client reads
+# may be queued behind it. The next count request continues with the remaining groups.
 COUNT_TASK_MS: Final = 50
 
 # A reader task interrupts its count after this time, and a group that is so large is listed

@@ -159,7 +159,8 @@ SNAPSHOT_FETCH_ATTEMPTS_MAX: Final = 5
 # A member that has hashed its records waits at most this long for the other members to finish.
 CHECK_WAIT_MS_MAX: Final = 3_600_000
 
-# It asks a member that has not started to hash its records this many times, once per tick.
+# A member requests the hash this many times, once per tick, from a member that has not started to
+# compute it.
 CHECK_MISSES_MAX: Final = 30
 
 # The scrub asks a group's leader this many times to start a consistency check.

@@ -6,6 +6,7 @@ package carries the operations out.
     engine.py           the interface through which the server uses an engine
     memory.py           the engine for tests and demos, which writes no files
     sqlite/             the durable engine: a commit log and memtables in front of a database
+    node_metadata.py    the tables with the node's own state, and their checksums
     salvage/            rebuilding a corrupt database from everything that still verifies
     snapshot/           snapshots and restore
     unsafe_recovery.py  rewriting a stopped node's directory after a permanent loss of quorum

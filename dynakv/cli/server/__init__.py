@@ -1,6 +1,6 @@
-"""The `dynakv` command: `start`, `demo`, `config`, `restore` and `unsafe-recover`.
+"""The `dynakv` command: `start`, `demo`, `config`, `restore`, `salvage` and `unsafe-recover`.
 
-Read `main.py` first; it defines the commands and their flags. `restore.py` and `unsafe_recovery.py`
-implement the two commands that work on the data directory of a stopped node. This package may
-import `cli/common`, `cli/demo` and every package below `cli` except `sim`.
+Read `main.py` first; it defines the commands and their flags. `restore.py`, `salvage.py` and
+`unsafe_recovery.py` implement the commands that work on the data directory of a stopped node. This
+package may import `cli/common`, `cli/demo` and every package below `cli` except `sim`.
 """

@@ -278,7 +278,7 @@ def salvage(
     """Replace a stopped node's corrupt database with a copy of everything that still verifies.
 
     A node normally does this by itself, and names this command when it does not. After the next
-    start, the node repairs the damaged token ranges from other replicas and then deletes the
+    start, the node repairs the damaged shard groups from other replicas and then deletes the
     damaged files.
     """
     from dynakv.cli.server.salvage import run_salvage

@@ -186,7 +186,7 @@ def scan_for_purge(
 
 
 def share_of_page(rows: int, groups: int, all_groups: int) -> int:
-    """Return how many rows of a page are at most in `groups` of its `all_groups` shard groups.
+    """Estimate an upper bound on the rows of a page that lie in `groups` of `all_groups` groups.
 
     Keys are assigned to groups by hash, so the number has a Poisson distribution. The result is
     about three standard deviations above its mean. A caller must also be correct if it is exceeded.

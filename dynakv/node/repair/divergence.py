@@ -73,9 +73,8 @@ class DivergenceAlarm:
     def _find_problems(self) -> Iterator[Problem]:
         by_peer: dict[NodeId, list[_Pair]] = {}
         for pair, difference in self._differences.items():
-            if difference.failed_repairs >= limits.repair.FAILED_REPAIRS_MAX and self._is_shared(
-                pair
-            ):
+            is_persistent = difference.failed_repairs >= limits.repair.FAILED_REPAIRS_MAX
+            if is_persistent and self._is_shared(pair):
                 by_peer.setdefault(pair[2], []).append(pair)
         for peer, pairs in sorted(by_peer.items()):
             keyspace, group, _ = pairs[0]

@@ -160,7 +160,8 @@ class Scrubber:
         changed = ctx.store.trees.leaves(*group_id) != before
         if changed:
             if before is not None and ctx.topology.by_id[group_id[0]].replicates(group_id[1]):
-                # The mark is written first, because a crash must not lose it and the checkpoint.
+                # The mark is written before the checkpoint is deleted. After a crash in between,
+                # the node would otherwise have no evidence of the lost writes.
                 self._on_lost_writes(group_id)
             # An existing checkpoint may describe the old tree.
             ctx.store.pending_writes.invalidate_checkpoints(group_id[0], [group_id[1]])

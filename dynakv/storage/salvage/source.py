@@ -52,7 +52,7 @@ class _SalvageVfs(apsw.VFS):
         return apsw.VFSFile(_BASE_VFS, name, flags)
 
 
-_VFS: Final = _SalvageVfs(_VFS_NAME, _BASE_VFS)  # SQLite keeps a pointer to it, so it must live on
+_VFS: Final = _SalvageVfs(_VFS_NAME, _BASE_VFS)  # SQLite keeps a pointer to this object.
 
 
 def open_damaged(database: Path, scratch: Path) -> apsw.Connection | None:

@@ -138,7 +138,8 @@ def _combine(path: Path, copies: list[NodeIdentity], losses: list[str]) -> NodeI
             f"the node had reached commit {report.identity.commit_sequence}, but its files end at "
             f"commit {reached}"
         )
-    # The report may have a layout that was not durable yet. Complete metadata does not match it.
+    # The report may have a layout that was not durable yet. If the metadata is complete, it belongs
+    # to the durable layout, so the report's layout is used only after a loss.
     layouts = [copy.layout for copy in (known if losses else copies)]
     return replace(
         known[0],

@@ -5,7 +5,7 @@ durable and can be acknowledged. A background thread later flushes full memtable
 after which their part of the log is deleted. A read checks the memtables first and the database
 second.
 
-Read `store.py` first; it is the interface that the server uses. The other modules are:
+Read `store.py` first; it implements `StorageEngine`. The other modules are:
 
     committer.py        the thread that applies transactions and appends them to the commit log
     commit_log.py       the commit log, which is a table in a second SQLite database

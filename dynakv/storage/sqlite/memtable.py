@@ -115,7 +115,7 @@ class Memtables:
     )
 
     def __init__(self, bytes_max: int = DEFAULT_SHARES.memtables_bytes) -> None:
-        """Create an empty set of memtables."""
+        """Create empty memtables that may use `bytes_max` of memory together."""
         self._active = Memtable()
         self.row_maps: tuple[RowMap, RowMap, RowMap] = (self._active.rows, {}, {})
         self.flushed_sequence = 0  # the last commit of the newest flush; 0 before the first

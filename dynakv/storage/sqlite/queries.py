@@ -86,10 +86,9 @@ _decode_rows: Final = msgspec.json.Decoder(list[tuple[int, str]]).decode
 def find_orphaned_rows(
     connection: apsw.Connection, request: FindOrphanedRows
 ) -> FindOrphanedRowsResult:
-    """Return the keys of up to `rows_max` rows that a dropped keyspace has left in the database.
+    """Return the keys of up to `rows_max` rows of one keyspace that the request does not list.
 
-    A keyspace counts as dropped if it is not in `request.keyspaces`. Keyspace IDs are never reused,
-    so such rows can be identified at any time, and the cleanup needs no durable state. Takes
+    The caller decides whether the keyspace was dropped (`node/topology/cleanup.py`). Takes
     O(keyspaces + rows). Raises apsw.Error.
     """
     existing = {signed(keyspace) for keyspace in request.keyspaces}

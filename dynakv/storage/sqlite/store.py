@@ -1,7 +1,7 @@
-"""The storage engine's interface: asynchronous commits and reads on one data directory.
+"""The `sqlite` storage engine: asynchronous commits and reads on one data directory.
 
 This is the I/O shell around `core/store/operations.py`. A commit costs one switch to the commit
-thread, one append to the commit log and one fdatasync. The caller implements group commit by
+thread, one append to the commit log and one sync. The caller implements group commit by
 collecting the operations that arrive in the meantime into the next transaction. The writer thread
 flushes the rows into the database later. Reads run on separate threads and see both flushed and
 unflushed rows.

@@ -147,8 +147,8 @@ class ConsistencyChecker:
         group = check.group
         if self._running.get(group.id) is not check:
             return True
-        is_hashing = check.state_hash.done or group.state_hash is check.state_hash
-        if group.failed or not is_hashing:
+        is_hash_valid = check.state_hash.done or group.state_hash is check.state_hash
+        if group.failed or not is_hash_valid:
             del self._running[group.id]
             return True
         return False

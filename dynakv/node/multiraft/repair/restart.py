@@ -77,8 +77,8 @@ _OUTDATED_LAYOUT: Final = (
 )
 _ACCEPTED: Final = RaftRestartResponse(accepted=True)
 _NOT_READY: Final = RaftCopyResponse(MemberId(0))
-# The new term and log index must exceed those of members that did not respond. They are derived
-# from the Unix time, which grows faster than any term, and this many times faster than any log.
+# The new term and log index must exceed those of members that did not respond, so they are derived
+# from the Unix time. No group starts a term every millisecond, or appends this many entries in one.
 _ENTRIES_PER_MS: Final = 1_000
 
 # Called with the generation that holds a replica's rows, their number and their newest timestamp.
@@ -132,8 +132,7 @@ class RestartParticipant:
         elif not request.is_source:
             if group is not None:
                 self._host.mark_recovering(group, _RESTART_REASON)
-            on_retired = partial(respond, RaftRestartResponse(accepted=True))
-            self._rejoin.wait_as(group_id, own.member, on_retired)
+            self._rejoin.wait_as(group_id, own.member, partial(respond, _ACCEPTED))
         elif group is not None and not group.state.uninitialized:
             group.pause_between_writes(partial(self._restart_from_log, group, request, respond))
             self._host.process(group_id)
@@ -217,7 +216,7 @@ class RestartParticipant:
             self._host.loader.allow_reload(group_id)
             self._host.loader.load(placement, [request.group])
             self._rejoin.update_progress()
-            respond(RaftRestartResponse(accepted=True))
+            respond(_ACCEPTED)
 
         ctx.store.unmark_raft_group(group_id)
         own = next(member for member in request.members if member.node == ctx.node_id)

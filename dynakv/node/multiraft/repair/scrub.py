@@ -2,8 +2,8 @@
 
 A pass over the groups of this node starts every `scrub_interval_ms`, and when an operator requests
 a repair. All members of a group take part in each check, so the periodic pass skips the groups that
-another node has had checked recently. Groups with an alarm are checked again soon, because the
-replica that was missing for a majority may have returned.
+were checked recently at another node's request. Groups with an alarm are checked again soon,
+because a replica that was down may have returned and may complete a majority.
 """
 
 from collections import deque
@@ -30,7 +30,7 @@ class _ScrubPass(Struct):
 
 
 class RaftScrubber:
-    """Has this node's Raft groups checked, one at a time, and reports each pass as a task."""
+    """Requests a check of each local Raft group in turn, and reports each pass as a task."""
 
     def __init__(self, ctx: Context, host: RaftHost, checker: ConsistencyChecker) -> None:
         """Schedule the first pass at a random time, so that the nodes do not all start at once."""
