@@ -86,7 +86,8 @@ def test_a_new_layout_is_gossiped_without_waiting_for_the_next_probe() -> None:
     assert "n4" not in cluster.nodes["n3"].member_views()
     cluster.pass_ms(700)
     assert "n4" in cluster.nodes["n3"].member_views()
-    assert cluster.requests_sent(Ping).count(("n1", "n3")) >= 2  # A probe would be only one.
+    # The targets are random. A probe would be only one ping.
+    assert [sender for sender, _ in cluster.requests_sent(Ping)].count("n1") >= 3
 
 
 def test_statistics_reach_a_node_that_has_no_direct_connection_and_age_when_they_stop() -> None:
