@@ -51,7 +51,8 @@ async def fetch_recovering(children: Iterable[NodeProcess]) -> frozenset[str]:
     return frozenset(
         node
         for node, status in statuses.items()
-        if not isinstance(status, str) and status.recovering_groups
+        if not isinstance(status, str)
+        and (status.recovering_groups or status.recovering_raft_groups)
     )
 
 
