@@ -347,6 +347,14 @@ class Store:
     def fail(self, error: BaseException) -> StorageError:
         """Stop the store permanently, and return the error that all requests now fail with."""
         if self.failure is None:
+            # If the files are gone, that is the cause, whichever operation was the first to fail.
+            try:
+                self._log_files.check()
+                self._database_files.check()
+            except CorruptionError as removal:
+                error = removal
+            except OSError:
+                pass
             self.failure = directories.storage_error(self._directory.database, error)
             self.on_failure(self.failure)
         return self.failure

@@ -62,3 +62,14 @@ def test_a_shutdown_right_after_a_removal_is_not_clean(tmp_path: Path, name: str
     with_store(tmp_path, scenario)
     with pytest.raises(CorruptionError):
         with_store(tmp_path, scenario)
+
+
+def test_a_removed_directory_is_corruption_even_if_measuring_the_disk_fails_first(
+    tmp_path: Path,
+) -> None:
+    async def scenario(store: Store) -> None:
+        shutil.rmtree(tmp_path / "d")
+        store.disk_space()
+        assert isinstance(store.failure, CorruptionError)
+
+    with_store(tmp_path / "d", scenario)
