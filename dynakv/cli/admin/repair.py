@@ -113,6 +113,7 @@ async def _wait_for_repairs(
     deadline = time.monotonic() + options.wait_ms / 1000
     printed_at = time.monotonic()
     finished: dict[str, list[pb.Task]] = {}  # The repair tasks of the nodes that have finished.
+    last_errors: dict[str, str] = {}  # The latest failure of each node.
     error = ""
     while len(finished) < len(addresses):
         if time.monotonic() >= deadline:
@@ -142,7 +143,7 @@ async def _wait_for_repairs(
             if node in task_ids and all(task.state == pb.TASK_STATE_DONE for task in node_tasks):
                 finished[node] = node_tasks
                 continue
-            error = next((f"{node} {t.subject}: {t.reason}" for t in node_tasks if t.reason), error)
+            error = _report_failure(node, node_tasks, last_errors) or error
             await _restart(node, addresses, task_ids, options)
         if time.monotonic() - printed_at >= PROGRESS_INTERVAL_MS / 1000:
             printed_at = time.monotonic()
@@ -158,6 +159,15 @@ async def _wait_for_repairs(
         else "nothing to repair: no two nodes share any of the selected shard groups"
     )
     return True
+
+
+def _report_failure(node: str, tasks: list[pb.Task], last_errors: dict[str, str]) -> str:
+    """Return the first failure among a node's tasks, or "", and print it unless it is a repeat."""
+    error = next((f"{node} {task.subject}: {task.reason}" for task in tasks if task.reason), "")
+    if error and last_errors.get(node) != error:
+        last_errors[node] = error
+        terminal.print_stderr(f"starting again after a failure: {error}")
+    return error
 
 
 def _select_tasks(response: pb.ListTasksResponse, task_ids: list[int] | None) -> list[pb.Task]:

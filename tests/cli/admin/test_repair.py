@@ -70,12 +70,13 @@ def test_an_unknown_keyspace_is_rejected() -> None:
         assert [node.repairs for node in nodes] == [[], []]
 
 
-def test_wait_restarts_a_failed_repair() -> None:
+def test_wait_reports_and_restarts_a_failed_repair(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(2) as nodes:
         nodes[0].task_lists = [task(FAILED, 3, "n2 is down"), task(DONE, 9)]
         nodes[1].task_lists = [task(DONE, 9)]
         assert run(nodes, RepairOptions(wait_ms=600_000)) == 0
         assert [len(node.repairs) for node in nodes] == [2, 1]
+    assert "n1 with n2: n2 is down" in capsys.readouterr().err
 
 
 def test_a_timeout_is_reported_with_the_last_error(capsys: pytest.CaptureFixture[str]) -> None:
