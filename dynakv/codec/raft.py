@@ -381,13 +381,20 @@ def _decode_copy_request(wire: pb.RaftCopyRequest) -> RaftCopyRequest:
 
 
 def _fill_copy_response(out: pb.RaftCopyResponse, response: RaftCopyResponse) -> None:
-    out.member, out.is_voter, out.rows = response.member, response.is_voter, response.rows
+    out.member, out.rows = response.member, response.rows
+    out.voters.extend(response.voters)
+    out.voters_outgoing.extend(response.voters_outgoing)
     out.last_term, out.last_index = response.last_term, response.last_index
 
 
 def _decode_copy_response(wire: pb.RaftCopyResponse) -> RaftCopyResponse:
     return RaftCopyResponse(
-        MemberId(wire.member), wire.is_voter, wire.last_term, wire.last_index, wire.rows
+        MemberId(wire.member),
+        tuple(map(MemberId, wire.voters)),
+        tuple(map(MemberId, wire.voters_outgoing)),
+        wire.last_term,
+        wire.last_index,
+        wire.rows,
     )
 
 

@@ -693,18 +693,20 @@ class RaftCopyRequest(_message.Message):
     def __init__(self, keyspace: _Optional[int] = ..., epoch: _Optional[int] = ..., group: _Optional[int] = ...) -> None: ...
 
 class RaftCopyResponse(_message.Message):
-    __slots__ = ("member", "is_voter", "last_term", "last_index", "rows")
+    __slots__ = ("member", "voters", "last_term", "last_index", "rows", "voters_outgoing")
     MEMBER_FIELD_NUMBER: _ClassVar[int]
-    IS_VOTER_FIELD_NUMBER: _ClassVar[int]
+    VOTERS_FIELD_NUMBER: _ClassVar[int]
     LAST_TERM_FIELD_NUMBER: _ClassVar[int]
     LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
+    VOTERS_OUTGOING_FIELD_NUMBER: _ClassVar[int]
     member: int
-    is_voter: bool
+    voters: _containers.RepeatedScalarFieldContainer[int]
     last_term: int
     last_index: int
     rows: int
-    def __init__(self, member: _Optional[int] = ..., is_voter: bool = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., rows: _Optional[int] = ...) -> None: ...
+    voters_outgoing: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, member: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., rows: _Optional[int] = ..., voters_outgoing: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RaftRestartRequest(_message.Message):
     __slots__ = ("keyspace", "epoch", "group", "old_member", "members", "nodes", "incarnations", "is_source")

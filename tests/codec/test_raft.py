@@ -64,7 +64,7 @@ def test_the_messages_of_consistency_checks_and_restarts_round_trip() -> None:
     for response in (
         RaftHashResponse(0),
         RaftHashResponse(None, is_scanning=True),
-        RaftCopyResponse(MemberId(5), True, 4, 9, 100),
+        RaftCopyResponse(MemberId(5), (MemberId(5), MemberId(6)), (MemberId(7),), 4, 9, 100),
         RaftRestartResponse(accepted=True),
     ):
         assert round_trip_response(response) == response

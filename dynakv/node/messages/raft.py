@@ -234,7 +234,8 @@ class RaftCopyResponse(Struct, frozen=True, gc=False):
 
     # The ID under which the replica runs or waits to join, or 0 if it cannot take part now.
     member: MemberId
-    is_voter: bool = False
+    voters: tuple[MemberId, ...] = ()  # The member's configuration. A damaged copy has none.
+    voters_outgoing: tuple[MemberId, ...] = ()
     last_term: int = 0
     last_index: int = 0
     rows: int = 0  # The number of records in a damaged copy.

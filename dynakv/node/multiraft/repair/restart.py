@@ -3,7 +3,8 @@
 The node on which the operator accepts the loss coordinates these steps, for one group at a time:
 
 1. It asks the replicas about their copies. If enough voters are left to elect a leader, the group
-   recovers without a loss, and nothing is done. Otherwise a majority of the replicas must respond.
+   recovers without a loss, and nothing is done. Otherwise every replica that is up must report its
+   copy, and these replicas must be a majority.
 2. It chooses the *source*: the intact member with the most recent log or, if there is none, the
    replica with the most records left. It generates a new member ID for every replica.
 3. The other replicas durably give up their old members, and wait to join under their new IDs.
@@ -36,6 +37,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.raft.messages import ConfState, MemberId
+from dynakv.core.raft.quorum import VoteResult, joint_vote
 from dynakv.core.statemachine.commands import RaftCommand
 from dynakv.core.statemachine.schema import (
     GroupState,
@@ -110,8 +112,9 @@ class RestartParticipant:
         if not member:
             respond(_NOT_READY)
         elif group is not None and not group.state.uninitialized:
-            log = group.raft.member.log
-            respond(RaftCopyResponse(member, _counts_for_quorum(group), log.last_term, log.last))
+            log, membership = group.raft.member.log, group.state.membership
+            voters = membership.voters, membership.voters_outgoing
+            respond(RaftCopyResponse(member, *voters, log.last_term, log.last))
         else:
             self._count_rows(
                 group_id, lambda _, rows, __: respond(RaftCopyResponse(member, rows=rows))
@@ -265,12 +268,6 @@ class RestartParticipant:
         self._ctx.runtime.send_request(STORE, scan, 0, on_page)
 
 
-def _counts_for_quorum(group: RaftGroup) -> bool:
-    """Return True if the local member is a voter, in both halves of a joint configuration."""
-    member, membership = group.raft.member.id, group.state.membership
-    return member in membership.voters and member in (membership.voters_outgoing or (member,))
-
-
 def _restarted_state(
     old: GroupState, own: ReplacementMember, members: tuple[ReplacementMember, ...], wall_ms: int
 ) -> GroupState:
@@ -348,21 +345,29 @@ class RestartCoordinator:
             self._finish_group(placement)
             return
         request = RaftCopyRequest(keyspace, placement.epoch, group)
-        nodes = [n for n in placement.replicas[group] if n == ctx.node_id or ctx.peers.is_up(n)]
+        # A replica that is leaving the group may still be a voter.
+        transition = placement.transitions.get(group)
+        nodes = [*placement.replicas[group], *(transition.previous_replicas if transition else ())]
+        nodes = [node for node in nodes if node == ctx.node_id or ctx.peers.is_up(node)]
         self._send_all(dict.fromkeys(nodes, request), partial(self._on_copies, placement, group))
 
     def _on_copies(self, placement: Placement, group: int, responses: dict[NodeId, object]) -> None:
         ctx = self._ctx
-        copies = {
+        reported = {
             node: copy
             for node, copy in responses.items()
             if isinstance(copy, RaftCopyResponse) and copy.member
         }
+        replicas = [node for node in placement.replicas[group] if node in responses]
+        copies = {node: reported[node] for node in replicas if node in reported}
+        unreported = [node for node in replicas if node not in reported]
         is_meta = ctx.topology.is_meta(placement.keyspace_id)
-        if _is_majority(placement, group, [node for node in copies if copies[node].is_voter]):
+        if _has_quorum(list(reported.values())):
             self._finish_group(placement)
         elif not _is_majority(placement, group, list(copies)):
             self._finish_group(placement, _describe_too_few(placement, group, list(copies)))
+        elif unreported:
+            self._finish_group(placement, _describe_unreported(unreported))
         elif is_meta and not self._has_newest_layout():
             self._finish_group(placement, _OUTDATED_LAYOUT)
         else:
@@ -454,12 +459,31 @@ def _rank(copy: RaftCopyResponse) -> tuple[int, int, int]:
     return copy.last_term, copy.last_index, copy.rows
 
 
+def _has_quorum(copies: list[RaftCopyResponse]) -> bool:
+    """Return True if the intact members can elect a leader in the newest configuration.
+
+    The layout cannot show this during a ring change, because a new replica may still be a learner.
+    """
+    intact = [copy for copy in copies if copy.voters]
+    if not intact:
+        return False
+    newest, votes = max(intact, key=_rank), {copy.member: True for copy in intact}
+    return joint_vote(newest.voters, newest.voters_outgoing, votes) is VoteResult.WON
+
+
 def _is_majority(placement: Placement, group: int, nodes: list[NodeId]) -> bool:
     """Return True if these replicas are a majority in each possible configuration of a group."""
     transition = placement.transitions.get(group)
     replicas = placement.replicas[group]
     previous = () if transition is None else transition.previous_replicas
     return can_elect(replicas, transition, [n for n in (*replicas, *previous) if n not in nodes])
+
+
+def _describe_unreported(nodes: list[NodeId]) -> str:
+    return (
+        f"these replicas are up and may have the best copy, but did not report it:"
+        f" {', '.join(nodes)}. Try again, or stop these nodes to continue without their copies"
+    )
 
 
 def _describe_too_few(placement: Placement, group: int, ready: list[NodeId]) -> str:

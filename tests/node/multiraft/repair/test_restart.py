@@ -4,10 +4,17 @@ import pytest
 
 from dynakv.core.statemachine.schema import STATE_KEY, data_keyspace, state_keyspace
 from dynakv.core.store import metadata
+from dynakv.core.topology.layout import NodeId, Replace
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import ErrorResponse, GetRequest, GetResponse, PutRequest
-from dynakv.node.messages.raft import RaftRestartRequest, RaftRestartResponse
+from dynakv.node.messages.raft import (
+    RaftBatchRequest,
+    RaftRestartRequest,
+    RaftRestartResponse,
+    SnapshotChunkRequest,
+)
 from dynakv.node.state.tasks import TaskStatus
+from tests.node.multiraft.membership.test_reconciler import apply, new_member
 from tests.node.topology.test_meta_group_rebootstrap import create_keyspace
 from tests.support.cluster import failure_of
 from tests.support.raft_cluster import RaftNodes
@@ -199,3 +206,27 @@ def test_a_delayed_restart_request_does_not_disturb_the_restarted_group() -> Non
             nodes.nodes[request.to].raft.handle(sender, request.message, responses.append)
     nodes.run()
     assert responses == [RaftRestartResponse(accepted=False)] * 2
+
+
+def test_a_group_that_has_a_majority_is_not_restarted_while_it_gains_a_replica() -> None:
+    nodes = cluster_with_key()
+    apply(nodes, Replace(NodeId("n3"), new_member("n4")))
+    nodes.admit("n4")
+    for node_id in ("n1", "n2", "n3"):
+        nodes.hold(node_id, SnapshotChunkRequest)
+    nodes.wait_until(lambda: nodes.groups("n4"))
+    assert len(nodes.replicas_of(KEY)) == 4
+    damage(nodes, "n1")
+    assert accept_loss(nodes, "n1").state == "done"
+    assert not nodes.requests_sent(RaftRestartRequest)
+
+
+def test_a_group_is_not_restarted_without_the_copy_of_a_replica_that_is_up() -> None:
+    nodes = cluster_with_key()
+    nodes.move_leader(KEY, "n3")
+    nodes.hold("n2", RaftBatchRequest)
+    nodes.put_and_wait(KEY, b"acknowledged by n1 and n3", "n3")
+    damage(nodes, "n1")
+    nodes.cut_pairs.add(("n1", "n3"))  # n1 has not noticed this yet.
+    assert "did not report it: n3" in accept_loss(nodes, "n1").reason
+    assert not nodes.requests_sent(RaftRestartRequest)
