@@ -51,7 +51,7 @@ def describe(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (5, "93396b372c838770"), (Header, PeerRequest, PeerResponse, *LOGGED)),
+        ("PROTOCOL_VERSION", (5, "136504a317cefab2"), (Header, PeerRequest, PeerResponse, *LOGGED)),
         ("FORMAT", (6, "911897df65b4684e"), (*LOGGED, GroupState, ClientSession)),
     ],
 )

@@ -16,6 +16,8 @@ from dynakv.core.statemachine import commands
 from dynakv.core.statemachine.commands import RaftCommand
 from dynakv.errors import PeerError
 from dynakv.node.messages.raft import (
+    ForwardCountRequest,
+    ForwardCountResponse,
     ForwardProposeRequest,
     ForwardProposeResponse,
     ForwardReadRequest,
@@ -182,6 +184,32 @@ def _decode_scan_response(wire: pb.ForwardScanResponse) -> ForwardScanResponse:
     )
 
 
+# --- Counts ----------------------------------------------------------------------------------
+
+
+def _fill_count_request(out: pb.ForwardCountRequest, request: ForwardCountRequest) -> None:
+    out.keyspace, out.epoch, out.group = request.keyspace, request.epoch, request.group
+    out.start = request.start
+    if request.end is not None:
+        out.end = request.end
+
+
+def _decode_count_request(wire: pb.ForwardCountRequest) -> ForwardCountRequest:
+    end = wire.end if wire.HasField("end") else None
+    return ForwardCountRequest(wire.keyspace, wire.epoch, wire.group, wire.start, end)
+
+
+def _fill_count_response(out: pb.ForwardCountResponse, response: ForwardCountResponse) -> None:
+    out.status, out.leader = _STATUS_TO_PROTO[response.status], response.leader
+    if response.keys is not None:
+        out.keys = response.keys
+
+
+def _decode_count_response(wire: pb.ForwardCountResponse) -> ForwardCountResponse:
+    keys = wire.keys if wire.HasField("keys") else None
+    return ForwardCountResponse(_decode_status(wire.status), keys, wire.leader)
+
+
 CODECS: Final = (
     MessageCodec(
         "forward_propose",
@@ -199,5 +227,10 @@ CODECS: Final = (
         "forward_scan",
         Converter(ForwardScanRequest, _fill_scan_request, _decode_scan_request),
         Converter(ForwardScanResponse, _fill_scan_response, _decode_scan_response),
+    ),
+    MessageCodec(
+        "forward_count",
+        Converter(ForwardCountRequest, _fill_count_request, _decode_count_request),
+        Converter(ForwardCountResponse, _fill_count_response, _decode_count_response),
     ),
 )

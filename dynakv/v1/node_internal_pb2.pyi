@@ -189,7 +189,7 @@ class Frame(_message.Message):
     def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., requests: _Optional[_Iterable[_Union[PeerRequest, _Mapping]]] = ..., responses: _Optional[_Iterable[_Union[PeerResponse, _Mapping]]] = ...) -> None: ...
 
 class PeerRequest(_message.Message):
-    __slots__ = ("call_id", "timeout_ms", "replica_write", "replica_read", "heartbeat", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "raft_hash", "raft_copy", "raft_restart", "ping", "ping_req", "push_pull")
+    __slots__ = ("call_id", "timeout_ms", "replica_write", "replica_read", "heartbeat", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "raft_hash", "raft_copy", "raft_restart", "forward_count", "ping", "ping_req", "push_pull")
     CALL_ID_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     REPLICA_WRITE_FIELD_NUMBER: _ClassVar[int]
@@ -214,6 +214,7 @@ class PeerRequest(_message.Message):
     RAFT_HASH_FIELD_NUMBER: _ClassVar[int]
     RAFT_COPY_FIELD_NUMBER: _ClassVar[int]
     RAFT_RESTART_FIELD_NUMBER: _ClassVar[int]
+    FORWARD_COUNT_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
     PING_REQ_FIELD_NUMBER: _ClassVar[int]
     PUSH_PULL_FIELD_NUMBER: _ClassVar[int]
@@ -241,13 +242,14 @@ class PeerRequest(_message.Message):
     raft_hash: RaftHashRequest
     raft_copy: RaftCopyRequest
     raft_restart: RaftRestartRequest
+    forward_count: ForwardCountRequest
     ping: GossipPing
     ping_req: PingReq
     push_pull: PushPull
-    def __init__(self, call_id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteRequest, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadRequest, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatRequest, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanRequest, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareRequest, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsRequest, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceRequest, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkRequest, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutRequest, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutRequest, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutRequest, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusRequest, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountRequest, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchRequest, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeRequest, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadRequest, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkRequest, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinRequest, _Mapping]] = ..., raft_hash: _Optional[_Union[RaftHashRequest, _Mapping]] = ..., raft_copy: _Optional[_Union[RaftCopyRequest, _Mapping]] = ..., raft_restart: _Optional[_Union[RaftRestartRequest, _Mapping]] = ..., ping: _Optional[_Union[GossipPing, _Mapping]] = ..., ping_req: _Optional[_Union[PingReq, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
+    def __init__(self, call_id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteRequest, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadRequest, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatRequest, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanRequest, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareRequest, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsRequest, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceRequest, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkRequest, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutRequest, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutRequest, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutRequest, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusRequest, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountRequest, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchRequest, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeRequest, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadRequest, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkRequest, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinRequest, _Mapping]] = ..., raft_hash: _Optional[_Union[RaftHashRequest, _Mapping]] = ..., raft_copy: _Optional[_Union[RaftCopyRequest, _Mapping]] = ..., raft_restart: _Optional[_Union[RaftRestartRequest, _Mapping]] = ..., forward_count: _Optional[_Union[ForwardCountRequest, _Mapping]] = ..., ping: _Optional[_Union[GossipPing, _Mapping]] = ..., ping_req: _Optional[_Union[PingReq, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
 
 class PeerResponse(_message.Message):
-    __slots__ = ("call_id", "replica_write", "replica_read", "heartbeat", "failure", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "raft_hash", "raft_copy", "raft_restart", "ping", "ping_req", "push_pull")
+    __slots__ = ("call_id", "replica_write", "replica_read", "heartbeat", "failure", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "raft_hash", "raft_copy", "raft_restart", "forward_count", "ping", "ping_req", "push_pull")
     CALL_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_WRITE_FIELD_NUMBER: _ClassVar[int]
     REPLICA_READ_FIELD_NUMBER: _ClassVar[int]
@@ -272,6 +274,7 @@ class PeerResponse(_message.Message):
     RAFT_HASH_FIELD_NUMBER: _ClassVar[int]
     RAFT_COPY_FIELD_NUMBER: _ClassVar[int]
     RAFT_RESTART_FIELD_NUMBER: _ClassVar[int]
+    FORWARD_COUNT_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
     PING_REQ_FIELD_NUMBER: _ClassVar[int]
     PUSH_PULL_FIELD_NUMBER: _ClassVar[int]
@@ -299,10 +302,11 @@ class PeerResponse(_message.Message):
     raft_hash: RaftHashResponse
     raft_copy: RaftCopyResponse
     raft_restart: RaftRestartResponse
+    forward_count: ForwardCountResponse
     ping: Ack
     ping_req: PingReqAck
     push_pull: PushPull
-    def __init__(self, call_id: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteResponse, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadResponse, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatResponse, _Mapping]] = ..., failure: _Optional[_Union[PeerFailure, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanResponse, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareResponse, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsResponse, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceResponse, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkResponse, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutResponse, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutResponse, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutResponse, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusResponse, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountResponse, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchResponse, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeResponse, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadResponse, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanResponse, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkResponse, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinResponse, _Mapping]] = ..., raft_hash: _Optional[_Union[RaftHashResponse, _Mapping]] = ..., raft_copy: _Optional[_Union[RaftCopyResponse, _Mapping]] = ..., raft_restart: _Optional[_Union[RaftRestartResponse, _Mapping]] = ..., ping: _Optional[_Union[Ack, _Mapping]] = ..., ping_req: _Optional[_Union[PingReqAck, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
+    def __init__(self, call_id: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteResponse, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadResponse, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatResponse, _Mapping]] = ..., failure: _Optional[_Union[PeerFailure, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanResponse, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareResponse, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsResponse, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceResponse, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkResponse, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutResponse, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutResponse, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutResponse, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusResponse, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountResponse, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchResponse, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeResponse, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadResponse, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanResponse, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkResponse, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinResponse, _Mapping]] = ..., raft_hash: _Optional[_Union[RaftHashResponse, _Mapping]] = ..., raft_copy: _Optional[_Union[RaftCopyResponse, _Mapping]] = ..., raft_restart: _Optional[_Union[RaftRestartResponse, _Mapping]] = ..., forward_count: _Optional[_Union[ForwardCountResponse, _Mapping]] = ..., ping: _Optional[_Union[Ack, _Mapping]] = ..., ping_req: _Optional[_Union[PingReqAck, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
 
 class PeerFailure(_message.Message):
     __slots__ = ("reason",)
@@ -817,6 +821,30 @@ class ForwardScanResponse(_message.Message):
     next: bytes
     leader: str
     def __init__(self, status: _Optional[_Union[RaftResult, str]] = ..., records: _Optional[_Union[Records, _Mapping]] = ..., next: _Optional[bytes] = ..., leader: _Optional[str] = ...) -> None: ...
+
+class ForwardCountRequest(_message.Message):
+    __slots__ = ("keyspace", "epoch", "group", "start", "end")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    keyspace: int
+    epoch: int
+    group: int
+    start: bytes
+    end: bytes
+    def __init__(self, keyspace: _Optional[int] = ..., epoch: _Optional[int] = ..., group: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
+
+class ForwardCountResponse(_message.Message):
+    __slots__ = ("status", "keys", "leader")
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    LEADER_FIELD_NUMBER: _ClassVar[int]
+    status: RaftResult
+    keys: int
+    leader: str
+    def __init__(self, status: _Optional[_Union[RaftResult, str]] = ..., keys: _Optional[int] = ..., leader: _Optional[str] = ...) -> None: ...
 
 class ProposeLayoutRequest(_message.Message):
     __slots__ = ("create", "alter", "drop", "ring", "revert", "timeout_ms")

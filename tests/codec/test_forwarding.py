@@ -18,6 +18,8 @@ from dynakv.core.statemachine.sessions import ClientSession, encode_session
 from dynakv.errors import PeerError
 from dynakv.node.messages.peer import PeerRequest, PeerResponse
 from dynakv.node.messages.raft import (
+    ForwardCountRequest,
+    ForwardCountResponse,
     ForwardProposeRequest,
     ForwardProposeResponse,
     ForwardReadRequest,
@@ -52,6 +54,8 @@ def test_requests_and_responses_round_trip() -> None:
         ForwardProposeRequest(1, 2, 3, COMMANDS),
         ForwardReadRequest(1, 2, 3, [b"k"]),
         ForwardReadRequest(1, 2, 3, [b"k"], TermAck(MemberId(4), 5, 6)),
+        ForwardCountRequest(1, 2, 3, b"a", None),
+        ForwardCountRequest(1, 2, 3, b"", b"c"),
         ForwardScanRequest(1, 2, 3, b"a", b"b", None, 10, True),
         ForwardScanRequest(1, 2, 3, b"a", None, b"c", 10, False),
         SnapshotChunkRequest(1, 2, 3, 4),
@@ -61,6 +65,8 @@ def test_requests_and_responses_round_trip() -> None:
             [RaftResult.OK, RaftResult.UNKNOWN], [(Applied(True, 1, 2, RECORD, 3),), ()], "n1", 9
         ),
         ForwardReadResponse(RaftResult.OK, [RECORD, None], "n1"),
+        ForwardCountResponse(RaftResult.OK, 0, ""),
+        ForwardCountResponse(RaftResult.NOT_LEADER, None, "n2"),
         ForwardScanResponse(RaftResult.BUSY, [RECORD], b"k", ""),
         ForwardScanResponse(RaftResult.OK, [], None, ""),
         SnapshotChunkResponse(

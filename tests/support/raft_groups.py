@@ -127,7 +127,7 @@ class RaftGroups:
                 ]
             case ListRequest():
                 return [self._list(message)]
-            case CountRequest():  # Like a real node, leave all groups to be listed.
+            case CountRequest():  # Leave all groups to be listed, as after a timeout.
                 keyspace = self.layout.keyspace(message.keyspace)
                 assert keyspace is not None
                 return [CountResponse(entries, 0, list(range(keyspace.settings.groups)), None)]

@@ -269,8 +269,8 @@ class CountResponse(Struct, frozen=True, gc=False):
     """The number of live keys in the shard groups (token ranges) that a `CountRequest` covered."""
 
     entries: list[int]
-    keys: int  # The total of the groups whose replicas agree.
-    # The groups whose replicas disagree or did not respond. They are not included in `keys`.
+    keys: int  # The total of the groups that could be counted.
+    # The groups whose replicas disagree or did not respond in time. `keys` does not include them.
     diverged_groups: list[int]
     next: int | None  # The group to continue with, or None if these were the last groups.
 

@@ -5,6 +5,7 @@
     ForwardProposeRequest  forwards a client's writes to the leader
     ForwardReadRequest     forwards a client's reads to the leader
     ForwardScanRequest     forwards a client's range scan to the leader
+    ForwardCountRequest    forwards a client's count of keys to the leader
     SnapshotChunkRequest   fetches one chunk of a snapshot
     RaftHashRequest        starts a consistency check, or fetches a member's hash for one
     RaftCopyRequest        asks what a replica has left of a group that lost its majority
@@ -188,6 +189,24 @@ class ForwardScanResponse(Struct, frozen=True, gc=False):
     leader: str = ""
 
 
+class ForwardCountRequest(Struct, frozen=True, gc=False):
+    """A request to a group's leader for the number of live keys in a range."""
+
+    keyspace: int
+    epoch: int
+    group: int
+    start: bytes
+    end: bytes | None
+
+
+class ForwardCountResponse(Struct, frozen=True, gc=False):
+    """The number of live keys in a range of a Raft group."""
+
+    status: RaftResult
+    keys: int | None  # None if the leader did not count, or ran out of time.
+    leader: str = ""
+
+
 class SnapshotChunkRequest(Struct, frozen=True, gc=False):
     """A follower's request for one chunk of the snapshot that the leader announced at `index`."""
 
@@ -264,6 +283,7 @@ RaftRequest = (
     | ForwardProposeRequest
     | ForwardReadRequest
     | ForwardScanRequest
+    | ForwardCountRequest
     | SnapshotChunkRequest
     | RaftHashRequest
     | RaftCopyRequest
@@ -275,6 +295,7 @@ RaftResponse = (
     | ForwardProposeResponse
     | ForwardReadResponse
     | ForwardScanResponse
+    | ForwardCountResponse
     | SnapshotChunkResponse
     | RaftHashResponse
     | RaftCopyResponse

@@ -13,6 +13,8 @@ from dynakv.core.statemachine.overflow import OverflowResults
 from dynakv.core.statemachine.sessions import returned_value_bytes
 from dynakv.node.messages.peer import FailureReason, PeerFailure, Respond
 from dynakv.node.messages.raft import (
+    ForwardCountRequest,
+    ForwardCountResponse,
     ForwardProposeRequest,
     ForwardProposeResponse,
     ForwardReadRequest,
@@ -32,6 +34,8 @@ from dynakv.node.state.context import Context
 Results = tuple[OperationResult, ...]
 CommandId = tuple[GroupId, int, int]  # (group, client ID, sequence number)
 
+_Forwarded = ForwardProposeRequest | ForwardReadRequest | ForwardScanRequest | ForwardCountRequest
+
 
 class ForwardedRequests:
     """Serves the writes, reads and scans that other nodes forward to Raft leaders on this node.
@@ -47,7 +51,19 @@ class ForwardedRequests:
         # The results that did not fit in a response. They are kept until a retry fetches them.
         self._overflow = OverflowResults[CommandId, Results]()
 
-    def propose(self, sender: str, message: ForwardProposeRequest, respond: Respond) -> None:
+    def handle(self, sender: str, message: _Forwarded, respond: Respond) -> None:
+        """Serve a forwarded request. `respond` is called once, possibly later."""
+        match message:
+            case ForwardProposeRequest():
+                self._propose(sender, message, respond)
+            case ForwardReadRequest():
+                self._read(sender, message, respond)
+            case ForwardScanRequest():
+                self._scan(message, respond)
+            case ForwardCountRequest():
+                self._count(message, respond)
+
+    def _propose(self, sender: str, message: ForwardProposeRequest, respond: Respond) -> None:
         """Propose the forwarded commands, and respond when all of them have an outcome."""
         group = self._find_group(message, respond)
         if isinstance(group, str):
@@ -60,7 +76,7 @@ class ForwardedRequests:
             self._host.batcher.record_commands(sender, message.commands)
             self._host.schedule(group.id)
 
-    def read(self, sender: str, message: ForwardReadRequest, respond: Respond) -> None:
+    def _read(self, sender: str, message: ForwardReadRequest, respond: Respond) -> None:
         """Serve a linearizable read, responding with as many records as fit in one message."""
         group = self._find_group(message, respond)
         if isinstance(group, str):
@@ -72,7 +88,7 @@ class ForwardedRequests:
             on_read = partial(self._respond_to_read, group, respond)
             self._reads.read(group, message.keys, on_read, term_ack, allow_partial=True)
 
-    def scan(self, message: ForwardScanRequest, respond: Respond) -> None:
+    def _scan(self, message: ForwardScanRequest, respond: Respond) -> None:
         """Serve one page of a linearizable range scan."""
         group = self._find_group(message, respond)
         if isinstance(group, str):
@@ -83,9 +99,19 @@ class ForwardedRequests:
             )
             self._reads.scan(group, scan_range, partial(self._respond_to_scan, group, respond))
 
-    def _rejection(
-        self, message: ForwardProposeRequest | ForwardReadRequest | ForwardScanRequest
-    ) -> RaftResult:
+    def _count(self, message: ForwardCountRequest, respond: Respond) -> None:
+        """Count the live keys of a range linearizably."""
+        group = self._find_group(message, respond)
+        if isinstance(group, str):
+            respond(ForwardCountResponse(self._rejection(message), None, group))
+        elif group is not None:
+
+            def on_counted(status: RaftResult, keys: int | None) -> None:
+                respond(ForwardCountResponse(status, keys, self._leader_node(group)))
+
+            self._reads.count(group, message.start, message.end, on_counted)
+
+    def _rejection(self, message: _Forwarded) -> RaftResult:
         """Return the status for a request to a group that this node does not lead."""
         node_id, group_id = self._ctx.node_id, (message.keyspace, message.group)
         lost = find_lost_replicas(self._host, node_id, group_id)
@@ -93,11 +119,7 @@ class ForwardedRequests:
             return RaftResult.MAJORITY_LOST
         return RaftResult.NOT_LEADER
 
-    def _find_group(
-        self,
-        message: ForwardProposeRequest | ForwardReadRequest | ForwardScanRequest,
-        respond: Respond,
-    ) -> RaftGroup | str | None:
+    def _find_group(self, message: _Forwarded, respond: Respond) -> RaftGroup | str | None:
         """Look up the group that a request is for.
 
         Returns:

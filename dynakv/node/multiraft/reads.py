@@ -30,6 +30,8 @@ from dynakv.core.record import Record, Row, is_expired
 from dynakv.core.statemachine.schema import GroupState, data_keyspace
 from dynakv.core.store.cache import MISS
 from dynakv.core.store.operations import (
+    CountLive,
+    CountLiveResult,
     ReadRecords,
     ReadRecordsResult,
     ScanRecords,
@@ -44,6 +46,7 @@ from dynakv.node.state.context import Context
 
 ReadCallback = Callable[[RaftResult, list[Record | None]], None]
 ScanCallback = Callable[[RaftResult, list[Record], bytes | None], None]
+CountCallback = Callable[[RaftResult, int | None], None]
 
 
 class ScanRange(Struct, frozen=True, gc=False):
@@ -320,6 +323,77 @@ class RaftReads:
         rows_max = scan.rows_max * limits.raft.EXPIRED_PAGE_GROWTH
         extension = replace(scan, after=response.next, rows_max=rows_max, is_extension=True)
         self._scan(group, extension, callback)
+
+    # --- counts ------------------------------------------------------------------------------
+
+    def count(
+        self, group: RaftGroup, start: bytes, end: bytes | None, callback: CountCallback
+    ) -> None:
+        """Count the live keys of a range linearizably, in a group that this node leads.
+
+        `callback` gets the status and the number of keys. The number is None if the storage engine
+        ran out of time, or if the member's rows were replaced during the count.
+
+        The keys are counted at group time and again at this node's clock. If the results differ,
+        some keys may have expired by the clock only, so group time is advanced before a last count.
+        """
+        clock = self._ctx.clock
+        count_at = partial(self._count_at, group, start, end, callback)
+
+        def on_confirmed(status: RaftResult) -> None:
+            if status is not RaftResult.OK:
+                callback(status, None)
+            elif clock.monitor.ever_in_sync and clock.wall_now_ms() > wall_ms_of(group.state.time):
+                count_at(wall_ms_of(group.state.time), count_by_clock)
+            else:
+                count_at(wall_ms_of(group.state.time), finish)
+
+        def count_by_clock(by_group_time: CountLiveResult) -> None:
+            clock_ms = clock.wall_now_ms()
+            count_at(clock_ms, partial(compare, by_group_time, clock_ms))
+
+        def compare(by_group_time: CountLiveResult, clock_ms: int, result: CountLiveResult) -> None:
+            if result == by_group_time:
+                finish(result)
+            else:
+                group.advance_time(make_timestamp(clock_ms), on_time_advanced)
+                self._host.schedule(group.id)
+
+        def on_time_advanced(status: RaftResult) -> None:
+            if status is RaftResult.OK:
+                count_at(wall_ms_of(group.state.time), finish)
+            else:
+                callback(status, None)
+
+        def finish(result: CountLiveResult) -> None:
+            callback(RaftResult.OK, result.counts[0])
+
+        group.confirm_read(on_confirmed)
+        self._host.schedule(group.id)
+
+    def _count_at(
+        self,
+        group: RaftGroup,
+        start: bytes,
+        end: bytes | None,
+        on_incomplete: CountCallback,
+        now_ms: int,
+        on_counted: Callable[[CountLiveResult], None],
+    ) -> None:
+        generation = group.state.generation
+
+        def on_result(result: object) -> None:
+            assert isinstance(result, CountLiveResult)
+            if group.failed:
+                on_incomplete(RaftResult.UNKNOWN, None)
+            elif not result.counts or group.state.generation != generation:
+                on_incomplete(RaftResult.OK, None)
+            else:
+                on_counted(result)
+
+        keyspace = data_keyspace(group.id[0], generation)
+        request = CountLive(keyspace, [group.id[1]], now_ms, start, end)
+        self._ctx.runtime.send_request(STORE, request, 0, on_result)
 
 
 def find_overdue_expiries(clock: Clock, rows: Sequence[Row], time: int) -> dict[int, int]:

@@ -61,6 +61,7 @@ from dynakv.node.messages.client import (
 from dynakv.node.multiraft.group import GroupId
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.multiraft.router import (
+    GroupCountRequest,
     ProposeRequest,
     ReadRequest,
     RequestIds,
@@ -491,11 +492,8 @@ class RaftRequests:
                     placement,
                     deadline_ms,
                 ).start()
-            # Raft groups cannot count keys, so report every group as diverged. The caller then
-            # counts them by listing (`node/request/count_progress.py`).
             case CountRequest():
-                all_groups = list(range(len(placement.replicas)))
-                self._ctx.runtime.send_response(call_id, CountResponse([0], 0, all_groups, None))
+                self._count(call_id, message, placement, deadline_ms)
             # The deleted value need not be returned, or stored for a retry.
             case PutRequest(existence_only=True):
                 self._add_commands(
@@ -644,6 +642,29 @@ class RaftRequests:
         self._ctx.runtime.send_response(call_id, ErrorResponse(list(range(count)), failure))
 
     # --- reads -------------------------------------------------------------------------------
+
+    def _count(
+        self, call_id: int, message: CountRequest, placement: Placement, deadline_ms: int
+    ) -> None:
+        """Count the keys of one group at its leader.
+
+        If that fails or takes more than half of the remaining time, the caller lists the group
+        instead (`node/request/count_progress.py`), which also reports why a group is unavailable.
+        """
+        runtime, group, groups = self._ctx.runtime, message.first_group, len(placement.replicas)
+        if group >= groups:
+            runtime.send_response(call_id, CountResponse([0], 0, [], None))
+            return
+
+        def respond(keys: int | None) -> None:
+            to_list = [group] if keys is None else []
+            following = group + 1 if group + 1 < groups else None
+            runtime.send_response(call_id, CountResponse([0], keys or 0, to_list, following))
+
+        half_ms, key_range = (runtime.now.mono_ms + deadline_ms) // 2, (message.start, message.end)
+        self._router.submit(
+            GroupCountRequest(placement, group, half_ms, self._reads, key_range, respond)
+        )
 
     def _add_get(
         self, call_id: int, get: GetRequest, placement: Placement, deadline_ms: int

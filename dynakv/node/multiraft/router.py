@@ -10,8 +10,8 @@ A write that reaches its deadline fails with an unknown outcome if any attempt m
 log. Otherwise the error says that nothing was done. A request to a group whose majority has lost
 its data fails at once, because only an operator can make that group work again.
 
-`ProposeRequest`, `ReadRequest` and `ScanRequest` are the kinds of request. `RequestIds` allocates
-IDs for commands whose client did not supply one.
+`ProposeRequest`, `ReadRequest`, `ScanRequest` and `GroupCountRequest` are the kinds of request.
+`RequestIds` allocates IDs for commands whose client did not supply one.
 """
 
 from collections.abc import Callable, Iterable
@@ -28,6 +28,8 @@ from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.peer import NOT_EXECUTED_REASONS, PeerFailure
 from dynakv.node.messages.raft import (
     NOT_EXECUTED_RESULTS,
+    ForwardCountRequest,
+    ForwardCountResponse,
     ForwardProposeRequest,
     ForwardProposeResponse,
     ForwardReadRequest,
@@ -626,6 +628,54 @@ class ScanRequest(LeaderRequest):
     def fail(self, leader: str) -> None:
         """Fail the scan, because no leader served it before the deadline."""
         self._on_failure([0], _read_failure(self), leader)
+
+
+class GroupCountRequest(LeaderRequest):
+    """A request to count the live keys of a range in one group linearizably."""
+
+    __slots__ = ("_end", "_on_count", "_reads", "_start")
+
+    def __init__(
+        self,
+        placement: Placement,
+        group: int,
+        deadline_ms: int,
+        reads: RaftReads,
+        key_range: tuple[bytes, bytes | None],
+        on_count: Callable[[int | None], None],
+    ) -> None:
+        """Create the request. `on_count` gets the number of keys, or None if the count failed."""
+        super().__init__(placement, group, deadline_ms)
+        self._reads = reads
+        self._start, self._end = key_range
+        self._on_count = on_count
+
+    def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
+        """Count the keys on the local leader."""
+
+        def on_counted(status: RaftResult, keys: int | None) -> None:
+            if status is RaftResult.OK and not self.finished:
+                self._on_count(keys)
+            on_done(status)
+
+        self._reads.count(group, self._start, self._end, on_counted)
+
+    def build_message(self) -> ForwardCountRequest:
+        """Return a message with the range to count."""
+        keyspace, group = self.group_id
+        return ForwardCountRequest(keyspace, self.placement.epoch, group, self._start, self._end)
+
+    def handle_response(self, response: object) -> tuple[RaftResult, str]:
+        """Pass the leader's result to the caller, if the request succeeded."""
+        assert isinstance(response, ForwardCountResponse)
+        if response.status is RaftResult.OK and not self.finished:
+            self._on_count(response.keys)
+        return response.status, response.leader
+
+    def fail(self, leader: str) -> None:
+        """Report that no leader counted the keys before the deadline."""
+        del leader
+        self._on_count(None)
 
 
 # (client ID, sequence number, lowest outstanding sequence number)

@@ -9,6 +9,7 @@ from typing import assert_never
 from dynakv.node.messages.client import DataRequest
 from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import (
+    ForwardCountRequest,
     ForwardProposeRequest,
     ForwardReadRequest,
     ForwardScanRequest,
@@ -147,12 +148,13 @@ class MultiRaft:
                 self.host.handle_batch(sender, message, respond)
             case RaftJoinRequest():
                 self._rejoin.handle_join_request(sender, message, respond)
-            case ForwardProposeRequest():
-                self._forwarded.propose(sender, message, respond)
-            case ForwardReadRequest():
-                self._forwarded.read(sender, message, respond)
-            case ForwardScanRequest():
-                self._forwarded.scan(message, respond)
+            case (
+                ForwardProposeRequest()
+                | ForwardReadRequest()
+                | ForwardScanRequest()
+                | ForwardCountRequest()
+            ):
+                self._forwarded.handle(sender, message, respond)
             case SnapshotChunkRequest():
                 self._snapshot_sender.serve_chunk(sender, message, respond)
             case RaftHashRequest():

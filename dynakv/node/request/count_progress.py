@@ -1,7 +1,8 @@
 """The sequence of client requests that counts the keys of a range exactly.
 
-The replicas first count a few shard groups per `CountRequest` (`node/coordinator/count.py`). The
-groups that this leaves unresolved are then listed without their values, and the pages are counted.
+The replicas first count a few shard groups per `CountRequest` (`node/coordinator/count.py`); in a
+Raft keyspace, one group's leader does (`node/multiraft/requests.py`). The groups that this leaves
+unresolved are then listed without their values, and the pages are counted.
 The gRPC method `Count` and the Redis command `DBSIZE` both follow this sequence.
 """
 

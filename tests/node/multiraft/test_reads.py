@@ -5,8 +5,10 @@ from msgspec import structs
 
 from dynakv import limits
 from dynakv.core.statemachine.write_batch import RaftWrite
-from dynakv.core.store.operations import ReadRecords
+from dynakv.core.store.operations import CountLive, ReadRecords
 from dynakv.node.messages.client import (
+    CountRequest,
+    CountResponse,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -281,3 +283,51 @@ def test_keys_are_not_read_as_absent_when_the_member_stops_during_the_read(*, li
     ]
     found = [record and record.key for part in parts for record in part.records]
     assert found == keys
+
+
+@pytest.mark.parametrize("via_leader", [True, False])
+def test_the_leader_counts_the_live_keys_of_a_range_without_a_write(*, via_leader: bool) -> None:
+    nodes = RaftNodes(groups=1)
+    for key in (b"a", b"b", b"c", b"d"):
+        nodes.put(key, b"v")
+    nodes.pass_ms(300)
+    at = nodes.leader(b"a") if via_leader else nodes.followers(b"a")[0]
+    nodes.sent.clear()
+    assert nodes.request(CountRequest("default"), at) == [CountResponse([0], 4, [], None)]
+    in_range = CountRequest("default", start=b"b", end=b"d")
+    assert nodes.request(in_range, at) == [CountResponse([0], 2, [], None)]
+    assert not [a for _, a in nodes.sent if isinstance(a.message, RaftWrite)]
+
+
+def test_a_count_covers_one_group_per_request() -> None:
+    nodes = RaftNodes(groups=2)
+    for number in range(20):
+        nodes.put(b"%d" % number, b"v")
+    first, second, beyond = (nodes.request(CountRequest("default", n))[0] for n in range(3))
+    assert isinstance(first, CountResponse)
+    assert first.next == 1
+    assert second == CountResponse([0], 20 - first.keys, [], None)
+    assert beyond == CountResponse([0], 0, [], None)
+
+
+def test_a_count_advances_group_time_before_it_omits_an_expired_key() -> None:
+    nodes = RaftNodes(groups=1)
+    nodes.put(b"k", b"v")
+    nodes.request(ExpireRequest("default", [b"k"], [510]))
+    nodes.pass_ms(550)
+    nodes.sent.clear()
+    assert nodes.request(CountRequest("default")) == [CountResponse([0], 0, [], None)]
+    times = [a.message.now_ms for _, a in nodes.sent if isinstance(a.message, CountLive)]
+    by_group_time, by_clock, by_advanced_group_time = times
+    assert by_group_time < by_clock <= by_advanced_group_time
+
+
+def test_a_leader_without_a_quorum_leaves_its_group_to_be_listed() -> None:
+    nodes = RaftNodes(groups=1)
+    nodes.put(b"k", b"v")
+    leader = nodes.leader(b"k")
+    for other in nodes.followers(b"k"):
+        nodes.hold(other)
+    call = nodes.submit(CountRequest("default", timeout_ms=1_000), leader)
+    nodes.pass_ms(700)
+    assert nodes.responses_to(call) == [CountResponse([0], 0, [0], None)]
