@@ -1,6 +1,7 @@
 """Tests of the store against a reference model, across restarts, and with disk failures."""
 
 import asyncio
+import errno
 import os
 import random
 import threading
@@ -388,11 +389,17 @@ def test_an_almost_full_disk_triggers_a_flush_before_the_log_is_full(
     with_store(tmp_path, scenario)
 
 
-def test_the_store_fails_if_free_space_cannot_be_measured(tmp_path: Path) -> None:
+def test_the_store_fails_if_free_space_cannot_be_measured(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(_: Path) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
     async def scenario(store: Store) -> None:
-        (tmp_path / "node").rename(tmp_path / "gone")
+        monkeypatch.setattr("os.statvfs", fail)
         assert store.disk_space().free_bytes == 0
-        assert "No such file or directory" in str(store.failure)
+        assert "Input/output error" in str(store.failure)
+        assert not isinstance(store.failure, CorruptionError)
 
     with_store(tmp_path / "node", scenario)
 
