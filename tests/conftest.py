@@ -2,6 +2,7 @@
 
 import faulthandler
 import gc
+import logging
 import os
 import signal
 import tempfile
@@ -62,3 +63,16 @@ def pytest_timeout_set_timer(item: pytest.Item, settings: Settings) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_timeout_cancel_timer(item: pytest.Item) -> None:
     faulthandler.cancel_dump_traceback_later()
+
+
+def _is_not_from_an_earlier_test(record: logging.LogRecord) -> bool:
+    """Return False for grpcio's error about a call that completed after its event loop had closed.
+
+    grpcio has one completion queue per process. A later test's loop receives the result and logs
+    the error, which would fail that test if it checks that nothing was logged.
+    """
+    error = record.exc_info[1] if record.exc_info else None
+    return not ("PollerCompletionQueue" in str(record.msg) and str(error) == "Event loop is closed")
+
+
+logging.getLogger("asyncio").addFilter(_is_not_from_an_earlier_test)

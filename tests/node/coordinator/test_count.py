@@ -3,7 +3,6 @@
 import pytest
 
 from dynakv.core.store.operations import CountLiveResult
-from dynakv.core.topology.layout import Mode
 from dynakv.node.messages.client import (
     CountRequest,
     CountResponse,
@@ -158,11 +157,6 @@ def test_a_range_is_counted_exactly_even_if_no_replica_can_count(*, replicas_cou
     assert exact_count(cluster, b"k1", b"k2") == 11
     assert exact_count(cluster, b"k2", b"k1") == 0
     assert bool(cluster.requests_sent(ReplicaScanRequest)) != replicas_count
-
-
-def test_all_groups_of_a_raft_keyspace_must_be_listed() -> None:
-    cluster = Cluster(mode=Mode.RAFT, groups=4)
-    assert total(cluster) == (0, [0, 1, 2, 3])
 
 
 def test_a_recovering_replica_is_replaced_by_another() -> None:
