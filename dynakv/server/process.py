@@ -8,7 +8,7 @@ cluster or the discovery of a second process with the same node ID:
 
 1. The health service reports NOT_SERVING, and for `SHUTDOWN_REJECT_MS` new client requests are
    rejected with an error.
-2. The Redis listener and then the gRPC listener close. Each waits up to `SHUTDOWN_DRAIN_MS` for
+2. The HTTP, Redis and gRPC listeners close in this order. Each waits up to `SHUTDOWN_DRAIN_MS` for
    unfinished calls. Peers are still served during this time.
 3. The Merkle trees are checkpointed, and the WAL is merged into the database.
 
@@ -41,6 +41,7 @@ from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import EXIT_SOFTWARE, RefusedError, StorageError, UsageError
 from dynakv.faults import handle_loop_exception
+from dynakv.interfaces import SnapshotManager
 from dynakv.node.messages.topology import PushLayoutRequest
 from dynakv.node.node import Node, NodeConfig
 from dynakv.server import join, salvage, systemd
@@ -70,7 +71,7 @@ SWITCH_INTERVAL_S: Final = 0.0001
 # of 700 allocations, the collector would run thousands of times per second and find nothing.
 GC_THRESHOLDS: Final = (50_000, 20, 50)
 
-Listener = TypeVar("Listener", server.Server, redis_server.RedisListener)
+Listener = TypeVar("Listener")
 
 log = structlog.get_logger()
 
@@ -201,6 +202,8 @@ def _check_ports(config: ServerConfig) -> None:
         check_address(config.listen.client, Purpose.CLIENTS)
         if config.listen.redis is not None:
             check_address(config.listen.redis, Purpose.REDIS)
+        if config.listen.http is not None:
+            check_address(config.listen.http, Purpose.HTTP)
     except UsageError as error:
         raise RefusedError(str(error)) from None
 
@@ -253,11 +256,7 @@ async def _serve_with(
         )
         # Cleanup runs in reverse order, so clients are drained while the peers are still connected.
         cleanup.push_async_callback(client_listener.stop, limits.server.SHUTDOWN_DRAIN_MS / 1000)
-        if config.listen.redis is not None:
-            redis_listener = await _open_listener(
-                _serve_redis(driver, config, config.listen.redis, resources)
-            )
-            cleanup.push_async_callback(redis_listener.stop, limits.server.SHUTDOWN_DRAIN_MS / 1000)
+        await _open_optional_listeners(config, driver, admin, snapshots, resources, cleanup)
         _log_ready(config, store, driver, client_listener.port)
         systemd.notify_ready()
         await _wait_for_stop(stop, driver)
@@ -293,16 +292,37 @@ async def _exit_if_halted(
     os._exit(EXIT_SOFTWARE)
 
 
-def _serve_redis(
-    driver: Driver, config: ServerConfig, address: str, resources: ListenerResources
-) -> Awaitable[redis_server.RedisListener]:
-    return redis_server.serve(
-        driver,
-        address,
-        resources=resources,
-        value_bytes_max=config.limits.value_bytes_max,
-        clock_offset_ms_max=config.timing.clock_offset_ms_max,
-    )
+async def _open_optional_listeners(
+    config: ServerConfig,
+    driver: Driver,
+    admin: AdminService,
+    snapshots: SnapshotManager,
+    resources: ListenerResources,
+    cleanup: AsyncExitStack,
+) -> None:
+    """Open the Redis and HTTP listeners if they are configured. `cleanup` closes them."""
+    drain_s = limits.server.SHUTDOWN_DRAIN_MS / 1000
+    if config.listen.redis is not None:
+        redis_listener = await _open_listener(
+            redis_server.serve(
+                driver,
+                config.listen.redis,
+                resources=resources,
+                value_bytes_max=config.limits.value_bytes_max,
+                clock_offset_ms_max=config.timing.clock_offset_ms_max,
+            )
+        )
+        cleanup.push_async_callback(redis_listener.stop, drain_s)
+    if config.listen.http is not None:
+        # These imports take a noticeable time, so a node without an HTTP listener skips them.
+        from dynakv.api.http import server as http_server
+        from dynakv.api.http.services import Services
+
+        services = Services(driver, admin, snapshots)
+        http_listener = await _open_listener(
+            http_server.serve(services, config.listen.http, resources)
+        )
+        cleanup.push_async_callback(http_listener.stop, drain_s)
 
 
 async def _open_listener(opening: Awaitable[Listener]) -> Listener:
@@ -366,6 +386,7 @@ def _log_ready(config: ServerConfig, store: StorageEngine, driver: Driver, port:
         client=format_address(parse_address(config.listen.client)[0], port),
         peer=config.peer_address,
         redis=config.listen.redis,
+        http=config.listen.http,
         data_dir=None if config.in_memory else str(config.node.data_dir),
         incarnation=f"{store.persisted.incarnation:016x}",
         starts=store.persisted.starts,

@@ -33,6 +33,7 @@ class Purpose(Enum):
 
     CLIENTS = ("clients", "--listen-client")
     REDIS = ("Redis clients", "--listen-redis")
+    HTTP = ("HTTP clients", "--listen-http")
     PEERS = ("peers", "--listen-peer")
 
 

@@ -93,10 +93,11 @@ class NodeProcess:
 
     def __init__(self, node_id: str, directory: Path) -> None:
         """Choose free ports for the node, without starting it."""
-        client_port, peer_port = free_ports(2)
+        client_port, peer_port, http_port = free_ports(3)
         self.node_id = node_id
         self.client = f"{HOST}:{client_port}"
         self.peer = f"{HOST}:{peer_port}"
+        self.http = f"{HOST}:{http_port}"  # The node listens here only if its cluster has `http`.
         self.data_dir = directory / node_id
         self.arguments: Sequence[str] = ()
         self.program: Sequence[str] = ("-m", "dynakv")
@@ -201,8 +202,9 @@ class NodeProcess:
 class Cluster:
     """A list of node processes that are configured to form one cluster."""
 
-    def __init__(self, directory: Path, count: int = 3) -> None:
+    def __init__(self, directory: Path, count: int = 3, *, http: bool = False) -> None:
         """Configure the nodes n1, n2 and so on, without starting them."""
+        self._http = http
         self._directory = directory
         self.nodes = [NodeProcess(f"n{i + 1}", directory) for i in range(count)]
         for node in self.nodes:
@@ -220,6 +222,7 @@ class Cluster:
         """Return the arguments of `dynakv start` for a node."""
         arguments = ["--node-id", node.node_id, "--data-dir", str(node.data_dir)]
         arguments += ["--listen-client", node.client, "--listen-peer", node.peer]
+        arguments += ["--listen-http", node.http] if self._http else []
         return [*arguments, "--cluster", members or self.members()]
 
     def add_joining_node(self, node_id: str, *extra: str, via: int = 0) -> NodeProcess:
@@ -227,6 +230,7 @@ class Cluster:
         node = NodeProcess(node_id, self._directory)
         arguments = ["--node-id", node_id, "--data-dir", str(node.data_dir)]
         arguments += ["--listen-client", node.client, "--listen-peer", node.peer]
+        arguments += ["--listen-http", node.http] if self._http else []
         node.arguments = [*arguments, "--join", self.nodes[via].peer, *extra]
         self.nodes.append(node)
         return node
@@ -258,9 +262,9 @@ class Cluster:
 
 
 @contextmanager
-def unstarted_cluster(directory: Path, count: int = 3) -> Iterator[Cluster]:
+def unstarted_cluster(directory: Path, count: int = 3, *, http: bool = False) -> Iterator[Cluster]:
     """Yield a cluster that has not been started. Kill its nodes when the block ends."""
-    cluster = Cluster(directory, count)
+    cluster = Cluster(directory, count, http=http)
     try:
         with cluster.logs_on_failure():
             yield cluster
@@ -270,10 +274,10 @@ def unstarted_cluster(directory: Path, count: int = 3) -> Iterator[Cluster]:
 
 @asynccontextmanager
 async def running_cluster(
-    directory: Path, count: int = 3, env: Mapping[str, str] | None = None
+    directory: Path, count: int = 3, env: Mapping[str, str] | None = None, *, http: bool = False
 ) -> AsyncIterator[tuple[Cluster, "Clients"]]:
     """Start a cluster, wait until every node serves requests, and yield it with its clients."""
-    with unstarted_cluster(directory, count) as cluster:
+    with unstarted_cluster(directory, count, http=http) as cluster:
         await cluster.start(env)
         async with Clients(cluster) as clients:
             await clients.wait_readable()

@@ -1,8 +1,9 @@
 """The plan of a demo cluster: its node IDs and ports.
 
 Node i listens on port base + i for gRPC clients and on base + 100 + i for peers, so the default
-base of 50050 gives n1 the default ports of a node. The Redis port is 6400 + i with the default
-base, and base + 50 + i otherwise. A base of 0 selects free ports.
+base of 50050 gives n1 the default ports of a node. With the default base, the Redis port is
+6400 + i and the HTTP port is 8080 + i. With any other base, they are base + 50 + i and
+base + 200 + i. A base of 0 selects free ports.
 
 A persistent demo stores its plan in `demo.json`. The nodes know each other by address, so a restart
 must use the same ports.
@@ -26,7 +27,9 @@ BASE_PORT: Final = 50_050
 PEER_PORT_OFFSET: Final = 100
 REDIS_BASE_PORT: Final = 6_400  # Used with the default BASE_PORT.
 REDIS_PORT_OFFSET: Final = 50  # Used with any other base port.
-BASE_PORT_MAX: Final = 65_535 - PEER_PORT_OFFSET - NODES_MAX
+HTTP_BASE_PORT: Final = 8_080  # Used with the default BASE_PORT.
+HTTP_PORT_OFFSET: Final = 200  # Used with any other base port.
+BASE_PORT_MAX: Final = 65_535 - HTTP_PORT_OFFSET - NODES_MAX
 PLAN_FILE: Final = "demo.json"
 
 
@@ -37,6 +40,7 @@ class DemoNode(Struct, frozen=True):
     client_port: int
     peer_port: int
     redis_port: int
+    http_port: int
 
     @property
     def client(self) -> str:
@@ -52,6 +56,11 @@ class DemoNode(Struct, frozen=True):
     def redis(self) -> str:
         """The address for Redis clients."""
         return f"{HOST}:{self.redis_port}"
+
+    @property
+    def http(self) -> str:
+        """The address for HTTP clients."""
+        return f"{HOST}:{self.http_port}"
 
 
 class DemoPlan(Struct, frozen=True):
@@ -110,12 +119,13 @@ def make_plan(nodes: int | None, base_port: int | None, persist: Path | None) ->
     base = BASE_PORT if base_port is None else base_port
     slots = min(count + SPARES, NODES_MAX)
     if base == 0:
-        ports = free_ports(3 * slots)
-        all_nodes = [DemoNode(f"n{i + 1}", *ports[3 * i : 3 * i + 3]) for i in range(slots)]
+        ports = free_ports(4 * slots)
+        all_nodes = [DemoNode(f"n{i + 1}", *ports[4 * i : 4 * i + 4]) for i in range(slots)]
     else:
         redis = REDIS_BASE_PORT if base == BASE_PORT else base + REDIS_PORT_OFFSET
+        http = HTTP_BASE_PORT if base == BASE_PORT else base + HTTP_PORT_OFFSET
         all_nodes = [
-            DemoNode(f"n{i}", base + i, base + PEER_PORT_OFFSET + i, redis + i)
+            DemoNode(f"n{i}", base + i, base + PEER_PORT_OFFSET + i, redis + i, http + i)
             for i in range(1, slots + 1)
         ]
     return DemoPlan(base, all_nodes[:count], all_nodes[count:])
@@ -138,6 +148,7 @@ def check_ports(plan: DemoPlan) -> None:
             (node.client_port, "clients"),
             (node.peer_port, "peers"),
             (node.redis_port, "Redis clients"),
+            (node.http_port, "HTTP clients"),
         ):
             error = probe_port(HOST, port)
             if error is not None:

@@ -277,7 +277,10 @@ class _Demo:
         else:
             print(f"Started a {len(nodes)}-node cluster. Data and logs are in {self._directory}")
         for node in nodes:
-            print(f"  {node.node_id}  clients {node.client}  peers {node.peer}  redis {node.redis}")
+            print(
+                f"  {node.node_id}  clients {node.client}  peers {node.peer}  redis {node.redis}"
+                f"  http {node.http}"
+            )
         print("\nTo connect with dynakv-cli or dynakv-admin, first run this in another terminal:")
         print(f"export DYNAKV_ENDPOINTS={self._plan.endpoints()}")
         key, value = _SAMPLE_KEY.decode(), _SAMPLE_VALUE.decode()

@@ -161,7 +161,7 @@ class NodeProcess:
         else:
             arguments += ["--cluster", self._plan.members()]
         arguments += ["--listen-client", node.client, "--listen-peer", node.peer]
-        arguments += ["--listen-redis", node.redis]
+        arguments += ["--listen-redis", node.redis, "--listen-http", node.http]
         via = self._network.proxy_addresses(node.node_id) if self._network is not None else {}
         if via:
             arguments += ["--peer-via", ",".join(f"{n}={address}" for n, address in via.items())]

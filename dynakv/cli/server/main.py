@@ -127,6 +127,14 @@ ListenRedis = Annotated[
         help="Address for Redis clients. Default: the Redis API is disabled.",
     ),
 ]
+ListenHttp = Annotated[
+    str | None,
+    typer.Option(
+        "--listen-http",
+        metavar="HOST:PORT",
+        help="Address for the HTTP API, the metrics and the dashboard. Default: disabled.",
+    ),
+]
 PeerVia = Annotated[
     str | None,
     typer.Option(
@@ -212,6 +220,7 @@ def start(
     listen_peer: ListenPeer = None,
     advertise: Advertise = None,
     listen_redis: ListenRedis = None,
+    listen_http: ListenHttp = None,
     peer_via: PeerVia = None,
     zone: Zone = None,
     region: Region = None,
@@ -435,6 +444,7 @@ def config_check(
     listen_peer: ListenPeer = None,
     advertise: Advertise = None,
     listen_redis: ListenRedis = None,
+    listen_http: ListenHttp = None,
     peer_via: PeerVia = None,
     zone: Zone = None,
     region: Region = None,
@@ -464,6 +474,7 @@ def config_show(
     listen_peer: ListenPeer = None,
     advertise: Advertise = None,
     listen_redis: ListenRedis = None,
+    listen_http: ListenHttp = None,
     peer_via: PeerVia = None,
     zone: Zone = None,
     region: Region = None,

@@ -103,6 +103,8 @@ def check_listen_addresses(completed: ServerConfig) -> Iterator[Problem]:
     listens = {"listen.client": completed.listen.client, "listen.peer": completed.peer_address}
     if completed.listen.redis is not None:
         listens["listen.redis"] = completed.listen.redis
+    if completed.listen.http is not None:
+        listens["listen.http"] = completed.listen.http
     for name, text in listens.items():
         if not (completed.insecure or addresses.is_loopback(addresses.parse_address(text)[0])):
             yield name, text, _BEYOND_LOOPBACK

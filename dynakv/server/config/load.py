@@ -42,6 +42,7 @@ FLAGS = {
     "listen.client": "--listen-client",
     "listen.peer": "--listen-peer",
     "listen.redis": "--listen-redis",
+    "listen.http": "--listen-http",
     "listen.advertise": "--advertise",
     "peers.via": "--peer-via",
     "insecure": "--insecure",

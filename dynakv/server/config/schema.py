@@ -97,6 +97,7 @@ class ListenSection(Section):
     # If None, the address comes from the member list, or else from the stored layout.
     peer: AddressText | None = None
     redis: AddressText | None = None  # None disables the Redis API.
+    http: AddressText | None = None  # None disables the HTTP API, the metrics and the dashboard.
     # The address that peers dial. It defaults to `peer`, or to the entry in the member list if
     # `peer` is less useful to them (0.0.0.0, loopback, or the IP address behind a listed host
     # name).

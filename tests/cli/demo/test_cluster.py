@@ -42,9 +42,9 @@ def test_requesting_too_many_free_ports_is_an_error() -> None:
     [
         (0, None, "--nodes = 0: must be between 1 and 16"),
         (17, None, "--nodes = 17: must be between 1 and 16"),
-        (None, 1023, "--base-port = 1023: must be between 1024 and 65419, or 0"),
-        (None, 65420, "--base-port = 65420: must be between 1024 and 65419, or 0"),
-        (None, -1, "--base-port = -1: must be between 1024 and 65419, or 0"),
+        (None, 1023, "--base-port = 1023: must be between 1024 and 65319, or 0"),
+        (None, 65320, "--base-port = 65320: must be between 1024 and 65319, or 0"),
+        (None, -1, "--base-port = -1: must be between 1024 and 65319, or 0"),
     ],
 )
 def test_numbers_outside_their_limits_are_usage_errors(

@@ -66,7 +66,7 @@ def test_an_omitted_flag_does_not_override_insecure_in_the_file(
         (["start", "--listen-client", "0.0.0.0:1"], "set insecure = true (--insecure)"),
         (["start", "--listen-client", "localhost:x"], "must have a port between 0 and 65535"),
         (["demo", "--nodes", "0"], "--nodes = 0: must be between 1 and 16"),
-        (["demo", "--base-port", "80"], "--base-port = 80: must be between 1024 and 65419, or 0"),
+        (["demo", "--base-port", "80"], "--base-port = 80: must be between 1024 and 65319, or 0"),
         (["config", "show", "-o", "yaml"], "'yaml' is not one of 'toml', 'json'"),
     ],
 )

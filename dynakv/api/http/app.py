@@ -1,0 +1,13 @@
+"""The ASGI application, which combines all HTTP routes of a node."""
+
+from fastapi import FastAPI
+
+from dynakv.api.http.services import Services
+from dynakv.version import __version__
+
+
+def create_app(services: Services) -> FastAPI:
+    """Return the application that serves the node behind `services`."""
+    app = FastAPI(title="DynaKV", version=__version__, docs_url=None, redoc_url=None)
+    app.state.services = services
+    return app
