@@ -14,7 +14,7 @@ what failed, the limit, and the actual value.
 """
 
 from enum import Enum
-from typing import Final
+from typing import Final, Literal
 
 from msgspec import Struct
 
@@ -85,6 +85,16 @@ class ErrorKind(Enum):
     EXHAUSTED = "exhausted"  # RefusedError: a queue is full. Retry later.
     TIMEOUT = "timeout"  # RefusedError: too few replicas responded to a read in time.
     UNKNOWN = "unknown"  # UnknownOutcomeError: a write may have been applied.
+
+    @property
+    def retry(self) -> Literal["never", "safe", "same-stamp"]:
+        """The advice that the APIs give on retrying a request that failed in this way.
+
+        "same-stamp" means that a retry is safe only with the first attempt's stamp or request ID.
+        """
+        if self is ErrorKind.UNKNOWN:
+            return "same-stamp"
+        return "never" if self in (ErrorKind.INVALID, ErrorKind.PRECONDITION) else "safe"
 
 
 class Failure(Struct, frozen=True, gc=False):

@@ -219,6 +219,15 @@ def is_expired(record: Record, now_ms: int) -> bool:
     return expiry_ms != NO_EXPIRY and record.value_time >> 16 < expiry_ms <= now_ms
 
 
+def effective_expiry_ms(record: Record) -> int:
+    """Return the Unix time in ms at which a live record expires, or 0 if it never expires.
+
+    A stored expiry does not apply to a value that was written after that time (see `is_expired`).
+    """
+    expiry_ms = record.expiry_ms
+    return expiry_ms if expiry_ms > record.value_time >> 16 else NO_EXPIRY
+
+
 def is_live(record: Record | None, now_ms: int) -> bool:
     """Return True if the record exists, is not a tombstone, and has not expired."""
     return record is not None and record.value is not None and not is_expired(record, now_ms)

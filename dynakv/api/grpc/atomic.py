@@ -8,16 +8,9 @@ The batch has a single operation unless the method is Execute.
 from collections.abc import Callable
 from typing import TypeVar
 
+from dynakv.api.common.submit import QUEUE_FULL, default_ttl_ms, submit
 from dynakv.api.grpc import convert
-from dynakv.api.grpc.handler import (
-    QUEUE_FULL,
-    Deadline,
-    ErrorResult,
-    Method,
-    submit,
-    timeout_ms,
-    unary,
-)
+from dynakv.api.grpc.handler import Deadline, ErrorResult, Method, timeout_ms, unary
 from dynakv.core.statemachine.commands import (
     Append,
     Applied,
@@ -135,7 +128,7 @@ class AtomicMethods:
     def _default_ttl_ms(
         self, request: pb.PutRequest | pb.AppendRequest | pb.IncrementRequest
     ) -> int:
-        return convert.default_ttl_ms(self._node, request.keyspace or DEFAULT_KEYSPACE)
+        return default_ttl_ms(self._node, request.keyspace or DEFAULT_KEYSPACE)
 
     async def execute(
         self, request: pb.ExecuteRequest, context: Deadline

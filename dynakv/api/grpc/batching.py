@@ -14,10 +14,10 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from dynakv import limits
-from dynakv.api.grpc.convert import effective_expiry_ms, set_old_value
-from dynakv.api.grpc.handler import QUEUE_FULL, UnaryCall, timeout_ms
-from dynakv.api.grpc.status import HANDLER_FAULT
-from dynakv.core.record import Record
+from dynakv.api.common.submit import HANDLER_FAULT, QUEUE_FULL
+from dynakv.api.grpc.convert import set_old_value
+from dynakv.api.grpc.handler import UnaryCall, timeout_ms
+from dynakv.core.record import Record, effective_expiry_ms
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
 from dynakv.faults import isolate

@@ -7,15 +7,8 @@ is the Raft group that commits the layout: the cluster's members, keyspaces and 
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from dynakv.api.grpc.handler import (
-    QUEUE_FULL,
-    Context,
-    Method,
-    require_cluster,
-    submit,
-    timeout_ms,
-    unary,
-)
+from dynakv.api.common.submit import change_layout
+from dynakv.api.grpc.handler import Context, Method, require_cluster, timeout_ms, unary
 from dynakv.codec.layout import (
     decode_alter_keyspace,
     decode_change_ring,
@@ -24,29 +17,15 @@ from dynakv.codec.layout import (
     decode_revert_ring,
     encode_keyspace,
 )
-from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.keyspace_changes import KeyspaceChange
 from dynakv.errors import Failure
 from dynakv.interfaces import ClientHandler, NodeAdmin
-from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.v1 import cluster_pb2, keyspaces_pb2, ring_changes_pb2
 
 SERVICE: Final = cluster_pb2.DESCRIPTOR.services_by_name["Cluster"]
 
 # The timeout of a call without a deadline. It is long because several nodes must write to disk.
 CHANGE_TIMEOUT_MS = 10_000
-
-
-async def change_layout(node: ClientHandler, change: LayoutChange) -> ChangeResponse | Failure:
-    """Submit a change of the cluster's keyspaces or members, and wait for its result."""
-    collector = submit(node, change)
-    if collector is None:
-        return QUEUE_FULL
-    (part,) = await collector.parts()
-    if isinstance(part, ErrorResponse):
-        return part.failure
-    assert isinstance(part, ChangeResponse)
-    return part
 
 
 _Response = TypeVar(

@@ -12,7 +12,9 @@ from typing import Final
 from msgspec import DecodeError, msgpack
 
 from dynakv import limits
-from dynakv.core.record import NO_EXPIRY, Record
+from dynakv.api.common.ranges import encode_cursor, key_range
+from dynakv.api.common.submit import default_ttl_ms
+from dynakv.core.record import Record, effective_expiry_ms
 from dynakv.core.statemachine import commands
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
@@ -46,7 +48,6 @@ from dynakv.v1 import kvstore_pb2 as pb
 
 # The cursor of a count holds one key, and three bytes for each shard group.
 _COUNT_CURSOR_BYTES_MAX: Final = limits.api.KEY_BYTES_MAX + 4 * limits.topology.GROUPS_MAX
-_CURSOR_VERSION: Final = b"\x01"  # The first byte of a cursor, so that its format can change.
 
 
 def check_times(name: str, times_ms: Sequence[int]) -> None:
@@ -66,39 +67,7 @@ def decode_range(request: pb.ListRequest | pb.CountRequest) -> tuple[bytes, byte
     Raises:
         UsageError: The prefix is too long, or both a prefix and a range are given.
     """
-    prefix = request.prefix
-    if not prefix:
-        return request.start, request.end or None
-    if len(prefix) > limits.api.KEY_BYTES_MAX:
-        raise UsageError(
-            f"prefix has {len(prefix)} bytes, but at most {limits.api.KEY_BYTES_MAX} are allowed"
-        )
-    if request.start or request.end:
-        raise UsageError("prefix cannot be combined with start or end")
-    # The range ends at the prefix with its last byte incremented. Trailing 0xff bytes cannot be
-    # incremented, so they are removed first.
-    stem = prefix.rstrip(b"\xff")
-    return prefix, stem[:-1] + bytes((stem[-1] + 1,)) if stem else None
-
-
-def encode_cursor(after: bytes | None) -> bytes:
-    """Return the cursor that continues a listing after a key, or empty bytes for the last page."""
-    return b"" if after is None else _CURSOR_VERSION + after
-
-
-def decode_cursor(cursor: bytes) -> bytes | None:
-    """Return the key after which a listing continues, or None for the first page.
-
-    Raises:
-        UsageError: The cursor was not produced by `encode_cursor`.
-    """
-    if not cursor:
-        return None
-    if not cursor.startswith(_CURSOR_VERSION) or len(cursor) > 1 + limits.api.KEY_BYTES_MAX:
-        raise UsageError(
-            f"cursor is invalid ({len(cursor)} bytes). Pass the next_cursor of the previous page."
-        )
-    return cursor[1:]
+    return key_range(request.prefix, request.start, request.end)
 
 
 def encode_count_cursor(progress: CountProgress) -> bytes:
@@ -141,16 +110,6 @@ def encode_page(page: ListResponse, hlc: int) -> pb.ListResponse:
     return response
 
 
-def effective_expiry_ms(record: Record) -> int:
-    """Return the Unix time in ms at which a live record expires, or 0 if it never expires.
-
-    A stored expiry does not apply to a value that was written after that time (see `is_expired` in
-    `core/record.py`).
-    """
-    expiry_ms = record.expiry_ms
-    return expiry_ms if expiry_ms > record.value_time >> 16 else NO_EXPIRY
-
-
 def encode_previous(record: Record | None) -> pb.PreviousValue:
     """Return the protobuf form of the value that a key had before a write."""
     if record is None or record.value is None:
@@ -176,16 +135,6 @@ def set_old_value(response: pb.PutResponse | pb.DeleteResponse, record: Record |
 
 # Larger offsets are clamped to this. It exceeds any value size, so the group still rejects them.
 _OFFSET_MAX: Final = (1 << 62) - 1
-
-
-def default_ttl_ms(node: NodeView, keyspace: str) -> int:
-    """Return a keyspace's default TTL, or 0 if it has none or does not exist.
-
-    A Raft group does not know the keyspace's settings, so the caller puts this TTL into each
-    command.
-    """
-    entry = node.layout().keyspace(keyspace)
-    return 0 if entry is None else entry.settings.default_ttl_ms
 
 
 # --- Decoding batches ------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Helpers that all unary gRPC methods share: submitting requests, deadlines and error handling.
+"""Helpers that all unary gRPC methods share: parsing, deadlines and error handling.
 
 A method returns its protobuf response, a `Failure` or the node's `ErrorResponse`. It may also raise
 `UsageError` for an invalid client request, or `PeerError` for an invalid peer request. `unary`
@@ -15,12 +15,13 @@ from grpc import RpcMethodHandler, unary_unary_rpc_method_handler
 from grpc.aio import AbortError, InternalError, ServicerContext
 
 from dynakv import limits
-from dynakv.api.grpc.status import HANDLER_FAULT, status_of
+from dynakv.api.common.submit import HANDLER_FAULT
+from dynakv.api.grpc.status import status_of
 from dynakv.codec.parsing import TooManyFieldsError, parse
 from dynakv.errors import ErrorKind, Failure, PeerError, RefusedError, UsageError
 from dynakv.faults import log_fault
 from dynakv.interfaces import ClientHandler
-from dynakv.node.messages.client import ClientRequest, ClientResponse, ErrorResponse
+from dynakv.node.messages.client import ErrorResponse
 from dynakv.transport.connection import start_task
 
 Context = ServicerContext[Any, Any]
@@ -28,10 +29,6 @@ Method: TypeAlias = "RpcMethodHandler[Any, Any]"  # It is generic only in the ty
 Request = TypeVar("Request", bound=Message)
 ErrorResult = Failure | ErrorResponse
 Serve = Callable[[Request, Context], Awaitable[Message | ErrorResult]]
-
-QUEUE_FULL = Failure(
-    ErrorKind.EXHAUSTED, "this node has too many unfinished requests. Retry later."
-)
 
 
 class Deadline(Protocol):
@@ -52,51 +49,6 @@ class UnaryCall(Deadline, Protocol):
 
     def fail(self, failure: Failure, leader: str = "") -> None:
         """Answer with an error. `leader` is the Raft leader to which a retry should go."""
-
-
-class ResponseCollector:
-    """Collects the node's responses to one request, until every key has been answered.
-
-    The node may answer a request in several partial responses ("parts"). Each part covers some of
-    the request's entries, which are its keys or its atomic batches.
-
-    It uses one future per request, not one per key. A cancelled call needs no cleanup, because the
-    node drops its reference to the collector after the last part.
-    """
-
-    __slots__ = ("_complete", "_missing", "_parts")
-
-    def __init__(self, entries: int) -> None:
-        """Create a collector that waits for `entries` keys or batches, at least one."""
-        assert entries > 0
-        self._missing = entries
-        self._parts: list[ClientResponse] = []
-        self._complete: asyncio.Future[list[ClientResponse]] = (
-            asyncio.get_running_loop().create_future()
-        )
-
-    def add(self, part: ClientResponse) -> None:
-        """Store a response that answers some of the request's keys. The node calls this."""
-        self._parts.append(part)
-        self._missing -= len(part.entries)
-        # The future is done already if the call was cancelled.
-        if self._missing <= 0 and not self._complete.done():
-            self._complete.set_result(self._parts)
-
-    async def parts(self) -> list[ClientResponse]:
-        """Wait until every key of the request is answered, and return the partial responses."""
-        return await self._complete
-
-
-def submit(
-    node: ClientHandler, message: ClientRequest, entries: int = 1
-) -> ResponseCollector | None:
-    """Submit a request with `entries` keys or batches to the node.
-
-    Return the object that collects the responses, or None if the node's queue is full.
-    """
-    collector = ResponseCollector(entries)
-    return collector if node.submit(message, collector.add) else None
 
 
 def unary(method: Serve[Request], request_type: type[Request]) -> Method:

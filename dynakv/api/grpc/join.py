@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 
 from dynakv import limits
-from dynakv.api.grpc.cluster import change_layout
+from dynakv.api.common.submit import change_layout
 from dynakv.api.grpc.handler import Context
 from dynakv.core.address import parse_address
 from dynakv.core.topology.changes import ChangeRing

@@ -10,19 +10,19 @@ from collections.abc import Callable
 from typing import Final
 
 from dynakv import limits
+from dynakv.api.common.ranges import decode_cursor
+from dynakv.api.common.submit import QUEUE_FULL, submit
 from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.atomic import AtomicMethods
 from dynakv.api.grpc.batching import CallBatcher, batch_timeout_ms
 from dynakv.api.grpc.convert import (
     check_times,
     decode_count_cursor,
-    decode_cursor,
     decode_range,
     encode_count_cursor,
     encode_page,
 )
 from dynakv.api.grpc.handler import (
-    QUEUE_FULL,
     Context,
     ErrorResult,
     Method,
@@ -31,7 +31,6 @@ from dynakv.api.grpc.handler import (
     callback_unary,
     require_cluster,
     require_room,
-    submit,
     timeout_ms,
     unary,
 )

@@ -12,7 +12,8 @@ from typing import Any, Final
 from msgspec.structs import asdict
 
 from dynakv import limits
-from dynakv.api.grpc.handler import QUEUE_FULL, Context, Method, timeout_ms, unary
+from dynakv.api.common.submit import QUEUE_FULL
+from dynakv.api.grpc.handler import Context, Method, timeout_ms, unary
 from dynakv.core.record import Record, is_expired
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,

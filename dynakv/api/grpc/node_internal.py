@@ -5,8 +5,9 @@ The requests of other nodes arrive on the service's streaming method, Exchange (
 
 from typing import Final
 
+from dynakv.api.common.submit import QUEUE_FULL, submit
 from dynakv.api.grpc.convert import check_times
-from dynakv.api.grpc.handler import QUEUE_FULL, Context, Method, submit, timeout_ms, unary
+from dynakv.api.grpc.handler import Context, Method, timeout_ms, unary
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.api.grpc.ring_state import RingState
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE

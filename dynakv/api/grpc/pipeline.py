@@ -17,14 +17,8 @@ from typing import Final
 
 from msgspec.structs import asdict, replace
 
-from dynakv.api.grpc.handler import (
-    QUEUE_FULL,
-    Context,
-    ResponseCollector,
-    require_room,
-    submit,
-    timeout_ms,
-)
+from dynakv.api.common.submit import QUEUE_FULL, ResponseCollector, submit
+from dynakv.api.grpc.handler import Context, require_room, timeout_ms
 from dynakv.api.grpc.overflow import OverflowCache, ReadLimit
 from dynakv.api.grpc.steps import (
     StepMessage,

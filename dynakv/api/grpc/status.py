@@ -28,25 +28,10 @@ CODES: Final[dict[ErrorKind, StatusCode]] = {
     ErrorKind.UNKNOWN: StatusCode.UNKNOWN,
 }
 
-HANDLER_FAULT: Final = Failure(
-    ErrorKind.UNKNOWN,
-    "the outcome is unknown: the node had an unexpected error, which is a bug in DynaKV. The node's"
-    " log has the details.",
-)
-
-_NEVER, _SAFE, _SAME_STAMP = "never", "safe", "same-stamp"
-_RETRIES: Final[dict[ErrorKind, str]] = {
-    ErrorKind.INVALID: _NEVER,
-    ErrorKind.PRECONDITION: _NEVER,
-    ErrorKind.UNAVAILABLE: _SAFE,
-    ErrorKind.EXHAUSTED: _SAFE,
-    ErrorKind.TIMEOUT: _SAFE,
-    ErrorKind.UNKNOWN: _SAME_STAMP,
-}
 _RETRY_TO_PROTO: Final = {
-    _NEVER: pb.RETRY_NEVER,
-    _SAFE: pb.RETRY_SAFE,
-    _SAME_STAMP: pb.RETRY_SAME_STAMP,
+    "never": pb.RETRY_NEVER,
+    "safe": pb.RETRY_SAFE,
+    "same-stamp": pb.RETRY_SAME_STAMP,
 }
 
 
@@ -65,7 +50,7 @@ def status_of(
     if len(encoded := message.encode(errors="replace")) > limits.api.STATUS_BYTES_MAX:
         half = limits.api.STATUS_BYTES_MAX // 2
         message = (encoded[:half] + b" ... " + encoded[-half:]).decode(errors="ignore")
-    metadata = {"retry": _RETRIES[failure.kind]}
+    metadata: dict[str, str] = {"retry": failure.kind.retry}
     if leader:
         metadata["leader"] = leader
     info = AnyMessage()
@@ -84,7 +69,7 @@ def entry_errors(entries: Iterable[int], failure: Failure, leader: str = "") -> 
         code=_number(CODES[failure.kind]),
         reason=failure.kind.name,
         message=failure.reason,
-        retry=_RETRY_TO_PROTO[_RETRIES[failure.kind]],
+        retry=_RETRY_TO_PROTO[failure.kind.retry],
         leader=leader,
     )
 

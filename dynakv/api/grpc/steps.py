@@ -11,11 +11,11 @@ from typing import assert_never
 
 from dynakv import limits
 from dynakv.api.grpc import convert
-from dynakv.api.grpc.convert import check_times, effective_expiry_ms, encode_previous
+from dynakv.api.grpc.convert import check_times, encode_previous
 from dynakv.api.grpc.overflow import RESULT_TOO_LARGE
 from dynakv.api.grpc.status import entry_errors
 from dynakv.codec.layout import decode_level
-from dynakv.core.record import Record
+from dynakv.core.record import Record, effective_expiry_ms
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.errors import UsageError
 from dynakv.interfaces import ClientHandler

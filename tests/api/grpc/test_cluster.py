@@ -4,8 +4,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from dynakv import limits
+from dynakv.api.common.submit import QUEUE_FULL
 from dynakv.api.grpc.cluster import CHANGE_TIMEOUT_MS, Cluster
-from dynakv.api.grpc.handler import QUEUE_FULL
 from dynakv.codec.layout import encode_member_changes
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace

@@ -7,9 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynakv import limits
+from dynakv.api.common.ranges import decode_cursor, encode_cursor
 from dynakv.api.grpc import convert
 from dynakv.codec.layout import decode_level
-from dynakv.core.record import make_record, make_value_record
+from dynakv.core.record import effective_expiry_ms, make_record, make_value_record
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
@@ -184,13 +185,13 @@ def test_an_empty_end_is_unbounded() -> None:
 
 @given(st.none() | st.binary(max_size=limits.api.KEY_BYTES_MAX))
 def test_a_cursor_round_trips(after: bytes | None) -> None:
-    assert convert.decode_cursor(convert.encode_cursor(after)) == after
+    assert decode_cursor(encode_cursor(after)) == after
 
 
 @pytest.mark.parametrize("cursor", [b"\x00", b"k", b"\x01" + bytes(limits.api.KEY_BYTES_MAX + 1)])
 def test_a_forged_cursor_is_rejected(cursor: bytes) -> None:
     with pytest.raises(UsageError, match=f"cursor is invalid .{len(cursor)} bytes"):
-        convert.decode_cursor(cursor)
+        decode_cursor(cursor)
 
 
 def test_a_negative_time_never_reaches_the_node() -> None:
@@ -200,8 +201,8 @@ def test_a_negative_time_never_reaches_the_node() -> None:
 
 
 def test_an_expiry_before_the_write_of_the_value_does_not_apply() -> None:
-    assert convert.effective_expiry_ms(make_record(b"k", b"v", 10, 9 << 16, 1)) == 10
-    assert convert.effective_expiry_ms(make_record(b"k", b"v", 9, 9 << 16, 1)) == 0
+    assert effective_expiry_ms(make_record(b"k", b"v", 10, 9 << 16, 1)) == 10
+    assert effective_expiry_ms(make_record(b"k", b"v", 9, 9 << 16, 1)) == 0
 
 
 def test_a_tombstone_is_not_a_previous_value() -> None:

@@ -8,7 +8,8 @@ import grpc
 import pytest
 
 from dynakv import limits
-from dynakv.api.grpc.handler import ResponseCollector, submit, timeout_ms, unary
+from dynakv.api.common.submit import ResponseCollector, submit
+from dynakv.api.grpc.handler import timeout_ms, unary
 from dynakv.errors import ErrorKind, Failure, RefusedError
 from dynakv.node.messages.client import ErrorResponse, GetRequest, PutResponse
 from dynakv.v1 import raft_pb2

@@ -9,8 +9,8 @@ from typing import Any
 import grpc
 import pytest
 
+from dynakv.api.common.submit import QUEUE_FULL
 from dynakv.api.grpc import node_internal
-from dynakv.api.grpc.handler import QUEUE_FULL
 from dynakv.api.grpc.server import serve_peers
 from dynakv.codec import frame as codec_frame
 from dynakv.core.record import make_record

@@ -17,6 +17,7 @@ from grpc import RpcMethodHandler, StatusCode
 from grpc.aio import AbortError
 
 from dynakv import limits
+from dynakv.api.common.submit import HANDLER_FAULT
 from dynakv.api.grpc.engine.call import (
     Call,
     CallHandler,
@@ -25,7 +26,6 @@ from dynakv.api.grpc.engine.call import (
     StreamRequestMethod,
     UnaryRequestMethod,
 )
-from dynakv.api.grpc.status import HANDLER_FAULT
 from dynakv.errors import ErrorKind, Failure
 from dynakv.faults import log_fault
 

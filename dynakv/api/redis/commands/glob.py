@@ -44,12 +44,6 @@ def prefix_of(pattern: bytes) -> bytes:
     return pattern[: special.start()] if special else pattern
 
 
-def after_prefix(prefix: bytes) -> bytes | None:
-    """Return the smallest key above all keys with this prefix, or None if there is no such key."""
-    stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes((stem[-1] + 1,)) if stem else None
-
-
 def _compile(pattern: bytes) -> tuple[list[int], int, int]:
     """Compile a pattern into the bit masks of Shift-And.
 

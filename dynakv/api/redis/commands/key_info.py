@@ -7,9 +7,9 @@ a Raft transaction (`atomic.py`). A record of None means that the key has no val
 from collections.abc import Callable
 from typing import Final
 
-from dynakv.api.redis.protocol import arguments, replies
+from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.command import ClientState
-from dynakv.core.record import Record
+from dynakv.core.record import Record, effective_expiry_ms
 
 KeyInfoReply = Callable[[ClientState, Record | None], bytes]
 
@@ -23,7 +23,7 @@ def _remaining_ms(conn: ClientState, record: Record | None) -> int:
     """Return the time to live, -1 if the key has no expiry, or -2 if it has no value."""
     if record is None:
         return -2
-    expiry_ms = arguments.effective_expiry_ms(record)
+    expiry_ms = effective_expiry_ms(record)
     return max(expiry_ms - conn.server.wall_ms(), 0) if expiry_ms else -1
 
 
@@ -40,14 +40,14 @@ def pttl_reply(conn: ClientState, record: Record | None) -> bytes:
 
 def pexpiretime_reply(_: ClientState, record: Record | None) -> bytes:
     """Return the reply to PEXPIRETIME: the expiry as a Unix time in milliseconds."""
-    return replies.integer(-2 if record is None else arguments.effective_expiry_ms(record) or -1)
+    return replies.integer(-2 if record is None else effective_expiry_ms(record) or -1)
 
 
 def expiretime_reply(_: ClientState, record: Record | None) -> bytes:
     """Return the reply to EXPIRETIME: the expiry as a Unix time, rounded to seconds."""
     if record is None:
         return replies.integer(-2)
-    expiry_ms = arguments.effective_expiry_ms(record)
+    expiry_ms = effective_expiry_ms(record)
     return replies.integer((expiry_ms + 500) // 1000 if expiry_ms else -1)
 
 

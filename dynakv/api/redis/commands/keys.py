@@ -25,7 +25,7 @@ from dynakv.api.redis.protocol.command import (
 )
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, ONE, SYNTAX_ERROR, ZERO, CommandError
-from dynakv.core.record import Record
+from dynakv.core.record import Record, effective_expiry_ms
 from dynakv.core.statemachine.commands import (
     Applied,
     ConditionFailed,
@@ -113,7 +113,7 @@ def persist(conn: ClientState, batches: KeyspaceBatches, request: Request, slot:
             conn.set_reply(slot, replies.failure(result))
             return
         record = result[0]
-        if record is None or record.value is None or not arguments.effective_expiry_ms(record):
+        if record is None or record.value is None or not effective_expiry_ms(record):
             conn.set_reply(slot, ZERO)
         else:
             _change_expiry(conn, batches, key, slot, 0, 0)
@@ -311,7 +311,7 @@ class _Move:
     def _operations(self, record: Record, value: bytes) -> Sequence[Operation]:
         source_unchanged = Read(record.key, if_unchanged(record))
         condition = None if self._replaces else IfAbsent()
-        put = Put(self._target, value, 0, arguments.effective_expiry_ms(record), condition)
+        put = Put(self._target, value, 0, effective_expiry_ms(record), condition)
         return (
             [source_unchanged, put] if self._copies else [source_unchanged, put, Delete(record.key)]
         )

@@ -11,7 +11,8 @@ from typing import Final
 from msgspec import Struct, structs
 
 from dynakv import limits
-from dynakv.api.redis.commands.glob import after_prefix, matcher, prefix_of
+from dynakv.api.common.ranges import after_prefix
+from dynakv.api.redis.commands.glob import matcher, prefix_of
 from dynakv.api.redis.protocol import node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_pattern
 from dynakv.api.redis.protocol.batching import NO_MEMORY, KeyspaceBatches, ReplySlot

@@ -31,6 +31,7 @@ from dynakv.api.redis.protocol.command import (
 )
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import ONE, ZERO, CommandError, integer, parse_integer
+from dynakv.core.record import effective_expiry_ms
 from dynakv.core.statemachine.commands import (
     Applied,
     ConditionFailed,
@@ -134,7 +135,7 @@ def _extend(
             conn.set_reply(slot, replies.failure(result))
             return
         record = result[0]
-        expiry_ms = 0 if record is None else protocol_arguments.effective_expiry_ms(record)
+        expiry_ms = 0 if record is None else effective_expiry_ms(record)
         if record is None or record.value != token or not expiry_ms:
             conn.set_reply(slot, ZERO)
             return

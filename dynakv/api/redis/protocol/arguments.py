@@ -15,7 +15,6 @@ from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.command import ClientState
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import INT64_MIN, SYNTAX_ERROR, CommandError, parse_integer
-from dynakv.core.record import Record
 
 KEY_BYTES_MAX: Final = limits.api.KEY_BYTES_MAX
 _EXPIRE_OPTIONS: Final = frozenset({b"NX", b"XX", b"GT", b"LT"})
@@ -181,15 +180,6 @@ def parse_expire_time(
     if value <= 0:
         return 0, PAST_EXPIRY_MS
     return (0, value) if absolute else (value, 0)
-
-
-def effective_expiry_ms(record: Record) -> int:
-    """Return the Unix time in milliseconds at which a record's value expires, or 0 for never.
-
-    A stored expiry does not apply to a value that was written after that time.
-    """
-    expiry_ms = record.expiry_ms
-    return expiry_ms if record.value_time >> 16 < expiry_ms else 0
 
 
 def _expiry_limit_ms(*, absolute: bool) -> int:

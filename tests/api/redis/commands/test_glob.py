@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynakv.api.redis.commands.glob import after_prefix, matcher, prefix_of
+from dynakv.api.common.ranges import after_prefix
+from dynakv.api.redis.commands.glob import matcher, prefix_of
 
 letters = st.text("ab*?[]^-\\", max_size=8).map(str.encode)
 
