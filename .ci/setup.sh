@@ -3,22 +3,25 @@
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
-# Some tests need these programs and skip without them, so a failed installation is not fatal.
-install_test_programs() {
-    local missing=() sudo=()
-    command -v redis-server >/dev/null || missing+=(redis-server)
-    command -v redis-cli >/dev/null || missing+=(redis-tools)
-    command -v faketime >/dev/null || missing+=(faketime)
-    command -v strace >/dev/null || missing+=(strace)
+# Install the Debian packages of the programs that are missing. Each argument is PROGRAM=PACKAGE.
+# Tests skip without their programs, so a failed installation is not fatal.
+install_packages() {
+    local missing=() sudo=() pair
+    for pair in "$@"; do
+        command -v "${pair%=*}" >/dev/null || missing+=("${pair#*=}")
+    done
     [ "${#missing[@]}" -gt 0 ] || return 0
     [ "$(id -u)" = 0 ] || sudo=(sudo -n)
     {
         "${sudo[@]}" timeout 60 apt-get update -q &&
-            "${sudo[@]}" timeout 120 env DEBIAN_FRONTEND=noninteractive \
+            "${sudo[@]}" timeout 300 env DEBIAN_FRONTEND=noninteractive \
                 apt-get install -qy --no-install-recommends "${missing[@]}"
     } >/dev/null 2>&1 || echo "Could not install ${missing[*]}. The tests that need them will skip."
 }
-install_test_programs
+install_packages redis-server=redis-server redis-cli=redis-tools faketime=faketime strace=strace \
+    curl=curl
+# These packages are large, and only tests with real processes need them. Run `wait` before those.
+install_packages prometheus=prometheus chromium=chromium &
 
 # Build a Go program in the background, unless it is installed. Run `wait` before the tests that
 # need it. The program stays in a cache folder, so only the first run pays for the build.
