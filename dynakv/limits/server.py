@@ -67,6 +67,13 @@ DISK_STALL_MS: Final = 3_000
 # An unexpected exception from one source line is logged at most once in this time.
 FAULT_LOG_INTERVAL_MS: Final = 10_000
 
+# Log output that is waiting for a slow reader. This is several thousand lines. Further lines are
+# dropped and counted.
+LOG_QUEUE_BYTES_MAX: Final = 1 << 20
+
+# A process that exits or restarts waits this long for its last log lines to be written.
+LOG_FLUSH_MS: Final = 2_000
+
 # A node that is shutting down rejects requests with an error for this long before it closes its
 # listeners.
 SHUTDOWN_REJECT_MS: Final = 200

@@ -6,7 +6,7 @@ that passes events to the node and executes the effects (I/O actions) that the n
 * Request queues: `inbox.py`, with `admission.py` and `batching.py`, and `disk_queue.py`.
 * Cluster membership of the process: `join.py` and `membership.py`.
 * The restart and salvage after corruption: `salvage.py`.
-* Operations: `config/`, `admin.py`, `logs.py`, `memory.py`, `ports.py` and `systemd.py`.
+* Operations: `config/`, `admin.py`, `memory.py`, `ports.py` and `systemd.py`.
 
 This package may import every other package except `cli` and `sim`.
 """

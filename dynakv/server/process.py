@@ -25,7 +25,7 @@ import secrets
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, contextmanager
 from random import Random
 from typing import Any, Final, TypeVar
 
@@ -44,12 +44,12 @@ from dynakv.faults import handle_loop_exception
 from dynakv.interfaces import SnapshotManager
 from dynakv.node.messages.topology import PushLayoutRequest
 from dynakv.node.node import Node, NodeConfig
+from dynakv.observability.logging import configure_logs, flush_logs
 from dynakv.server import join, salvage, systemd
 from dynakv.server.admin import AdminService
 from dynakv.server.config.load import resume_at_stored_address
 from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver, read_clocks
-from dynakv.server.logs import configure_logs
 from dynakv.server.membership import LayoutWatcher, check_no_duplicate, peer_addresses
 from dynakv.server.memory import release_memory_periodically
 from dynakv.storage.engine import StorageEngine
@@ -286,8 +286,7 @@ async def _exit_if_halted(
     is_reported = isinstance(store, Store) and await salvage.report_corruption(store, node)
     if is_reported and not stop.is_set():
         salvage.restart_process()
-    with suppress(OSError, ValueError):  # The driver has already logged the reason.
-        sys.stderr.flush()
+    flush_logs()  # The driver has already logged the reason.
     # Skip all cleanup, because storage threads may be stuck on the failed disk.
     os._exit(EXIT_SOFTWARE)
 
@@ -406,6 +405,7 @@ def _install_stop_handlers(stop: asyncio.Event, *, until_stdin_closes: bool) -> 
         def on_signal() -> None:
             if stop.is_set():
                 # This is safe, because every acknowledged write is already on disk.
+                flush_logs()
                 os._exit(128 + number)
             stop.set()
 

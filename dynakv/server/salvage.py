@@ -14,7 +14,6 @@ import asyncio
 import os
 import sys
 import time
-from contextlib import suppress
 from functools import partial
 
 import structlog
@@ -25,6 +24,7 @@ from dynakv.core.hlc import wall_ms_of
 from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.errors import CorruptionError, OperatorNeededError
 from dynakv.node.node import Node
+from dynakv.observability.logging import flush_logs
 from dynakv.server import systemd
 from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver
@@ -155,8 +155,7 @@ def restart_process() -> None:
     crash. The lock and all sockets are closed, because their descriptors are not inheritable.
     """
     log.warning("restarting", reason="the data directory is corrupt and will be salvaged")
-    with suppress(OSError, ValueError):
-        sys.stderr.flush()
+    flush_logs()
     try:
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - no shell
     except OSError as error:

@@ -44,11 +44,11 @@ def node_events() -> dict[str, str]:
 
 
 def server_events() -> dict[str, str]:
-    """Return the level of each event that `dynakv.server` logs."""
+    """Return the level of each event that `dynakv.server` or `dynakv.observability` logs."""
     # These two are logged by a helper that receives the name as an argument.
     found = {"join_awaiting_approval": "info", "join_no_seed_reachable": "warning"}
     found["internal_error"] = "error"  # `dynakv.faults` logs this one.
-    for _, level, name in calls("server", *LEVELS):
+    for _, level, name in [*calls("server", *LEVELS), *calls("observability", *LEVELS)]:
         if isinstance(name, ast.Constant):
             found[str(name.value)] = level
     return found
