@@ -20,6 +20,7 @@ from dynakv.node.messages.client import ClientRequest, ClientResponse
 from dynakv.node.messages.peer import Header, PeerRequest, PeerResponse
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, SnapshotStatus, StoreStats
+from dynakv.observability.snapshot import MetricsSnapshot
 
 
 class NodeView(Protocol):
@@ -112,6 +113,9 @@ class NodeAdmin(Protocol):
 
     def status(self) -> ServerStatus:
         """Return the node's status, uptime and queue lengths."""
+
+    def metrics(self) -> MetricsSnapshot:
+        """Return the values of all metrics. This also works if the storage engine has stopped."""
 
     def store_stats(self) -> StoreStats:
         """Return the store's disk usage. Raises StorageError if the storage engine has stopped."""

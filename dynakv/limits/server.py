@@ -64,6 +64,9 @@ DISK_WAITING_BYTES_MAX: Final = 64 << 20
 # the default timeout have failed by then.
 DISK_STALL_MS: Final = 3_000
 
+# A node with an HTTP listener measures the lag of its event loop this often.
+LOOP_LAG_INTERVAL_MS: Final = 100
+
 # An unexpected exception from one source line is logged at most once in this time.
 FAULT_LOG_INTERVAL_MS: Final = 10_000
 

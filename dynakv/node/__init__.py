@@ -3,7 +3,8 @@
 Start with `node.py`, which assembles the subsystems and routes events to them. A package may import
 only from the rows below it:
 
-    node.py  status.py  write_queue.py   the node, its status report, and the drivers' disk queue
+    node.py  write_queue.py              the node, and the drivers' disk queue
+    status.py  keyspace_stats.py         the status report and the statistics for metrics
     topology  membership                 layout changes; heartbeats, gossip, rollback detection
     repair                               anti-entropy, scrub, tombstone GC, recovery of lost data
     coordinator  multiraft  hints        quorum reads and writes; Raft keyspaces; hinted handoff

@@ -1,5 +1,8 @@
-"""What a node tells its operators: metrics, traces and logs.
+"""The metrics, traces and logs of a node.
 
 The pure node only counts and emits events. The modules of this package turn those into the formats
 of Prometheus, OpenTelemetry and the log.
+
+* `metrics.py` formats a `snapshot.py` of the node's statistics for Prometheus. `histogram.py` and
+  `loop_lag.py` collect durations for it.
 """

@@ -29,6 +29,12 @@ class Histogram:
         self.counts = [0] * (len(BOUNDS_US) + 1)
         self.total_us = 0
 
+    def copy(self) -> "Histogram":
+        """Return a histogram with the current counts, which later observations do not change."""
+        other = Histogram()
+        other.counts, other.total_us = self.counts.copy(), self.total_us
+        return other
+
     def observe(self, duration_us: int, count: int = 1) -> None:
         """Record `count` events that each took `duration_us`."""
         self.counts[bisect_left(BOUNDS_US, duration_us)] += count

@@ -7,9 +7,13 @@ client and peer requests, they bypass the driver's queues, so they also work on 
 from msgspec.structs import replace
 
 from dynakv.core.store.memory_budget import DEFAULT_SHARES, MemoryShares
+from dynakv.node.keyspace_stats import build_keyspace_stats
 from dynakv.node.node import Node
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, StoreStats
+from dynakv.observability.histogram import Histogram
+from dynakv.observability.logging import dropped_log_lines
+from dynakv.observability.snapshot import MetricsSnapshot
 from dynakv.server.driver import Driver
 from dynakv.server.memory import build_memory_stats
 from dynakv.storage.engine import StorageEngine
@@ -31,11 +35,16 @@ class AdminService:
         driver: Driver,
         resources: ListenerResources | None = None,
         shares: MemoryShares = DEFAULT_SHARES,
+        *,
+        last_salvage_ms: int = 0,
     ) -> None:
         """Administer `node`, which `driver` runs on `disk` and whose listeners use `resources`.
 
-        `shares` are the memory limits that the node and the disk were given.
+        `shares` are the memory limits that the node and the disk were given. `last_salvage_ms`
+        is the Unix time at which the data directory was last salvaged, or 0.
         """
+        self.loop_lag = Histogram()  # `measure_loop_lag` fills it.
+        self._last_salvage_ms = last_salvage_ms
         self._shares = shares
         self._resources = resources or ListenerResources()
         self._node = node
@@ -51,6 +60,23 @@ class AdminService:
         buffers_bytes = clients.memory_bytes + peers.memory_bytes
         memory = build_memory_stats(self._shares, node, self._disk.memory_usage(), buffers_bytes)
         return ServerStatus(node, driver.uptime_ms(), driver.queue_stats(), clients, peers, memory)
+
+    def metrics(self) -> MetricsSnapshot:
+        """Return the current values of all metrics."""
+        ctx = self._node.context
+        return MetricsSnapshot(
+            config=ctx.config,
+            cluster_id=ctx.topology.layout.cluster_id,
+            epoch=ctx.topology.layout.epoch,
+            status=self.status(),
+            keyspaces=build_keyspace_stats(ctx, self._node.raft.host),
+            repair_paused=ctx.tasks.repair_paused,
+            disk=self._disk.disk_space(),
+            last_salvage_ms=self._last_salvage_ms,
+            commit_latency=self._driver.commit_latency().copy(),
+            loop_lag=self.loop_lag.copy(),
+            dropped_log_lines=dropped_log_lines(),
+        )
 
     def store_stats(self) -> StoreStats:
         """Return the store's disk usage. Raises StorageError if the storage engine has stopped."""

@@ -26,6 +26,7 @@ from dynakv.core.store.operations import (
 from dynakv.errors import StorageError
 from dynakv.node.state.problems import Problem, ProblemKind
 from dynakv.node.write_queue import DEADLINE_MISSED, WriteQueue
+from dynakv.observability.histogram import Histogram
 from dynakv.storage.engine import StorageEngine
 
 
@@ -62,6 +63,8 @@ class DiskQueue:
         self._reads: deque[tuple[int, ReadOperation, int]] = deque()
         self._writing = False
         self._write_started_ms = 0  # Start time of the transaction in flight.
+        self._write_started_ns = 0  # The same on the real clock, which has a finer resolution.
+        self.commit_latency = Histogram()
         self._reads_started_ms: list[int] = []  # Start times of the read tasks in flight.
 
     def append(self, call_id: int, message: object, deadline_ms: int = 0) -> None:
@@ -141,6 +144,7 @@ class DiskQueue:
         operations = self._writes.take(self._write_started_ms)
         if operations:
             self._writing = True
+            self._write_started_ns = time.monotonic_ns()
             self._disk.commit_soon(operations, self._on_written)
         else:
             self._on_results(self._writes.complete([], 0))
@@ -150,6 +154,7 @@ class DiskQueue:
         if isinstance(results, StorageError):
             self._on_failure(str(results))
             return
+        self.commit_latency.observe((time.monotonic_ns() - self._write_started_ns) // 1000)
         self._bytes_since_measurement += self._writes.taken_bytes
         self._on_commit(self._disk.commit_sequence)
         self._on_results(self._writes.complete(results, self._mono_ms() - self._write_started_ms))

@@ -41,6 +41,7 @@ from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerRe
 from dynakv.node.node import Node
 from dynakv.node.state.problems import Problem, ProblemKind
 from dynakv.node.status import QueueStats
+from dynakv.observability.histogram import Histogram
 from dynakv.server.disk_queue import DiskQueue
 from dynakv.server.inbox import ClientQueue, PeerQueue, QueuedRequest
 from dynakv.storage.engine import StorageEngine
@@ -221,6 +222,10 @@ class Driver:
         """Return the numbers of client keys and peer keys that are waiting for a response."""
         peer_keys = self._peers.unanswered()
         return QueueStats(self.unanswered(), peer_keys, limits.server.CLIENT_KEYS_MAX)
+
+    def commit_latency(self) -> Histogram:
+        """Return the durations of the storage transactions so far."""
+        return self._disk_queue.commit_latency
 
     def find_problems(self) -> Iterator[Problem]:
         """Yield the problems that the node itself cannot see: a stalled disk and a shutdown."""

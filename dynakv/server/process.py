@@ -45,6 +45,7 @@ from dynakv.interfaces import SnapshotManager
 from dynakv.node.messages.topology import PushLayoutRequest
 from dynakv.node.node import Node, NodeConfig
 from dynakv.observability.logging import configure_logs, flush_logs
+from dynakv.observability.loop_lag import measure_loop_lag
 from dynakv.server import join, salvage, systemd
 from dynakv.server.admin import AdminService
 from dynakv.server.config.load import resume_at_stored_address
@@ -54,10 +55,12 @@ from dynakv.server.membership import LayoutWatcher, check_no_duplicate, peer_add
 from dynakv.server.memory import release_memory_periodically
 from dynakv.storage.engine import StorageEngine
 from dynakv.storage.memory import MemoryEngine, NoSnapshots
+from dynakv.storage.salvage.procedure import last_salvage_ms
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
 from dynakv.storage.sqlite.directory import check_usable, is_new
 from dynakv.storage.sqlite.store import Store
+from dynakv.transport.connection import start_task
 from dynakv.transport.listener import ListenerResources, Purpose, check_address
 from dynakv.transport.peers import PeerTransport
 from dynakv.version import __version__
@@ -219,7 +222,10 @@ async def _serve_with(
     node = Node(store.persisted, _node_config(config), random, read_clocks())
     driver = Driver(node, store)
     resources = ListenerResources(config.limits.connections_max, config.limits.memory_bytes_max)
-    admin = AdminService(node, store, driver, resources, config.storage.memory_shares)
+    salvaged_ms = 0 if config.in_memory else last_salvage_ms(config.node.data_dir)
+    admin = AdminService(
+        node, store, driver, resources, config.storage.memory_shares, last_salvage_ms=salvaged_ms
+    )
     snapshots = _snapshot_service(store, config)
     async with AsyncExitStack() as cleanup:
         cleanup.callback(driver.halted.cancel)  # A closed store is not a failed disk.
@@ -317,6 +323,7 @@ async def _open_optional_listeners(
         from dynakv.api.http import server as http_server
         from dynakv.api.http.services import Services
 
+        cleanup.callback(start_task(measure_loop_lag(admin.loop_lag)).cancel)
         services = Services(driver, admin, snapshots)
         http_listener = await _open_listener(
             http_server.serve(services, config.listen.http, resources)

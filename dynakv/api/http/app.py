@@ -2,6 +2,7 @@
 
 from fastapi import FastAPI
 
+from dynakv.api.http import metrics
 from dynakv.api.http.services import Services
 from dynakv.version import __version__
 
@@ -10,4 +11,5 @@ def create_app(services: Services) -> FastAPI:
     """Return the application that serves the node behind `services`."""
     app = FastAPI(title="DynaKV", version=__version__, docs_url=None, redoc_url=None)
     app.state.services = services
+    app.include_router(metrics.router(services))
     return app

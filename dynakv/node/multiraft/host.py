@@ -13,6 +13,7 @@ to date stop their timers too. A quiesced group becomes active again when it rec
 when its leader's node appears to be down.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
@@ -54,6 +55,9 @@ class RaftHost:
         self.stopped: dict[GroupId, str] = {}
         # The peers that wait to be admitted to each group, recorded while no leader is known.
         self.waiting_peers: dict[GroupId, dict[str, None]] = {}
+        # The next two count events since the process started, by keyspace ID.
+        self.elections_won: Counter[int] = Counter()
+        self.leader_changes: Counter[int] = Counter()
         self.on_leader_change: Callable[[GroupId], None] = _do_nothing
         # Called with the sender, the group and the message when a leader announces a snapshot.
         self.on_snapshot: Callable[[str, RaftGroup, Message], None] = _do_nothing
@@ -393,6 +397,8 @@ class RaftHost:
             self._leaders[group.id] = leader
             self.leadership.handle_leader_change(group)
             if leader is not None:
+                self.leader_changes[group.id[0]] += 1
+                self.elections_won[group.id[0]] += leader == self._ctx.node_id
                 self.waiting_peers.pop(group.id, None)
                 self.on_leader_change(group.id)
 
@@ -492,6 +498,8 @@ class RaftHost:
             self._unload(group_id)
         for group_id in [key for key in self.waiting_peers if self.placement(key[0]) is None]:
             del self.waiting_peers[group_id]
+        for keyspace in [key for key in self.leader_changes if self.placement(key) is None]:
+            del self.leader_changes[keyspace], self.elections_won[keyspace]
         self._incarnations.remove_dropped_keyspaces()
         for placement in list(ctx.topology.by_id.values()):
             if placement.raft:

@@ -9,6 +9,7 @@ keys of a request by their quorums.
 `FormerGroups` tracks the groups that this node no longer replicates.
 """
 
+from collections import Counter
 from collections.abc import Container
 
 from dynakv.core.store import metadata
@@ -31,6 +32,7 @@ class Placement:
 
     Attributes:
         replicas: The sorted replicas of each group.
+        replica_sets: The number of groups that each distinct item of `replicas` has.
         is_replica: For each group, True if this node is one of its replicas.
         is_leaderless_replica: The same, but all False in a Raft keyspace. Only the groups marked
             here take part in quorum operations, anti-entropy and tombstone GC.
@@ -55,6 +57,7 @@ class Placement:
         "quorums",
         "raft",
         "raft_groups",
+        "replica_sets",
         "replicas",
         "shift",
         "transitions",
@@ -73,6 +76,7 @@ class Placement:
         # check.
         distinct: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
         self.replicas = [distinct.setdefault(r, r) for r in map(_sort_replicas, keyspace.placement)]
+        self.replica_sets = Counter(self.replicas)
         self._common_replicas = next(iter(distinct)) if len(distinct) == 1 else None
         self.is_replica = is_replica = [node_id in replicas for replicas in self.replicas]
         self.raft = keyspace.settings.mode is Mode.RAFT
@@ -91,9 +95,7 @@ class Placement:
     def _find_unusual_quorums(self) -> dict[int, Quorums]:
         """Return the quorums of the groups that do not have the keyspace's usual quorums."""
         keyspace, usual = self.keyspace, self.quorums
-        if not self.transitions and all(
-            len(replicas) == usual.n for replicas in set(self.replicas)
-        ):
+        if not self.transitions and all(len(replicas) == usual.n for replicas in self.replica_sets):
             return {}
         by_group = {
             group: group_quorums(keyspace, group, self.transitions.get(group))

@@ -93,6 +93,14 @@ def salvage(
     return result
 
 
+def last_salvage_ms(path: Path) -> int:
+    """Return the Unix time of a data directory's last salvage, or 0 if none is recorded."""
+    try:
+        return (path / directories.LAST_SALVAGE).stat().st_mtime_ns // 1_000_000
+    except OSError:
+        return 0
+
+
 def delete_damaged_files(path: Path) -> list[Path]:
     """Delete the files that salvages have kept, and return their directories. Raises OSError."""
     kept = sorted(path.glob(f"{directories.DAMAGED_PREFIX}*"))
