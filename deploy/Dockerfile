@@ -25,7 +25,8 @@ ENV PATH=/opt/dynakv/bin:$PATH \
 USER 10001:10001
 WORKDIR /var/lib/dynakv
 VOLUME /var/lib/dynakv
-EXPOSE 50051 50151
+# The ports for gRPC clients, for peers, and for HTTP if DYNAKV__LISTEN__HTTP is set.
+EXPOSE 50051 50151 8081
 # SIGTERM makes the node drain. See "Stopping a node" in deploy/README.md.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=4s --start-period=20s --retries=3 \

@@ -2,6 +2,7 @@
 #
 #     docker compose -f deploy/compose.yaml up --build --wait
 #     export DYNAKV_ENDPOINTS=127.0.0.1:50051,127.0.0.1:50052,127.0.0.1:50053
+#     curl localhost:8081/health
 #
 # The member list is used only for the first start, and must be the same on all nodes. To add nodes
 # later, see deploy/README.md.
@@ -15,7 +16,7 @@ name: dynakv
 x-environment: &environment
   DYNAKV__CLUSTER__MEMBERS: n1=n1:50151,n2=n2:50151,n3=n3:50151
   # Allow listening on all interfaces without authentication. This is safe here, because the
-  # container network is private and the client ports are published on loopback only.
+  # container network is private and the ports are published on loopback only.
   DYNAKV__INSECURE: "true"
 
 x-node: &node
@@ -50,8 +51,10 @@ services:
       <<: *environment
       DYNAKV__NODE__ID: n1
       DYNAKV__LISTEN__CLIENT: 0.0.0.0:50051
+      DYNAKV__LISTEN__HTTP: 0.0.0.0:8081
     ports:
       - 127.0.0.1:50051:50051
+      - 127.0.0.1:8081:8081
     volumes:
       - n1:/var/lib/dynakv
   n2:
@@ -61,8 +64,10 @@ services:
       <<: *environment
       DYNAKV__NODE__ID: n2
       DYNAKV__LISTEN__CLIENT: 0.0.0.0:50052
+      DYNAKV__LISTEN__HTTP: 0.0.0.0:8082
     ports:
       - 127.0.0.1:50052:50052
+      - 127.0.0.1:8082:8082
     volumes:
       - n2:/var/lib/dynakv
   n3:
@@ -72,8 +77,10 @@ services:
       <<: *environment
       DYNAKV__NODE__ID: n3
       DYNAKV__LISTEN__CLIENT: 0.0.0.0:50053
+      DYNAKV__LISTEN__HTTP: 0.0.0.0:8083
     ports:
       - 127.0.0.1:50053:50053
+      - 127.0.0.1:8083:8083
     volumes:
       - n3:/var/lib/dynakv
 

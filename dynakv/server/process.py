@@ -321,12 +321,14 @@ async def _open_optional_listeners(
     if config.listen.http is not None:
         # These imports take a noticeable time, so a node without an HTTP listener skips them.
         from dynakv.api.http import server as http_server
+        from dynakv.api.http.listener.origins import OriginPolicy
         from dynakv.api.http.services import Services
 
         cleanup.callback(start_task(measure_loop_lag(admin.loop_lag)).cancel)
         services = Services(driver, admin, snapshots)
+        policy = OriginPolicy(config.http_hosts, config.http.allowed_origins)
         http_listener = await _open_listener(
-            http_server.serve(services, config.listen.http, resources)
+            http_server.serve(services, config.listen.http, resources, policy)
         )
         cleanup.push_async_callback(http_listener.stop, drain_s)
 

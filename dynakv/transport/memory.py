@@ -19,9 +19,21 @@ from operator import attrgetter
 from typing import Final
 
 from dynakv import limits
+from dynakv.errors import ErrorKind, Failure
 
 _SMALL_ACCOUNT_BYTES_MAX: Final = limits.listeners.SMALL_ACCOUNT_BYTES_MAX
 _GUARANTEED_BYTES: Final = limits.listeners.GUARANTEED_BYTES
+
+NO_MEMORY: Final = Failure(
+    ErrorKind.EXHAUSTED,
+    "nothing was done: the node's memory budget for requests and responses is used up. Retry later,"
+    " with fewer large values at a time.",
+)
+RESPONSE_DISCARDED: Final = Failure(
+    ErrorKind.UNKNOWN,
+    "the request was executed, but its response was discarded, because the node's memory budget for"
+    " requests and responses is used up. Retry later, with fewer large values at a time.",
+)
 
 
 class MemoryBudget:

@@ -55,13 +55,24 @@ def test_each_service_has_a_valid_config_with_its_own_node_id(
 def test_advertised_client_port_is_published_on_loopback(
     service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (published,) = compose()["services"][service]["ports"]
+    published, _ = compose()["services"][service]["ports"]
     host, outside, inside = published.split(":")
     assert host == "127.0.0.1"
     assert outside == inside
     assert (
         process._advertised_client_address(config(service, monkeypatch)) == f"{service}:{outside}"
     )
+
+
+@pytest.mark.parametrize("service", SERVICES)
+def test_http_port_is_published_on_loopback_and_accepts_the_service_name(
+    service: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, published = compose()["services"][service]["ports"]
+    host, _, inside = published.split(":")
+    settings = config(service, monkeypatch)
+    assert (host, settings.listen.http) == ("127.0.0.1", f"0.0.0.0:{inside}")
+    assert service in settings.http_hosts
 
 
 @pytest.mark.parametrize("service", SERVICES)
@@ -121,6 +132,7 @@ def test_entry_point_starts_a_healthy_cluster_with_the_services_settings(tmp_pat
                     **environment(service),
                     "DYNAKV__CLUSTER__MEMBERS": plan.members(),
                     "DYNAKV__LISTEN__CLIENT": f"0.0.0.0:{node.client_port}",
+                    "DYNAKV__LISTEN__HTTP": f"127.0.0.1:{node.http_port}",
                     "DYNAKV__NODE__DATA_DIR": str(tmp_path / service),
                 }
             )

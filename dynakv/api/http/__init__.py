@@ -2,7 +2,7 @@
 
 Start with `app.py`, which lists the routes.
 
-* `server.py` accepts connections and runs uvicorn's protocol in the node's event loop.
+* `server.py` opens the port, and `listener/` speaks HTTP/1.1 on its connections.
 * `services.py` holds the parts of the node that the routes use.
 * `problems.py` is the format of errors.
 """

@@ -106,6 +106,23 @@ class ListenSection(Section):
     grpc_engine: Literal["nghttp2", "grpcio"] = "nghttp2"
 
 
+class HttpSection(Section):
+    """The `[http]` table: the names and web pages through which browsers may use the HTTP API."""
+
+    # Host names in addition to IP addresses, `localhost` and the names in this node's addresses.
+    allowed_hosts: Annotated[
+        tuple[Annotated[str, BeforeValidator(validators.check_host_name)], ...],
+        NoDecode,
+        BeforeValidator(validators.parse_address_list),
+    ] = ()
+    # The origins of other sites whose pages may read and write all data.
+    allowed_origins: Annotated[
+        tuple[Annotated[str, BeforeValidator(validators.normalize_origin)], ...],
+        NoDecode,
+        BeforeValidator(validators.parse_address_list),
+    ] = ()
+
+
 class PeersSection(Section):
     """The `[peers]` table: settings for outgoing connections to other nodes."""
 
@@ -249,6 +266,7 @@ class ServerConfig(BaseSettings):
     node: NodeSection = NodeSection()
     cluster: ClusterSection = ClusterSection()
     listen: ListenSection = ListenSection()
+    http: HttpSection = HttpSection()
     peers: PeersSection = PeersSection()
     # Allows non-loopback listen addresses, although there is no authentication yet.
     insecure: bool = False
@@ -299,6 +317,12 @@ class ServerConfig(BaseSettings):
             candidates[1:] = [own_entry.address, self.listen.peer]
         wildcards = ("0.0.0.0", "::")  # noqa: S104 - only a comparison
         return next((a for a in candidates if a and parse_address(a)[0] not in wildcards), None)
+
+    @property
+    def http_hosts(self) -> list[str]:
+        """The host names that HTTP clients may use: those in this node's addresses, and more."""
+        addresses = (self.listen.http, self.listen.client, self.advertised)
+        return [*(parse_address(a)[0] for a in addresses if a), *self.http.allowed_hosts]
 
     @property
     def snapshots(self) -> Path | None:

@@ -13,6 +13,7 @@ from dynakv.core import address as addresses
 from dynakv.core.topology.keyspace_changes import UNSUPPORTED_MODES
 
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+_ORIGIN = re.compile(r"https?://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[0-9]{1,5})?")
 
 
 def reject_boolean(value: object) -> object:
@@ -63,6 +64,23 @@ def normalize_address(value: object) -> object:
     if port == 0:
         raise ValueError("must have a fixed port between 1 and 65535")
     return addresses.format_address(host, port)
+
+
+def check_host_name(value: object) -> object:
+    """Reject anything except a host name without a port, or `*`."""
+    if isinstance(value, str) and value != "*" and not _ID.fullmatch(value):
+        raise ValueError("must be a host name without a scheme or port, or '*' for all names")
+    return value
+
+
+def normalize_origin(value: object) -> object:
+    """Convert a web origin to the form in which browsers send it."""
+    if not isinstance(value, str):
+        return value
+    origin = value.lower().removesuffix("/")
+    if not _ORIGIN.fullmatch(origin):
+        raise ValueError("must be http://host[:port] or https://host[:port], without wildcards")
+    return origin.removesuffix(":443" if origin.startswith("https:") else ":80")
 
 
 def check_groups(value: object) -> object:

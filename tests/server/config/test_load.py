@@ -457,3 +457,17 @@ def test_too_many_members_are_refused(config_file: Path) -> None:
     members = ",".join(f"n{i}=localhost:{i}" for i in range(1, 258))
     (error,) = load_errors(config_file, "", {"node.id": "n1", "cluster.members": members})
     assert error == "cluster.members (--cluster): has 257 members; must have at most 256"
+
+
+def test_allowed_hosts_and_origins_are_validated_and_normalized(
+    config_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = '[http]\nallowed_hosts = ["kv.example:80"]\nallowed_origins = ["*"]\n'
+    errors = "\n".join(load_errors(config_file, text))
+    assert "http.allowed_hosts[0]" in errors
+    assert "http.allowed_origins[0]" in errors
+    monkeypatch.setenv("DYNAKV__HTTP__ALLOWED_HOSTS", "kv.example")
+    monkeypatch.setenv("DYNAKV__HTTP__ALLOWED_ORIGINS", "https://A.example:443/,http://b:8080")
+    config = load().config
+    assert "kv.example" in config.http_hosts
+    assert config.http.allowed_origins == ("https://a.example", "http://b:8080")

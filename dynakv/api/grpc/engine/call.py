@@ -21,7 +21,7 @@ from dynakv.api.grpc.status import status_of
 from dynakv.errors import ErrorKind, Failure
 from dynakv.transport import http2
 from dynakv.transport.connection import start_task
-from dynakv.transport.memory import MemoryAccount
+from dynakv.transport.memory import NO_MEMORY, RESPONSE_DISCARDED, MemoryAccount
 
 Metadata = Iterable[tuple[str, str | bytes]]
 
@@ -35,17 +35,6 @@ _ZLIB_FORMATS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS
 _UNCHARGED_BYTES_MAX: Final = limits.api.UNCHARGED_CALL_BYTES_MAX
 # A status message is percent-encoded, except for these characters.
 _PRINTABLE: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
-
-_NO_MEMORY: Final = Failure(
-    ErrorKind.EXHAUSTED,
-    "nothing was done: the node's memory budget for requests and responses is used up. Retry later,"
-    " with fewer large values at a time.",
-)
-_RESPONSE_DISCARDED: Final = Failure(
-    ErrorKind.UNKNOWN,
-    "the request was executed, but its response was discarded, because the node's memory budget for"
-    " requests and responses is used up. Retry later, with fewer large values at a time.",
-)
 
 
 class CallHandler:
@@ -338,7 +327,7 @@ class Call:
     def hold(self, size: int) -> bool:
         """Charge bytes of the request to the memory budget, or fail the call and return False."""
         if not self.connection.account.try_charge(size):
-            self.fail(_NO_MEMORY)
+            self.fail(NO_MEMORY)
             return False
         self._held_bytes += size
         return True
@@ -361,7 +350,7 @@ class Call:
         This saves building a large response that would be discarded.
         """
         if not self.finished and not self.connection.account.has_room(size):
-            self.fail(_NO_MEMORY if read_only else _RESPONSE_DISCARDED)
+            self.fail(NO_MEMORY if read_only else RESPONSE_DISCARDED)
         return not self.finished
 
     def respond(self, message: bytes, *, read_only: bool = False) -> None:
@@ -375,7 +364,7 @@ class Call:
         connection, stream_id = self.connection, self.stream_id
         if (size := len(message)) > limits.api.SMALL_RESPONSE_BYTES_MAX:
             if not connection.account.try_charge(size):
-                self.fail(_NO_MEMORY if read_only else _RESPONSE_DISCARDED)
+                self.fail(NO_MEMORY if read_only else RESPONSE_DISCARDED)
                 return
             connection.output_bytes += size
         session = connection.session
@@ -411,7 +400,7 @@ class Call:
         if self.connection.account.try_charge(len(framed)):
             self._send_charged(framed)
         else:
-            self.fail(_RESPONSE_DISCARDED)
+            self.fail(RESPONSE_DISCARDED)
 
     def _send_charged(self, framed: bytes) -> None:
         if not self._headers_sent:

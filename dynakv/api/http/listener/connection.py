@@ -1,0 +1,419 @@
+"""One HTTP connection, which passes its requests to the application one at a time.
+
+A connection receives a whole request, runs the application, and sends the whole response. It
+parses the next request only after the socket has taken that response, so a client that pipelines
+requests without reading holds one response at most.
+
+The connection charges the node's memory budget (`transport/memory.py`) for a request from its first
+byte until it is answered, for pipelined bytes until they are parsed, and for a response until the
+socket has taken it. Every phase in which the connection waits for the client has a timeout.
+"""
+
+import asyncio
+import re
+import secrets
+import time
+from email.utils import formatdate
+from enum import Enum, auto
+from http import HTTPStatus
+from typing import Final, cast
+
+from starlette.types import ASGIApp, Message, Scope
+
+from dynakv import limits
+from dynakv.api.common.submit import HANDLER_FAULT
+from dynakv.api.http.listener.origins import OriginPolicy, is_preflight
+from dynakv.api.http.listener.reader import (
+    Headers,
+    HttpRequest,
+    RejectedRequestError,
+    RequestReader,
+)
+from dynakv.api.http.listener.responses import encode_head, has_body
+from dynakv.api.http.problems import problem_response
+from dynakv.errors import ErrorKind, Failure
+from dynakv.faults import log_fault
+from dynakv.transport.listener import ConnectionSlot
+from dynakv.transport.memory import NO_MEMORY, RESPONSE_DISCARDED
+
+_ASGI: Final = {"version": "3.0", "spec_version": "2.4"}
+_SAFE_METHODS: Final = ("GET", "HEAD", "OPTIONS")
+_REQUEST_ID: Final = re.compile(rb"[\w.:/+=@-]{1,128}")
+
+
+class _Phase(Enum):
+    """The activity of a connection."""
+
+    IDLE = auto()
+    HEAD = auto()  # Receiving the request line and the headers.
+    BODY = auto()
+    RUNNING = auto()  # The application has the request, and applies its own timeout.
+    SENDING = auto()
+    CLOSING = auto()  # Discarding input until the client closes its side.
+
+
+_IDLE, _HEAD, _BODY, _RUNNING, _SENDING, _CLOSING = _Phase
+
+
+class HttpServer:
+    """The state that the connections of one listener share."""
+
+    def __init__(self, app: ASGIApp, policy: OriginPolicy) -> None:
+        """Create a server without connections. Its owner must call `check_timeouts` regularly."""
+        self.app = app
+        self.policy = policy
+        self.loop = asyncio.get_running_loop()
+        self.connections: dict[HttpConnection, None] = {}
+        self.is_draining = False
+        self.date_line = _format_date_line()
+        self._all_closed = asyncio.Event()
+
+    def check_timeouts(self, elapsed_ms: int) -> None:
+        """Close the connections that have waited too long for their clients.
+
+        Args:
+            elapsed_ms: The interval at which this method is called. Using the nominal interval
+                means that a pause of the process does not count against the clients.
+        """
+        self.date_line = _format_date_line()
+        for connection in list(self.connections):
+            connection.check_timeout(elapsed_ms)
+
+    def remove(self, connection: "HttpConnection") -> None:
+        """Unregister a connection that has closed."""
+        self.connections.pop(connection, None)
+        if self.is_draining and not self.connections:
+            self._all_closed.set()
+
+    async def drain(self, grace_s: float) -> None:
+        """Close each connection after its current request, and abort the rest after `grace_s`."""
+        self.is_draining = True
+        for connection in list(self.connections):
+            connection.close_if_idle()
+        if self.connections:
+            all_closed = self.loop.create_task(self._all_closed.wait())
+            await asyncio.wait([all_closed], timeout=grace_s)
+            all_closed.cancel()
+        tasks = [connection.abort() for connection in list(self.connections)]
+        await asyncio.gather(*filter(None, tasks), return_exceptions=True)
+
+
+def _format_date_line() -> bytes:
+    return b"date: %b\r\n" % formatdate(time.time(), usegmt=True).encode()
+
+
+class _Exchange:
+    """The `receive` and `send` functions of ASGI for one request. The response is collected."""
+
+    __slots__ = ("_body", "headers", "is_complete", "parts", "status")
+
+    def __init__(self, body: bytes) -> None:
+        self._body: bytes | None = body
+        self.status = 0
+        self.headers: Headers = []
+        self.parts: list[bytes] = []
+        self.is_complete = False
+
+    async def receive(self) -> Message:
+        body, self._body = self._body, None
+        if body is None:
+            # The application waits for a disconnect, which is never reported. It cancels this wait
+            # when it has sent its response.
+            await asyncio.Event().wait()
+        return {"type": "http.request", "body": body}
+
+    async def send(self, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            self.status, self.headers = message["status"], message.get("headers", [])
+        else:
+            self.parts.append(message.get("body", b""))
+            self.is_complete = not message.get("more_body")
+
+
+class HttpConnection(asyncio.Protocol):
+    """The server's side of one connection."""
+
+    def __init__(self, server: HttpServer, slot: ConnectionSlot) -> None:
+        """Create the protocol for an accepted socket."""
+        self._server = server
+        self._slot = slot
+        self._account = slot.memory
+        self._reader = RequestReader()
+        self._transport: asyncio.Transport
+        self._phase = _IDLE
+        self._waited_ms = 0  # in this phase
+        self._task: asyncio.Task[None] | None = None  # runs the application
+        self._unparsed = b""  # Reading is paused while there are such bytes.
+        self._exchange_bytes = 0  # charged for the current request or its response
+        self._is_last = False  # The connection closes after the current response.
+        self._has_eof = False
+        self._is_lost = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Register the connection."""
+        self._transport = cast("asyncio.Transport", transport)
+        # The transport then calls `resume_writing` when the socket has taken all output.
+        self._transport.set_write_buffer_limits(0)
+        self._server.connections[self] = None
+
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's signature
+        """Release the slot, unless a request is running.
+
+        A running request keeps the slot, so that disconnecting does not evade the limits.
+        """
+        self._is_lost = True
+        if self._task is None:
+            self._release_slot()
+
+    def _release_slot(self) -> None:
+        self._slot.release()
+        self._server.remove(self)
+        # The reader and its parser refer to each other, so only the collector would free a body.
+        self._reader.take()
+        self._unparsed = b""
+
+    def eof_received(self) -> bool:
+        """Keep the connection open if the client still waits for a response."""
+        self._has_eof = True
+        return self._phase in (_RUNNING, _SENDING)
+
+    def data_received(self, data: bytes) -> None:
+        """Parse the bytes, or keep them until the current request is answered."""
+        if self._phase is _CLOSING:
+            return
+        if self._unparsed or self._phase is _RUNNING or self._phase is _SENDING:
+            self._keep_unparsed(data)
+            return
+        try:
+            self._parse(data)
+        except RejectedRequestError as error:
+            self._reject(error.failure, error.status)
+
+    def _parse(self, data: bytes) -> None:
+        """Parse up to the end of one request, and start the request if it is complete."""
+        request = self._reader.request
+        while data and not request.has_head:
+            data = data[self._parse_head(request, data) :]
+        if data and not request.is_complete:
+            size = self._reader.feed(data)
+            data = data[size:]
+            self._charge_request(size)
+        if request.is_complete:
+            self._enter(_RUNNING)
+            self._task = self._server.loop.create_task(self._run(self._reader.take()))
+        if data:
+            self._keep_unparsed(data)
+            if not request.is_complete:
+                self._server.loop.call_soon(self._parse_unparsed)
+
+    def _parse_head(self, request: HttpRequest, data: bytes) -> int:
+        known_headers = len(request.headers)
+        size = self._reader.feed(data)
+        new_headers = len(request.headers) - known_headers
+        self._charge_request(size + new_headers * limits.api.HEADER_OVERHEAD_BYTES)
+        if request.has_head:
+            self._accept_head(request)
+        elif self._phase is _IDLE:
+            self._enter(_HEAD)
+        return size
+
+    def _charge_request(self, size: int) -> None:
+        if not self._account.try_charge(size):
+            raise RejectedRequestError(
+                HTTPStatus.SERVICE_UNAVAILABLE, NO_MEMORY.reason, NO_MEMORY.kind
+            )
+        self._exchange_bytes += size
+
+    def _accept_head(self, request: HttpRequest) -> None:
+        self._slot.finish_handshake()
+        self._server.policy.check(request)
+        if not request.is_complete:
+            self._enter(_BODY)
+            expectation = request.fields.get(b"expect", b"").lower()
+            if expectation == b"100-continue" and request.version == "1.1":
+                self._transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+    def _keep_unparsed(self, data: bytes) -> None:
+        if self._is_last:
+            return
+        if self._phase is _BODY:
+            self._account.charge(len(data))  # The next iteration of the event loop parses them.
+        elif not self._account.try_charge(len(data)):
+            # The client repeats unanswered requests on a new connection (RFC 9112, 9.3.2).
+            self._is_last = True
+            return
+        self._unparsed += data
+        self._transport.pause_reading()
+
+    def _take_unparsed(self) -> bytes:
+        data, self._unparsed = self._unparsed, b""
+        if data:
+            self._account.release(len(data))
+            self._transport.resume_reading()
+        return data
+
+    def _parse_unparsed(self) -> None:
+        if not self._transport.is_closing() and (data := self._take_unparsed()):
+            self.data_received(data)
+
+    async def _run(self, request: HttpRequest) -> None:
+        """Run the application for a complete request, and send its response."""
+        caller = _identify_caller(request)
+        try:
+            if is_preflight(request):
+                self._respond(request, caller, HTTPStatus.NO_CONTENT, [], b"")
+                return
+            exchange = _Exchange(bytes(request.body))
+            request.body.clear()
+            await self._server.app(_build_scope(request, caller), exchange.receive, exchange.send)
+            self._send_collected(request, caller, exchange)
+        except Exception as error:  # noqa: BLE001
+            log_fault("serving an HTTP request", error)
+            self._send_problem(request, caller, HANDLER_FAULT, HTTPStatus.INTERNAL_SERVER_ERROR)
+        finally:
+            self._task = None
+            if self._is_lost:
+                self._release_slot()
+
+    def _send_collected(self, request: HttpRequest, caller: str, exchange: _Exchange) -> None:
+        if not exchange.is_complete:
+            raise RuntimeError("the application returned without a complete response")
+        body = b"".join(exchange.parts)
+        self._release_exchange()
+        if len(body) <= limits.api.SMALL_RESPONSE_BYTES_MAX or self._account.has_room(len(body)):
+            self._respond(request, caller, exchange.status, exchange.headers, body)
+        else:
+            failure = NO_MEMORY if request.method in _SAFE_METHODS else RESPONSE_DISCARDED
+            self._send_problem(request, caller, failure, HTTPStatus.SERVICE_UNAVAILABLE)
+
+    def _reject(self, failure: Failure, status: HTTPStatus) -> None:
+        """Answer the request that is being received, whose end is unknown, and close."""
+        request = self._reader.take()
+        self._is_last = True
+        self._send_problem(request, _identify_caller(request), failure, status)
+
+    def _send_problem(
+        self, request: HttpRequest, caller: str, failure: Failure, status: HTTPStatus
+    ) -> None:
+        response = problem_response(failure, status)
+        self._respond(request, caller, status, response.raw_headers, bytes(response.body))
+
+    def _respond(
+        self, request: HttpRequest, caller: str, status: int, headers: Headers, body: bytes
+    ) -> None:
+        server, transport = self._server, self._transport
+        if transport.is_closing():
+            return
+        lines = b"%bx-request-id: %b\r\n" % (server.date_line, caller.encode())
+        if b"origin" in request.fields:
+            lines += server.policy.cors_headers(request)
+        if self._is_last or server.is_draining or not request.keep_alive:
+            self._is_last = True
+            lines += b"connection: close\r\n"
+        elif request.version == "1.0":
+            lines += b"connection: keep-alive\r\n"
+        output = encode_head(status, headers, len(body), lines)
+        if request.method != "HEAD" and has_body(status):
+            output += body
+        transport.write(output)
+        if transport.get_write_buffer_size():
+            self._account.charge(len(output))
+            self._exchange_bytes += len(output)
+            self._enter(_SENDING)
+        else:
+            self._finish_exchange()
+
+    def resume_writing(self) -> None:
+        """Continue with the next request once the socket has taken the response."""
+        if self._phase is _SENDING:
+            # asyncio's transport must not be closed from within this callback.
+            self._server.loop.call_soon(self._finish_exchange)
+
+    def _finish_exchange(self) -> None:
+        self._release_exchange()
+        transport = self._transport
+        if transport.is_closing():
+            return
+        if self._has_eof or self._server.is_draining:
+            transport.close()
+        elif self._is_last:
+            self._enter(_CLOSING)
+            self._take_unparsed()
+            try:
+                transport.write_eof()
+            except OSError:  # The client has reset the connection.
+                transport.abort()
+        else:
+            self._enter(_IDLE)
+            if self._unparsed:
+                self._server.loop.call_soon(self._parse_unparsed)
+
+    def _release_exchange(self) -> None:
+        if self._exchange_bytes:
+            self._account.release(self._exchange_bytes)
+            self._exchange_bytes = 0
+
+    def _enter(self, phase: _Phase) -> None:
+        self._phase, self._waited_ms = phase, 0
+
+    def check_timeout(self, elapsed_ms: int) -> None:
+        """Add `elapsed_ms` to the current phase, and end the connection if that is too long."""
+        self._waited_ms += elapsed_ms
+        phase = self._phase
+        if phase is _RUNNING or self._waited_ms <= (timeout_ms := _timeout_ms(phase)):
+            return
+        if phase is _HEAD or phase is _BODY:
+            part = "headers" if phase is _HEAD else "body"
+            reason = f"nothing was done: the request's {part} took more than {timeout_ms} ms"
+            self._reject(Failure(ErrorKind.TIMEOUT, reason), HTTPStatus.REQUEST_TIMEOUT)
+        else:
+            self._transport.abort()
+
+    def close_if_idle(self) -> None:
+        """Close the connection unless a request has begun and is not answered yet."""
+        if self._phase in (_IDLE, _CLOSING):
+            self._transport.close()
+
+    def abort(self) -> asyncio.Task[None] | None:
+        """Close the connection immediately. Cancel and return the task of a running request."""
+        self._slot.release()
+        self._transport.abort()
+        if self._task is not None:
+            self._task.cancel()
+        return self._task
+
+
+def _timeout_ms(phase: _Phase) -> int:
+    match phase:
+        case _Phase.HEAD:
+            return limits.http.HEAD_TIMEOUT_MS
+        case _Phase.BODY:
+            return limits.http.BODY_TIMEOUT_MS
+        case _Phase.SENDING:
+            return limits.http.SEND_TIMEOUT_MS
+        case _Phase.CLOSING:
+            return limits.http.LINGER_MS
+        case _:
+            return limits.http.IDLE_TIMEOUT_MS
+
+
+def _identify_caller(request: HttpRequest) -> str:
+    """Return the caller's request ID, or a new one if it has no valid one."""
+    given = request.fields.get(b"x-request-id", b"")
+    return given.decode() if _REQUEST_ID.fullmatch(given) else secrets.token_hex(8)
+
+
+def _build_scope(request: HttpRequest, caller: str) -> Scope:
+    return {
+        "type": "http",
+        "asgi": _ASGI,
+        "http_version": request.version,
+        "method": request.method,
+        "scheme": "http",
+        "path": request.path,
+        "raw_path": request.raw_path,
+        "query_string": request.query,
+        "root_path": "",
+        "headers": request.headers,
+        "state": {"request_id": caller},
+    }

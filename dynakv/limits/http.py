@@ -1,0 +1,43 @@
+"""Limits of the HTTP API. Those in `listeners.py` apply as well."""
+
+from typing import Final
+
+from dynakv.limits.listeners import HANDSHAKE_TIMEOUT_MS, STALL_MS_MAX
+from dynakv.limits.transport import MESSAGE_BYTES_MAX
+
+# The request line and the headers together. A percent-encoded key alone can take 12 KiB, and a list
+# request can have several keys.
+HEAD_BYTES_MAX: Final = 60 << 10
+
+# Header fields of one request.
+HEADERS_MAX: Final = 100
+
+# The body of a request, including the framing of its chunks. The largest batch fits in base64.
+BODY_BYTES_MAX: Final = MESSAGE_BYTES_MAX
+
+# A connection parses this much of a chunked body in one iteration of the event loop, because each
+# chunk costs a call of Python code, however small it is.
+CHUNKED_STEP_BYTES: Final = 32 << 10
+
+# The request line and the headers must be complete this long after their first byte.
+HEAD_TIMEOUT_MS: Final = HANDSHAKE_TIMEOUT_MS
+
+# The body must be complete this long after the headers.
+BODY_TIMEOUT_MS: Final = 60_000
+
+# A connection is closed if the client has not read a response after this time.
+SEND_TIMEOUT_MS: Final = STALL_MS_MAX
+
+# A connection without a request is closed after this time. Load balancers usually close theirs
+# after 60 s, and the server should not be the first to close.
+IDLE_TIMEOUT_MS: Final = 120_000
+
+# After the last response on a connection, the client may keep sending for this long. Closing the
+# socket earlier would reset the connection, and the client might not read the response.
+LINGER_MS: Final = 5_000
+
+# A browser may reuse the response to a CORS preflight request for this long.
+PREFLIGHT_CACHE_S: Final = 600
+
+# An error message quotes at most this much of a header value.
+QUOTED_BYTES_MAX: Final = 100
