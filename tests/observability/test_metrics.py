@@ -108,6 +108,7 @@ def test_the_reference_lists_every_metric_with_its_type_and_labels() -> None:
     assert documented == exposed
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
 def test_promtool_accepts_the_metrics() -> None:
     text = render_metrics(snapshot_of(Cluster()))

@@ -2,7 +2,7 @@
 
 from fastapi import FastAPI
 
-from dynakv.api.http import metrics
+from dynakv.api.http import api_docs, metrics
 from dynakv.api.http.services import Services
 from dynakv.version import __version__
 
@@ -12,4 +12,5 @@ def create_app(services: Services) -> FastAPI:
     app = FastAPI(title="DynaKV", version=__version__, docs_url=None, redoc_url=None)
     app.state.services = services
     app.include_router(metrics.router(services))
+    app.router.routes.extend(api_docs.routes())
     return app
