@@ -8,7 +8,7 @@ from typing import Any
 
 import grpc
 
-from dynakv.cli.common.fanout import ClusterReplies, NodeReply
+from dynakv.reports.replies import ClusterReplies, NodeReply
 from dynakv.v1 import (
     keyspaces_pb2,
     raft_pb2,

@@ -5,5 +5,6 @@ other module implements one command or one group of commands. Most of them fetch
 nodes, build a report from the responses in a pure function, and format it as a table or as JSON.
 
 This package may import `dynakv.cli.common`, `dynakv.client`, `dynakv.codec`, `dynakv.core`,
-`dynakv.errors`, `dynakv.limits` and `dynakv.v1`. It talks to nodes only through their client ports.
+`dynakv.errors`, `dynakv.limits`, `dynakv.reports` and `dynakv.v1`. It talks to nodes only through
+their client ports.
 """

@@ -9,10 +9,12 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from dynakv.cli.common import fanout, formats, terminal
+from dynakv.cli.common import fanout, terminal
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.tables import align_columns
 from dynakv.errors import RefusedError, UnreachableError
+from dynakv.reports.raft import GroupReport, RaftResponses, build_reports
+from dynakv.reports.text import format_size
 from dynakv.v1 import raft_pb2 as pb
 
 REQUEST_TIMEOUT_MS: Final = 1_200
@@ -25,9 +27,6 @@ _HEADINGS: Final = [
     *("FOLLOWER LAG", "LOG ENTRIES", "NOTES"),
 ]
 
-# The response or an error message, by node ID.
-RaftResponses = dict[str, pb.ListRaftGroupsResponse | str]
-
 
 class TransferTarget(Struct, frozen=True):
     """A Raft group and the ID of the node that should become its leader."""
@@ -35,40 +34,6 @@ class TransferTarget(Struct, frozen=True):
     keyspace: str
     group: int
     node: str
-
-
-class GroupReport(Struct, frozen=True):
-    """The state of one Raft group, combined from the responses of all nodes."""
-
-    keyspace: str
-    group: int
-    leader: str  # A node ID. Empty if none of the responding nodes is the leader.
-    leader_state: pb.RaftGroup | None  # The group as the leader reports it.
-    stopped: dict[str, str]  # The reason why each stopped member has stopped, by node ID.
-
-
-def build_reports(responses: RaftResponses) -> list[GroupReport]:
-    """Combine the nodes' responses into one report per Raft group, sorted by keyspace and number.
-
-    If two nodes claim to be the leader of a group, the one with the higher term is reported.
-    """
-    leaders: dict[tuple[str, int], tuple[str, pb.RaftGroup]] = {}
-    stopped: dict[tuple[str, int], dict[str, str]] = {}
-    for node, response in responses.items():
-        for group_state in () if isinstance(response, str) else response.groups:
-            group_id = (group_state.keyspace, group_state.group)
-            stopped.setdefault(group_id, {})
-            if group_state.reason:
-                stopped[group_id][node] = group_state.reason
-            if group_state.role == "leader":
-                current = leaders.get(group_id)
-                if current is None or current[1].term < group_state.term:
-                    leaders[group_id] = (node, group_state)
-    reports = []
-    for group_id in sorted(stopped):
-        leader, leader_state = leaders.get(group_id, ("", None))
-        reports.append(GroupReport(*group_id, leader, leader_state, stopped[group_id]))
-    return reports
 
 
 async def show(endpoints: list[str], keyspace: str, *, json_output: bool) -> int:
@@ -132,7 +97,7 @@ def _table_row(report: GroupReport) -> list[str]:
     lags = ", ".join(
         f"{f.node_id}: {state.last - f.match}{_follower_notes(f)}" for f in state.followers
     )
-    log_size = f"{state.entries} ({formats.format_size(state.log_bytes)})"
+    log_size = f"{state.entries} ({format_size(state.log_bytes)})"
     progress = [str(state.term), str(state.commit), str(state.applied)]
     return [
         report.keyspace,

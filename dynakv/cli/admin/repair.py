@@ -14,10 +14,11 @@ from typing import Final
 from msgspec import Struct
 
 from dynakv.cli.admin.tasks import fetch_tasks
-from dynakv.cli.common import fanout, formats, terminal
+from dynakv.cli.common import fanout, terminal
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.terminal import EXIT_FAILED
 from dynakv.errors import UsageError
+from dynakv.reports.text import format_duration, format_size
 from dynakv.v1 import tasks_pb2 as pb
 from dynakv.v1.ring_pb2 import GetRingStateResponse
 
@@ -118,7 +119,7 @@ async def _wait_for_repairs(
     while len(finished) < len(addresses):
         if time.monotonic() >= deadline:
             unfinished = ", ".join(node for node in addresses if node not in finished)
-            waited = formats.format_duration(options.wait_ms)
+            waited = format_duration(options.wait_ms)
             terminal.print_stderr(
                 f"dynakv-admin: the repair did not finish within {waited} on {unfinished}"
                 f" ({error or 'it is still running'})"
@@ -149,12 +150,12 @@ async def _wait_for_repairs(
             printed_at = time.monotonic()
             terminal.print_stderr(
                 f"{done} of {total} shard groups compared,"
-                f" {formats.format_size(transferred_bytes)} transferred"
+                f" {format_size(transferred_bytes)} transferred"
             )
     finished_tasks = [task for node_tasks in finished.values() for task in node_tasks]
     transferred_bytes = sum(task.bytes for task in finished_tasks)
     terminal.print_stderr(
-        f"all replicas are in sync, {formats.format_size(transferred_bytes)} transferred"
+        f"all replicas are in sync, {format_size(transferred_bytes)} transferred"
         if finished_tasks
         else "nothing to repair: no two nodes share any of the selected shard groups"
     )

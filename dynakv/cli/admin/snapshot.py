@@ -10,9 +10,10 @@ for the first node that responds.
 import asyncio
 from typing import Any, Final
 
-from dynakv.cli.common import fanout, formats, terminal
+from dynakv.cli.common import fanout, terminal
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.tables import align_columns, nodes_as_json
+from dynakv.reports.text import format_duration, format_size
 from dynakv.v1 import snapshots_pb2 as pb
 
 REQUEST_TIMEOUT_MS: Final = 5_000
@@ -160,7 +161,7 @@ async def _wait_for_snapshots(addresses: dict[str, str], started: dict[str, str]
                 continue
             del started[node]
             if matches and matches[-1].state == pb.SNAPSHOT_STATE_COMPLETE:
-                size = formats.format_size(matches[-1].bytes_done)
+                size = format_size(matches[-1].bytes_done)
                 terminal.print_stderr(
                     f"{node}: {name} complete, {size}, commit {matches[-1].commit_sequence}"
                 )
@@ -179,23 +180,23 @@ async def _wait_for_snapshots(addresses: dict[str, str], started: dict[str, str]
 def _format_progress(snapshot: pb.Snapshot) -> str:
     rate = snapshot.bytes_done * 1000 // max(1, snapshot.duration_ms)
     done, total = (
-        formats.format_size(snapshot.bytes_done),
-        formats.format_size(snapshot.bytes_estimated),
+        format_size(snapshot.bytes_done),
+        format_size(snapshot.bytes_estimated),
     )
-    return f"{snapshot.name}: {done} of about {total}, {formats.format_size(rate)}/s"
+    return f"{snapshot.name}: {done} of about {total}, {format_size(rate)}/s"
 
 
 def _table_row(node: str, snapshot: pb.Snapshot, now_ms: int) -> tuple[str, ...]:
     running = snapshot.state == pb.SNAPSHOT_STATE_RUNNING
     complete = snapshot.state == pb.SNAPSHOT_STATE_COMPLETE
-    size = formats.format_size(snapshot.bytes_done)
+    size = format_size(snapshot.bytes_done)
     return (
         node,
         snapshot.name,
         _STATES.get(snapshot.state, "unknown"),
-        f"{size} of {formats.format_size(snapshot.bytes_estimated)}" if running else size,
-        formats.format_duration(max(1, now_ms - snapshot.started_ms)),
+        f"{size} of {format_size(snapshot.bytes_estimated)}" if running else size,
+        format_duration(max(1, now_ms - snapshot.started_ms)),
         f"{snapshot.commit_sequence:,}" if complete else "",
-        formats.format_duration(snapshot.duration_ms) if snapshot.duration_ms else "",
+        format_duration(snapshot.duration_ms) if snapshot.duration_ms else "",
         snapshot.error or snapshot.path,
     )

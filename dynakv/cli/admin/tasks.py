@@ -2,9 +2,11 @@
 
 from typing import Any, Final
 
-from dynakv.cli.common import fanout, formats
+from dynakv.cli.common import fanout
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.tables import CLEAR, align_columns, nodes_as_json, run_repeatedly
+from dynakv.reports.tasks import _STATES, TaskResponses
+from dynakv.reports.text import format_duration, format_size
 from dynakv.v1 import tasks_pb2 as pb
 
 EXIT_NO_ANSWER: Final = 4
@@ -13,14 +15,6 @@ _HEADINGS: Final = (
     *("NODE", "ID", "TASK", "SUBJECT", "STATE"),
     *("PROGRESS", "TRANSFERRED", "ELAPSED", "REMAINING", "ERROR"),
 )
-_STATES: Final = {
-    pb.TASK_STATE_RUNNING: "running",
-    pb.TASK_STATE_DONE: "done",
-    pb.TASK_STATE_FAILED: "failed",
-}
-
-# The response or an error message, by node ID.
-TaskResponses = dict[str, pb.ListTasksResponse | str]
 
 
 async def fetch_tasks(
@@ -106,8 +100,8 @@ def _table_row(node: str, task: pb.Task) -> tuple[str, ...]:
         task.subject,
         _STATES.get(task.state, "unknown"),
         f"{task.done}/{task.total}",
-        formats.format_size(task.bytes),
-        formats.format_duration(max(1, elapsed_ms)),
-        formats.format_duration(task.remaining_ms) if task.remaining_ms else "",
+        format_size(task.bytes),
+        format_duration(max(1, elapsed_ms)),
+        format_duration(task.remaining_ms) if task.remaining_ms else "",
         task.reason,
     )

@@ -1,6 +1,6 @@
 """Code that the command-line programs share.
 
-Start with `terminal.py` (exit codes and error output). `formats.py` parses and prints values, and
+Start with `terminal.py` (exit codes and error output). `formats.py` parses values, and
 `tables.py` aligns and colors output. `connection.py` makes administrative gRPC calls to one node,
 and `fanout.py` makes them to all nodes. Reads and writes of keys use the public client instead.
 

@@ -10,46 +10,20 @@ import time
 from collections.abc import Callable, Container, Coroutine, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.errors import DynaKVError, UnreachableError, UsageError
-from dynakv.v1.node_status_pb2 import GetNodeStatusResponse, InspectKeyResponse
-from dynakv.v1.raft_pb2 import ListRaftGroupsRequest, ListRaftGroupsResponse
-from dynakv.v1.ring_pb2 import MEMBER_STATE_UP, MODE_RAFT, GetRingStateResponse
+from dynakv.reports.replies import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply, has_raft
+from dynakv.v1.node_status_pb2 import InspectKeyResponse
+from dynakv.v1.raft_pb2 import ListRaftGroupsRequest
+from dynakv.v1.ring_pb2 import MEMBER_STATE_UP, GetRingStateResponse
 
 DEFAULT_TIMEOUT_MS: Final = 1_200
 # `dynakv-admin status` waits this long for a node that may only be busy.
 BUSY_TIMEOUT_MS: Final = 5_000
-NOT_A_CLIENT_PORT: Final = "this address does not serve clients"
 
 T = TypeVar("T")
-
-
-class NodeReply(Struct, frozen=True):
-    """One node's responses to the status queries. A field is None if its call failed or was
-    skipped.
-    """
-
-    state: GetRingStateResponse | None = None
-    status: GetNodeStatusResponse | None = None
-    probe_ms: float | None = None  # Round-trip time of GetNodeStatus on an open connection.
-    raft: ListRaftGroupsResponse | None = None  # Requested only if the cluster has a Raft keyspace.
-    error: str = ""  # The reason why a response is missing.
-
-    @property
-    def complete(self) -> bool:
-        """True if the node responded to all calls."""
-        return self.status is not None and (self.raft is not None or not _has_raft(self.state))
-
-
-class ClusterReplies(Struct, frozen=True):
-    """The responses of all nodes that were queried, by address."""
-
-    endpoints: list[str]
-    replies: dict[str, NodeReply]
-    timeout_ms: int
 
 
 async def query_cluster(
@@ -216,16 +190,12 @@ async def _query_node(
             status = await connection.node_status(timeout_ms)
             probe_ms = (time.perf_counter() - started) * 1000
             reply = replies[address] = NodeReply(state, status, probe_ms)
-            if _has_raft(state):
+            if has_raft(state):
                 groups = ListRaftGroupsRequest()
                 raft = await connection.administer("ListRaftGroups", groups, timeout_ms)
                 replies[address] = replace(reply, raft=raft)
     except DynaKVError as error:
         replies[address] = replace(reply, error=_describe_error(error))
-
-
-def _has_raft(state: GetRingStateResponse | None) -> bool:
-    return state is not None and any(k.mode == MODE_RAFT for k in state.keyspaces)
 
 
 def _is_complete(replies: dict[str, NodeReply]) -> bool:

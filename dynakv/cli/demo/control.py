@@ -15,8 +15,8 @@ from msgspec import Struct, structs
 
 from dynakv import AsyncClient
 from dynakv.cli.admin import raft
-from dynakv.cli.admin.ring.report import RingReport, format_table
-from dynakv.cli.common import formats, terminal
+from dynakv.cli.admin.ring.report import format_table
+from dynakv.cli.common import terminal
 from dynakv.cli.demo.commands import (
     HELP,
     Add,
@@ -57,6 +57,9 @@ from dynakv.errors import (
     UnreachableError,
     UsageError,
 )
+from dynakv.reports.raft import build_reports
+from dynakv.reports.ring import RingReport
+from dynakv.reports.text import format_stamp
 
 # Time allowed for a node to start serving; generous for busy machines.
 START_TIMEOUT_MS: Final = 15_000
@@ -359,7 +362,7 @@ class DemoController:
         replicas = (
             "" if view is None else f", replicas {_join_names(replicas_of(view, command.key))}"
         )
-        stamp = formats.format_stamp(written.stamp.time, written.stamp.writer)
+        stamp = format_stamp(written.stamp.time, written.stamp.writer)
         return f"OK via {coordinator}{replicas}\n  stamp {stamp}"
 
     async def _get(self, command: Get) -> str:
@@ -374,7 +377,7 @@ class DemoController:
                 shown = f"{shown[:VALUE_CHARACTERS_MAX]}... ({rest} more characters)"
         if found.stamp is None:
             return f"{shown}\n  never written, via {coordinator}"
-        stamp = formats.format_stamp(found.stamp.time, found.stamp.writer)
+        stamp = format_stamp(found.stamp.time, found.stamp.writer)
         return f"{shown}\n  stamp {stamp}, via {coordinator}"
 
     @contextlib.asynccontextmanager
@@ -405,7 +408,7 @@ class DemoController:
         responses = await raft.fetch_groups(clients, "")
         if all(isinstance(response, str) for response in responses.values()):
             raise UnreachableError("no node responded")
-        return raft.format_table(raft.build_reports(responses), responses)
+        return raft.format_table(build_reports(responses), responses)
 
     async def _any_view(self) -> RingReport:
         for child in self.children.values():

@@ -21,7 +21,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from dynakv import AsyncClient, Entry, Stamp
-from dynakv.cli.common import formats, terminal
+from dynakv.cli.common import terminal
 from dynakv.cli.demo import attach, cluster, repl
 from dynakv.cli.demo import load as demo_load
 from dynakv.cli.demo.cluster import DemoPlan
@@ -32,6 +32,7 @@ from dynakv.cli.demo.process import NodeExitedError, NodeProcess
 from dynakv.cli.demo.status import replicas_of
 from dynakv.cli.demo.status_line import StatusLine
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
+from dynakv.reports.text import format_stamp
 
 # Time allowed until the sample key is stored; generous for busy machines.
 READY_TIMEOUT_MS: Final = 20_000
@@ -286,7 +287,7 @@ class _Demo:
         key, value = _SAMPLE_KEY.decode(), _SAMPLE_VALUE.decode()
         print("\nWriting a sample key and reading it back:")
         print(f"put {key} {value} via {first.node_id}: OK in {put_ms:.0f} ms")
-        print(f"  stamp {formats.format_stamp(version.time, version.writer)}")
+        print(f"  stamp {format_stamp(version.time, version.writer)}")
         if view is not None:
             print(f"  replicas {', '.join(replicas_of(view, _SAMPLE_KEY))}")
         comparison = "same stamp" if found == version else "newer stamp"

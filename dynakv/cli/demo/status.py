@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
-from dynakv.cli.admin.ring.report import RingReport, build_report
 from dynakv.cli.common import fanout
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.demo.network import ProxyNetwork
@@ -19,6 +18,7 @@ from dynakv.core.topology.layout import DEFAULT_KEYSPACE, group_shift, majority,
 from dynakv.errors import (
     DynaKVError,
 )
+from dynakv.reports.ring import RingReport, build_report
 
 # Each node's view of the ring, or None if the node did not respond.
 Views: TypeAlias = Mapping[str, RingReport | None]

@@ -36,6 +36,7 @@ from dynakv.cli.kv.options import (
 from dynakv.client import settings
 from dynakv.client.results import ANY_VALUE, AnyValue, CasResult, Stamp
 from dynakv.errors import UnknownOutcomeError, UsageError
+from dynakv.reports.text import format_stamp, parse_stamp
 
 HELP: Final = """Read and write the keys of a DynaKV cluster. Without a command, start a prompt.
 
@@ -94,7 +95,7 @@ def put(
         )
     expected: Stamp | AnyValue | None = ANY_VALUE if if_present else None
     if if_stamp is not None:
-        expected = Stamp(*formats.parse_stamp(if_stamp, "--if-stamp"))
+        expected = Stamp(*parse_stamp(if_stamp, "--if-stamp"))
     check_replicas("--w", w, level)
     raw_key, content = formats.parse_key(key), read_value(value)
     with open_client(endpoints, keyspace, timeout, level) as client:
@@ -408,7 +409,7 @@ def main() -> NoReturn:
 
 
 def _print_ok(stamp: Stamp) -> None:
-    print("OK", formats.format_stamp(stamp.time, stamp.writer), flush=True)
+    print("OK", format_stamp(stamp.time, stamp.writer), flush=True)
 
 
 def _print_cas_result(key: str, result: CasResult, mismatch: str) -> None:
@@ -419,7 +420,7 @@ def _print_cas_result(key: str, result: CasResult, mismatch: str) -> None:
     found = result.found
     state = "no value"
     if found.stamp is not None and found.value is not None:
-        state = f"{mismatch}, stamp {formats.format_stamp(found.stamp.time, found.stamp.writer)}"
+        state = f"{mismatch}, stamp {format_stamp(found.stamp.time, found.stamp.writer)}"
     _exit_not_found(key, f"was not written: it has {state}")
 
 

@@ -10,9 +10,9 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from dynakv.cli.common import formats
 from dynakv.cli.kv.options import OutputFormat
 from dynakv.client.results import Entry
+from dynakv.reports.text import escape_bytes, format_stamp, format_time, truncate_bytes
 
 VALUE_CHARACTERS: Final = 60  # A table truncates values to this length.
 KEY_CHARACTERS: Final = 48  # Maximum width of the key column. A longer key shifts its own row.
@@ -37,8 +37,8 @@ def format_entry(entry: Entry, output_format: OutputFormat | None) -> bytes:
             return _json_line(entry)
         case OutputFormat.TABLE:
             rows = (
-                ("key", formats.escape_bytes(entry.key)),
-                ("value", formats.escape_bytes(entry.value)),
+                ("key", escape_bytes(entry.key)),
+                ("value", escape_bytes(entry.value)),
                 ("bytes", f"{len(entry.value):,}"),
                 ("stamp", _stamp_text(entry)),
                 ("expires", _expiry_text(entry)),
@@ -71,27 +71,27 @@ class ListFormatter:
 
     def _table_rows(self, entries: Sequence[Entry]) -> Iterator[str]:
         if not self._key_width:
-            longest = max(len(formats.escape_bytes(entry.key)) for entry in entries)
+            longest = max(len(escape_bytes(entry.key)) for entry in entries)
             self._key_width = max(3, min(longest, KEY_CHARACTERS))
             if not self._keys_only:
                 yield f"{'KEY':<{self._key_width}}  {'EXPIRES':<24}  VALUE\n"
         for entry in entries:
-            key = formats.escape_bytes(entry.key)
+            key = escape_bytes(entry.key)
             if entry.value is None:
                 yield f"{key}\n"
                 continue
-            expires = formats.format_time(entry.expires_at_ms) if entry.expires_at_ms else "-"
-            value = formats.truncate_bytes(entry.value, VALUE_CHARACTERS)
+            expires = format_time(entry.expires_at_ms) if entry.expires_at_ms else "-"
+            value = truncate_bytes(entry.value, VALUE_CHARACTERS)
             yield f"{key:<{self._key_width}}  {expires:<24}  {value}".rstrip() + "\n"
 
 
 def _stamp_text(entry: Entry) -> str:
     stamp = entry.stamp
-    return "never" if stamp is None else formats.format_stamp(stamp.time, stamp.writer)
+    return "never" if stamp is None else format_stamp(stamp.time, stamp.writer)
 
 
 def _expiry_text(entry: Entry) -> str:
-    return formats.format_time(entry.expires_at_ms) if entry.expires_at_ms else "never"
+    return format_time(entry.expires_at_ms) if entry.expires_at_ms else "never"
 
 
 def _raw_line(entry: Entry) -> bytes:

@@ -7,10 +7,10 @@ import pytest
 
 from dynakv.cli.admin import key
 from dynakv.cli.admin.commands.main import app
-from dynakv.cli.admin.key import KeyReport, build_report, locate_key
 from dynakv.cli.common import terminal
 from dynakv.core.topology.layout import token_of
 from dynakv.errors import UsageError
+from dynakv.reports.key import KeyReport, build_report, locate_key
 from dynakv.v1 import node_status_pb2 as pb
 from tests.support.admin_nodes import cluster, state
 

@@ -5,8 +5,9 @@ import json
 import pytest
 
 from dynakv.cli.admin.commands.main import EXIT_CODES, app
-from dynakv.cli.admin.raft import build_reports, format_json, format_table
+from dynakv.cli.admin.raft import format_json, format_table
 from dynakv.cli.common import terminal
+from dynakv.reports.raft import build_reports
 from dynakv.server.ports import free_ports
 from dynakv.v1 import raft_pb2 as pb
 from tests.support.admin_nodes import cluster

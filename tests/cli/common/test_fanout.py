@@ -6,14 +6,9 @@ import time
 
 import pytest
 
-from dynakv.cli.common.fanout import (
-    ClusterReplies,
-    first_ring_state,
-    inspect_key,
-    newest_ring_state,
-    query_cluster,
-)
+from dynakv.cli.common.fanout import first_ring_state, inspect_key, newest_ring_state, query_cluster
 from dynakv.errors import UnreachableError
+from dynakv.reports.replies import ClusterReplies
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import raft_pb2, ring_pb2
 from tests.support.admin_nodes import cluster

@@ -3,6 +3,15 @@ import pytest
 from dynakv import limits
 from dynakv.cli.common import formats
 from dynakv.errors import UsageError
+from dynakv.reports.text import (
+    escape_bytes,
+    format_duration,
+    format_size,
+    format_stamp,
+    format_time,
+    parse_stamp,
+    truncate_bytes,
+)
 
 
 @pytest.mark.parametrize(
@@ -41,7 +50,7 @@ def test_a_limit_is_written_in_its_largest_whole_unit() -> None:
 
 
 def test_a_formatted_stamp_shows_time_counter_and_writer() -> None:
-    text = formats.format_stamp(1_700_000_000_123 << 16 | 4, 0xFF)
+    text = format_stamp(1_700_000_000_123 << 16 | 4, 0xFF)
     assert text == "2023-11-14T22:13:20.123Z+4@00000000000000ff"
 
 
@@ -56,7 +65,7 @@ def test_a_formatted_stamp_shows_time_counter_and_writer() -> None:
     ],
 )
 def test_every_possible_stamp_time_can_be_formatted(wall_ms: int, text: str) -> None:
-    assert formats.format_time(wall_ms) == text
+    assert format_time(wall_ms) == text
 
 
 @pytest.mark.parametrize(
@@ -70,14 +79,14 @@ def test_every_possible_stamp_time_can_be_formatted(wall_ms: int, text: str) -> 
     ],
 )
 def test_control_characters_and_invalid_utf8_are_escaped(raw: bytes, text: str) -> None:
-    assert formats.escape_bytes(raw) == text
+    assert escape_bytes(raw) == text
 
 
 def test_long_values_are_truncated_with_an_ellipsis() -> None:
-    assert formats.truncate_bytes(b"x" * 10, 10) == "x" * 10
-    assert formats.truncate_bytes(b"x" * 11, 10) == "x" * 9 + "…"
-    assert formats.truncate_bytes(b"x" * 10_000, 10) == "x" * 9 + "…"
-    assert formats.truncate_bytes("é".encode() * 10, 10) == "é" * 10
+    assert truncate_bytes(b"x" * 10, 10) == "x" * 10
+    assert truncate_bytes(b"x" * 11, 10) == "x" * 9 + "…"
+    assert truncate_bytes(b"x" * 10_000, 10) == "x" * 9 + "…"
+    assert truncate_bytes("é".encode() * 10, 10) == "é" * 10
 
 
 @pytest.mark.parametrize(
@@ -91,7 +100,7 @@ def test_long_values_are_truncated_with_an_ellipsis() -> None:
     ],
 )
 def test_sizes_are_binary(count: int, text: str) -> None:
-    assert formats.format_size(count) == text
+    assert format_size(count) == text
 
 
 @pytest.mark.parametrize(
@@ -109,7 +118,7 @@ def test_sizes_are_binary(count: int, text: str) -> None:
     ],
 )
 def test_a_duration_has_its_two_largest_units(ms: int, text: str) -> None:
-    assert formats.format_duration(ms) == text
+    assert format_duration(ms) == text
 
 
 @pytest.mark.parametrize("text", ["", "0", "-1", "1.5", "x", "१", "9" * 19])
@@ -121,7 +130,7 @@ def test_a_count_is_a_whole_number_above_0(text: str) -> None:
 
 def test_a_formatted_stamp_can_be_parsed_back() -> None:
     for time, writer in ((0, 0), ((1_700_000_000_123 << 16) | 4, 0xFF), (1 << 60, (1 << 64) - 1)):
-        assert formats.parse_stamp(formats.format_stamp(time, writer), "--if-stamp") == (
+        assert parse_stamp(format_stamp(time, writer), "--if-stamp") == (
             time,
             writer,
         )
@@ -130,4 +139,4 @@ def test_a_formatted_stamp_can_be_parsed_back() -> None:
 @pytest.mark.parametrize("text", ["", "1@2", "2026-02-30T00:00:00.000Z+1@00000000000000ff"])
 def test_an_invalid_stamp_is_rejected(text: str) -> None:
     with pytest.raises(UsageError, match="must be a stamp as get --stamp shows it"):
-        formats.parse_stamp(text, "--if-stamp")
+        parse_stamp(text, "--if-stamp")

@@ -3,11 +3,11 @@
 from pathlib import Path
 from unittest.mock import AsyncMock
 
-from dynakv.cli.admin.ring.report import Balance, Group, RingNode, RingReport
 from dynakv.cli.demo import cluster, status
 from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.cli.demo.process import NodeProcess, ProcessState
 from dynakv.cli.demo.status import replicas_of
+from dynakv.reports.ring import Balance, Group, RingNode, RingReport
 
 
 def view(*up: str, replicas: list[list[str]] | None = None) -> RingReport:

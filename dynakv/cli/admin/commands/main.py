@@ -93,7 +93,7 @@ def status(
       GC BLOCKED BY     Nodes that must be back before they can be purged.
     """
     from dynakv.cli.admin.status import polling
-    from dynakv.cli.admin.status.cluster import Health
+    from dynakv.reports.cluster import Health
 
     if timeout is not None and wait_for is None:
         raise UsageError("--timeout requires --wait-for")

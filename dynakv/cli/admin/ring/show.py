@@ -4,10 +4,11 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from dynakv.cli.admin.ring.report import build_report, format_json, format_table
+from dynakv.cli.admin.ring.report import format_json, format_table
 from dynakv.cli.admin.ring.svg import format_svg
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.tables import CLEAR, run_repeatedly, use_color
+from dynakv.reports.ring import build_report
 
 
 class RingOptions(Struct, frozen=True):

@@ -15,8 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from dynakv.cli.admin.ring import plan as ring_plan
-from dynakv.cli.admin.ring.progress import change_progress, describe_change
-from dynakv.cli.common import fanout, formats, terminal
+from dynakv.cli.common import fanout, terminal
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.codec.layout import (
     decode_member,
@@ -33,6 +32,9 @@ from dynakv.errors import (
     UnreachableError,
     UsageError,
 )
+from dynakv.reports.plan import ChangePlan, add_estimates, build_plan
+from dynakv.reports.progress import change_progress, describe_change
+from dynakv.reports.text import format_duration
 from dynakv.v1 import ring_changes_pb2 as pb
 from dynakv.v1 import ring_pb2
 
@@ -211,7 +213,7 @@ def show_plan(endpoints: Sequence[str], *, json_output: bool) -> int:
 
 async def _fetch_plan(
     endpoints: Sequence[str],
-) -> tuple[tuple[MemberChange, ...], ring_plan.ChangePlan | None]:
+) -> tuple[tuple[MemberChange, ...], ChangePlan | None]:
     """Return the changes that wait for `ring apply`, and the data movement that they would cause.
 
     The prediction is None if no change is staged.
@@ -229,7 +231,7 @@ async def _fetch_plan(
         for reply in cluster.replies.values()
         if reply.status is not None and reply.status.HasField("store")
     }
-    return staged, ring_plan.add_estimates(ring_plan.build_plan(state, staged), sizes)
+    return staged, add_estimates(build_plan(state, staged), sizes)
 
 
 def apply(endpoints: Sequence[str], options: ApplyOptions, *, json_output: bool) -> int:
@@ -402,7 +404,7 @@ async def _wait_for_change(endpoints: Sequence[str], epoch: int, wait_ms: int) -
             terminal.print_stderr(last_message)
         await asyncio.sleep(POLL_INTERVAL_S)
     terminal.print_stderr(
-        f"dynakv-admin: the ring change did not finish within {formats.format_duration(wait_ms)};"
+        f"dynakv-admin: the ring change did not finish within {format_duration(wait_ms)};"
         " it continues in the background"
     )
     return 1

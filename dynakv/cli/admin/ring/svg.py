@@ -14,10 +14,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 from xml.sax.saxutils import escape
 
-from dynakv.cli.admin.ring.report import (
-    RingNode,
-    RingReport,
-)
+from dynakv.reports.ring import RingNode, RingReport
 
 RING_SIZE: Final = 460  # The side of the square around the ring. All lengths are in pixels.
 OUTER_RADIUS: Final = 200.0

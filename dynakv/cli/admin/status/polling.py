@@ -8,11 +8,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynakv.cli.admin.status.cluster import ClusterStatus, Health, build_status
 from dynakv.cli.admin.status.render import format_json, format_table
-from dynakv.cli.common import formats, terminal
+from dynakv.cli.common import terminal
 from dynakv.cli.common.fanout import BUSY_TIMEOUT_MS, query_cluster
 from dynakv.cli.common.tables import CLEAR, use_color
+from dynakv.reports.cluster import ClusterStatus, Health, build_status
+from dynakv.reports.text import format_duration
 
 POLL_INTERVAL_MS: Final = 250  # Used by --wait-for.
 
@@ -66,7 +67,7 @@ async def poll(
             assert options.wait_for is not None
             terminal.print_stderr(
                 f"dynakv-admin: the cluster was not {options.wait_for.value} within "
-                f"{formats.format_duration(options.timeout_ms)}"
+                f"{format_duration(options.timeout_ms)}"
             )
         if last:
             return status.exit_code

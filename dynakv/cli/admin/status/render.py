@@ -7,11 +7,11 @@ from typing import Final
 import msgspec
 
 from dynakv.cli.admin.ring.report import colorize_state
-from dynakv.cli.admin.status.cluster import ClusterStatus, Health
-from dynakv.cli.admin.status.nodes import NodeReport
 from dynakv.cli.admin.status.repairs import format_repair_table
-from dynakv.cli.common import formats
 from dynakv.cli.common.tables import GREEN, RED, YELLOW, align_columns, colorize
+from dynakv.reports.cluster import ClusterStatus, Health
+from dynakv.reports.nodes import NodeReport
+from dynakv.reports.text import format_duration, format_size
 
 _COLORS: Final = {
     Health.HEALTHY: GREEN,
@@ -65,11 +65,11 @@ def _table_row(node: NodeReport) -> list[str]:
         node.node,
         node.address or "?",
         "?" if node.latency_ms is None else f"{node.latency_ms:.1f} ms",
-        "?" if node.database_bytes is None else formats.format_size(node.database_bytes),
+        "?" if node.database_bytes is None else format_size(node.database_bytes),
         _format_clock(node),
         "?" if node.pending_client_keys is None else f"{node.pending_client_keys:,}",
         "-" if node.cache_hit_share is None else f"{100 * node.cache_hit_share:.1f} %",
-        "?" if node.uptime_ms is None else formats.format_duration(node.uptime_ms),
+        "?" if node.uptime_ms is None else format_duration(node.uptime_ms),
         "?" if node.starts is None else f"{node.starts:,}",
         node.version or "?",
     ]

@@ -5,10 +5,11 @@ import json
 import pytest
 
 from dynakv.cli.admin.ring import plan
-from dynakv.cli.admin.ring.plan import ChangeOptions, build_plan, parse_changes
-from dynakv.cli.common import formats
+from dynakv.cli.admin.ring.plan import ChangeOptions, parse_changes
 from dynakv.core.topology.layout import Join, Leave, Member, NodeId, Replace, SetWeight, SetZone
 from dynakv.errors import UsageError
+from dynakv.reports.plan import add_estimates, build_plan
+from dynakv.reports.text import format_duration
 from tests.cli.admin.ring.test_report import FIVE, member, state_of
 
 STATE = state_of([member(1, "a"), member(2, "b"), member(3, "c"), member(4, "a", weight=2)])
@@ -71,9 +72,9 @@ def test_a_join_shows_what_moves_for_every_keyspace_and_node() -> None:
 def test_the_summary_says_that_the_duration_is_for_idle_nodes() -> None:
     state = state_of(FIVE)
     joining = build_plan(state, parse_changes(ChangeOptions(join=["n6"]), state))
-    change_plan = plan.add_estimates(joining, {f"n{i}": 1 << 30 for i in range(1, 6)})
+    change_plan = add_estimates(joining, {f"n{i}": 1 << 30 for i in range(1, 6)})
     assert change_plan.duration_ms is not None
-    duration = formats.format_duration(change_plan.duration_ms)
+    duration = format_duration(change_plan.duration_ms)
     end = f", which takes {duration} on idle nodes and several times as long under load"
     assert change_plan.summary.endswith(end)
 

@@ -5,9 +5,10 @@ from collections.abc import Sequence
 
 import pytest
 
-from dynakv.cli.admin.ring.report import build_report, format_json, format_table
+from dynakv.cli.admin.ring.report import format_json, format_table
 from dynakv.core.topology.layout import KeyspaceSettings, Layout, Member, NodeId, first_layout
 from dynakv.errors import UsageError
+from dynakv.reports.ring import build_report
 from dynakv.v1 import ring_pb2
 
 

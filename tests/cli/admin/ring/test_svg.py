@@ -6,8 +6,8 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from dynakv.cli.admin.ring.report import build_report
 from dynakv.cli.admin.ring.svg import OUTER_RADIUS, format_svg
+from dynakv.reports.ring import build_report
 from tests.cli.admin.ring.test_report import FIVE, member, state_of
 
 SVG = "{http://www.w3.org/2000/svg}"

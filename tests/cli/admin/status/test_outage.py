@@ -12,14 +12,7 @@ import pytest
 
 from dynakv.api.grpc.ring_state import RingState
 from dynakv.cli.admin.commands.main import app
-from dynakv.cli.admin.status import outage
-from dynakv.cli.admin.status.outage import (
-    OutageImpact,
-    compute_impacts,
-    describe_impacts,
-    format_percent,
-    parse_down_nodes,
-)
+from dynakv.cli.admin.status.outage import parse_down_nodes
 from dynakv.cli.common import terminal
 from dynakv.core.topology import transition
 from dynakv.core.topology.layout import (
@@ -36,6 +29,7 @@ from dynakv.core.topology.planner import RingPlan, plan_ring_change
 from dynakv.errors import UsageError
 from dynakv.node.coordinator.consistency import Consistency
 from dynakv.node.state.placement import Placement
+from dynakv.reports.outage import OutageImpact, compute_impacts, describe_impacts, format_percent
 from dynakv.v1 import ring_pb2
 from tests.support.admin_nodes import cluster, state
 from tests.support.rpc import FakeNodeHandle
@@ -219,7 +213,7 @@ def test_down_nodes_are_deduplicated_and_must_be_members() -> None:
 
 
 def test_a_loss_of_either_quorum_counts() -> None:
-    assert not outage.compute_impacts(state(3), {"n1"})[0].loses_a_quorum
+    assert not compute_impacts(state(3), {"n1"})[0].loses_a_quorum
     assert make_impact(no_read_quorum=1).loses_a_quorum
     assert make_impact(no_write_quorum=1).loses_a_quorum
 

@@ -9,10 +9,10 @@ import pytest
 from dynakv.cli.admin.commands.main import app
 from dynakv.cli.admin.commands.options import add_default_interval, parse_watch_interval_ms
 from dynakv.cli.admin.status import polling
-from dynakv.cli.admin.status.cluster import ClusterStatus, Health
 from dynakv.cli.admin.status.polling import StatusOptions, poll
 from dynakv.cli.common import terminal
 from dynakv.errors import UsageError
+from dynakv.reports.cluster import ClusterStatus, Health
 from tests.support.admin_nodes import cluster
 
 

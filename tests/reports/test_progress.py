@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from dynakv.cli.admin.ring.progress import change_progress
+from dynakv.reports.progress import change_progress
 from dynakv.v1 import ring_pb2
 from tests.support.admin_nodes import state
 

@@ -7,7 +7,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynakv.cli.common import formats
 from dynakv.core.topology.layout import (
     Join,
     Leave,
@@ -18,6 +17,7 @@ from dynakv.core.topology.layout import (
     SetZone,
     majority,
 )
+from dynakv.reports.text import format_duration
 from dynakv.v1 import ring_pb2
 
 _RATE_WINDOW_MS_MIN: Final = 1_000  # A rate that is measured over a shorter time is meaningless.
@@ -104,7 +104,7 @@ def _summarize(progress: ChangeProgress) -> str:
     ):
         parts.append(
             f"{progress.groups_per_second:g} per second, about "
-            f"{formats.format_duration(progress.remaining_ms)} left"
+            f"{format_duration(progress.remaining_ms)} left"
         )
     if progress.groups_moved == progress.groups and progress.leaving:
         parts.append(f"still handing off data: {', '.join(progress.leaving)}")

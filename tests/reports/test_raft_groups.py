@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from dynakv.cli.admin.status.cluster import ClusterStatus, Health, build_status
+from dynakv.reports.cluster import ClusterStatus, Health, build_status
 from dynakv.v1 import raft_pb2, ring_pb2
 from tests.support.admin_nodes import cluster_replies, healthy
 

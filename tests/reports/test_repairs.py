@@ -2,10 +2,10 @@
 
 import json
 
-from dynakv.cli.admin.status.cluster import ClusterStatus, build_status
 from dynakv.cli.admin.status.render import format_json, format_table
-from dynakv.cli.admin.status.repairs import RepairStatus
-from dynakv.cli.common.fanout import NodeReply
+from dynakv.reports.cluster import ClusterStatus, build_status
+from dynakv.reports.repairs import RepairStatus
+from dynakv.reports.replies import NodeReply
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import ring_pb2
 from tests.support.admin_nodes import cluster_replies, state, status

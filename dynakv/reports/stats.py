@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynakv.cli.common.formats import format_duration, format_size
+from dynakv.reports.text import format_duration, format_size
 from dynakv.v1 import ring_pb2
 
 STATS_HEADINGS: Final = ("EPOCH", "REQ/S", "DATA", "FREE", "AGE")

@@ -11,11 +11,11 @@ from statistics import median, mode
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.cli.admin.ring.report import GOSSIP_STATES
-from dynakv.cli.admin.ring.stats import MemberStats, describe_stats, newest_stats
-from dynakv.cli.admin.status.outage import format_percent
-from dynakv.cli.common import formats
-from dynakv.cli.common.fanout import ClusterReplies, NodeReply
+from dynakv.reports.outage import format_percent
+from dynakv.reports.replies import ClusterReplies, NodeReply
+from dynakv.reports.ring import GOSSIP_STATES
+from dynakv.reports.stats import MemberStats, describe_stats, newest_stats
+from dynakv.reports.text import format_duration, format_size
 from dynakv.v1 import ring_pb2
 from dynakv.v1.node_status_pb2 import ConnectionStatus, GetNodeStatusResponse, MemoryStatus
 
@@ -43,7 +43,7 @@ class NodeReport(Struct, frozen=True):
     """The status of one node. A field is None if its value is unknown."""
 
     node: str
-    state: str  # "up" if the node responded to this command, else "down".
+    state: str  # "up" if the node responded, else "down".
     address: str  # The client address. Empty if no node has learned it yet.
     zone: str
     error: str  # The reason why a response is missing.
@@ -101,8 +101,8 @@ class NodeReport(Struct, frozen=True):
                 " (anti-entropy repair will deliver these writes)"
             )
         if self.downtime_ms is not None and self.downtime_ms_max:
-            downtime = formats.format_duration(self.downtime_ms)
-            downtime_max = formats.format_duration(self.downtime_ms_max)
+            downtime = format_duration(self.downtime_ms)
+            downtime_max = format_duration(self.downtime_ms_max)
             notes.append(
                 f"has been down for {downtime}; after {downtime_max} it must rebuild its data"
             )
@@ -269,8 +269,8 @@ def _has_full_disk(reply: NodeReply) -> bool:
 
 def _describe_hints(hints: PendingHints) -> str:
     count = f"{hints.rows:,} {'hint' if hints.rows == 1 else 'hints'}"
-    age = f", up to {formats.format_duration(hints.age_ms)} old" if hints.age_ms is not None else ""
-    return f"stores {count} for {hints.node} ({formats.format_size(hints.bytes)}{age})"
+    age = f", up to {format_duration(hints.age_ms)} old" if hints.age_ms is not None else ""
+    return f"stores {count} for {hints.node} ({format_size(hints.bytes)}{age})"
 
 
 def _gossip_states(name: str, replies: dict[str, NodeReply]) -> dict[str, str]:

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from dynakv.cli.admin.status.cluster import ClusterStatus, Health, build_status
 from dynakv.cli.admin.status.render import format_json, format_table
-from dynakv.cli.common.fanout import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply
 from dynakv.node.state.problems import ProblemKind
+from dynakv.reports.cluster import ClusterStatus, Health, build_status
+from dynakv.reports.replies import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import ring_pb2
 from tests.support.admin_nodes import cluster_replies, healthy, state, status

@@ -1,6 +1,6 @@
-"""The overall health of the cluster, as `dynakv-admin status` reports it.
+"""The overall health of the cluster, as `dynakv-admin status` and the HTTP API report it.
 
-The command derives the health itself, from the replica placement and from the nodes that responded.
+The health is derived from the replica placement and from the nodes that responded.
 A node that did not respond counts as down even if the other nodes consider it up, because its
 replicas cannot be relied on.
 """
@@ -12,12 +12,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynakv.cli.admin.ring.progress import ChangeProgress, change_progress
-from dynakv.cli.admin.status import outage
-from dynakv.cli.admin.status.nodes import NodeReport, build_node_reports
-from dynakv.cli.admin.status.raft_groups import describe_leaderless_groups
-from dynakv.cli.admin.status.repairs import RepairStatus, build_repair_statuses
-from dynakv.cli.common.fanout import NOT_A_CLIENT_PORT, ClusterReplies
+from dynakv.reports.nodes import NodeReport, build_node_reports
+from dynakv.reports.outage import OutageImpact, compute_impacts, describe_impacts
+from dynakv.reports.progress import ChangeProgress, change_progress
+from dynakv.reports.raft_groups import describe_leaderless_groups
+from dynakv.reports.repairs import RepairStatus, build_repair_statuses
+from dynakv.reports.replies import NOT_A_CLIENT_PORT, ClusterReplies
 from dynakv.v1 import ring_pb2
 
 PROBLEMS_MAX: Final = 3  # In the summary line. All problems are listed below the tables.
@@ -49,7 +49,7 @@ class ClusterStatus(Struct, frozen=True):
     cluster_id: str
     epoch: int
     nodes: list[NodeReport]
-    keyspaces: list[outage.OutageImpact]
+    keyspaces: list[OutageImpact]
     problems: list[str]
     repairs: list[RepairStatus] = []  # One for each leaderless keyspace.
     change: ChangeProgress | None = None  # The running ring change, if any.
@@ -72,8 +72,8 @@ def build_status(cluster: ClusterReplies) -> ClusterStatus:
     read_only = frozenset(node.node for node in nodes if not _stores_writes(node))
     recovering = frozenset(node.node for node in nodes if node.recovering_groups)
     fully_recovering = frozenset(node.node for node in nodes if _is_fully_recovering(node, layout))
-    impacts = outage.compute_impacts(layout, down, read_only, fully_recovering)
-    worst_case = outage.compute_impacts(layout, down, read_only, recovering)
+    impacts = compute_impacts(layout, down, read_only, fully_recovering)
+    worst_case = compute_impacts(layout, down, read_only, recovering)
     leaderless = describe_leaderless_groups(cluster, layout)
     problems = [*leaderless]
     problems += [f"{node.node} {problem}" for node in nodes for problem in node.problems]
@@ -133,8 +133,8 @@ def _is_fully_recovering(node: NodeReport, layout: ring_pb2.GetRingStateResponse
 
 
 def _describe_quorums(
-    impacts: list[outage.OutageImpact],
-    worst_case: list[outage.OutageImpact],
+    impacts: list[OutageImpact],
+    worst_case: list[OutageImpact],
     partly_recovering: Set[str],
 ) -> str:
     """Describe which keys lack a quorum, for the summary line.
@@ -145,13 +145,13 @@ def _describe_quorums(
     they serve none.
     """
     if any(impact.loses_a_quorum for impact in impacts):
-        return outage.describe_impacts(impacts)
+        return describe_impacts(impacts)
     if any(impact.loses_a_quorum for impact in worst_case):
         return (
             "read quorums may be missing during the recovery of "
             f"{', '.join(sorted(partly_recovering))}"
         )
-    return outage.describe_impacts(worst_case)
+    return describe_impacts(worst_case)
 
 
 def _describe_clock_outage(nodes: Sequence[NodeReport]) -> str:

@@ -1,14 +1,14 @@
 """The problems of Raft groups that `dynakv-admin status` reports.
 
 The cluster's metadata lists the Raft groups, and the members of each group report its leader. A
-group counts as having a leader even if this command cannot reach the leader, because clients
+group counts as having a leader even if the caller cannot reach the leader, because clients
 elsewhere may still reach it. A group without a leader serves no requests, no matter how many of its
 replicas are up.
 """
 
 from collections.abc import Iterator
 
-from dynakv.cli.common.fanout import ClusterReplies
+from dynakv.reports.replies import ClusterReplies
 from dynakv.v1 import raft_pb2, ring_pb2
 
 
