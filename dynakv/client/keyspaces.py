@@ -95,25 +95,27 @@ class KeyspaceList(Struct, frozen=True):
     keyspaces: tuple[KeyspaceInfo, ...]
 
 
+def decode_keyspace(keyspace: ring_pb2.Keyspace) -> KeyspaceInfo:
+    """Convert the protobuf form of a keyspace to the public result type."""
+    return KeyspaceInfo(
+        name=keyspace.name,
+        keyspace_id=keyspace.keyspace_id,
+        mode=codec.enum_name(ring_pb2.Mode, keyspace.mode),
+        replicas=keyspace.replicas_wanted,
+        groups=keyspace.group_count,
+        hash_tags=keyspace.hash_tags,
+        default_level=codec.enum_name(ring_pb2.ConsistencyLevel, keyspace.default_level),
+        default_ttl_ms=keyspace.default_ttl_ms,
+        redis_db=keyspace.redis_db if keyspace.HasField("redis_db") else None,
+        n=keyspace.n,
+        read_quorum=keyspace.read_quorum,
+        write_quorum=keyspace.write_quorum,
+    )
+
+
 def decode_keyspace_list(response: pb.ListKeyspacesResponse) -> KeyspaceList:
     """Convert a ListKeyspaces response to the public result type."""
-    keyspaces = tuple(
-        KeyspaceInfo(
-            name=k.name,
-            keyspace_id=k.keyspace_id,
-            mode=codec.enum_name(ring_pb2.Mode, k.mode),
-            replicas=k.replicas_wanted,
-            groups=k.group_count,
-            hash_tags=k.hash_tags,
-            default_level=codec.enum_name(ring_pb2.ConsistencyLevel, k.default_level),
-            default_ttl_ms=k.default_ttl_ms,
-            redis_db=k.redis_db if k.HasField("redis_db") else None,
-            n=k.n,
-            read_quorum=k.read_quorum,
-            write_quorum=k.write_quorum,
-        )
-        for k in response.keyspaces
-    )
+    keyspaces = tuple(map(decode_keyspace, response.keyspaces))
     behind = tuple(response.behind)
     return KeyspaceList(
         response.answered_by, response.epoch, response.newest_epoch, behind, keyspaces

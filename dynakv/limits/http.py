@@ -41,3 +41,6 @@ PREFLIGHT_CACHE_S: Final = 600
 
 # An error message quotes at most this much of a header value.
 QUOTED_BYTES_MAX: Final = 100
+
+# The body of an administrative request. It has room for a change to every member of the cluster.
+ADMIN_BODY_BYTES_MAX: Final = 128 << 10

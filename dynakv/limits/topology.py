@@ -72,3 +72,7 @@ JOIN_REQUEST_TTL_MS: Final = 5_000
 
 # A joining node repeats its join request at this interval.
 JOIN_REQUEST_INTERVAL_MS: Final = 1_000
+
+# The timeout of a change of the keyspaces or members, unless the caller sets one. It is long
+# because several nodes must write to disk.
+CHANGE_TIMEOUT_MS: Final = 10_000

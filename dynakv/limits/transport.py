@@ -78,3 +78,10 @@ KEEPALIVE_TIMEOUT_MS: Final = 2_000
 # The connection to a removed member stays open this long, so that the member can learn of its
 # removal.
 REMOVED_PEER_GRACE_MS: Final = 5_000
+
+# Administrative calls from one node to the peer port of a member (`transport/admin_client.py`).
+ADMIN_TIMEOUT_MS: Final = 5_000
+ADMIN_DOWN_TIMEOUT_MS: Final = 500  # A read waits only this long for a member that is down.
+ADMIN_CALLS_MAX: Final = 64  # Unfinished calls to one member.
+ADMIN_RECONNECT_MS: Final = 250
+ADMIN_IDLE_MS: Final = 30_000  # The connection closes after this long without a call.

@@ -7,8 +7,8 @@ Start with `cluster.py`, which derives the cluster's health from `replies.py`. I
 (problems of single nodes), `outage.py` (lost quorums), `raft_groups.py` (Raft leaders) and
 `repairs.py` (anti-entropy repair and tombstone GC). `ring.py`, `progress.py` and `stats.py`
 describe the ring, and `plan.py` predicts a change to it. `key.py` compares the replicas of a key,
-`raft.py` combines the state of the Raft groups, and `tasks.py` lists background tasks. `text.py`
-formats the values in their messages.
+`raft.py` combines the state of the Raft groups, and `keyspaces.py`, `tasks.py` and
+`snapshots.py` are listings. `text.py` formats the values in the reports.
 
 This package may import `dynakv.codec`, `dynakv.client` and the layers below them.
 """

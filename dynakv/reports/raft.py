@@ -40,3 +40,54 @@ def build_reports(responses: RaftResponses) -> list[GroupReport]:
         leader, leader_state = leaders.get(group_id, ("", None))
         reports.append(GroupReport(*group_id, leader, leader_state, stopped[group_id]))
     return reports
+
+
+class FollowerReport(Struct, frozen=True):
+    """A leader's view of another member. `lag` is the number of log entries that it lacks."""
+
+    node: str
+    match: int
+    lag: int
+    state: str
+    learner: bool
+
+
+class RaftGroupReport(Struct, frozen=True, omit_defaults=True):
+    """One Raft group. The fields after `stopped` are omitted unless its leader has responded."""
+
+    keyspace: str
+    group: int
+    leader: str | None
+    stopped: dict[str, str]
+    term: int | None = None
+    commit: int | None = None
+    applied: int | None = None
+    last: int | None = None
+    log_entries: int | None = None
+    log_bytes: int | None = None
+    active: bool | None = None
+    followers: list[FollowerReport] | None = None
+
+
+def summarize_group(report: GroupReport) -> RaftGroupReport:
+    """Return the JSON form of a group's report."""
+    state = report.leader_state
+    if state is None:
+        return RaftGroupReport(report.keyspace, report.group, None, report.stopped)
+    return RaftGroupReport(
+        report.keyspace,
+        report.group,
+        report.leader,
+        report.stopped,
+        term=state.term,
+        commit=state.commit,
+        applied=state.applied,
+        last=state.last,
+        log_entries=state.entries,
+        log_bytes=state.log_bytes,
+        active=state.active,
+        followers=[
+            FollowerReport(f.node_id, f.match, state.last - f.match, f.state, f.learner)
+            for f in state.followers
+        ],
+    )

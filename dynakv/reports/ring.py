@@ -69,6 +69,8 @@ class Group(Struct, frozen=True):
     group: int
     start: str  # The first token of the group's range, as 16 hex digits.
     replicas: list[str]
+    moving: bool = False  # Its replicas are changing right now.
+    destination: list[str] | None = None  # Its final replicas, if a ring change has yet to move it.
 
 
 class Vnode(Struct, frozen=True):
@@ -131,7 +133,7 @@ def build_report(
         nodes=nodes,
         balance=_compute_balance(nodes),
         mode=enum_name(ring_pb2.Mode, keyspace_state.mode),
-        groups=_list_groups(placement) if groups else None,
+        groups=_list_groups(keyspace_state, names) if groups else None,
         vnodes=_list_vnodes(state.members) if vnodes else None,
         change=change_progress(state),
         staged=[describe_change(change) for change in decode_member_changes(state.staged)],
@@ -178,9 +180,19 @@ def _compute_balance(nodes: Sequence[RingNode]) -> Balance:
     )
 
 
-def _list_groups(placement: Sequence[list[str]]) -> list[Group]:
-    arc = (1 << 64) // len(placement)
-    return [Group(i, f"{i * arc:016x}", replicas) for i, replicas in enumerate(placement)]
+def _list_groups(keyspace: ring_pb2.Keyspace, names: Sequence[str]) -> list[Group]:
+    arc, moving = (1 << 64) // len(keyspace.groups), set(keyspace.groups_in_transition)
+    groups = []
+    for i, (current, final) in enumerate(
+        zip(keyspace.groups, keyspace.destinations or keyspace.groups, strict=True)
+    ):
+        replicas = [names[index] for index in current.replicas]
+        destination = [names[index] for index in final.replicas]
+        changes = set(replicas) != set(destination)
+        groups.append(
+            Group(i, f"{i * arc:016x}", replicas, i in moving, destination if changes else None)
+        )
+    return groups
 
 
 def _list_vnodes(members: Sequence[ring_pb2.Member]) -> list[Vnode]:

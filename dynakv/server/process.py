@@ -245,7 +245,14 @@ async def _serve_with(
         watcher.start(peers)
         join_requests = JoinRequests(driver)
         peer_listener = await _open_listener(
-            server.serve_peers(driver, config.peer_address, join_requests, resources)
+            server.serve_peers(
+                driver,
+                config.peer_address,
+                join_requests,
+                resources,
+                admin=admin,
+                snapshots=snapshots,
+            )
         )
         cleanup.push_async_callback(peer_listener.stop)
         cleanup.push_async_callback(driver.flush)
@@ -267,13 +274,19 @@ async def _serve_with(
         systemd.notify_ready()
         await _wait_for_stop(stop, driver)
         await _exit_if_halted(driver, store, node, stop)
-        log.info("draining", node_id=config.node_id, unanswered_keys=driver.unanswered())
-        systemd.notify_stopping()
-        await client_listener.set_serving(serving=False)
-        # For a short time, clients get an error that makes them fail over. Closing the listener
-        # right away would leave them with an unknown outcome.
-        driver.drain()
-        await asyncio.sleep(limits.server.SHUTDOWN_REJECT_MS / 1000)
+        await _start_draining(config, driver, client_listener)
+
+
+async def _start_draining(
+    config: ServerConfig, driver: Driver, client_listener: server.Server
+) -> None:
+    log.info("draining", node_id=config.node_id, unanswered_keys=driver.unanswered())
+    systemd.notify_stopping()
+    await client_listener.set_serving(serving=False)
+    # For a short time, clients get an error that makes them fail over. Closing the listener
+    # right away would leave them with an unknown outcome.
+    driver.drain()
+    await asyncio.sleep(limits.server.SHUTDOWN_REJECT_MS / 1000)
 
 
 async def _wait_for_stop(stop: asyncio.Event, driver: Driver) -> None:
@@ -323,9 +336,14 @@ async def _open_optional_listeners(
         from dynakv.api.http import server as http_server
         from dynakv.api.http.listener.origins import OriginPolicy
         from dynakv.api.http.services import Services
+        from dynakv.transport.admin_client import AdminClient
 
         cleanup.callback(start_task(measure_loop_lag(admin.loop_lag)).cancel)
-        services = Services(driver, admin, snapshots)
+        # This node dials its own listening address, because the advertised one may be behind NAT.
+        own = {str(config.node_id): config.peer_address}
+        admin_client = AdminClient(lambda: peer_addresses(config, driver.layout()) | own)
+        cleanup.push_async_callback(admin_client.close)
+        services = Services(driver, admin, snapshots, admin_client)
         policy = OriginPolicy(config.http_hosts, config.http.allowed_origins)
         http_listener = await _open_listener(
             http_server.serve(services, config.listen.http, resources, policy)

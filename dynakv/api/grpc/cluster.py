@@ -20,12 +20,10 @@ from dynakv.codec.layout import (
 from dynakv.core.topology.keyspace_changes import KeyspaceChange
 from dynakv.errors import Failure
 from dynakv.interfaces import ClientHandler, NodeAdmin
+from dynakv.limits.topology import CHANGE_TIMEOUT_MS
 from dynakv.v1 import cluster_pb2, keyspaces_pb2, ring_changes_pb2
 
 SERVICE: Final = cluster_pb2.DESCRIPTOR.services_by_name["Cluster"]
-
-# The timeout of a call without a deadline. It is long because several nodes must write to disk.
-CHANGE_TIMEOUT_MS = 10_000
 
 
 _Response = TypeVar(

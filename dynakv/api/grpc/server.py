@@ -130,6 +130,10 @@ class Server:
         await self._server.stop(grace_s or None)
 
 
+def _wall_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
 async def serve_clients(
     node: NodeHandle,
     admin: NodeAdmin,
@@ -137,7 +141,7 @@ async def serve_clients(
     *,
     engine: Engine = "nghttp2",
     resources: ListenerResources | None = None,
-    wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+    wall_ms: Callable[[], int] = _wall_ms,
     snapshots: SnapshotManager | None = None,
     join_requests: JoinRequests | None = None,
 ) -> Server:
@@ -182,14 +186,20 @@ async def serve_peers(
     address: str,
     join_requests: JoinRequests | None = None,
     resources: ListenerResources | None = None,
+    *,
+    admin: NodeAdmin | None = None,
+    snapshots: SnapshotManager | None = None,
 ) -> Server:
-    """Start the server for peers, which serves NodeInternal and reflection.
+    """Start the server for peers, which serves NodeInternal, Maintenance and reflection.
 
     Args:
         node: The node that handles the requests.
         address: The host:port to listen on. Port 0 selects a free port.
         join_requests: The registry in which AddNode records join requests.
         resources: The node's connection limits and memory budgets. Default: limits of its own.
+        admin: The node's status and maintenance operations, which other members call for their
+            HTTP API. If None, Maintenance is not served.
+        snapshots: The node's snapshots. If None, the snapshot methods are not served.
 
     Raises:
         UsageError: The address cannot be bound.
@@ -198,6 +208,9 @@ async def serve_peers(
     service = node_internal.SERVICE.full_name
     _add_service(server, service, node_internal.NodeInternal(node, join_requests).handlers())
     server.add_method(service, "Exchange", StreamRequestMethod(partial(ExchangeStream, node)))
+    if admin is not None:
+        methods = maintenance.handlers(node, admin, _wall_ms, snapshots)
+        _add_service(server, maintenance.SERVICE.full_name, methods)
     _add_reflection(server, service)
     port = await server.start(address, Purpose.PEERS, resources or ListenerResources())
     return Server(server, port)

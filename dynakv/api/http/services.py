@@ -1,8 +1,9 @@
 """The parts of a running node that the HTTP routes use."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from dynakv.interfaces import NodeAdmin, NodeHandle, SnapshotManager
+from dynakv.transport.admin_client import AdminClient
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,3 +13,5 @@ class Services:
     node: NodeHandle
     admin: NodeAdmin
     snapshots: SnapshotManager
+    # Calls the members of the cluster. The default has no addresses, so its calls fail.
+    admin_client: AdminClient = field(default_factory=lambda: AdminClient(dict))

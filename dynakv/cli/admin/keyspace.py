@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any, Final
 
+import msgspec
+
 from dynakv import limits
 from dynakv.cli.common import formats, terminal
 from dynakv.cli.common.connection import AdminConnection
@@ -14,6 +16,7 @@ from dynakv.client import settings
 from dynakv.client.keyspaces import KeyspaceInfo, KeyspaceList, decode_keyspace_list
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import UnknownOutcomeError, UsageError
+from dynakv.reports.keyspaces import build_keyspace_report
 from dynakv.v1 import keyspaces_pb2
 
 EXIT_UNKNOWN: Final = 3
@@ -196,18 +199,5 @@ def _format_ttl(keyspace: KeyspaceInfo) -> str:
     return f"{keyspace.default_ttl_ms} ms" if keyspace.default_ttl_ms else "-"
 
 
-def _json_fields(keyspace: KeyspaceInfo) -> dict[str, Any]:
-    return {
-        "name": keyspace.name,
-        "keyspace_id": f"{keyspace.keyspace_id:016x}",
-        "mode": keyspace.mode,
-        "replicas": keyspace.replicas,
-        "groups": keyspace.groups,
-        "hash_tags": keyspace.hash_tags,
-        "default_level": None if _is_raft(keyspace) else keyspace.default_level,
-        "default_ttl_ms": keyspace.default_ttl_ms,
-        "redis_db": keyspace.redis_db,
-        "n": keyspace.n,
-        "read_quorum": keyspace.read_quorum,
-        "write_quorum": keyspace.write_quorum,
-    }
+def _json_fields(keyspace: KeyspaceInfo) -> Any:
+    return msgspec.to_builtins(build_keyspace_report(keyspace))

@@ -5,15 +5,16 @@ import contextlib
 import json
 import time
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
+import msgspec
 from msgspec import Struct
 
 from dynakv.cli.common import fanout, terminal
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.tables import align_columns
 from dynakv.errors import RefusedError, UnreachableError
-from dynakv.reports.raft import GroupReport, RaftResponses, build_reports
+from dynakv.reports.raft import GroupReport, RaftResponses, build_reports, summarize_group
 from dynakv.reports.text import format_size
 from dynakv.v1 import raft_pb2 as pb
 
@@ -68,7 +69,8 @@ def format_table(reports: list[GroupReport], responses: RaftResponses) -> str:
 def format_json(reports: list[GroupReport], responses: RaftResponses) -> str:
     """Format the Raft groups and the nodes that did not respond as one line of JSON."""
     errors = {node: response for node, response in responses.items() if isinstance(response, str)}
-    return json.dumps({"groups": [_json_fields(report) for report in reports], "errors": errors})
+    groups = msgspec.to_builtins(list(map(summarize_group, reports)))
+    return json.dumps({"groups": groups, "errors": errors})
 
 
 def _summarize(reports: list[GroupReport]) -> str:
@@ -115,37 +117,6 @@ def _follower_notes(follower: pb.RaftFollower) -> str:
     if follower.state != "replicate":
         notes.append(follower.state)
     return f" ({', '.join(notes)})" if notes else ""
-
-
-def _json_fields(report: GroupReport) -> dict[str, Any]:
-    state = report.leader_state
-    data: dict[str, Any] = {
-        "keyspace": report.keyspace,
-        "group": report.group,
-        "leader": report.leader or None,
-        "stopped": report.stopped,
-    }
-    if state is None:
-        return data
-    return data | {
-        "term": state.term,
-        "commit": state.commit,
-        "applied": state.applied,
-        "last": state.last,
-        "log_entries": state.entries,
-        "log_bytes": state.log_bytes,
-        "active": state.active,
-        "followers": [
-            {
-                "node": follower.node_id,
-                "match": follower.match,
-                "lag": state.last - follower.match,
-                "state": follower.state,
-                "learner": follower.learner,
-            }
-            for follower in state.followers
-        ],
-    }
 
 
 # --- Leadership --------------------------------------------------------------------------------

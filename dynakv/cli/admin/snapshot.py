@@ -8,11 +8,12 @@ for the first node that responds.
 """
 
 import asyncio
-from typing import Any, Final
+from typing import Final
 
 from dynakv.cli.common import fanout, terminal
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.tables import align_columns, nodes_as_json
+from dynakv.reports.snapshots import SNAPSHOT_STATES, build_node_snapshots
 from dynakv.reports.text import format_duration, format_size
 from dynakv.v1 import snapshots_pb2 as pb
 
@@ -21,11 +22,6 @@ POLL_INTERVAL_MS: Final = 250
 POLLS_PER_PROGRESS_LINE: Final = 8
 EXIT_FAILED: Final = 1
 ALL_NODES: Final = "all"
-_STATES: Final = {
-    pb.SNAPSHOT_STATE_RUNNING: "running",
-    pb.SNAPSHOT_STATE_COMPLETE: "complete",
-    pb.SNAPSHOT_STATE_FAILED: "failed",
-}
 
 # The response or an error message, by node ID.
 SnapshotResponses = dict[str, pb.ListSnapshotsResponse | str]
@@ -100,26 +96,7 @@ def format_table(responses: SnapshotResponses) -> str:
 
 def format_json(responses: SnapshotResponses) -> str:
     """Format the snapshots of all nodes as one line of JSON."""
-    return nodes_as_json(responses, _json_fields)
-
-
-def _json_fields(response: pb.ListSnapshotsResponse) -> dict[str, Any]:
-    snapshots = [
-        {
-            "name": snapshot.name,
-            "path": snapshot.path,
-            "state": _STATES.get(snapshot.state, "unknown"),
-            "bytes": snapshot.bytes_done,
-            "bytes_estimated": snapshot.bytes_estimated,
-            "started_ms": snapshot.started_ms,
-            "age_ms": max(0, response.wall_ms - snapshot.started_ms),
-            "duration_ms": snapshot.duration_ms or None,
-            "commit_sequence": snapshot.commit_sequence or None,
-            "error": snapshot.error,
-        }
-        for snapshot in response.snapshots
-    ]
-    return {"snapshots": snapshots}
+    return nodes_as_json(responses, build_node_snapshots)
 
 
 async def _select_nodes(endpoints: list[str], nodes: str) -> dict[str, str]:
@@ -193,7 +170,7 @@ def _table_row(node: str, snapshot: pb.Snapshot, now_ms: int) -> tuple[str, ...]
     return (
         node,
         snapshot.name,
-        _STATES.get(snapshot.state, "unknown"),
+        SNAPSHOT_STATES.get(snapshot.state, "unknown"),
         f"{size} of {format_size(snapshot.bytes_estimated)}" if running else size,
         format_duration(max(1, now_ms - snapshot.started_ms)),
         f"{snapshot.commit_sequence:,}" if complete else "",

@@ -1,11 +1,11 @@
 """`dynakv-admin tasks`: show the running and recently finished background tasks of all nodes."""
 
-from typing import Any, Final
+from typing import Final
 
 from dynakv.cli.common import fanout
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.tables import CLEAR, align_columns, nodes_as_json, run_repeatedly
-from dynakv.reports.tasks import _STATES, TaskResponses
+from dynakv.reports.tasks import TASK_STATES, TaskResponses, build_node_tasks
 from dynakv.reports.text import format_duration, format_size
 from dynakv.v1 import tasks_pb2 as pb
 
@@ -48,27 +48,7 @@ def format_table(responses: TaskResponses) -> str:
 
 def format_json(responses: TaskResponses) -> str:
     """Format the tasks of all nodes as one line of JSON."""
-    return nodes_as_json(responses, _json_fields)
-
-
-def _json_fields(response: pb.ListTasksResponse) -> dict[str, Any]:
-    tasks = [
-        {
-            "id": task.task_id,
-            "kind": task.kind,
-            "subject": task.subject,
-            "state": _STATES.get(task.state, "unknown"),
-            "done": task.done,
-            "total": task.total,
-            "bytes": task.bytes,
-            "age_ms": task.age_ms,
-            "duration_ms": task.duration_ms or None,
-            "remaining_ms": task.remaining_ms or None,
-            "error": task.reason,
-        }
-        for task in response.tasks
-    ]
-    return {"repair_paused": response.repair_paused, "tasks": tasks}
+    return nodes_as_json(responses, build_node_tasks)
 
 
 async def show(endpoints: list[str], interval_ms: int, *, json_output: bool, clear: bool) -> int:
@@ -98,7 +78,7 @@ def _table_row(node: str, task: pb.Task) -> tuple[str, ...]:
         str(task.task_id),
         task.kind,
         task.subject,
-        _STATES.get(task.state, "unknown"),
+        TASK_STATES.get(task.state, "unknown"),
         f"{task.done}/{task.total}",
         format_size(task.bytes),
         format_duration(max(1, elapsed_ms)),

@@ -5,7 +5,9 @@ import json
 import os
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
+
+import msgspec
 
 from dynakv.cli.common import terminal
 from dynakv.errors import DynaKVError, UsageError
@@ -51,19 +53,17 @@ def use_color() -> bool:
     return sys.stdout.isatty() and not os.environ.get("NO_COLOR")
 
 
-def nodes_as_json(results: Mapping[str, T | str], to_fields: Callable[[T], dict[str, Any]]) -> str:
+def nodes_as_json(
+    results: Mapping[str, T | str], build_report: Callable[[T], msgspec.Struct]
+) -> str:
     """Format one result per node as JSON. A result that is a string is that node's error."""
-    return json.dumps(
-        {
-            "nodes": [
-                {
-                    "node": node,
-                    **({"error": result} if isinstance(result, str) else to_fields(result)),
-                }
-                for node, result in results.items()
-            ]
-        }
-    )
+    nodes = [
+        {"node": node, "error": result}
+        if isinstance(result, str)
+        else msgspec.to_builtins(build_report(result)) | {"node": node}
+        for node, result in results.items()
+    ]
+    return json.dumps({"nodes": nodes})
 
 
 async def run_repeatedly(show: Callable[[], Awaitable[int]], interval_ms: int) -> int:

@@ -5,12 +5,13 @@ from typing import Any
 
 from dynakv import limits
 from dynakv.api.common.submit import QUEUE_FULL
-from dynakv.api.grpc.cluster import CHANGE_TIMEOUT_MS, Cluster
+from dynakv.api.grpc.cluster import Cluster
 from dynakv.codec.layout import encode_member_changes
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings
 from dynakv.errors import ErrorKind, Failure
+from dynakv.limits.topology import CHANGE_TIMEOUT_MS
 from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.node.status import PeerStatus
 from dynakv.v1 import keyspaces_pb2 as pb

@@ -1,0 +1,72 @@
+"""The routes that report the cluster's health and the replicas of a key."""
+
+import base64
+from typing import Annotated
+
+from fastapi import APIRouter, Query
+from starlette.responses import Response
+
+from dynakv import limits
+from dynakv.api.http.cluster.members import Members
+from dynakv.api.http.cluster.routing import (
+    create_router,
+    find_keyspace,
+    invalid,
+    model_of,
+    respond,
+    respond_from_thread,
+)
+from dynakv.api.http.services import Services
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE
+from dynakv.reports.cluster import ClusterStatus, build_status
+from dynakv.reports.key import KeyReport, build_report, locate_key
+from dynakv.v1.node_status_pb2 import InspectKeyRequest
+
+
+def router(services: Services) -> APIRouter:
+    """Return the routes of this module."""
+    routes, members = create_router(), Members(services.node, services.admin_client)
+
+    @routes.get("/status", response_model=model_of(ClusterStatus))
+    async def get_cluster_status() -> Response:
+        """Report the health of the cluster and the status of every node.
+
+        The status code is 200 whatever the health is. A member that does not respond to this node
+        counts as down.
+        """
+        replies = await members.fetch_replies()
+        return await respond_from_thread(lambda: build_status(replies))
+
+    @routes.get("/replicas", response_model=model_of(KeyReport))
+    async def inspect_key(
+        key: Annotated[str, Query(description="The key, as UTF-8 text.")] = "",
+        key_base64: Annotated[str, Query(description="Any key, instead of `key`.")] = "",
+        keyspace: str = DEFAULT_KEYSPACE,
+    ) -> Response:
+        """Show which replica holds which stamp of a key, without its value or a read repair."""
+        raw_key = _decode_key(key, key_base64)
+        state = await members.ring_state()
+        find_keyspace(services.node.layout(), keyspace)
+        location = locate_key(state, keyspace, raw_key)
+        request = InspectKeyRequest(keyspace=keyspace, key=raw_key)
+        results = await members.query("InspectKey", request, list(location.replicas))
+        return respond(build_report(raw_key, location, results.merged()))
+
+    return routes
+
+
+def _decode_key(text: str, encoded: str) -> bytes:
+    if bool(text) == bool(encoded):
+        raise invalid("exactly one of key and key_base64 must be given, and must not be empty")
+    # Starlette substitutes this character for bytes that are not UTF-8.
+    if "\N{REPLACEMENT CHARACTER}" in text:
+        raise invalid(f"key = {text!r:.80} is not UTF-8 or contains U+FFFD: use key_base64")
+    try:
+        key = text.encode() or base64.b64decode(
+            encoded.replace("-", "+").replace("_", "/"), validate=True
+        )
+    except ValueError:
+        raise invalid(f"key_base64 = {encoded!r:.80}: must be base64 with padding") from None
+    if not 1 <= len(key) <= limits.api.KEY_BYTES_MAX:
+        raise invalid(f"key has {len(key)} bytes, but must have 1 to {limits.api.KEY_BYTES_MAX}")
+    return key
