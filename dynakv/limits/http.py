@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from dynakv.limits.api import VALUE_BYTES_HARD_MAX
 from dynakv.limits.listeners import HANDSHAKE_TIMEOUT_MS, STALL_MS_MAX
 from dynakv.limits.transport import MESSAGE_BYTES_MAX
 
@@ -44,3 +45,15 @@ QUOTED_BYTES_MAX: Final = 100
 
 # The body of an administrative request. It has room for a change to every member of the cluster.
 ADMIN_BODY_BYTES_MAX: Final = 128 << 10
+
+# The `Retry-After` header of an error after which a retry is safe.
+RETRY_AFTER_S: Final = 1
+
+# An invalid JSON body up to this size is decoded a second time, without types, to quote the value.
+JSON_INSPECTED_BYTES_MAX: Final = 64 << 10
+
+# Total size of the values that the reads of a batch return. The largest value fits.
+BATCH_VALUES_BYTES_MAX: Final = VALUE_BYTES_HARD_MAX
+
+# The value of an `Idempotency-Key` header.
+IDEMPOTENCY_KEY_BYTES_MAX: Final = 255

@@ -4,16 +4,29 @@ from fastapi import FastAPI
 
 from dynakv.api.http import api_docs, metrics
 from dynakv.api.http.cluster import keyspaces, maintenance, probes, ring, status
+from dynakv.api.http.data.endpoint import build_routes
+from dynakv.api.http.data.resources import ResourceApi
+from dynakv.api.http.data.simple import SimpleApi
+from dynakv.api.http.data.store import KeyStore
+from dynakv.api.http.openapi import extend_openapi
+from dynakv.api.http.problems import add_exception_handlers
 from dynakv.api.http.services import Services
 from dynakv.version import __version__
 
 
 def create_app(services: Services) -> FastAPI:
     """Return the application that serves the node behind `services`."""
-    app = FastAPI(title="DynaKV", version=__version__, docs_url=None, redoc_url=None)
+    app = FastAPI(
+        title="DynaKV", version=__version__, docs_url=None, redoc_url=None, redirect_slashes=False
+    )
     app.state.services = services
     for module in (status, ring, keyspaces, maintenance, probes):
         app.include_router(module.router(services))
+    add_exception_handlers(app)
+    store = KeyStore(services.node)
+    endpoints = SimpleApi(store, services.admin).endpoints() + ResourceApi(store).endpoints()
+    app.router.routes[:0] = build_routes(endpoints)  # The router tries the routes in order.
+    extend_openapi(app, endpoints)
     app.include_router(metrics.router(services))
     app.router.routes.extend(api_docs.routes())
     return app

@@ -1,13 +1,28 @@
-"""Errors as problem documents (RFC 9457)."""
+"""Errors as problem documents (RFC 9457), and the handlers that make them from exceptions.
+
+A route reports an error by raising `ProblemError` or one of the exceptions in `dynakv.errors`.
+"""
 
 from collections.abc import Mapping
 from http import HTTPStatus
-from typing import Final
+from typing import Annotated, Final, Literal
 
-import orjson
+from fastapi import FastAPI
+from fastapi.exceptions import RequestValidationError
+from msgspec import Meta, Struct, json
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
 from starlette.responses import Response
 
-from dynakv.errors import ErrorKind, Failure
+from dynakv import limits
+from dynakv.errors import (
+    ErrorKind,
+    Failure,
+    RefusedError,
+    StorageError,
+    UnknownOutcomeError,
+    UsageError,
+)
 
 MEDIA_TYPE: Final = "application/problem+json"
 
@@ -20,16 +35,122 @@ STATUSES: Final[dict[ErrorKind, HTTPStatus]] = {
     ErrorKind.UNKNOWN: HTTPStatus.GATEWAY_TIMEOUT,
 }
 
+_KINDS: Final[dict[type[Exception], ErrorKind]] = {
+    UsageError: ErrorKind.INVALID,
+    RefusedError: ErrorKind.UNAVAILABLE,
+    StorageError: ErrorKind.UNAVAILABLE,
+    UnknownOutcomeError: ErrorKind.UNKNOWN,
+}
+_CODES: Final = [kind.name for kind in ErrorKind] + ["KEY_NOT_FOUND", "CONDITION_FAILED"]
+
+
+class ProblemDocument(Struct, omit_defaults=True):
+    """An error, in the format of RFC 9457."""
+
+    type: str
+    title: str
+    status: int
+    detail: str
+    code: Annotated[str, Meta(extra_json_schema={"enum": _CODES})]
+    retry: Annotated[
+        Literal["never", "safe", "same-stamp"],
+        Meta(
+            description="`never`: change the request. `safe`: nothing was done. `same-stamp`: the"
+            " write may have been applied, so retry only with the same stamp or Idempotency-Key."
+        ),
+    ]
+    request_id: str = ""
+
+
+class ProblemError(Exception):
+    """A failure that ends a request. The default status and code depend on the failure's kind."""
+
+    def __init__(self, failure: Failure, status: HTTPStatus | None = None, code: str = "") -> None:
+        """Store the arguments in attributes of the same names."""
+        super().__init__(failure.reason)
+        self.failure = failure
+        self.status = status
+        self.code = code
+
+
+def problem_document(
+    failure: Failure, status: HTTPStatus | None = None, request_id: str = "", code: str = ""
+) -> ProblemDocument:
+    """Return the document that describes a failure. A very long reason is shortened."""
+    status = status or STATUSES[failure.kind]
+    detail = failure.reason.encode(errors="backslashreplace")
+    if len(detail) > limits.api.STATUS_BYTES_MAX:
+        half = limits.api.STATUS_BYTES_MAX // 2
+        detail = detail[:half] + b" ... " + detail[-half:]
+    return ProblemDocument(
+        "about:blank",
+        status.phrase,
+        status.value,
+        detail.decode(errors="ignore"),
+        code or failure.kind.name,
+        failure.kind.retry,
+        request_id,
+    )
+
 
 def problem_response(
-    failure: Failure, status: HTTPStatus | None = None, headers: Mapping[str, str] | None = None
+    failure: Failure,
+    status: HTTPStatus | None = None,
+    headers: Mapping[str, str] | None = None,
+    request_id: str = "",
+    code: str = "",
 ) -> Response:
     """Return the response that reports a failure. The default status depends on its kind."""
-    status = status or STATUSES[failure.kind]
-    document = {
-        "title": status.phrase,
-        "status": status.value,
-        "detail": failure.reason,
-        "code": failure.kind.name,
-    }
-    return Response(orjson.dumps(document), status.value, headers, MEDIA_TYPE)
+    document = problem_document(failure, status, request_id, code)
+    if failure.kind.retry == "safe":
+        headers = {"Retry-After": str(limits.http.RETRY_AFTER_S), **(headers or {})}
+    return Response(json.encode(document) + b"\n", document.status, headers, MEDIA_TYPE)
+
+
+def quote(value: object) -> str:
+    """Return a value from a request in a form that is short enough for an error message."""
+    size = limits.http.QUOTED_BYTES_MAX
+    text = repr(value[:size] if isinstance(value, str | bytes) else value)
+    return text if len(text) <= size else f"{text[:size]}..."
+
+
+def add_exception_handlers(app: FastAPI) -> None:
+    """Make the application answer every expected exception with a problem document."""
+    for exception in (ProblemError, HTTPException, RequestValidationError, *_KINDS):
+        app.add_exception_handler(exception, _handle)
+
+
+async def _handle(request: Request, error: Exception) -> Response:
+    request_id = request.scope.get("state", {}).get("request_id", "")
+    if isinstance(error, ProblemError):
+        return problem_response(error.failure, error.status, None, request_id, error.code)
+    if isinstance(error, HTTPException):
+        status = HTTPStatus(error.status_code)
+        failure = Failure(ErrorKind.INVALID, _describe_http_error(request, error))
+        return problem_response(failure, status, error.headers, request_id)
+    if isinstance(error, RequestValidationError):
+        failure = Failure(ErrorKind.INVALID, _describe_validation_error(error))
+    else:
+        kind = next(kind for type_, kind in _KINDS.items() if isinstance(error, type_))
+        failure = Failure(kind, str(error))
+    return problem_response(failure, request_id=request_id)
+
+
+def _describe_http_error(request: Request, error: HTTPException) -> str:
+    path = quote(request.scope["path"])
+    if error.status_code == HTTPStatus.METHOD_NOT_ALLOWED:
+        return f"the method {request.method} is not allowed for {path}. See the header Allow."
+    if error.detail == HTTPStatus.NOT_FOUND.phrase:
+        return f"the path {path} does not exist. The page /docs lists all paths."
+    return error.detail
+
+
+def _describe_validation_error(error: RequestValidationError) -> str:
+    first = error.errors()[0]
+    source, *path = first["loc"]
+    field = ".".join(map(str, path)) or source
+    if first["type"] == "missing":
+        return f"{field} is missing from the request"
+    if first["type"] == "json_invalid":
+        return f"the body is not valid JSON (position {field})"
+    return f"{field} is {quote(first.get('input'))}: {first['msg']}"
