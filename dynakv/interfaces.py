@@ -14,6 +14,7 @@ would then wait forever, so a callback that can fail must end its request (`faul
 from collections.abc import Callable, Collection
 from typing import Protocol
 
+from dynakv.core.caller import Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import Layout
 from dynakv.node.messages.client import ClientRequest, ClientResponse
@@ -51,13 +52,16 @@ class NodeView(Protocol):
 class ClientHandler(NodeView, Protocol):
     """The data path, through which client requests enter the node."""
 
-    def submit(self, message: ClientRequest, on_response: Callable[[ClientResponse], None]) -> bool:
+    def submit(
+        self, message: ClientRequest, on_response: Callable[[ClientResponse], None], caller: Caller
+    ) -> bool:
         """Queue a client request.
 
         Args:
             message: The request, which may contain many keys.
             on_response: Receives the response. It is called several times if the keys are answered
                 in parts; each response lists the indexes of the request's keys that it answers.
+            caller: The origin of the request, for statistics, logs and traces.
 
         Returns:
             False if admission control rejected the request. `on_response` is then never called.

@@ -108,3 +108,8 @@ CLIENT_KEEPALIVE_MS: Final = 30_000
 
 # The server closes a client connection that does not answer a ping within this time.
 CLIENT_KEEPALIVE_TIMEOUT_MS: Final = 10_000
+
+# The length of a request ID that a caller passes in. A longer one is ignored.
+REQUEST_ID_BYTES_MAX: Final = 128
+# The request IDs that are logged for a request that combines the calls of several clients.
+BATCH_REQUEST_IDS_MAX: Final = 16

@@ -22,6 +22,7 @@ from typing import Any, Protocol
 import structlog
 
 from dynakv import limits
+from dynakv.core.caller import INTERNAL_CALLER, Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import Layout
@@ -114,7 +115,12 @@ class Driver:
 
     # --- NodeHandle --------------------------------------------------------------------------
 
-    def submit(self, message: ClientRequest, on_response: Callable[[ClientResponse], None]) -> bool:
+    def submit(
+        self,
+        message: ClientRequest,
+        on_response: Callable[[ClientResponse], None],
+        caller: Caller = INTERNAL_CALLER,
+    ) -> bool:
         """Queue a client request. Return False if too many keys are waiting for a response."""
         if self._draining:
             failure = Failure(ErrorKind.UNAVAILABLE, "nothing was done: the node is shutting down")
@@ -124,7 +130,7 @@ class Driver:
             return True
         call_id = self._last_call_id + 1
         if self.halted.done() or not self._clients.admit(
-            call_id, message, on_response, self._loop.time()
+            call_id, message, on_response, caller, self._loop.time()
         ):
             return False
         self._last_call_id = call_id

@@ -14,6 +14,7 @@ from typing import cast
 from msgspec.structs import replace
 
 from dynakv import limits
+from dynakv.core.caller import Caller
 from dynakv.faults import log_fault
 from dynakv.node.coordinator.put import put_bytes
 from dynakv.node.messages.client import (
@@ -45,6 +46,7 @@ class _PendingRequest:
         "admission_size_in_keys",
         "batch_number",
         "batcher",
+        "caller",
         "dispatched_s",
         "on_response",
         "remaining",
@@ -54,11 +56,13 @@ class _PendingRequest:
     def __init__(
         self,
         on_response: Callable[[ClientResponse], None],
+        caller: Caller,
         remaining: int,
         size_in_keys: int,
         batcher: AdaptiveBatcher[QueuedRequest],
     ) -> None:
         self.on_response = on_response
+        self.caller = caller
         self.remaining = remaining  # Number of unanswered keys.
         self.size_in_keys = size_in_keys  # Size of the values, in units of BYTES_PER_KEY.
         self.admission_size_in_keys = bytes_weight(remaining, size_in_keys) if size_in_keys else 0
@@ -87,6 +91,7 @@ class ClientQueue:
         call_id: int,
         message: ClientRequest,
         on_response: Callable[[ClientResponse], None],
+        caller: Caller,
         now_s: float,
     ) -> bool:
         """Queue a request, or return False if too much work is already waiting."""
@@ -100,7 +105,7 @@ class ClientQueue:
         timeout_ms = message.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS
         if self._unanswered + count + size_in_keys > limits.server.CLIENT_KEYS_MAX:
             return False
-        pending = _PendingRequest(on_response, count, size_in_keys, batcher)
+        pending = _PendingRequest(on_response, caller, count, size_in_keys, batcher)
         weight = count + pending.admission_size_in_keys
         if not batcher.admission.admit(weight, timeout_ms, int(now_s * 1000)):
             return False

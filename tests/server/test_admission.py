@@ -1,6 +1,7 @@
 """Tests for admission control, using a simulated server with a given throughput."""
 
 from dynakv import limits
+from dynakv.core.caller import GRPC_CALLER
 from dynakv.node.messages.client import PutRequest
 from dynakv.server.admission import AdmissionController
 from dynakv.server.inbox import ClientQueue
@@ -194,10 +195,14 @@ def test_a_large_value_does_not_block_small_requests() -> None:
     many = PutRequest("default", [b"k"] * 1_000, [bytes(16_000)] * 1_000)
     for large in (one, many):
         clients = ClientQueue(0)
-        assert clients.admit(1, large, lambda _: None, 0.0)
+        assert clients.admit(1, large, lambda _: None, GRPC_CALLER, 0.0)
         # The values still count in full against the memory limit.
         assert clients.unanswered() > 2 * limits.server.ADMITTED_KEYS_MIN
         for call in range(2, 100):
             assert clients.admit(
-                call, PutRequest("default", [b"k"], [b"v"]), lambda _: None, call * 0.15
+                call,
+                PutRequest("default", [b"k"], [b"v"]),
+                lambda _: None,
+                GRPC_CALLER,
+                call * 0.15,
             )

@@ -9,6 +9,7 @@ import hiredis
 
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.server import RedisServer
+from dynakv.core.caller import Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.record import Record, make_record, merge
 from dynakv.core.topology.layout import (
@@ -72,7 +73,9 @@ class FakeNode:
 
     # --- methods that the server calls -------------------------------------------------------
 
-    def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
+    def submit(
+        self, message: ClientRequest, answer: Callable[[ClientResponse], None], caller: Caller
+    ) -> bool:
         if self.full:
             return False
         self.requests.append(message)

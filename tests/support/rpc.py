@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from dynakv.core.caller import Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import KeyspaceSettings, Layout, Member, NodeId, first_layout
 from dynakv.node.messages.client import ClientRequest, ClientResponse
@@ -32,6 +33,7 @@ class FakeNodeHandle:
         self.version = PROTOCOL_VERSION
         self.epoch = 1
         self.requests: list[ClientRequest] = []
+        self.callers: list[Caller] = []
         self.callbacks: list[Callable[[ClientResponse], None]] = []
         self.client_reply: Callable[[ClientRequest], list[ClientResponse]] = lambda message: []
         self.peer_requests: list[tuple[str, PeerRequest]] = []
@@ -46,11 +48,14 @@ class FakeNodeHandle:
         self.timeouts_ms: list[int] = []
         self._changed = asyncio.Event()
 
-    def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
+    def submit(
+        self, message: ClientRequest, answer: Callable[[ClientResponse], None], caller: Caller
+    ) -> bool:
         if self.full:
             return False
         self.requests.append(message)
         self.callbacks.append(answer)
+        self.callers.append(caller)
         self._changed.set()
         loop = asyncio.get_running_loop()
         for part in self.client_reply(message):

@@ -3,6 +3,7 @@
 import asyncio
 from typing import Final
 
+from dynakv.core.caller import Caller
 from dynakv.core.topology.changes import LayoutChange
 from dynakv.errors import ErrorKind, Failure
 from dynakv.interfaces import ClientHandler, NodeView
@@ -54,19 +55,21 @@ class ResponseCollector:
 
 
 def submit(
-    node: ClientHandler, message: ClientRequest, entries: int = 1
+    node: ClientHandler, message: ClientRequest, caller: Caller, entries: int = 1
 ) -> ResponseCollector | None:
     """Submit a request with `entries` keys or batches to the node.
 
     Return the object that collects the responses, or None if the node's queue is full.
     """
     collector = ResponseCollector(entries)
-    return collector if node.submit(message, collector.add) else None
+    return collector if node.submit(message, collector.add, caller) else None
 
 
-async def change_layout(node: ClientHandler, change: LayoutChange) -> ChangeResponse | Failure:
+async def change_layout(
+    node: ClientHandler, change: LayoutChange, caller: Caller
+) -> ChangeResponse | Failure:
     """Submit a change of the cluster's keyspaces or members, and wait for its result."""
-    collector = submit(node, change)
+    collector = submit(node, change, caller)
     if collector is None:
         return QUEUE_FULL
     (part,) = await collector.parts()

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from dynakv.api.common.submit import QUEUE_FULL, default_ttl_ms, submit
 from dynakv.api.grpc import convert
-from dynakv.api.grpc.handler import Deadline, ErrorResult, Method, timeout_ms, unary
+from dynakv.api.grpc.handler import Deadline, ErrorResult, Method, caller_of, timeout_ms, unary
 from dynakv.core.statemachine.commands import (
     Append,
     Applied,
@@ -142,7 +142,7 @@ class AtomicMethods:
             previous=request.previous,
             timeout_ms=timeout_ms(context),
         )
-        part = await self._run(message)
+        part = await self._run(message, context)
         if isinstance(part, ErrorResult):
             return part
         return pb.ExecuteResponse(
@@ -215,7 +215,7 @@ class AtomicMethods:
             timeout_ms(context),
             [request_id.first_attempt],
         )
-        part = await self._run(message)
+        part = await self._run(message, context)
         if isinstance(part, ErrorResult):
             return part
         result, *others = part.results[0]
@@ -245,8 +245,10 @@ class AtomicMethods:
             case _:
                 raise AssertionError(result)
 
-    async def _run(self, message: ExecuteRequest) -> ExecuteResponse | ErrorResult:
-        collector = submit(self._node, message)
+    async def _run(
+        self, message: ExecuteRequest, context: Deadline
+    ) -> ExecuteResponse | ErrorResult:
+        collector = submit(self._node, message, caller_of(context))
         if collector is None:
             return QUEUE_FULL
         part = (await collector.parts())[0]

@@ -17,6 +17,7 @@ from dynakv import limits
 from dynakv.api.common.submit import HANDLER_FAULT, QUEUE_FULL
 from dynakv.api.grpc.convert import set_old_value
 from dynakv.api.grpc.handler import UnaryCall, timeout_ms
+from dynakv.core.caller import GRPC_CALLER, merge_callers
 from dynakv.core.record import Record, effective_expiry_ms
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
@@ -84,7 +85,8 @@ class _Batch:
     def _submit(self) -> None:
         request = self._operation.build_request(self._options, self.entries)
         on_response = isolate("sending gRPC responses", self._handle_response, self._fail_all)
-        if not self._node.submit(request, on_response):
+        caller = merge_callers([call.caller for call in self.calls])
+        if not self._node.submit(request, on_response, caller):
             for call in self.calls:
                 call.fail(QUEUE_FULL)
 
@@ -122,6 +124,9 @@ class CallBatcher:
 
     def add_read(self, options: ReadOptions, key: bytes, call: UnaryCall) -> None:
         """Read a key, and answer the call with a GetResponse."""
+        if call.caller is not GRPC_CALLER and call.caller.is_sampled:
+            self._submit_alone(_READ, options, key, call)
+            return
         batch = self._batches.get(options) or self._open(_READ, options)
         batch.calls.append(call)
         batch.entries.append(key)
@@ -130,6 +135,9 @@ class CallBatcher:
 
     def add_write(self, options: WriteOptions, write: Write, call: UnaryCall) -> None:
         """Write or delete a key, and answer the call with a PutResponse or a DeleteResponse."""
+        if call.caller is not GRPC_CALLER and call.caller.is_sampled:
+            self._submit_alone(_WRITE, options, write, call)
+            return
         batch = self._batches.get(options) or self._open(_WRITE, options)
         batch.calls.append(call)
         batch.entries.append(write)
@@ -139,6 +147,14 @@ class CallBatcher:
             or batch.value_bytes > limits.api.BATCH_BYTES_MAX
         ):
             self._batches.pop(options).submit()
+
+    def _submit_alone(
+        self, operation: _Operation, options: object, entry: object, call: UnaryCall
+    ) -> None:
+        """Submit a traced call as its own request, because a request belongs to only one trace."""
+        batch = _Batch(self._node, operation, options)
+        batch.calls, batch.entries = [call], [entry]
+        batch.submit()
 
     def _open(self, operation: _Operation, options: ReadOptions | WriteOptions) -> _Batch:
         if not self._batches:

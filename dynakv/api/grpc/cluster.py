@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from dynakv.api.common.submit import change_layout
-from dynakv.api.grpc.handler import Context, Method, require_cluster, timeout_ms, unary
+from dynakv.api.grpc.handler import Context, Method, caller_of, require_cluster, timeout_ms, unary
 from dynakv.codec.layout import (
     decode_alter_keyspace,
     decode_change_ring,
@@ -67,21 +67,21 @@ class Cluster:
     ) -> keyspaces_pb2.CreateKeyspaceResponse | Failure:
         """Create an empty keyspace."""
         change = decode_create_keyspace(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
-        return await self._change_keyspace(change, keyspaces_pb2.CreateKeyspaceResponse)
+        return await self._change_keyspace(change, context, keyspaces_pb2.CreateKeyspaceResponse)
 
     async def alter(
         self, request: keyspaces_pb2.AlterKeyspaceRequest, context: Context
     ) -> keyspaces_pb2.AlterKeyspaceResponse | Failure:
         """Change a keyspace's default consistency level, default TTL or Redis database number."""
         change = decode_alter_keyspace(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
-        return await self._change_keyspace(change, keyspaces_pb2.AlterKeyspaceResponse)
+        return await self._change_keyspace(change, context, keyspaces_pb2.AlterKeyspaceResponse)
 
     async def drop(
         self, request: keyspaces_pb2.DropKeyspaceRequest, context: Context
     ) -> keyspaces_pb2.DropKeyspaceResponse | Failure:
         """Delete a keyspace and all of its data."""
         change = decode_drop_keyspace(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
-        return await self._change_keyspace(change, keyspaces_pb2.DropKeyspaceResponse)
+        return await self._change_keyspace(change, context, keyspaces_pb2.DropKeyspaceResponse)
 
     async def list(
         self, request: keyspaces_pb2.ListKeyspacesRequest, context: Context
@@ -104,7 +104,7 @@ class Cluster:
     ) -> ring_changes_pb2.ChangeRingResponse | Failure:
         """Stage membership changes for later review and, if requested, start all staged ones."""
         change = decode_change_ring(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
-        result = await change_layout(self._node, change)
+        result = await change_layout(self._node, change, caller_of(context))
         if isinstance(result, Failure):
             return result
         return ring_changes_pb2.ChangeRingResponse(hlc=self._node.header().hlc, epoch=result.epoch)
@@ -114,15 +114,15 @@ class Cluster:
     ) -> ring_changes_pb2.RevertRingResponse | Failure:
         """Discard the staged membership changes. If there are none, revert the running change."""
         change = decode_revert_ring(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
-        result = await change_layout(self._node, change)
+        result = await change_layout(self._node, change, caller_of(context))
         if isinstance(result, Failure):
             return result
         return ring_changes_pb2.RevertRingResponse(hlc=self._node.header().hlc, epoch=result.epoch)
 
     async def _change_keyspace(
-        self, change: KeyspaceChange, response: Callable[..., _Response]
+        self, change: KeyspaceChange, context: Context, response: Callable[..., _Response]
     ) -> _Response | Failure:
-        result = await change_layout(self._node, change)
+        result = await change_layout(self._node, change, caller_of(context))
         if isinstance(result, Failure):
             return result
         hlc = self._node.header().hlc

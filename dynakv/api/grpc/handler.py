@@ -18,6 +18,13 @@ from dynakv import limits
 from dynakv.api.common.submit import HANDLER_FAULT
 from dynakv.api.grpc.status import status_of
 from dynakv.codec.parsing import TooManyFieldsError, parse
+from dynakv.core.caller import (
+    REQUEST_ID_HEADER,
+    TRACEPARENT_HEADER,
+    Api,
+    Caller,
+    caller_from_headers,
+)
 from dynakv.errors import ErrorKind, Failure, PeerError, RefusedError, UsageError
 from dynakv.faults import log_fault
 from dynakv.interfaces import ClientHandler
@@ -40,6 +47,8 @@ class Deadline(Protocol):
 
 class UnaryCall(Deadline, Protocol):
     """A call that waits for one answer. It ignores later answers and those after a cancel."""
+
+    caller: Caller
 
     def respond(self, message: bytes, *, read_only: bool = False) -> None:
         """Answer with a serialized response. `read_only` means that the call changed nothing."""
@@ -120,6 +129,7 @@ class _FutureCall:
 
     def __init__(self, context: Context) -> None:
         self._context = context
+        self.caller = caller_of(context)
         self.result: asyncio.Future[bytes | ErrorResponse] = (
             asyncio.get_running_loop().create_future()
         )
@@ -228,6 +238,22 @@ def _wrong_cluster(node: ClientHandler, requested: int) -> Failure:
         ErrorKind.UNAVAILABLE,
         f"nothing was done: the request is for cluster {requested:016x}, and node {header.node_id}"
         f" belongs to cluster {header.cluster_id:016x}",
+    )
+
+
+def caller_of(context: Deadline) -> Caller:
+    """Return the request ID and the trace context from the metadata of a `Context` or a call."""
+    caller: Caller | None = getattr(context, "caller", None)
+    if caller is not None:
+        return caller
+    # Only the contexts of the engine `grpcio` have no such attribute.
+    metadata = {
+        key: value.encode(errors="replace")
+        for key, value in cast("Context", context).invocation_metadata() or ()
+        if isinstance(value, str)
+    }
+    return caller_from_headers(
+        Api.GRPC, metadata.get(REQUEST_ID_HEADER), metadata.get(TRACEPARENT_HEADER)
     )
 
 

@@ -12,6 +12,7 @@ from dynakv import limits
 from dynakv.api.common.submit import change_layout
 from dynakv.api.grpc.handler import Context
 from dynakv.core.address import parse_address
+from dynakv.core.caller import INTERNAL_CALLER
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import (
     Join,
@@ -84,7 +85,7 @@ class JoinRequests:
                 change = ChangeRing(
                     (Join(member),), apply=True, skip_staged=True, timeout_ms=_ADMIT_TIMEOUT_MS
                 )
-                result = await change_layout(self._node, change)
+                result = await change_layout(self._node, change, INTERNAL_CALLER)
                 if not isinstance(result, Failure):
                     waits_for = ""
                 elif not _is_member(self._node.layout(), member):

@@ -29,6 +29,7 @@ from dynakv.api.grpc.handler import (
     UnaryCall,
     answer_later,
     callback_unary,
+    caller_of,
     require_cluster,
     require_room,
     timeout_ms,
@@ -166,6 +167,7 @@ class KVStore:
         if request.when or request.HasField("request_id"):
             return await self._atomic.expire(request, context)
         part = await self._submit(
+            context,
             ExpireRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
@@ -174,7 +176,7 @@ class KVStore:
                 decode_level(request.level),
                 request.w,
                 timeout_ms(context),
-            )
+            ),
         )
         if isinstance(part, ErrorResult):
             return part
@@ -188,13 +190,14 @@ class KVStore:
         if request.HasField("request_id"):
             return await self._atomic.persist(request, context)
         part = await self._submit(
+            context,
             ExpireRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
                 level=decode_level(request.level),
                 w=request.w,
                 timeout_ms=timeout_ms(context),
-            )
+            ),
         )
         if isinstance(part, ErrorResult):
             return part
@@ -207,6 +210,7 @@ class KVStore:
         """Return one page of the keys in a range, with a cursor for the next page."""
         start, end = decode_range(request)
         part = await self._submit(
+            context,
             ListRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 start,
@@ -215,7 +219,7 @@ class KVStore:
                 request.limit,
                 request.keys_only,
                 timeout_ms(context),
-            )
+            ),
         )
         if isinstance(part, ErrorResult):
             return part
@@ -238,7 +242,7 @@ class KVStore:
         count = 0
         while True:
             part = await self._submit(
-                progress.next_request(keyspace, start, end, timeout_ms(context))
+                context, progress.next_request(keyspace, start, end, timeout_ms(context))
             )
             if isinstance(part, ErrorResult):
                 return part
@@ -275,8 +279,10 @@ class KVStore:
             former_cluster_ids=self._node.former_clusters(),
         )
 
-    async def _submit(self, message: ClientRequest) -> _SuccessResponse | ErrorResult:
-        collector = submit(self._node, message)
+    async def _submit(
+        self, context: Context, message: ClientRequest
+    ) -> _SuccessResponse | ErrorResult:
+        collector = submit(self._node, message, caller_of(context))
         if collector is None:
             return QUEUE_FULL
         return (await collector.parts())[0]

@@ -10,6 +10,7 @@ from dynakv.api.grpc.convert import check_times
 from dynakv.api.grpc.handler import Context, Method, timeout_ms, unary
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.api.grpc.ring_state import RingState
+from dynakv.core.caller import INTERNAL_CALLER
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import ErrorKind, UsageError
 from dynakv.interfaces import ClientHandler
@@ -47,7 +48,7 @@ class NodeInternal:
     ) -> pb.ReplicateResponse:
         """Merge one record into this node's replica, and respond once it is durable there."""
         try:
-            collector = submit(self._node, _decode_replicate(request, context))
+            collector = submit(self._node, _decode_replicate(request, context), INTERNAL_CALLER)
         except UsageError as error:
             return pb.ReplicateResponse(error=str(error))
         failure = QUEUE_FULL

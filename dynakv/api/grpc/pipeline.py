@@ -18,7 +18,7 @@ from typing import Final
 from msgspec.structs import asdict, replace
 
 from dynakv.api.common.submit import QUEUE_FULL, ResponseCollector, submit
-from dynakv.api.grpc.handler import Context, require_room, timeout_ms
+from dynakv.api.grpc.handler import Context, caller_of, require_room, timeout_ms
 from dynakv.api.grpc.overflow import OverflowCache, ReadLimit
 from dynakv.api.grpc.steps import (
     StepMessage,
@@ -27,6 +27,7 @@ from dynakv.api.grpc.steps import (
     encode_step_result,
     keys_of,
 )
+from dynakv.core.caller import Caller
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import ClientHandler
 from dynakv.node.messages.client import (
@@ -137,7 +138,7 @@ async def run(
     responses: list[list[ClientResponse]] = [[] for _ in messages]
     running: list[tuple[int, ResponseCollector]] = []
     concurrent, failed, budget = _ConcurrentKeys(), _FailedKeys(), ResponseBudget()
-    read_limit, started = ReadLimit(), False
+    read_limit, started, caller = ReadLimit(), False, caller_of(context)
 
     async def wait_for_running() -> None:
         for position, collector in running:
@@ -161,7 +162,7 @@ async def run(
         known: list[ClientResponse] = [ErrorResponse(blocked, _BLOCKED)] if blocked else []
         if isinstance(message, ExecuteRequest):
             known += overflow.take(message, blocked)
-        collector = _submit(node, ready, known, read_limit)
+        collector = _submit(node, ready, caller, known, read_limit)
         if collector is None and not started:
             return QUEUE_FULL
         started = True
@@ -182,7 +183,11 @@ async def run(
 
 
 def _submit(
-    node: ClientHandler, message: StepMessage, known: list[ClientResponse], read_limit: ReadLimit
+    node: ClientHandler,
+    message: StepMessage,
+    caller: Caller,
+    known: list[ClientResponse],
+    read_limit: ReadLimit,
 ) -> ResponseCollector | None:
     """Submit a request to the node, without the keys or batches that `known` already answers.
 
@@ -198,16 +203,16 @@ def _submit(
             for fitted in read_limit.fit(part):
                 reads.add(fitted)
 
-        return reads if node.submit(message, collect) else None
+        return reads if node.submit(message, collect, caller) else None
     if not known:
-        return submit(node, message, entries)
+        return submit(node, message, caller, entries)
     collector = _prefilled_collector(entries, known)
     rest = sorted({*range(entries)}.difference(*(part.entries for part in known)))
 
     def respond(part: ClientResponse) -> None:
         collector.add(replace(part, entries=[rest[entry] for entry in part.entries]))
 
-    if rest and not node.submit(_select_entries(message, rest), respond):
+    if rest and not node.submit(_select_entries(message, rest), respond, caller):
         collector.add(ErrorResponse(rest, QUEUE_FULL))
     return collector
 

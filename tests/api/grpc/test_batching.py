@@ -9,6 +9,7 @@ from dynakv import limits
 from dynakv.api.grpc.batching import batch_timeout_ms
 from dynakv.api.grpc.handler import timeout_ms
 from dynakv.api.grpc.kv import KVStore
+from dynakv.core.caller import GRPC_CALLER
 from dynakv.core.record import make_record
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import (
@@ -26,6 +27,8 @@ __all__ = ["run"]  # These tests call the service directly.
 
 class FakeCall:
     """A unary call that records its first answer."""
+
+    caller = GRPC_CALLER
 
     def __init__(self, remaining_s: float | None = None) -> None:
         self.remaining_s = remaining_s

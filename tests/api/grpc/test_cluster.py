@@ -7,6 +7,7 @@ from dynakv import limits
 from dynakv.api.common.submit import QUEUE_FULL
 from dynakv.api.grpc.cluster import Cluster
 from dynakv.codec.layout import encode_member_changes
+from dynakv.core.caller import GRPC_CALLER
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings
@@ -21,6 +22,8 @@ from tests.codec.test_layout import CHANGES
 
 class Context:
     """A fake gRPC context with a fixed remaining time."""
+
+    caller = GRPC_CALLER
 
     def __init__(self, left_s: float | None = None) -> None:
         self._left_s = left_s

@@ -10,6 +10,7 @@ import pytest
 from dynakv import limits
 from dynakv.api.common.submit import ResponseCollector, submit
 from dynakv.api.grpc.handler import timeout_ms, unary
+from dynakv.core.caller import GRPC_CALLER
 from dynakv.errors import ErrorKind, Failure, RefusedError
 from dynakv.node.messages.client import ErrorResponse, GetRequest, PutResponse
 from dynakv.v1 import raft_pb2
@@ -46,7 +47,7 @@ def test_parts_for_a_cancelled_call_are_dropped() -> None:
 def test_submit_returns_none_if_the_queue_is_full(node: Any) -> None:
     async def scenario() -> None:
         node.full = True
-        assert submit(node, GetRequest("default", [b"k"])) is None
+        assert submit(node, GetRequest("default", [b"k"]), GRPC_CALLER) is None
 
     asyncio.run(scenario())
 

@@ -12,6 +12,7 @@ from dynakv.api.grpc.overflow import ReadLimit
 from dynakv.api.grpc.pipeline import _ConcurrentKeys, _FailedKeys, _select_entries
 from dynakv.api.grpc.server import serve_clients
 from dynakv.api.grpc.steps import decode_steps, keys_of
+from dynakv.core.caller import Caller
 from dynakv.core.record import make_record
 from dynakv.core.statemachine.commands import Applied
 from dynakv.core.statemachine.commands import Put as PutOperation
@@ -359,8 +360,8 @@ def test_a_batch_rejected_by_a_full_queue_blocks_later_batches(
 ) -> None:
     take: Callable[..., bool] = node.submit
 
-    def submit(message: Any, answer: Callable[[ClientResponse], None]) -> bool:
-        return message.sequences != [2] and take(message, answer)
+    def submit(message: Any, answer: Callable[[ClientResponse], None], caller: Caller) -> bool:
+        return message.sequences != [2] and take(message, answer, caller)
 
     async def scenario() -> None:
         monkeypatch.setattr(node, "submit", submit)

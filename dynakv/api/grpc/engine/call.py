@@ -18,6 +18,13 @@ from grpc import StatusCode
 
 from dynakv import limits
 from dynakv.api.grpc.status import status_of
+from dynakv.core.caller import (
+    GRPC_CALLER,
+    REQUEST_ID_HEADER,
+    TRACEPARENT_HEADER,
+    Api,
+    caller_from_headers,
+)
 from dynakv.errors import ErrorKind, Failure
 from dynakv.transport import http2
 from dynakv.transport.connection import start_task
@@ -28,6 +35,8 @@ Metadata = Iterable[tuple[str, str | bytes]]
 _RESPONSE_HEADERS: Final = ((b":status", b"200"), (b"content-type", http2.CONTENT_TYPE))
 _OK_TRAILERS: Final = ((b"grpc-status", b"0"),)
 _NO_HEADERS: Final[dict[bytes, bytes]] = {}
+_REQUEST_ID: Final = REQUEST_ID_HEADER.encode()
+_TRACEPARENT: Final = TRACEPARENT_HEADER.encode()
 _PREFIX_BYTES: Final = http2.MESSAGE_PREFIX.size
 _TIMEOUT: Final = re.compile(rb"(\d{1,8})([HMSmun])")
 _TIMEOUT_UNITS_S: Final = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
@@ -94,6 +103,7 @@ class Call:
     """One gRPC call. Once `finished` is True, the methods that send something do nothing.
 
     Attributes:
+        caller: The request ID and the trace context from the request's headers.
         handler: The receiver of the call's events, if any.
         headers: The request's headers, including its metadata. They are discarded once the call has
             finished, or has been started without a handler.
@@ -111,6 +121,7 @@ class Call:
         "_start",
         "_unacknowledged_bytes",
         "_wants_input",
+        "caller",
         "connection",
         "finished",
         "handler",
@@ -125,6 +136,11 @@ class Call:
         self.connection = connection
         self.stream_id = stream_id
         self.headers = headers
+        self.caller = GRPC_CALLER
+        if _REQUEST_ID in headers or _TRACEPARENT in headers:
+            self.caller = caller_from_headers(
+                Api.GRPC, headers.get(_REQUEST_ID), headers.get(_TRACEPARENT)
+            )
         self.handler: CallHandler | None = None
         self.finished = False
         self._start: Callable[[bytes, Call], None] | None = None  # Set for a unary request.

@@ -64,6 +64,7 @@ class ServicerContext(CallHandler):
         self._turn = turn
         self._handler = handler
         self._call = call
+        self.caller = call.caller
         self._message: bytes | None = None  # The streamed message that the handler reads next.
         self._held_bytes = 0  # The charge for the latest streamed message.
         self._request_ended = False

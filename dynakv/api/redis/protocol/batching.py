@@ -22,6 +22,7 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.replies import OK, ONE, ZERO
+from dynakv.core.caller import REDIS_CALLER
 from dynakv.core.statemachine.commands import Operation, OperationResult, SessionExpired
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
@@ -508,7 +509,7 @@ class BatchScheduler:
         If `on_response` raises an exception, `abort` must close the connections that wait for it.
         """
         return self._node.submit(
-            message, isolate("replying to a Redis command", on_response, abort)
+            message, isolate("replying to a Redis command", on_response, abort), REDIS_CALLER
         )
 
     def schedule_flush(self, connection: ReplyReceiver) -> None:

@@ -11,6 +11,7 @@ import redis.lock
 
 from dynakv.api.redis import server as redis_server
 from dynakv.api.redis.commands import scripting
+from dynakv.core.caller import Caller
 from dynakv.node.messages.client import ClientRequest, ClientResponse, ExpireRequest
 from tests.support.redis import Client
 from tests.support.redis_raft import FakeRaftNode, RaftHarness
@@ -170,7 +171,9 @@ def test_leaderless_keyspaces_have_no_locks(client: Client) -> None:
 class AutoRespondingNode(FakeRaftNode):
     """A fake node that responds in the next event loop iteration."""
 
-    def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
+    def submit(
+        self, message: ClientRequest, answer: Callable[[ClientResponse], None], caller: Caller
+    ) -> bool:
         asyncio.get_running_loop().call_soon(self._answer, message, answer)
         return True
 
