@@ -10,7 +10,7 @@ socket has taken it. Every phase in which the connection waits for the client ha
 """
 
 import asyncio
-import re
+import itertools
 import secrets
 import time
 from email.utils import formatdate
@@ -31,6 +31,7 @@ from dynakv.api.http.listener.reader import (
 )
 from dynakv.api.http.listener.responses import encode_head, has_body
 from dynakv.api.http.problems import problem_response
+from dynakv.core.caller import Api, Caller, caller_from_headers
 from dynakv.errors import ErrorKind, Failure
 from dynakv.faults import log_fault
 from dynakv.transport.listener import ConnectionSlot
@@ -38,7 +39,9 @@ from dynakv.transport.memory import NO_MEMORY, RESPONSE_DISCARDED
 
 _ASGI: Final = {"version": "3.0", "spec_version": "2.4"}
 _SAFE_METHODS: Final = ("GET", "HEAD", "OPTIONS")
-_REQUEST_ID: Final = re.compile(rb"[\w.:/+=@-]{1,128}")
+# A generated request ID is this prefix and a number, which is cheaper than a random ID.
+_REQUEST_ID_PREFIX: Final = secrets.token_hex(6)
+_request_numbers: Final = itertools.count(1)
 
 
 class _Phase(Enum):
@@ -275,7 +278,7 @@ class HttpConnection(asyncio.Protocol):
             if self._is_lost:
                 self._release_slot()
 
-    def _send_collected(self, request: HttpRequest, caller: str, exchange: _Exchange) -> None:
+    def _send_collected(self, request: HttpRequest, caller: Caller, exchange: _Exchange) -> None:
         if not exchange.is_complete:
             raise RuntimeError("the application returned without a complete response")
         body = b"".join(exchange.parts)
@@ -293,18 +296,18 @@ class HttpConnection(asyncio.Protocol):
         self._send_problem(request, _identify_caller(request), failure, status)
 
     def _send_problem(
-        self, request: HttpRequest, caller: str, failure: Failure, status: HTTPStatus
+        self, request: HttpRequest, caller: Caller, failure: Failure, status: HTTPStatus
     ) -> None:
         response = problem_response(failure, status)
         self._respond(request, caller, status, response.raw_headers, bytes(response.body))
 
     def _respond(
-        self, request: HttpRequest, caller: str, status: int, headers: Headers, body: bytes
+        self, request: HttpRequest, caller: Caller, status: int, headers: Headers, body: bytes
     ) -> None:
         server, transport = self._server, self._transport
         if transport.is_closing():
             return
-        lines = b"%bx-request-id: %b\r\n" % (server.date_line, caller.encode())
+        lines = b"%bx-request-id: %b\r\n" % (server.date_line, caller.request_id.encode())
         if b"origin" in request.fields:
             lines += server.policy.cors_headers(request)
         if self._is_last or server.is_draining or not request.keep_alive:
@@ -397,13 +400,20 @@ def _timeout_ms(phase: _Phase) -> int:
             return limits.http.IDLE_TIMEOUT_MS
 
 
-def _identify_caller(request: HttpRequest) -> str:
-    """Return the caller's request ID, or a new one if it has no valid one."""
-    given = request.fields.get(b"x-request-id", b"")
-    return given.decode() if _REQUEST_ID.fullmatch(given) else secrets.token_hex(8)
+def _identify_caller(request: HttpRequest) -> Caller:
+    """Return the caller of a request, with a new request ID if it has no valid one."""
+    fields = request.fields
+    if b"x-request-id" not in fields and b"traceparent" not in fields:
+        return Caller(Api.HTTP, _new_request_id())
+    caller = caller_from_headers(Api.HTTP, fields.get(b"x-request-id"), fields.get(b"traceparent"))
+    return caller if caller.request_id else Caller(Api.HTTP, _new_request_id(), caller.traceparent)
 
 
-def _build_scope(request: HttpRequest, caller: str) -> Scope:
+def _new_request_id() -> str:
+    return f"{_REQUEST_ID_PREFIX}-{next(_request_numbers):x}"
+
+
+def _build_scope(request: HttpRequest, caller: Caller) -> Scope:
     return {
         "type": "http",
         "asgi": _ASGI,
@@ -415,5 +425,5 @@ def _build_scope(request: HttpRequest, caller: str) -> Scope:
         "query_string": request.query,
         "root_path": "",
         "headers": request.headers,
-        "state": {"request_id": caller},
+        "state": {"caller": caller, "request_id": caller.request_id},
     }

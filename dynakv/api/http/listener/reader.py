@@ -200,13 +200,15 @@ def _interpret_head(request: HttpRequest) -> None:
         request.path = unquote(request.raw_path.decode("ascii"))
     except (httptools.HttpParserError, UnicodeError):
         raise _malformed("the URL is invalid. Percent-encode its special characters") from None
-    if request.is_complete:
-        return
-    if (coding := fields.get(b"transfer-encoding")) is None:
+    if (coding := fields.get(b"transfer-encoding")) is not None:
+        if coding.lower() != b"chunked" or request.version == "1.0":
+            raise _malformed(
+                f"Transfer-Encoding is {quote_header(coding)}, but only 'chunked' in HTTP/1.1 is"
+                " supported"
+            )
+    elif not request.is_complete:
         request.remaining_bytes = int(fields[b"content-length"].lstrip(b"0"))
         _check_body_size(request.remaining_bytes)
-    elif coding.lower() != b"chunked":
-        raise _malformed(f"Transfer-Encoding is {quote_header(coding)}, but it must be 'chunked'")
 
 
 def quote_header(value: bytes) -> str:

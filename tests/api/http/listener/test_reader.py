@@ -9,7 +9,7 @@ from dynakv.api.http.listener.reader import HttpRequest, RejectedRequestError, R
 
 HOST = b" HTTP/1.1\r\nHost: localhost\r\n"
 UPGRADE = b"Connection: Upgrade\r\nUpgrade: h2c\r\n"
-CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\nTrailer: x\r\n\r\n"
+CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n2;ext=1\r\nab\r\n1\r\nc\r\n0\r\nTrailer: x\r\n\r\n"
 PIPELINE = (
     (b"GET /a%2Fb?c=d" + HOST + b"\r\n")
     + (b"PUT /b" + HOST + b"Content-Length: 04\r\n\r\n\r\n\r\n")
@@ -74,6 +74,15 @@ def test_a_request_that_directly_follows_a_chunked_body_ends_the_connection() ->
         (b"PUT /" + HOST + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\n", 400),
         (b"PUT /" + HOST + b"Content-Length: 1\r\n" + CHUNKED, 400),
         (b"PUT /" + HOST + UPGRADE + b"Content-Length: 1\r\n" + CHUNKED, 400),
+        (b"PUT /" + HOST + b"Transfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n", 400),
+        (b"PUT /" + HOST + b"Transfer-Encoding: chunked\r\n" + CHUNKED, 400),
+        (b"PUT /" + HOST + b"Transfer-Encoding : chunked\r\n\r\n", 400),
+        (b"PUT /" + HOST + b"Transfer-Encoding: identity\r\n\r\n", 400),
+        (b"PUT /" + HOST + b"Transfer-Encoding: chunked\r\n\r\n1;a\nb\r\n", 400),
+        (b"PUT /" + HOST + b"Transfer-Encoding:\r\nContent-Length: 1\r\n\r\n", 400),
+        (b"PUT / HTTP/1.0\r\n" + CHUNKED, 400),
+        (b"PUT /" + HOST + b"A: b\r\n Content-Length: 1\r\n\r\n", 400),
+        (b"PUT /" + HOST + b"A: b\nContent-Length: 1\r\n\r\n", 400),
         (b"PUT /" + HOST + b"Transfer-Encoding: gzip, chunked\r\n\r\n", 400),
         (b"PUT /" + HOST + b"Content-Length: %d\r\n\r\n" % (limits.http.BODY_BYTES_MAX + 1), 413),
         (b"GET /" + b"a" * limits.http.HEAD_BYTES_MAX, 414),
