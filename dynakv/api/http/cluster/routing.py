@@ -124,9 +124,10 @@ async def submit_change(
     node: ClientHandler, request: Request, change: LayoutChange
 ) -> LayoutChangeResult:
     """Change the keyspaces or the members on behalf of a request, or raise `ProblemError`."""
-    del request
     change = msgspec.structs.replace(change, timeout_ms=limits.topology.CHANGE_TIMEOUT_MS)
-    return LayoutChangeResult(require(await change_layout(node, change)).epoch)
+    return LayoutChangeResult(
+        require(await change_layout(node, change, request.state.caller)).epoch
+    )
 
 
 def respond(body: msgspec.Struct, status: HTTPStatus = HTTPStatus.OK) -> Response:

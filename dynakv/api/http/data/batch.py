@@ -147,7 +147,7 @@ class _BatchRun(NamedTuple):
                 else:
                     collector.add(ErrorResponse([entry], _RESPONSE_FULL))
 
-        if not self.store.node.submit(message, collect):
+        if not self.store.node.submit(message, collect, self.request.state.caller):
             raise ProblemError(QUEUE_FULL)
         parts = await collector.parts()
         first = parts[0]

@@ -131,8 +131,7 @@ class KeyStore:
         self, request: Request, message: ClientRequest, expected: type[_Response]
     ) -> _Response:
         """Submit a request that has one entry, and return the node's response."""
-        del request
-        collector = submit(self.node, message)
+        collector = submit(self.node, message, request.state.caller)
         if collector is None:
             raise ProblemError(QUEUE_FULL)
         (response,) = await collector.parts()
