@@ -18,7 +18,13 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynakv.cli.demo.cluster import BASE_PORT, REDIS_BASE_PORT, REDIS_PORT_OFFSET
+from dynakv.cli.demo.cluster import (
+    BASE_PORT,
+    HTTP_BASE_PORT,
+    HTTP_PORT_OFFSET,
+    REDIS_BASE_PORT,
+    REDIS_PORT_OFFSET,
+)
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 RUNNABLE_LANGUAGES: Final = ("sh", "python", "console")
@@ -28,6 +34,7 @@ _NEEDS: Final = re.compile(r"^<!-- needs: (?P<program>\S+) -->$")
 _HEADING: Final = re.compile(r"^#+ (?P<title>.+)$")
 _DEFAULT_PORT: Final = re.compile(r"\b50[01]5\d\b")
 _DEFAULT_REDIS_PORT: Final = re.compile(r"(?:(?<=-p )|(?<=127\.0\.0\.1:))640\d\b")
+_DEFAULT_HTTP_PORT: Final = re.compile(r"\b808[1-5]\b")
 
 
 class Block(Struct):
@@ -83,6 +90,8 @@ def _attach_outputs(found: list[Block]) -> list[Block]:
 def shift_ports(text: str, base: int) -> str:
     """Rewrite the demo's default ports in a page for a demo that uses the base port `base`."""
     text = _DEFAULT_PORT.sub(lambda port: str(int(port[0]) - BASE_PORT + base), text)
+    http_shift = base + HTTP_PORT_OFFSET - HTTP_BASE_PORT
+    text = _DEFAULT_HTTP_PORT.sub(lambda port: str(int(port[0]) + http_shift), text)
     redis_shift = base + REDIS_PORT_OFFSET - REDIS_BASE_PORT
     return _DEFAULT_REDIS_PORT.sub(lambda port: str(int(port[0]) + redis_shift), text)
 

@@ -23,6 +23,7 @@ PAGE_TIMEOUT_S = 540.0
 # These are below the kernel's ephemeral port range.
 BASES = range(18_000, 32_000)
 NEEDS_GRPCURL = pytest.mark.skipif(not shutil.which("grpcurl"), reason="grpcurl is not installed")
+NEEDS_CURL = pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 
 
 @pytest.mark.parametrize(
@@ -31,6 +32,7 @@ NEEDS_GRPCURL = pytest.mark.skipif(not shutil.which("grpcurl"), reason="grpcurl 
         ("docs/tutorial.md", None),
         ("docs/clients.md", None),
         pytest.param("docs/grpc.md", None, marks=NEEDS_GRPCURL),
+        pytest.param("docs/http.md", None, marks=NEEDS_CURL),
         ("README.md", "A short tour"),
     ],
 )
