@@ -10,7 +10,8 @@ side is in `api/grpc/exchange.py`.
 * `memory.py` has the memory budget that these connections share.
 * `resolver.py` resolves host names.
 * `join_client.py` makes the calls of a node that is joining a cluster or has changed its address.
+* `admin_client.py` calls the Maintenance service of the members, for the HTTP API.
 
-This package may import `dynakv.codec`, `dynakv.interfaces`, `dynakv.v1` and the types of
-`dynakv.node` and `dynakv.core`.
+This package may import `dynakv.client`, `dynakv.codec`, `dynakv.interfaces`, `dynakv.v1` and the
+types of `dynakv.node` and `dynakv.core`.
 """

@@ -1,8 +1,8 @@
 """The gRPC API of a node.
 
-The client port serves KVStore, Cluster and Maintenance, and the peer port serves NodeInternal. The
-services are defined in `proto/dynakv/v1`. They only translate between protobuf and the node's
-messages, so that the node applies the same rules to gRPC and Redis requests.
+The client port serves KVStore, Cluster and Maintenance, and the peer port serves NodeInternal and
+Maintenance. The services are defined in `proto/dynakv/v1`. They only translate between protobuf and
+the node's messages, so that the node applies the same rules to gRPC and Redis requests.
 
 Start with `server.py`, then read `kv.py`.
 

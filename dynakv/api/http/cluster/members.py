@@ -73,36 +73,37 @@ class Members:
             raise _common_error(results)
         return _split(results)
 
-    async def fetch_replies(self) -> ClusterReplies:
+    async def fetch_replies(self) -> ClusterReplies | Failure:
         """Fetch everything from which the cluster's status is derived."""
         nodes, views = self._select(()), self._node.member_views()
-        replies = await asyncio.gather(*map(self._fetch_reply, nodes))
-        # The status finds the reply of a member that is down by its client address, if it has one.
-        addresses = [views[node].client_address or node for node in nodes]
-        addresses = [
-            address if addresses.count(address) == 1 else node
-            for node, address in zip(nodes, addresses, strict=True)
-        ]
-        by_address = dict(zip(addresses, replies, strict=True))
-        return ClusterReplies(addresses, by_address, limits.transport.ADMIN_TIMEOUT_MS)
+        results = await asyncio.gather(*map(self._fetch_reply, nodes))
+        replies: dict[str, NodeReply] = {}
+        for node, result in zip(nodes, results, strict=True):
+            if isinstance(result, Failure):
+                return result
+            # The status finds the reply of a member that is down by its client address. That
+            # address can be unknown, and several members can have the same loopback address.
+            address = views[node].client_address
+            replies[address if address and address not in replies else node] = result
+        return ClusterReplies(list(replies), replies, limits.transport.ADMIN_TIMEOUT_MS)
 
-    async def _fetch_reply(self, node_id: str) -> NodeReply:
-        state = await self._call(node_id, "GetRingState", GetRingStateRequest())
-        if isinstance(state, Failure):
-            if state.kind is ErrorKind.EXHAUSTED and self._is_up(node_id):
-                raise _common_error({node_id: state})  # Reporting it as down would be wrong.
-            return NodeReply(error=state.reason)
-        started_s = time.perf_counter()
-        status = await self._call(node_id, "GetNodeStatus", GetNodeStatusRequest())
-        probe_ms = (time.perf_counter() - started_s) * 1000
-        if isinstance(status, Failure):
-            return NodeReply(state, error=status.reason)
-        if not has_raft(state):
-            return NodeReply(state, status, probe_ms)
-        raft = await self._call(node_id, "ListRaftGroups", ListRaftGroupsRequest())
-        if isinstance(raft, Failure):
-            return NodeReply(state, status, probe_ms, error=raft.reason)
-        return NodeReply(state, status, probe_ms, raft)
+    async def _fetch_reply(self, node_id: str) -> NodeReply | Failure:
+        """Query one member. Return a failure only if this node had no capacity to ask it."""
+        state = status = probe_ms = None
+        result = await self._call(node_id, "GetRingState", GetRingStateRequest())
+        if not isinstance(result, Failure):
+            state, started_s = result, time.perf_counter()
+            result = await self._call(node_id, "GetNodeStatus", GetNodeStatusRequest())
+        if not isinstance(result, Failure):
+            status, probe_ms = result, (time.perf_counter() - started_s) * 1000
+            if not has_raft(state):
+                return NodeReply(state, status, probe_ms)
+            result = await self._call(node_id, "ListRaftGroups", ListRaftGroupsRequest())
+        if not isinstance(result, Failure):
+            return NodeReply(state, status, probe_ms, result)
+        if result.kind is ErrorKind.EXHAUSTED and self._is_up(node_id):
+            return Failure(result.kind, f"{node_id}: {result.reason}")
+        return NodeReply(state, status, probe_ms, error=result.reason)
 
     def _select(self, nodes: Sequence[str]) -> list[str]:
         members = [str(member.node_id) for member in self._node.layout().members]

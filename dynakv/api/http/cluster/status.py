@@ -1,5 +1,6 @@
 """The routes that report the cluster's health and the replicas of a key."""
 
+import asyncio
 import base64
 from typing import Annotated
 
@@ -13,19 +14,40 @@ from dynakv.api.http.cluster.routing import (
     find_keyspace,
     invalid,
     model_of,
+    require,
     respond,
-    respond_from_thread,
 )
 from dynakv.api.http.services import Services
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
+from dynakv.errors import Failure
 from dynakv.reports.cluster import ClusterStatus, build_status
 from dynakv.reports.key import KeyReport, build_report, locate_key
 from dynakv.v1.node_status_pb2 import InspectKeyRequest
 
 
+class _SharedStatusQuery:
+    """Lets concurrent requests share one query, so that many dashboards cause no more calls."""
+
+    def __init__(self, members: Members) -> None:
+        self._members = members
+        self._task: asyncio.Task[ClusterStatus | Failure] | None = None
+
+    async def result(self) -> ClusterStatus | Failure:
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._run())
+        return await asyncio.shield(self._task)
+
+    async def _run(self) -> ClusterStatus | Failure:
+        replies = await self._members.fetch_replies()
+        if isinstance(replies, Failure):
+            return replies
+        return await asyncio.to_thread(build_status, replies)
+
+
 def router(services: Services) -> APIRouter:
     """Return the routes of this module."""
     routes, members = create_router(), Members(services.node, services.admin_client)
+    status_query = _SharedStatusQuery(members)
 
     @routes.get("/status", response_model=model_of(ClusterStatus))
     async def get_cluster_status() -> Response:
@@ -34,8 +56,7 @@ def router(services: Services) -> APIRouter:
         The status code is 200 whatever the health is. A member that does not respond to this node
         counts as down.
         """
-        replies = await members.fetch_replies()
-        return await respond_from_thread(lambda: build_status(replies))
+        return respond(require(await status_query.result()))
 
     @routes.get("/replicas", response_model=model_of(KeyReport))
     async def inspect_key(

@@ -11,6 +11,7 @@ import httpx
 import jsonschema_rs
 import pytest
 
+from dynakv import limits
 from tests.support.processes import (
     START_TIMEOUT_S,
     Cluster,
@@ -90,6 +91,21 @@ def test_status_has_the_verdict_and_the_fields_of_the_admin_command(
         assert api.client.get(f"{api.url}/{probe}").json() == {"status": "ok"}
 
 
+def test_many_concurrent_requests_do_not_change_the_status(api: Api) -> None:
+    async def fetch_all() -> list[httpx.Response]:
+        count = 2 * limits.transport.ADMIN_CALLS_MAX
+        pool = httpx.Limits(max_connections=count)
+        async with httpx.AsyncClient(
+            limits=pool, timeout=START_TIMEOUT_S, trust_env=False
+        ) as client:
+            url = f"{api.url}/v1/cluster/status"
+            return await asyncio.gather(*(client.get(url) for _ in range(count)))
+
+    responses = asyncio.run(fetch_all())
+    assert {response.status_code for response in responses} == {200}
+    assert all(node["error"] == "" for response in responses for node in response.json()["nodes"])
+
+
 def test_a_raft_keyspace_is_created_altered_and_dropped(api: Api) -> None:
     settings = {"name": "locks", "mode": "raft", "groups": 2, "redis_db": 5}
     epoch = api.call("POST", "keyspaces", settings)["epoch"]
@@ -100,13 +116,12 @@ def test_a_raft_keyspace_is_created_altered_and_dropped(api: Api) -> None:
 
     before = leaders(api.wait_for("raft", lambda r: len(leaders(r)) == 2, keyspace="locks"))
     target = {"keyspace": "locks", "group": 0, "node": "n2" if before[0] == "n3" else "n3"}
-    api.wait_for(
-        "raft",
-        lambda listing: (
-            listing["groups"][0]["leader"] == target["node"]
-            or api.send("POST", "raft/transfer", target) is None
-        ),
-    )
+
+    def is_transferred(listing: Any) -> bool:
+        api.send("POST", "raft/transfer", target)  # A leader may drop the request, so repeat it.
+        return bool(listing["groups"][0]["leader"] == target["node"])
+
+    api.wait_for("raft", is_transferred, keyspace="locks")
     assert api.call("POST", "raft/rebalance", {})["nodes"] == ["n1", "n2", "n3"]
 
     api.call("PATCH", "keyspaces/{keyspace}", {"default_ttl_ms": 5000}, keyspace="locks")
