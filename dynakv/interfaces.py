@@ -17,6 +17,7 @@ from typing import Protocol
 from dynakv.core.caller import Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import Layout
+from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import ClientRequest, ClientResponse
 from dynakv.node.messages.peer import Header, PeerRequest, PeerResponse
 from dynakv.node.state.tasks import TaskStatus
@@ -66,6 +67,9 @@ class ClientHandler(NodeView, Protocol):
         Returns:
             False if admission control rejected the request. `on_response` is then never called.
         """
+
+    def count_rejection(self, caller: Caller, error: ErrorKind) -> None:
+        """Count a call that an API has answered with an error without submitting a request."""
 
 
 class PeerHandler(NodeView, Protocol):

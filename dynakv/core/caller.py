@@ -41,11 +41,19 @@ class Caller(Struct, frozen=True, gc=False):
         request_id: The ID that logs and errors carry, or empty. A request that combines several
             calls has their IDs, separated by commas.
         traceparent: The caller's W3C trace context, or empty.
+        is_combined: True if the request combines the calls of several callers. If the node rejects
+            it as invalid, the API submits each call again on its own.
     """
 
     api: Api
     request_id: str = ""
     traceparent: str = ""
+    is_combined: bool = False
+
+    @property
+    def trace_id(self) -> str:
+        """The ID of the caller's trace as 32 hex digits, or empty."""
+        return self.traceparent[3:35]
 
     @property
     def is_sampled(self) -> bool:
@@ -86,4 +94,5 @@ def merge_callers(callers: Sequence[Caller]) -> Caller:
     if len(callers) == 1:
         return callers[0]
     request_ids = [caller.request_id for caller in callers if caller.request_id]
-    return Caller(callers[0].api, ",".join(request_ids[: limits.api.BATCH_REQUEST_IDS_MAX]))
+    listed = ",".join(request_ids[: limits.api.BATCH_REQUEST_IDS_MAX])
+    return Caller(callers[0].api, listed, is_combined=True)

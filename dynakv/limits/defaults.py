@@ -38,6 +38,8 @@ STAMP_AGE_MS_MAX: Final = 60_000
 
 # Timeout of one attempt of a request for which the client sets no deadline.
 REQUEST_TIMEOUT_MS: Final = 2_000
+# A request that takes at least this long is logged.
+SLOW_REQUEST_MS: Final = 500
 
 # A read is also sent to the remaining replicas after this time without a response.
 HEDGE_DELAY_MS: Final = 50

@@ -91,3 +91,11 @@ SHUTDOWN_CHECKPOINT_MS: Final = 2_000
 
 # File descriptors that a node requests from the operating system.
 OPEN_FILES_MAX: Final = 65_536
+
+# Slow requests and failed requests are each logged at most this many times in this interval.
+REQUEST_LOG_LINES_MAX: Final = 10
+REQUEST_LOG_INTERVAL_MS: Final = 10_000
+# The request rates and latencies in a node's status cover this many seconds.
+LOAD_WINDOW_S: Final = 2
+# From this number of request series on, each new series removes those of dropped keyspaces.
+REQUEST_SERIES_PRUNE_MIN: Final = 256

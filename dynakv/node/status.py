@@ -182,6 +182,22 @@ class SnapshotStatus(Struct, frozen=True):
     error: str = ""
 
 
+class RequestLoad(Struct, frozen=True):
+    """The client requests that a node has coordinated in the last few seconds.
+
+    The rates count keys, atomic batches and pages. The reads, the writes and their latencies cover
+    only those that succeeded. A latency is 0 if there was no such request.
+    """
+
+    reads_per_s: float = 0.0
+    writes_per_s: float = 0.0
+    errors_per_s: float = 0.0
+    read_p50_us: int = 0
+    read_p99_us: int = 0
+    write_p50_us: int = 0
+    write_p99_us: int = 0
+
+
 class ServerStatus(Struct, frozen=True):
     """The status of a node and its server process, without the statistics of the disk."""
 
@@ -191,6 +207,7 @@ class ServerStatus(Struct, frozen=True):
     clients: ConnectionStats = ConnectionStats()
     peers: ConnectionStats = ConnectionStats()
     memory: MemoryStats = MemoryStats()
+    load: RequestLoad = RequestLoad()
 
 
 def build_node_status(

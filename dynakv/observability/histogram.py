@@ -39,3 +39,23 @@ class Histogram:
         """Record `count` events that each took `duration_us`."""
         self.counts[bisect_left(BOUNDS_US, duration_us)] += count
         self.total_us += duration_us * count
+
+    def merge(self, other: "Histogram") -> None:
+        """Add the observations of another histogram to this one."""
+        self.counts = [own + added for own, added in zip(self.counts, other.counts, strict=True)]
+        self.total_us += other.total_us
+
+    def quantile_us(self, share: float) -> int:
+        """Estimate the duration that `share` (0 to 1) of the events did not exceed.
+
+        Like Prometheus, this interpolates within a bucket and never exceeds the largest bound. The
+        result is 0 if the histogram is empty.
+        """
+        rank, lower_us = share * sum(self.counts), 0
+        if not rank:
+            return 0
+        for count, upper_us in zip(self.counts, BOUNDS_US, strict=False):
+            if rank <= count:
+                return round(lower_us + (upper_us - lower_us) * rank / count)
+            rank, lower_us = rank - count, upper_us
+        return lower_us

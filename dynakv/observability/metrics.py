@@ -20,6 +20,7 @@ from prometheus_client.core import (
 from dynakv.core.store.disk_space import reserve_bytes
 from dynakv.node.state.problems import ProblemKind
 from dynakv.observability.histogram import BOUNDS_US, Histogram
+from dynakv.observability.requests import RequestSeries
 from dynakv.observability.snapshot import MetricsSnapshot
 from dynakv.version import __version__
 
@@ -106,6 +107,7 @@ class SnapshotCollector:
         """Yield every metric family, including those that have no series at the moment."""
         for collect in (_node, _load, _counters, _keyspaces, _peers, _storage, _repair, _raft):
             yield from collect(self._snapshot)
+        yield from _requests(self._snapshot.requests)
         yield from _PROCESS.collect()
 
 
@@ -167,6 +169,28 @@ def _node(snapshot: MetricsSnapshot) -> Iterator[Metric]:
         "log_lines_dropped",
         "Log lines that were dropped because standard error did not accept them in time.",
         snapshot.dropped_log_lines,
+    )
+
+
+def _requests(series: list[RequestSeries]) -> Iterator[Metric]:
+    labels = ("api", "operation", "keyspace")
+    yield _counter(
+        "requests",
+        "Keys, atomic batches and pages that clients requested, including those that failed.",
+        {one.labels: one.count for one in series},
+        *labels,
+    )
+    yield _counter(
+        "request_errors",
+        "Requested keys, atomic batches and pages that failed.",
+        {(*one.labels, code): count for one in series for code, count in one.errors.items()},
+        *(*labels, "code"),
+    )
+    yield _histogram(
+        "request_duration_seconds",
+        "The time from the submission of a request to the node until its response.",
+        {one.labels: one.latency for one in series},
+        *labels,
     )
 
 

@@ -10,6 +10,7 @@ from dynakv.node.keyspace_stats import KeyspaceStats
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.status import ServerStatus
 from dynakv.observability.histogram import Histogram
+from dynakv.observability.requests import RequestSeries
 
 
 class MetricsSnapshot(Struct, frozen=True, kw_only=True):
@@ -25,4 +26,5 @@ class MetricsSnapshot(Struct, frozen=True, kw_only=True):
     last_salvage_ms: int  # A Unix time, or 0 if the data directory was never salvaged.
     commit_latency: Histogram
     loop_lag: Histogram
+    requests: list[RequestSeries]
     dropped_log_lines: int

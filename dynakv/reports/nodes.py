@@ -7,6 +7,7 @@ also known for a node that does not respond.
 
 from collections.abc import Iterator
 from statistics import median, mode
+from typing import Any
 
 from msgspec import Struct
 
@@ -17,7 +18,12 @@ from dynakv.reports.ring import GOSSIP_STATES
 from dynakv.reports.stats import MemberStats, describe_stats, newest_stats
 from dynakv.reports.text import format_duration, format_size
 from dynakv.v1 import ring_pb2
-from dynakv.v1.node_status_pb2 import ConnectionStatus, GetNodeStatusResponse, MemoryStatus
+from dynakv.v1.node_status_pb2 import (
+    ConnectionStatus,
+    GetNodeStatusResponse,
+    MemoryStatus,
+    RequestLoad,
+)
 
 
 class PendingHints(Struct, frozen=True):
@@ -62,6 +68,8 @@ class NodeReport(Struct, frozen=True):
     recovering_groups: int = 0  # Leaderless shard groups for which the node serves no reads yet.
     pending_client_keys: int | None = None
     pending_peer_keys: int | None = None
+    # The request rates and latencies of the last few seconds, with the fields of `RequestLoad`.
+    load: dict[str, float] | None = None
     # The use of the connection limits and memory budgets, with the fields of `ConnectionStatus`.
     client_connections: dict[str, int] = {}
     peer_connections: dict[str, int] = {}
@@ -230,6 +238,7 @@ def _add_statistics(
         clock_jumps=status.clock.jumps,
         pending_client_keys=status.load.client_keys,
         pending_peer_keys=status.load.peer_keys,
+        load=_fields_by_name(status.load.requests),
         client_connections=_fields_by_name(status.load.clients),
         peer_connections=_fields_by_name(status.load.peers),
         cache_hit_share=round(status.cache.hits / lookups, 4) if lookups else None,
@@ -368,7 +377,7 @@ def _is_down(name: str, reply: NodeReply) -> bool:
     return any(m.node_id == name and m.state == down for m in reply.state.members)
 
 
-def _fields_by_name(status: ConnectionStatus | MemoryStatus) -> dict[str, int]:
+def _fields_by_name(status: ConnectionStatus | MemoryStatus | RequestLoad) -> dict[str, Any]:
     return {field.name: getattr(status, field.name) for field in status.DESCRIPTOR.fields}
 
 

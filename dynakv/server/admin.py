@@ -59,7 +59,15 @@ class AdminService:
         clients, peers = self._resources.clients.stats(), self._resources.peers.stats()
         buffers_bytes = clients.memory_bytes + peers.memory_bytes
         memory = build_memory_stats(self._shares, node, self._disk.memory_usage(), buffers_bytes)
-        return ServerStatus(node, driver.uptime_ms(), driver.queue_stats(), clients, peers, memory)
+        return ServerStatus(
+            node,
+            driver.uptime_ms(),
+            driver.queue_stats(),
+            clients,
+            peers,
+            memory,
+            driver.request_load(),
+        )
 
     def metrics(self) -> MetricsSnapshot:
         """Return the current values of all metrics."""
@@ -75,6 +83,7 @@ class AdminService:
             last_salvage_ms=self._last_salvage_ms,
             commit_latency=self._driver.commit_latency().copy(),
             loop_lag=self.loop_lag.copy(),
+            requests=self._driver.request_stats.snapshot(),
             dropped_log_lines=dropped_log_lines(),
         )
 

@@ -41,8 +41,9 @@ from dynakv.node.messages.events import WARNINGS
 from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerRequest, PeerResponse
 from dynakv.node.node import Node
 from dynakv.node.state.problems import Problem, ProblemKind
-from dynakv.node.status import QueueStats
+from dynakv.node.status import QueueStats, RequestLoad
 from dynakv.observability.histogram import Histogram
+from dynakv.observability.requests import RequestStats
 from dynakv.server.disk_queue import DiskQueue
 from dynakv.server.inbox import ClientQueue, PeerQueue, QueuedRequest
 from dynakv.storage.engine import StorageEngine
@@ -77,7 +78,12 @@ class Driver:
     """
 
     def __init__(
-        self, node: Node, disk: StorageEngine, clocks: Callable[[], Now] = read_clocks
+        self,
+        node: Node,
+        disk: StorageEngine,
+        clocks: Callable[[], Now] = read_clocks,
+        *,
+        slow_request_ms: int = limits.defaults.SLOW_REQUEST_MS,
     ) -> None:
         """Take ownership of the node. Call `start` before any queued message is processed."""
         self._node = node
@@ -88,7 +94,10 @@ class Driver:
         self._store_results: deque[tuple[int, object]] = deque()
         self._peer_responses: deque[tuple[int, PeerResponse]] = deque()
         self._peers = PeerQueue()
-        self._clients = ClientQueue(self._started_ms)
+        self.request_stats = RequestStats(
+            lambda name: node.layout.keyspace(name) is not None, slow_request_ms
+        )
+        self._clients = ClientQueue(self._started_ms, self.request_stats)
         self._last_call_id = 0
         self._disk_queue = DiskQueue(
             disk,
@@ -122,7 +131,10 @@ class Driver:
         caller: Caller = INTERNAL_CALLER,
     ) -> bool:
         """Queue a client request. Return False if too many keys are waiting for a response."""
+        now_s = self._loop.time()
+        tracked = self.request_stats.start(message, caller, now_s)
         if self._draining:
+            self.request_stats.record_refusal(tracked, ErrorKind.UNAVAILABLE, now_s)
             failure = Failure(ErrorKind.UNAVAILABLE, "nothing was done: the node is shutting down")
             self._loop.call_soon(
                 on_response, ErrorResponse(list(range(count_entries(message))), failure)
@@ -130,12 +142,17 @@ class Driver:
             return True
         call_id = self._last_call_id + 1
         if self.halted.done() or not self._clients.admit(
-            call_id, message, on_response, caller, self._loop.time()
+            call_id, message, on_response, tracked, now_s
         ):
+            self.request_stats.record_refusal(tracked, ErrorKind.EXHAUSTED, now_s)
             return False
         self._last_call_id = call_id
         self.schedule()
         return True
+
+    def count_rejection(self, caller: Caller, error: ErrorKind) -> None:
+        """Count a call that an API has answered with an error without submitting a request."""
+        self.request_stats.record_rejection(caller, error, self._loop.time())
 
     def drain(self) -> None:
         """Reject new client requests, but keep serving peers and the requests already accepted.
@@ -223,6 +240,10 @@ class Driver:
     def uptime_ms(self) -> int:
         """Return the time since the driver was created."""
         return self._clocks().mono_ms - self._started_ms
+
+    def request_load(self) -> RequestLoad:
+        """Return the rates and latencies of the client requests of the last few seconds."""
+        return self.request_stats.load(self._loop.time())
 
     def queue_stats(self) -> QueueStats:
         """Return the numbers of client keys and peer keys that are waiting for a response."""

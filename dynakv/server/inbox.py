@@ -14,7 +14,6 @@ from typing import cast
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.caller import Caller
 from dynakv.faults import log_fault
 from dynakv.node.coordinator.put import put_bytes
 from dynakv.node.messages.client import (
@@ -26,12 +25,12 @@ from dynakv.node.messages.client import (
     ListRequest,
     PutRequest,
     ReplicateRequest,
-    count_entries,
 )
 from dynakv.node.messages.peer import CONTROL_REQUESTS, PeerRequest, PeerResponse
 from dynakv.node.messages.repair import KeyDigestsRequest
 from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaScanRequest, ReplicaWriteRequest
 from dynakv.node.request.batch_validation import batches_bytes
+from dynakv.observability.requests import RequestStats, TrackedRequest
 from dynakv.server.admission import bytes_weight
 from dynakv.server.batching import AdaptiveBatcher
 
@@ -46,23 +45,23 @@ class _PendingRequest:
         "admission_size_in_keys",
         "batch_number",
         "batcher",
-        "caller",
         "dispatched_s",
         "on_response",
         "remaining",
         "size_in_keys",
+        "tracked",
     )
 
     def __init__(
         self,
         on_response: Callable[[ClientResponse], None],
-        caller: Caller,
+        tracked: TrackedRequest,
         remaining: int,
         size_in_keys: int,
         batcher: AdaptiveBatcher[QueuedRequest],
     ) -> None:
         self.on_response = on_response
-        self.caller = caller
+        self.tracked = tracked
         self.remaining = remaining  # Number of unanswered keys.
         self.size_in_keys = size_in_keys  # Size of the values, in units of BYTES_PER_KEY.
         self.admission_size_in_keys = bytes_weight(remaining, size_in_keys) if size_in_keys else 0
@@ -74,8 +73,9 @@ class _PendingRequest:
 class ClientQueue:
     """Admits client requests, dispatches them in batches, and delivers their responses."""
 
-    def __init__(self, now_ms: int) -> None:
-        """Start empty. `now_ms` is the monotonic time."""
+    def __init__(self, now_ms: int, stats: RequestStats) -> None:
+        """Start empty. `now_ms` is the monotonic time, and `stats` counts the responses."""
+        self._stats = stats
         self._pending: dict[int, _PendingRequest] = {}
         self._unanswered = 0
         # Writes wait for disks and reads usually do not, so they are queued separately.
@@ -91,11 +91,11 @@ class ClientQueue:
         call_id: int,
         message: ClientRequest,
         on_response: Callable[[ClientResponse], None],
-        caller: Caller,
+        tracked: TrackedRequest,
         now_s: float,
     ) -> bool:
         """Queue a request, or return False if too much work is already waiting."""
-        count = count_entries(message)
+        count = tracked.entries
         size_in_keys = _value_bytes(message) // limits.server.BYTES_PER_KEY
         batcher = (
             self._reads
@@ -105,7 +105,7 @@ class ClientQueue:
         timeout_ms = message.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS
         if self._unanswered + count + size_in_keys > limits.server.CLIENT_KEYS_MAX:
             return False
-        pending = _PendingRequest(on_response, caller, count, size_in_keys, batcher)
+        pending = _PendingRequest(on_response, tracked, count, size_in_keys, batcher)
         weight = count + pending.admission_size_in_keys
         if not batcher.admission.admit(weight, timeout_ms, int(now_s * 1000)):
             return False
@@ -153,6 +153,7 @@ class ClientQueue:
             self._unanswered -= pending.size_in_keys
             batcher.admission.release(count + pending.admission_size_in_keys)
         batcher.record_response(pending.batch_number, count, pending.dispatched_s, now_s)
+        self._stats.record_response(pending.tracked, response, now_s, is_last=not pending.remaining)
         try:
             pending.on_response(response)
         except Exception as error:  # noqa: BLE001

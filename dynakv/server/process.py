@@ -220,7 +220,7 @@ async def _serve_with(
     """
     random = Random(secrets.randbits(64))  # noqa: S311 - not used for secrets
     node = Node(store.persisted, _node_config(config), random, read_clocks())
-    driver = Driver(node, store)
+    driver = Driver(node, store, slow_request_ms=config.timing.slow_request_ms)
     resources = ListenerResources(config.limits.connections_max, config.limits.memory_bytes_max)
     salvaged_ms = 0 if config.in_memory else last_salvage_ms(config.node.data_dir)
     admin = AdminService(

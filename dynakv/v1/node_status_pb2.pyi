@@ -175,18 +175,38 @@ class PeerStatus(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., up: bool = ..., clock_offset_ms: _Optional[int] = ..., silent_ms: _Optional[int] = ...) -> None: ...
 
 class LoadStatus(_message.Message):
-    __slots__ = ("client_keys", "peer_keys", "client_keys_max", "clients", "peers")
+    __slots__ = ("client_keys", "peer_keys", "client_keys_max", "clients", "peers", "requests")
     CLIENT_KEYS_FIELD_NUMBER: _ClassVar[int]
     PEER_KEYS_FIELD_NUMBER: _ClassVar[int]
     CLIENT_KEYS_MAX_FIELD_NUMBER: _ClassVar[int]
     CLIENTS_FIELD_NUMBER: _ClassVar[int]
     PEERS_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
     client_keys: int
     peer_keys: int
     client_keys_max: int
     clients: ConnectionStatus
     peers: ConnectionStatus
-    def __init__(self, client_keys: _Optional[int] = ..., peer_keys: _Optional[int] = ..., client_keys_max: _Optional[int] = ..., clients: _Optional[_Union[ConnectionStatus, _Mapping]] = ..., peers: _Optional[_Union[ConnectionStatus, _Mapping]] = ...) -> None: ...
+    requests: RequestLoad
+    def __init__(self, client_keys: _Optional[int] = ..., peer_keys: _Optional[int] = ..., client_keys_max: _Optional[int] = ..., clients: _Optional[_Union[ConnectionStatus, _Mapping]] = ..., peers: _Optional[_Union[ConnectionStatus, _Mapping]] = ..., requests: _Optional[_Union[RequestLoad, _Mapping]] = ...) -> None: ...
+
+class RequestLoad(_message.Message):
+    __slots__ = ("reads_per_s", "writes_per_s", "errors_per_s", "read_p50_us", "read_p99_us", "write_p50_us", "write_p99_us")
+    READS_PER_S_FIELD_NUMBER: _ClassVar[int]
+    WRITES_PER_S_FIELD_NUMBER: _ClassVar[int]
+    ERRORS_PER_S_FIELD_NUMBER: _ClassVar[int]
+    READ_P50_US_FIELD_NUMBER: _ClassVar[int]
+    READ_P99_US_FIELD_NUMBER: _ClassVar[int]
+    WRITE_P50_US_FIELD_NUMBER: _ClassVar[int]
+    WRITE_P99_US_FIELD_NUMBER: _ClassVar[int]
+    reads_per_s: float
+    writes_per_s: float
+    errors_per_s: float
+    read_p50_us: int
+    read_p99_us: int
+    write_p50_us: int
+    write_p99_us: int
+    def __init__(self, reads_per_s: _Optional[float] = ..., writes_per_s: _Optional[float] = ..., errors_per_s: _Optional[float] = ..., read_p50_us: _Optional[int] = ..., read_p99_us: _Optional[int] = ..., write_p50_us: _Optional[int] = ..., write_p99_us: _Optional[int] = ...) -> None: ...
 
 class ConnectionStatus(_message.Message):
     __slots__ = ("connections", "connections_max", "memory_bytes", "memory_bytes_max", "rejected_connections", "unfinished_handshakes", "memory_rejections", "stalled_connections")

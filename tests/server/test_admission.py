@@ -3,6 +3,7 @@
 from dynakv import limits
 from dynakv.core.caller import GRPC_CALLER
 from dynakv.node.messages.client import PutRequest
+from dynakv.observability.requests import RequestStats
 from dynakv.server.admission import AdmissionController
 from dynakv.server.inbox import ClientQueue
 
@@ -194,15 +195,12 @@ def test_a_large_value_does_not_block_small_requests() -> None:
     one = PutRequest("default", [b"k"], [bytes(limits.api.REQUEST_BYTES_MAX)])
     many = PutRequest("default", [b"k"] * 1_000, [bytes(16_000)] * 1_000)
     for large in (one, many):
-        clients = ClientQueue(0)
-        assert clients.admit(1, large, lambda _: None, GRPC_CALLER, 0.0)
+        stats = RequestStats(lambda _: True)
+        clients = ClientQueue(0, stats)
+        small = PutRequest("default", [b"k"], [b"v"])
+        assert clients.admit(1, large, lambda _: None, stats.start(large, GRPC_CALLER, 0.0), 0.0)
         # The values still count in full against the memory limit.
         assert clients.unanswered() > 2 * limits.server.ADMITTED_KEYS_MIN
         for call in range(2, 100):
-            assert clients.admit(
-                call,
-                PutRequest("default", [b"k"], [b"v"]),
-                lambda _: None,
-                GRPC_CALLER,
-                call * 0.15,
-            )
+            tracked = stats.start(small, GRPC_CALLER, call * 0.15)
+            assert clients.admit(call, small, lambda _: None, tracked, call * 0.15)

@@ -16,6 +16,7 @@ from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
 from dynakv.node.status import StoreMemory
 from dynakv.server.admin import AdminService
 from dynakv.server.driver import Driver
+from tests.support.cluster import Cluster
 
 WALL_MS = 1_700_000_000_000
 HEADER = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
@@ -114,6 +115,7 @@ class FakeNode:
     """A node that records its inputs in `events` and returns the effects that the test supplies."""
 
     def __init__(self) -> None:
+        self.layout = Cluster().layout
         self.events: list[tuple[str, object]] = []
         self.effects: list[Effect] = []
         self.iterations = 0

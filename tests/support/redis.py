@@ -21,7 +21,7 @@ from dynakv.core.topology.layout import (
     NodeId,
     first_layout,
 )
-from dynakv.errors import Failure
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ClientRequest,
@@ -57,6 +57,7 @@ class FakeNode:
     def __init__(self, mode: Mode = Mode.LEADERLESS) -> None:
         self.records: dict[tuple[str, bytes], Record] = {}
         self.waiting: deque[tuple[ClientRequest, Callable[[ClientResponse], None]]] = deque()
+        self.rejections: list[tuple[Caller, ErrorKind]] = []
         self.requests: list[Any] = []
         self.full = False
         self.page_keys = 256
@@ -72,6 +73,9 @@ class FakeNode:
         self.groups = RaftGroups(self.current_layout)
 
     # --- methods that the server calls -------------------------------------------------------
+
+    def count_rejection(self, caller: Caller, error: ErrorKind) -> None:
+        self.rejections.append((caller, error))
 
     def submit(
         self, message: ClientRequest, answer: Callable[[ClientResponse], None], caller: Caller

@@ -10,6 +10,7 @@ import pytest
 from dynakv.core.caller import Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import KeyspaceSettings, Layout, Member, NodeId, first_layout
+from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import ClientRequest, ClientResponse
 from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
@@ -32,6 +33,7 @@ class FakeNodeHandle:
         self.known = True  # The result of `handle_header`.
         self.version = PROTOCOL_VERSION
         self.epoch = 1
+        self.rejections: list[tuple[Caller, ErrorKind]] = []
         self.requests: list[ClientRequest] = []
         self.callers: list[Caller] = []
         self.callbacks: list[Callable[[ClientResponse], None]] = []
@@ -47,6 +49,9 @@ class FakeNodeHandle:
         self.former: list[int] = []  # The cluster's former IDs.
         self.timeouts_ms: list[int] = []
         self._changed = asyncio.Event()
+
+    def count_rejection(self, caller: Caller, error: ErrorKind) -> None:
+        self.rejections.append((caller, error))
 
     def submit(
         self, message: ClientRequest, answer: Callable[[ClientResponse], None], caller: Caller

@@ -368,8 +368,20 @@ def _fill_record(response: pb.InspectKeyResponse, record: Record | None, now_ms:
     response.checksum = record.checksum
 
 
+def _encode_load(status: ServerStatus) -> pb.LoadStatus:
+    queues = status.queues
+    return pb.LoadStatus(
+        client_keys=queues.client_keys,
+        peer_keys=queues.peer_keys,
+        client_keys_max=queues.client_keys_max,
+        clients=pb.ConnectionStatus(**asdict(status.clients)),
+        peers=pb.ConnectionStatus(**asdict(status.peers)),
+        requests=pb.RequestLoad(**asdict(status.load)),
+    )
+
+
 def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.GetNodeStatusResponse:
-    node, queues = status.node, status.queues
+    node = status.node
     return pb.GetNodeStatusResponse(
         node_id=header.node_id,
         version=__version__,
@@ -392,13 +404,7 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
             )
             for p in node.peers
         ],
-        load=pb.LoadStatus(
-            client_keys=queues.client_keys,
-            peer_keys=queues.peer_keys,
-            client_keys_max=queues.client_keys_max,
-            clients=pb.ConnectionStatus(**asdict(status.clients)),
-            peers=pb.ConnectionStatus(**asdict(status.peers)),
-        ),
+        load=_encode_load(status),
         cache=pb.CacheStatus(
             bytes=node.cache_bytes,
             bytes_max=node.cache_bytes_max,

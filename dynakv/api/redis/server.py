@@ -18,10 +18,12 @@ from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.cursors import CursorCache
 from dynakv.api.redis.protocol.keyspaces import KeyspaceCache
 from dynakv.core.address import format_address, parse_address
+from dynakv.core.caller import REDIS_CALLER
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
     ConsistencyLevel,
 )
+from dynakv.errors import ErrorKind
 from dynakv.interfaces import ClientHandler
 from dynakv.transport.listener import (
     ConnectionPool,
@@ -161,6 +163,11 @@ class RedisServer:
     def connections(self) -> Iterable[ClientState]:
         """Return all open connections, oldest first."""
         return self._connections.values()
+
+    def count_rejection(self, kind: ErrorKind = ErrorKind.INVALID) -> None:
+        """Count a command that is answered with an error without reaching the node."""
+        self.error_replies += 1
+        self.node.count_rejection(REDIS_CALLER, kind)
 
     def reset_stats(self) -> None:
         """Reset the counters that INFO reports (CONFIG RESETSTAT)."""

@@ -194,6 +194,9 @@ class TimingSection(Section):
     hedge_delay_ms: Annotated[Int, Field(ge=1, le=limits.api.DEADLINE_MS_MAX)] = (
         limits.defaults.HEDGE_DELAY_MS
     )
+    slow_request_ms: Annotated[Int, Field(ge=0, le=limits.api.DEADLINE_MS_MAX)] = (
+        limits.defaults.SLOW_REQUEST_MS
+    )
     # A member that was down for longer than this while the others ran must rebuild its data. The
     # rebuild begins `recover_after_ms` after it starts.
     downtime_ms_max: Annotated[Int, Field(ge=1_000, le=limits.api.TTL_MS_MAX)] = (

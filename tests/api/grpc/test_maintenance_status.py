@@ -21,6 +21,7 @@ from dynakv.node.status import (
     NodeStatus,
     PeerStatus,
     QueueStats,
+    RequestLoad,
     ServerStatus,
     StoreStats,
 )
@@ -56,6 +57,7 @@ STATUS = ServerStatus(
     uptime_ms=8,
     queues=QueueStats(10, 11, 12),
     memory=MemoryStats(rss_bytes=41, raft_logs_bytes=42),
+    load=RequestLoad(1.5, 2.5, 0.5, 51, 52, 53, 54),
 )
 
 
@@ -123,6 +125,15 @@ def test_the_status_contains_every_field(run: Run) -> None:
             client_keys_max=12,
             clients=pb.ConnectionStatus(),
             peers=pb.ConnectionStatus(),
+            requests=pb.RequestLoad(
+                reads_per_s=1.5,
+                writes_per_s=2.5,
+                errors_per_s=0.5,
+                read_p50_us=51,
+                read_p99_us=52,
+                write_p50_us=53,
+                write_p99_us=54,
+            ),
         ),
         cache=pb.CacheStatus(bytes=1, bytes_max=2, entries=3, hits=4, misses=5),
         store=pb.StoreStatus(

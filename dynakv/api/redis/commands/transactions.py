@@ -134,7 +134,7 @@ def _plan_for(conn: ClientState, batches: KeyspaceBatches, request: Request) -> 
         assert command.local is not None
         reply = command.local(conn, request)
     except CommandError as error:
-        conn.server.error_replies += 1
+        conn.server.count_rejection()
         reply = replies.error(str(error))
     return _fixed_reply_plan(reply)
 

@@ -24,6 +24,7 @@ from dynakv.api.redis.protocol.replies import CommandError, printable
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Condition, IfAbsent, IfStamp
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
+from dynakv.errors import ErrorKind
 from dynakv.interfaces import ClientHandler
 from dynakv.transport.memory import MemoryAccount
 
@@ -311,6 +312,9 @@ class ServerState(Protocol):
     @property
     def connection_count(self) -> int:
         """The number of open connections."""
+
+    def count_rejection(self, kind: ErrorKind = ErrorKind.INVALID) -> None:
+        """Count a command that is answered with an error without reaching the node."""
 
     def connections(self) -> Iterable[ClientState]:
         """Return all open connections, oldest first."""

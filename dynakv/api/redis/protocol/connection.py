@@ -182,7 +182,7 @@ class Connection(asyncio.Protocol):
         if started < count:
             self._run(requests[started:])
         if reader.error is not None and not self.closing:
-            self.server.error_replies += 1
+            self.server.count_rejection()
             self._final_error = replies.error(f"ERR Protocol error: {reader.error}")
             self.close_after_replies()
 
@@ -395,7 +395,7 @@ class Connection(asyncio.Protocol):
             return
         command = self._find(request[0]) or self._find(request[0].upper())
         if request is REJECTED:
-            self._reject(CommandError(f"OVERLOADED {NO_MEMORY.reason}"))
+            self._reject(CommandError(f"OVERLOADED {NO_MEMORY.reason}"), ErrorKind.EXHAUSTED)
         elif command is None:
             self._reject(unknown_command(request))
         elif not command.accepts_arity(len(request)):
@@ -413,10 +413,10 @@ class Connection(asyncio.Protocol):
         else:
             self._run_barrier(command, request)
 
-    def _reject(self, error: CommandError) -> None:
+    def _reject(self, error: CommandError, kind: ErrorKind = ErrorKind.INVALID) -> None:
         if self.queued is not None:
             self.queued.aborted = True
-        self.server.error_replies += 1
+        self.server.count_rejection(kind)
         self._reply(replies.error(str(error)))
 
     def _reply(self, reply: bytes) -> None:
@@ -433,7 +433,7 @@ class Connection(asyncio.Protocol):
         try:
             reply = command.local(self, request)
         except CommandError as error:
-            self.server.error_replies += 1
+            self.server.count_rejection()
             reply = replies.error(str(error))
         self.set_reply(slot, reply)
 
@@ -499,7 +499,7 @@ class Connection(asyncio.Protocol):
         try:
             command.start(self, batches, request, slot)
         except CommandError as error:
-            self.server.error_replies += 1
+            self.server.count_rejection()
             self.set_reply(slot, replies.error(str(error)))
 
     # --- methods for command handlers --------------------------------------------------------
