@@ -10,7 +10,8 @@ from google.protobuf.message import Message
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.api.http.cluster.routing import ProblemError, invalid, require
+from dynakv.api.http.cluster.routing import invalid, require
+from dynakv.api.http.problems import ProblemError
 from dynakv.errors import ErrorKind, Failure
 from dynakv.interfaces import NodeView
 from dynakv.reports.replies import ClusterReplies, NodeReply, has_raft

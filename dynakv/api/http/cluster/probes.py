@@ -10,7 +10,8 @@ from fastapi import APIRouter
 from msgspec import Struct
 from starlette.responses import Response
 
-from dynakv.api.http.cluster.routing import ProblemError, create_router, model_of, respond
+from dynakv.api.http.cluster.routing import create_router, model_of, respond
+from dynakv.api.http.problems import ProblemError
 from dynakv.api.http.services import Services
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.state.problems import ProblemKind

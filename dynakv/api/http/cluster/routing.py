@@ -22,7 +22,7 @@ from starlette.responses import Response
 
 from dynakv import limits
 from dynakv.api.common.submit import change_layout
-from dynakv.api.http.problems import problem_response
+from dynakv.api.http.problems import ProblemError
 from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.layout import Keyspace, Layout
 from dynakv.errors import ErrorKind, Failure
@@ -39,14 +39,6 @@ KeyspaceName = Annotated[
 ]
 NodeName = Annotated[str, Field(min_length=1, max_length=limits.topology.NODE_ID_BYTES_MAX)]
 IfEpoch = Annotated[int, Field(ge=0, le=EPOCH_MAX, description=IF_EPOCH)]
-
-
-class ProblemError(Exception):
-    """A failure that ends a request with a problem document."""
-
-    def __init__(self, failure: Failure, status: HTTPStatus | None = None) -> None:
-        """The default status depends on the kind of the failure."""
-        self.failure, self.status = failure, status
 
 
 class LayoutChangeResult(msgspec.Struct, frozen=True):
@@ -79,13 +71,7 @@ class _CheckedRoute(APIRoute):
                 raise invalid(reason, HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
             return await handle(request)
 
-        async def report_errors(request: Request) -> Response:
-            try:
-                return await check_and_handle(request)
-            except ProblemError as error:
-                return problem_response(error.failure, error.status)
-
-        return report_errors
+        return check_and_handle
 
 
 def create_router(prefix: str = "/v1/cluster") -> APIRouter:
@@ -125,9 +111,8 @@ async def submit_change(
 ) -> LayoutChangeResult:
     """Change the keyspaces or the members on behalf of a request, or raise `ProblemError`."""
     change = msgspec.structs.replace(change, timeout_ms=limits.topology.CHANGE_TIMEOUT_MS)
-    return LayoutChangeResult(
-        require(await change_layout(node, change, request.state.caller)).epoch
-    )
+    response = require(await change_layout(node, change, request.state.caller))
+    return LayoutChangeResult(response.epoch)
 
 
 def respond(body: msgspec.Struct, status: HTTPStatus = HTTPStatus.OK) -> Response:

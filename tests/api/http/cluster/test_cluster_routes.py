@@ -175,6 +175,9 @@ BAD_REQUESTS: list[tuple[str, str, object, dict[str, str], int, str]] = [
     ("POST", "snapshots", {"name": "../x"}, {}, 400, "../x"),
     ("POST", "snapshots", {"name": "x" * 200_000}, {}, 413, "131072"),
     ("POST", "keyspaces", {"name": "k", "groups": 3}, {}, 400, "3"),
+    ("POST", "keyspaces", {"name": "k", "replicas": 17}, {}, 400, "16"),
+    ("POST", "keyspaces", {"name": "k", "replica": 1}, {}, 400, "replica"),
+    ("POST", "ring/changes", {"changes": [{"action": "go"}]}, {}, 400, "set_weight"),
     ("POST", "ring/apply", {}, {}, 409, "nothing is staged"),
 ]
 
@@ -185,6 +188,18 @@ def test_bad_requests_get_a_problem_that_names_the_value(api: Api) -> None:
         assert response.status_code == status, response.text
         assert response.headers["content-type"] == "application/problem+json"
         assert text in response.json()["detail"]
+    # JSON can carry a lone surrogate, which protobuf cannot encode.
+    body, headers = rb'{"name": "\ud800"}', {"content-type": "application/json"}
+    response = api.client.post(f"{api.url}/v1/cluster/snapshots", content=body, headers=headers)
+    assert response.status_code == 400
+
+
+def test_replicas_show_the_stamp_of_a_write(api: Api) -> None:
+    write = {"key_base64": "/w==", "value": "secret", "level": "all"}
+    stamp = api.client.post(f"{api.url}/api/set", json=write).json()["stamp"]
+    report = api.call("GET", "replicas", key_base64="/w==")
+    assert [(r["state"], r["stamp"]) for r in report["replicas"]] == [("newest", stamp)] * 3
+    assert "secret" not in json.dumps(report)
 
 
 def test_a_ring_change_is_staged_planned_applied_and_reverted(api: Api, cluster: Cluster) -> None:
