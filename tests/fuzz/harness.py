@@ -159,12 +159,12 @@ class Target:
 
 
 @contextmanager
-def running_target(directory: Path, effort: Effort) -> Iterator[Target]:
-    """Start a cluster with the Redis API, and kill it when the block ends.
+def running_target(directory: Path, effort: Effort, *, http: bool = False) -> Iterator[Target]:
+    """Start a cluster with the Redis API and optionally HTTP, and kill it when the block ends.
 
     The third node, if there is one, serves its clients with the other gRPC engine.
     """
-    with unstarted_cluster(directory, effort.nodes) as cluster, ExitStack() as channels:
+    with unstarted_cluster(directory, effort.nodes, http=http) as cluster, ExitStack() as channels:
         ports = list(free_ports(effort.nodes))
         for node, port in zip(cluster.nodes, ports, strict=True):
             config = directory / f"{node.node_id}.toml"

@@ -1,0 +1,41 @@
+"""Schemathesis finds no server error in the HTTP API and no departure from its OpenAPI document."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.fuzz.harness import EFFORTS, Effort, Target, running_target
+
+CONFIG = Path(__file__).with_name("schemathesis.toml")
+ADMINISTRATION = "^/v1/cluster"
+
+
+def run_schemathesis(target: Target, effort: Effort, directory: Path, *selection: str) -> None:
+    """Test the selected operations on the first node, and fail with the tool's report."""
+    size = (
+        ["--max-time", str(int(effort.seconds / 2))]
+        if effort.seconds
+        else ["--phases", "examples,fuzzing", "--max-examples", "10", "--seed", "1"]
+    )
+    command = [sys.executable, "-m", "schemathesis.cli", "--no-color", "--config-file", str(CONFIG)]
+    url = f"http://{target.cluster[0].http}/openapi.json"
+    result = subprocess.run(
+        [*command, "run", url, "--checks", "all", *size, *selection],
+        cwd=directory,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+@pytest.mark.parametrize("effort", EFFORTS)
+def test_every_operation_conforms_to_the_openapi_document(effort: Effort, tmp_path: Path) -> None:
+    with running_target(tmp_path, effort, http=True) as target:
+        run_schemathesis(target, effort, tmp_path, "--exclude-path-regex", ADMINISTRATION)
+        target.assert_serving()
+        # These operations come last, because they may drop keyspaces.
+        run_schemathesis(target, effort, tmp_path, "--include-path-regex", ADMINISTRATION)
+        target.assert_only_removed_nodes_exited()
