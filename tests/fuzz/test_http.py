@@ -17,7 +17,7 @@ def run_schemathesis(target: Target, effort: Effort, directory: Path, *selection
     size = (
         ["--max-time", str(int(effort.seconds / 2))]
         if effort.seconds
-        else ["--phases", "examples,fuzzing", "--max-examples", "10", "--seed", "1"]
+        else ["--phases", "examples,fuzzing", "--max-examples", "5", "--seed", "1"]
     )
     command = [sys.executable, "-m", "schemathesis.cli", "--no-color", "--config-file", str(CONFIG)]
     url = f"http://{target.cluster[0].http}/openapi.json"

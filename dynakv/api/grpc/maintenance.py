@@ -471,7 +471,8 @@ class SnapshotMethods:
         try:
             started = self._snapshots.begin(request.name)
         except RefusedError as error:
-            return Failure(ErrorKind.UNAVAILABLE, str(error))
+            # The node is available, but it is writing another snapshot or lacks the disk space.
+            return Failure(ErrorKind.EXHAUSTED, str(error))
         except StorageError as error:
             return Failure(ErrorKind.PRECONDITION, str(error))
         return snapshots_pb2.CreateSnapshotResponse(snapshot=_encode_snapshot(started))

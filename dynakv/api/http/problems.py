@@ -4,7 +4,7 @@ A route reports an error by raising `ProblemError` or one of the exceptions in `
 """
 
 from collections.abc import Mapping
-from http import HTTPStatus
+from http import HTTPMethod, HTTPStatus
 from typing import Annotated, Final, Literal
 
 from fastapi import FastAPI
@@ -13,6 +13,7 @@ from msgspec import Meta, Struct, json
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
+from starlette.routing import Match
 
 from dynakv import limits
 from dynakv.errors import (
@@ -127,13 +128,28 @@ async def _handle(request: Request, error: Exception) -> Response:
     if isinstance(error, HTTPException):
         status = HTTPStatus(error.status_code)
         failure = Failure(ErrorKind.INVALID, _describe_http_error(request, error))
-        return problem_response(failure, status, error.headers, request_id)
+        headers = error.headers
+        if status is HTTPStatus.METHOD_NOT_ALLOWED:
+            headers = {"Allow": ", ".join(_allowed_methods(request))}
+        return problem_response(failure, status, headers, request_id)
     if isinstance(error, RequestValidationError):
         failure = Failure(ErrorKind.INVALID, _describe_validation_error(error))
     else:
         kind = next(kind for type_, kind in _KINDS.items() if isinstance(error, type_))
         failure = Failure(kind, str(error))
     return problem_response(failure, request_id=request_id)
+
+
+def _allowed_methods(request: Request) -> list[str]:
+    """Return the methods of all routes for a path. Starlette lists only the first route's."""
+    return [
+        method.value
+        for method in HTTPMethod
+        if any(
+            route.matches({**request.scope, "method": method.value})[0] is Match.FULL
+            for route in request.app.routes
+        )
+    ]
 
 
 def _describe_http_error(request: Request, error: HTTPException) -> str:

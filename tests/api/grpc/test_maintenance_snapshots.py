@@ -88,7 +88,7 @@ def test_snapshots_are_created_listed_and_deleted_with_all_their_fields() -> Non
     ("error", "code"),
     [
         (UsageError("bad name"), grpc.StatusCode.INVALID_ARGUMENT),
-        (RefusedError("one at a time"), grpc.StatusCode.UNAVAILABLE),
+        (RefusedError("one at a time"), grpc.StatusCode.RESOURCE_EXHAUSTED),
         (StorageError("read-only"), grpc.StatusCode.FAILED_PRECONDITION),
     ],
 )

@@ -95,11 +95,15 @@ def _split_query(query: bytes) -> dict[str, str]:
 
 def _convert(fields: dict[str, str], model: type[_Model]) -> _Model:
     try:
-        return msgspec.convert(fields, model, strict=False)
+        parameters = msgspec.convert(fields, model, strict=False)
     except msgspec.ValidationError as error:
         raise UsageError(_explain(error, fields, model)) from None
     except UnicodeEncodeError as error:
         raise UsageError(f"the parameter value {quote(error.object)} must be UTF-8") from None
+    for name, text in fields.items():
+        if getattr(parameters, name) is None:  # msgspec reads the text "null" as None.
+            raise UsageError(f"{name} is {quote(text)}: give a value, or omit the parameter")
+    return parameters
 
 
 def _check_string_count(body: bytes) -> None:

@@ -143,6 +143,12 @@ def test_unknown_paths_and_methods_get_problem_documents(http: httpx.Client) -> 
     response = http.post(f"{DEFAULT}/keys/a")
     assert_problem(response, 405, "INVALID", "POST")
     assert set(response.headers["allow"].split(", ")) == {"GET", "HEAD", "PUT", "DELETE"}
+    assert http.put("/v1/cluster/keyspaces").headers["allow"] == "GET, POST"
+
+
+def test_null_is_not_a_number_in_a_query(http: httpx.Client) -> None:
+    assert_problem(http.get("/api/stats?group=null"), 400, "INVALID", "group", "'null'")
+    assert http.get("/api/get?key=null").status_code == 200
 
 
 # --- The resource API ------------------------------------------------------------------------
