@@ -55,5 +55,8 @@ JSON_INSPECTED_BYTES_MAX: Final = 64 << 10
 # Total size of the values that the reads of a batch return. The largest value fits.
 BATCH_VALUES_BYTES_MAX: Final = VALUE_BYTES_HARD_MAX
 
+# The text of a stamp, which has at most 47 characters if it is valid.
+STAMP_CHARACTERS_MAX: Final = 64
+
 # The value of an `Idempotency-Key` header.
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 255

@@ -14,7 +14,12 @@ from dynakv.core.statemachine.apply import INT64_MAX, INT64_MIN
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 
 Keyspace = Annotated[
-    str, Meta(description="The name of the keyspace.", examples=[DEFAULT_KEYSPACE])
+    str,
+    Meta(
+        max_length=limits.topology.KEYSPACE_NAME_BYTES_MAX,
+        description="The name of the keyspace.",
+        examples=[DEFAULT_KEYSPACE],
+    ),
 ]
 Key = Annotated[
     str,
@@ -50,8 +55,9 @@ Level = Annotated[
 ChosenStamp = Annotated[
     str,
     Meta(
+        max_length=limits.http.STAMP_CHARACTERS_MAX,
         description="For leaderless keyspaces: the stamp of the write, which makes a retry safe."
-        " Default: the node assigns one."
+        " Default: the node assigns one.",
     ),
 ]
 Amount = Annotated[int, Meta(ge=INT64_MIN, le=INT64_MAX, description="The number to add.")]
@@ -166,7 +172,16 @@ class BatchOperation(Parameters):
     value_base64: Base64 | None = None
     ttl_ms: TtlMs | None = None
     amount: Amount | None = None
-    if_stamp: Annotated[str, Meta(description="The stamp that the key must have.")] | None = None
+    if_stamp: (
+        Annotated[
+            str,
+            Meta(
+                max_length=limits.http.STAMP_CHARACTERS_MAX,
+                description="The stamp that the key must have.",
+            ),
+        ]
+        | None
+    ) = None
     if_exists: Annotated[bool, Meta(description="Whether the key must have a value.")] | None = None
 
 

@@ -18,7 +18,8 @@ from dynakv.errors import UsageError
 
 _Model = TypeVar("_Model", bound=Struct)
 
-_LOCATED: Final = re.compile(r"(.*) - at `\$\.?([^`]*)`", re.DOTALL)
+# The end of a msgspec message. A field name from the request can imitate it, so it is bounded.
+_LOCATION: Final = re.compile(r"([\w.\[\]]{1,64})`", re.ASCII)
 
 
 def parse_query(query: bytes, model: type[_Model]) -> _Model:
@@ -120,9 +121,10 @@ def _check_string_count(body: bytes) -> None:
 
 def _explain(error: msgspec.ValidationError, given: Any, model: type[Struct]) -> str:
     """Add the offending value from the untyped request `given` to msgspec's message."""
-    located = _LOCATED.fullmatch(str(error))
-    reason, path = located.groups() if located else (str(error), "")
-    reason = reason[0].lower() + reason[1:]
+    reason, _, location = str(error).rpartition(" - at `$.")
+    located = _LOCATION.fullmatch(location)
+    reason, path = (reason, located[1]) if reason and located else (str(error), "")
+    reason = reason[0].lower() + reason[1 : limits.http.QUOTED_BYTES_MAX]
     if not path:
         allowed = ", ".join(model.__struct_fields__) or "none"
         return f"the request is invalid: {reason}. The allowed fields are: {allowed}."
@@ -132,7 +134,7 @@ def _explain(error: msgspec.ValidationError, given: Any, model: type[Struct]) ->
     except (LookupError, TypeError):
         return f"{path} is invalid: {reason}"
     if reason.startswith("invalid enum value"):
-        reason = f"expected one of {', '.join(_choices(model, path))}"
+        reason = f"the allowed values are {', '.join(_choices(model, path))}"
     if isinstance(given, list):
         return f"{path} has {len(given)} items: {reason}"
     return f"{path} is {quote(given)}: {reason}"

@@ -114,6 +114,7 @@ def test_health_and_stats(http: httpx.Client) -> None:
         ("POST", "/api/set", '{"key":"a","value":"b","ttl":5}', ["`ttl`", "ttl_ms"]),
         ("POST", "/api/set", '{"key":"a","value":"b","ttl_ms":0}', ["ttl_ms is 0", ">= 1"]),
         ("POST", "/api/set?key=b", '{"key":"a","value":"b"}', ["key", "both"]),
+        ("POST", "/api/set", '{"x - at `$.' + "1" * 5_000 + '":1}', ["unknown field"]),
         ("POST", "/api/set", "key=a", ["not valid JSON"]),
         ("POST", "/api/set", "[" * 5_000, ["object"]),
         ("POST", f"{RAFT}/increment/a", "5", ["body", "amount"]),
