@@ -116,8 +116,8 @@ async def submit_change(
 
 
 def respond(body: msgspec.Struct, status: HTTPStatus = HTTPStatus.OK) -> Response:
-    """Return a response with a Struct as its JSON body."""
-    return Response(msgspec.json.encode(body), status, media_type="application/json")
+    """Return a response with a Struct as its JSON body, which ends in a newline for terminals."""
+    return Response(msgspec.json.encode(body) + b"\n", status, media_type="application/json")
 
 
 async def respond_from_thread(build: Callable[[], msgspec.Struct]) -> Response:
