@@ -14,7 +14,7 @@ from dynakv.api.common.ranges import decode_cursor
 from dynakv.api.common.submit import QUEUE_FULL, submit
 from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.atomic import AtomicMethods
-from dynakv.api.grpc.batching import CallBatcher, batch_timeout_ms
+from dynakv.api.grpc.batching import batch_timeout_ms, create_batcher
 from dynakv.api.grpc.convert import (
     check_times,
     decode_count_cursor,
@@ -84,7 +84,7 @@ class KVStore:
         self._node = node
         self._wall_ms = wall_ms
         self._ring_state = RingState(node, join_requests)
-        self._batcher = CallBatcher(node)
+        self._batcher = create_batcher(node)
         self._overflow = OverflowCache()
         self._atomic = AtomicMethods(node, self._hlc)
 
