@@ -4,7 +4,7 @@ from fastapi import FastAPI
 
 from dynakv.api.http import api_docs, metrics
 from dynakv.api.http.cluster import keyspaces, maintenance, probes, ring, status
-from dynakv.api.http.data.endpoint import build_routes
+from dynakv.api.http.data.endpoint import DataMiddleware, build_routes
 from dynakv.api.http.data.resources import ResourceApi
 from dynakv.api.http.data.simple import SimpleApi
 from dynakv.api.http.data.store import KeyStore
@@ -26,6 +26,7 @@ def create_app(services: Services) -> FastAPI:
     store = KeyStore(services.node)
     endpoints = SimpleApi(store, services.admin).endpoints() + ResourceApi(store).endpoints()
     app.router.routes[:0] = build_routes(endpoints)  # The router tries the routes in order.
+    app.add_middleware(DataMiddleware, endpoints=endpoints)
     extend_openapi(app, endpoints)
     app.include_router(metrics.router(services))
     app.router.routes.extend(api_docs.routes())

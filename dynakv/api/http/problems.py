@@ -74,6 +74,14 @@ class ProblemError(Exception):
         self.code = code
 
 
+EXPECTED_EXCEPTIONS: Final[tuple[type[Exception], ...]] = (
+    ProblemError,
+    HTTPException,
+    RequestValidationError,
+    *_KINDS,
+)
+
+
 def problem_document(
     failure: Failure, status: HTTPStatus | None = None, request_id: str = "", code: str = ""
 ) -> ProblemDocument:
@@ -117,11 +125,12 @@ def quote(value: object) -> str:
 
 def add_exception_handlers(app: FastAPI) -> None:
     """Make the application answer every expected exception with a problem document."""
-    for exception in (ProblemError, HTTPException, RequestValidationError, *_KINDS):
-        app.add_exception_handler(exception, _handle)
+    for exception in EXPECTED_EXCEPTIONS:
+        app.add_exception_handler(exception, handle_exception)
 
 
-async def _handle(request: Request, error: Exception) -> Response:
+async def handle_exception(request: Request, error: Exception) -> Response:
+    """Return the problem document for one of the `EXPECTED_EXCEPTIONS`."""
     request_id = request.scope.get("state", {}).get("request_id", "")
     if isinstance(error, ProblemError):
         return problem_response(error.failure, error.status, None, request_id, error.code)

@@ -10,11 +10,13 @@ from msgspec import Struct, json
 from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
+from starlette.routing import Route, compile_path
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from dynakv import limits
 from dynakv.api.http.data.models import Parameters
 from dynakv.api.http.data.parsing import parse_query, parse_query_and_body
+from dynakv.api.http.problems import EXPECTED_EXCEPTIONS, handle_exception
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 
 JSON: Final = "application/json"
@@ -91,12 +93,53 @@ def build_routes(endpoints: Sequence[Endpoint]) -> list[Route]:
 
 async def _serve(methods: Mapping[str, Endpoint], request: Request) -> Response:
     endpoint = methods.get(request.method) or methods["GET"]  # Starlette adds HEAD to GET.
+    return await _serve_endpoint(endpoint, request)
+
+
+async def _serve_endpoint(endpoint: Endpoint, request: Request) -> Response:
     query = request.scope["query_string"]
     if endpoint.body is endpoint.query:
         parameters = parse_query_and_body(query, await request.body(), endpoint.query)
     else:
         parameters = parse_query(query, endpoint.query)
     return await endpoint.handler(request, parameters)
+
+
+class DataMiddleware:
+    """Serves the data routes before the application's other middleware and its router run.
+
+    Those would take about as long as the rest of a read. The routes stay in the router too, which
+    answers HEAD and the methods that are not allowed.
+    """
+
+    def __init__(self, app: ASGIApp, endpoints: Sequence[Endpoint]) -> None:
+        """Serve `endpoints`, and pass all other requests to `app`."""
+        self._app = app
+        self._fixed = {(e.method, e.path): e for e in endpoints if "{" not in e.path}
+        self._patterns = [(e, compile_path(e.path)[0]) for e in endpoints if "{" in e.path]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve one request."""
+        endpoint = self._find(scope) if scope["type"] == "http" else None
+        if endpoint is None:
+            await self._app(scope, receive, send)
+            return
+        request = Request(scope, receive)
+        try:
+            response = await _serve_endpoint(endpoint, request)
+        except EXPECTED_EXCEPTIONS as error:
+            response = await handle_exception(request, error)
+        await response(scope, receive, send)
+
+    def _find(self, scope: Scope) -> Endpoint | None:
+        method, path = scope["method"], scope["path"]
+        if fixed := self._fixed.get((method, path)):
+            return fixed
+        for endpoint, pattern in self._patterns:
+            if endpoint.method == method and (match := pattern.match(path)):
+                scope["path_params"] = match.groupdict()
+                return endpoint
+        return None
 
 
 def add_to_openapi(document: Schema, endpoints: Sequence[Endpoint]) -> None:

@@ -5,7 +5,7 @@ A failure that the node reports is raised as `ProblemError`.
 
 import time
 from base64 import b64decode, urlsafe_b64encode
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from hashlib import blake2b
 from http import HTTPStatus
 from typing import Final, TypeVar
@@ -17,6 +17,7 @@ from starlette.requests import Request
 from dynakv import limits
 from dynakv.api.common.ranges import decode_cursor, encode_cursor, key_range
 from dynakv.api.common.submit import QUEUE_FULL, default_ttl_ms, submit
+from dynakv.api.http.data.batching import KeyBatcher
 from dynakv.api.http.data.models import (
     GetResult,
     ListOptions,
@@ -53,12 +54,9 @@ from dynakv.node.messages.client import (
     ErrorResponse,
     ExecuteRequest,
     ExecuteResponse,
-    GetRequest,
-    GetResponse,
     ListRequest,
     ListResponse,
     PutRequest,
-    PutResponse,
 )
 from dynakv.reports.text import format_stamp, parse_stamp
 
@@ -76,15 +74,14 @@ class KeyStore:
     def __init__(self, node: ClientHandler) -> None:
         """Submit all requests to `node`."""
         self.node = node
+        self._batcher = KeyBatcher(node)
 
     async def get(
         self, request: Request, keyspace: str, key: bytes, options: ReadOptions
     ) -> Record | None:
         """Return the record of a key, or None if the key has no value."""
-        message = GetRequest(
-            keyspace, [key], options.level, 0, options.timeout_ms, options.max_age_ms
-        )
-        record = (await self.call(request, message, GetResponse)).records[0]
+        shared = (keyspace, options.level, 0, options.timeout_ms, options.max_age_ms)
+        record = await self._batcher.read(request.scope["state"]["caller"], shared, key)
         return None if record is None or record.value is None else record
 
     async def write(
@@ -98,13 +95,23 @@ class KeyStore:
         """Apply one write if `condition` holds, and wait until it is durable."""
         if isinstance(write, Put | Delete) and condition is None and not is_idempotent(request):
             assert isinstance(options, WriteOptions)
-            stored = await self.call(request, put_request(keyspace, [write], options), PutResponse)
-            return WriteResult(success=True, stamp=format_stamp(stored.times[0], stored.writers[0]))
+            stamp = await self._put(request, keyspace, write, options)
+            return WriteResult(success=True, stamp=format_stamp(*stamp))
         command = with_condition(write, condition)
         message = self.execute_request(request, keyspace, [command], options)
         results = (await self.call(request, message, ExecuteResponse)).results[0]
         check_results(command, results)
         return write_result(write, results[-1])
+
+    def _put(
+        self, request: Request, keyspace: str, write: Put | Delete, options: WriteOptions
+    ) -> Awaitable[tuple[int, int]]:
+        value, ttl_ms = (write.value, write.ttl_ms) if isinstance(write, Put) else (None, 0)
+        stamp = (0, 0) if options.stamp is None else parse_stamp(options.stamp, "stamp")
+        shared = (keyspace, options.level, 0, options.timeout_ms, False, options.stamp is not None)
+        return self._batcher.write(
+            request.scope["state"]["caller"], shared, (write.key, value, ttl_ms, 0, *stamp)
+        )
 
     async def list_page(
         self, request: Request, keyspace: str, options: ListOptions, *, stamps: bool

@@ -298,7 +298,7 @@ class HttpConnection(asyncio.Protocol):
     def _send_problem(
         self, request: HttpRequest, caller: Caller, failure: Failure, status: HTTPStatus
     ) -> None:
-        response = problem_response(failure, status)
+        response = problem_response(failure, status, request_id=caller.request_id)
         self._respond(request, caller, status, response.raw_headers, bytes(response.body))
 
     def _respond(
