@@ -34,7 +34,7 @@ class _Repeats:
 _repeats: dict[tuple[str, int], _Repeats] = {}
 
 
-def log_fault(activity: str, error: BaseException) -> None:
+def log_fault(activity: str, error: BaseException, request_id: str = "") -> None:
     """Log an unexpected exception with its traceback, as the event `internal_error`.
 
     The exceptions of one source line are logged at most once in `FAULT_LOG_INTERVAL_MS`. A client
@@ -43,6 +43,7 @@ def log_fault(activity: str, error: BaseException) -> None:
     Args:
         activity: The work that failed, such as "sending Redis replies".
         error: The exception that was caught.
+        request_id: The ID of the request that failed, if it has one.
     """
     origin = ("", 0)
     for frame, line in traceback.walk_tb(error.__traceback__):
@@ -53,7 +54,10 @@ def log_fault(activity: str, error: BaseException) -> None:
         repeats.suppressed += 1
         return
     _repeats[origin] = _Repeats(now_s + limits.server.FAULT_LOG_INTERVAL_MS / 1000)
-    log.error("internal_error", activity=activity, suppressed=repeats.suppressed, exc_info=error)
+    fields = {"request_id": request_id} if request_id else {}
+    log.error(
+        "internal_error", activity=activity, **fields, suppressed=repeats.suppressed, exc_info=error
+    )
 
 
 def isolate(

@@ -49,6 +49,7 @@ class AsyncClient:
         coalesce: bool = True,
         learn_endpoints: bool = True,
         fail_fast: bool = False,
+        request_id: str | None = None,
     ) -> None:
         """Create a client. It connects on its first call.
 
@@ -64,6 +65,7 @@ class AsyncClient:
             fail_fast: Try only the given endpoints, in order and once each, instead of retrying
                 until `timeout`. This suits command-line tools. The node then timestamps leaderless
                 writes, so one with an unknown outcome is not retried.
+            request_id: The ID under which nodes log all requests. Default: DYNAKV_REQUEST_ID.
 
         Raises:
             UsageError: An argument is invalid.
@@ -77,6 +79,7 @@ class AsyncClient:
             coalesce=coalesce,
             learn_endpoints=learn_endpoints and not fail_fast,
             fail_fast=fail_fast,
+            metadata=settings.request_metadata(request_id),
         )
         random = Random(secrets.randbits(64))  # noqa: S311 - not used for security
         self._settings = client_settings

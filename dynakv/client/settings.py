@@ -10,9 +10,11 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.core import address
+from dynakv.core.caller import REQUEST_ID_HEADER, is_request_id
 from dynakv.errors import UsageError
 
 ENDPOINTS_VARIABLE: Final = "DYNAKV_ENDPOINTS"
+REQUEST_ID_VARIABLE: Final = "DYNAKV_REQUEST_ID"
 DEFAULT_ENDPOINT: Final = "127.0.0.1:50051"
 
 
@@ -38,6 +40,25 @@ def endpoints(given: str | None) -> list[str]:
     if not unique:
         raise UsageError(f"{origin} = {text!r}: must name at least one host:port")
     return list(unique)
+
+
+def request_metadata(request_id: str | None = None) -> tuple[tuple[str, str], ...]:
+    """Return the gRPC metadata that passes a request ID, which defaults to DYNAKV_REQUEST_ID.
+
+    Raises:
+        UsageError: The ID is not empty and not valid.
+    """
+    origin = "request_id"
+    if request_id is None:
+        request_id, origin = os.environ.get(REQUEST_ID_VARIABLE, ""), REQUEST_ID_VARIABLE
+    if request_id == "":
+        return ()
+    if not isinstance(request_id, str) or not is_request_id(request_id.encode(errors="replace")):
+        raise UsageError(
+            f"{origin} = {request_id!r:.200}: must have at most {limits.api.REQUEST_ID_BYTES_MAX}"
+            " characters, which are ASCII letters, digits or any of _.:/+=@-"
+        )
+    return ((REQUEST_ID_HEADER, request_id),)
 
 
 def describe_transport_error(endpoint: str, code: str, text: str) -> str:
@@ -109,3 +130,4 @@ class ClientSettings(Struct, frozen=True):
     probe_ms: int = PROBE_MS
     learn_endpoints: bool = True
     fail_fast: bool = False
+    metadata: tuple[tuple[str, str], ...] = ()  # The gRPC metadata of every request.

@@ -36,6 +36,7 @@ class Client:
         coalesce: bool = True,
         learn_endpoints: bool = True,
         fail_fast: bool = False,
+        request_id: str | None = None,
     ) -> None:
         """Create a client. It connects on its first call.
 
@@ -51,6 +52,7 @@ class Client:
             fail_fast: Try only the given endpoints, in order and once each, instead of retrying
                 until `timeout`. This suits command-line tools. The node then timestamps leaderless
                 writes, so one with an unknown outcome is not retried.
+            request_id: The ID under which nodes log all requests. Default: DYNAKV_REQUEST_ID.
 
         Raises:
             UsageError: An argument is invalid.
@@ -64,6 +66,7 @@ class Client:
             coalesce=coalesce,
             learn_endpoints=learn_endpoints,
             fail_fast=fail_fast,
+            request_id=request_id,
         )
         self._loop_thread = LoopThread(self._client)
         self._wait = self._loop_thread.wait

@@ -52,9 +52,9 @@ class AtomicMethods:
         request has a condition or a request ID.
         """
         return {
-            "Append": unary(self.append, pb.AppendRequest),
-            "Increment": unary(self.increment, pb.IncrementRequest),
-            "Execute": unary(self.execute, pb.ExecuteRequest),
+            "Append": unary(self.append, pb.AppendRequest, self._node),
+            "Increment": unary(self.increment, pb.IncrementRequest, self._node),
+            "Execute": unary(self.execute, pb.ExecuteRequest, self._node),
         }
 
     async def put(self, request: pb.PutRequest, context: Deadline) -> pb.PutResponse | ErrorResult:

@@ -60,14 +60,20 @@ class UnaryCall(Deadline, Protocol):
         """Answer with an error. `leader` is the Raft leader to which a retry should go."""
 
 
-def unary(method: Serve[Request], request_type: type[Request]) -> Method:
-    """Wrap an async method as a unary gRPC handler that reports errors as gRPC statuses."""
+def unary(
+    method: Serve[Request], request_type: type[Request], node: ClientHandler | None = None
+) -> Method:
+    """Wrap an async method as a unary gRPC handler that reports errors as gRPC statuses.
+
+    A method that reads or writes keys passes its `node`, which then counts the calls that end in an
+    exception.
+    """
 
     async def run(raw: bytes, context: Context) -> Message | ErrorResult:
         return await method(_parse(raw, request_type), context)
 
     async def serve(raw: bytes, context: Context) -> bytes:
-        return await _send_result(context, await _result_of(run(raw, context)))
+        return await _send_result(context, await _result_of(run(raw, context), context, node))
 
     return unary_unary_rpc_method_handler(serve)
 
@@ -84,10 +90,14 @@ class CallbackHandler(Generic[Request]):
     unary_stream = stream_unary = stream_stream = None
 
     def __init__(
-        self, method: Callable[[Request, UnaryCall], None], request_type: type[Request]
+        self,
+        method: Callable[[Request, UnaryCall], None],
+        request_type: type[Request],
+        node: ClientHandler | None,
     ) -> None:
         """Wrap a method, which may raise the same exceptions as one that is given to `unary`."""
         self._method = method
+        self._node = node
         self._request_type = request_type
 
     def start(self, raw: bytes, call: UnaryCall) -> None:
@@ -95,7 +105,7 @@ class CallbackHandler(Generic[Request]):
         try:
             self._method(_parse(raw, self._request_type), call)
         except Exception as error:  # noqa: BLE001
-            call.fail(_failure_of(error))
+            call.fail(_report(error, call.caller, self._node))
 
     async def unary_unary(self, raw: bytes, context: Context) -> bytes:
         """Serve a call through grpcio."""
@@ -105,17 +115,21 @@ class CallbackHandler(Generic[Request]):
 
 
 def callback_unary(
-    method: Callable[[Request, UnaryCall], None], request_type: type[Request]
+    method: Callable[[Request, UnaryCall], None],
+    request_type: type[Request],
+    node: ClientHandler | None = None,
 ) -> Method:
     """Wrap a method that answers its call from a callback as a unary gRPC handler."""
-    return cast("Method", CallbackHandler(method, request_type))
+    return cast("Method", CallbackHandler(method, request_type, node))
 
 
-def answer_later(call: UnaryCall, work: Awaitable[Message | ErrorResult]) -> None:
+def answer_later(
+    call: UnaryCall, work: Awaitable[Message | ErrorResult], node: ClientHandler
+) -> None:
     """Run an async method in a task, and answer a call with its result."""
 
     async def answer() -> None:
-        result = await _result_of(work)
+        result = await _result_of(work, call, node)
         if isinstance(result, bytes):
             call.respond(result)
         else:
@@ -174,27 +188,37 @@ async def parse_or_abort(raw: bytes, request_type: type[Request], context: Conte
     try:
         return _parse(raw, request_type)
     except UsageError as error:
-        await context.abort(*status_of(_failure_of(error)))
+        await context.abort(*status_of(Failure(ErrorKind.INVALID, str(error))))
 
 
-def _failure_of(error: Exception) -> Failure:
+def _report(error: Exception, caller: Caller, node: ClientHandler | None) -> Failure:
+    """Return the failure for an exception of a method, and count it if there is a `node`."""
+    failure = _failure_of(error, caller)
+    if node is not None:
+        node.count_rejection(caller, failure.kind)
+    return failure
+
+
+def _failure_of(error: Exception, caller: Caller) -> Failure:
     """Return the failure that reports an exception of a method. An unexpected one is logged."""
     if isinstance(error, UsageError | PeerError):
         return Failure(ErrorKind.INVALID, str(error))
     if isinstance(error, RefusedError):
         return Failure(ErrorKind.UNAVAILABLE, str(error))
-    log_fault("serving a gRPC call", error)
+    log_fault("serving a gRPC call", error, caller.request_id)
     return HANDLER_FAULT
 
 
-async def _result_of(work: Awaitable[Message | ErrorResult]) -> bytes | ErrorResponse:
+async def _result_of(
+    work: Awaitable[Message | ErrorResult], context: Deadline, node: ClientHandler | None
+) -> bytes | ErrorResponse:
     """Wait for a method, and return its serialized response or its error."""
     try:
         result = await work
     except (AbortError, InternalError):  # The method has ended its call itself.
         raise
     except Exception as error:  # noqa: BLE001
-        result = _failure_of(error)
+        result = _report(error, caller_of(context), node)
     if isinstance(result, Failure):
         return ErrorResponse([], result)
     return result if isinstance(result, ErrorResponse) else result.SerializeToString()
@@ -202,7 +226,8 @@ async def _result_of(work: Awaitable[Message | ErrorResult]) -> bytes | ErrorRes
 
 async def _send_result(context: Context, result: bytes | ErrorResponse) -> bytes:
     if isinstance(result, ErrorResponse):
-        await context.abort(*status_of(result.failure, result.leader))
+        request_id = caller_of(context).request_id
+        await context.abort(*status_of(result.failure, result.leader, request_id=request_id))
     return result
 
 

@@ -92,14 +92,16 @@ class KVStore:
         """Return the gRPC handler of each method, by method name."""
         ring_state = require_cluster(self._node, self._ring_state.get)
         return {
-            "Put": callback_unary(self.put, pb.PutRequest),
-            "Get": callback_unary(self.get, pb.GetRequest),
-            "Delete": callback_unary(self.delete, pb.DeleteRequest),
-            "Expire": unary(self.expire, pb.ExpireRequest),
-            "Persist": unary(self.persist, pb.PersistRequest),
-            "List": unary(require_cluster(self._node, self.list), pb.ListRequest),
-            "Count": unary(require_cluster(self._node, self.count), pb.CountRequest),
-            "Pipeline": unary(require_cluster(self._node, self.pipeline), pb.PipelineRequest),
+            "Put": callback_unary(self.put, pb.PutRequest, self._node),
+            "Get": callback_unary(self.get, pb.GetRequest, self._node),
+            "Delete": callback_unary(self.delete, pb.DeleteRequest, self._node),
+            "Expire": unary(self.expire, pb.ExpireRequest, self._node),
+            "Persist": unary(self.persist, pb.PersistRequest, self._node),
+            "List": unary(require_cluster(self._node, self.list), pb.ListRequest, self._node),
+            "Count": unary(require_cluster(self._node, self.count), pb.CountRequest, self._node),
+            "Pipeline": unary(
+                require_cluster(self._node, self.pipeline), pb.PipelineRequest, self._node
+            ),
             "Handshake": unary(self.handshake, pb.HandshakeRequest),
             "GetRingState": unary(ring_state, ring_pb2.GetRingStateRequest),
             **self._atomic.handlers(),
@@ -108,7 +110,7 @@ class KVStore:
     def put(self, request: pb.PutRequest, call: UnaryCall) -> None:
         """Write one key. A write with a condition or a request ID runs as a Raft command."""
         if request.HasField("condition") or request.HasField("request_id"):
-            answer_later(call, self._atomic.put(request, call))
+            answer_later(call, self._atomic.put(request, call), self._node)
             return
         ttl_ms, expiry_ms = request.ttl_ms, request.expires_at_ms
         if ttl_ms or expiry_ms or request.keep_ttl:
@@ -130,7 +132,7 @@ class KVStore:
     def delete(self, request: pb.DeleteRequest, call: UnaryCall) -> None:
         """Delete one key. A delete with a condition or a request ID runs as a Raft command."""
         if request.HasField("condition") or request.HasField("request_id"):
-            answer_later(call, self._atomic.delete(request, call))
+            answer_later(call, self._atomic.delete(request, call), self._node)
         else:
             self._write(request, None, 0, 0, call)
 

@@ -36,7 +36,7 @@ _RETRY_TO_PROTO: Final = {
 
 
 def status_of(
-    failure: Failure, leader: str = "", *, code: StatusCode | None = None
+    failure: Failure, leader: str = "", *, code: StatusCode | None = None, request_id: str = ""
 ) -> tuple[StatusCode, str, tuple[tuple[str, bytes]]]:
     """Return the status code, the message and the trailing metadata that end a failed call.
 
@@ -44,6 +44,7 @@ def status_of(
         failure: The error. A very long reason is shortened, because clients limit header sizes.
         leader: The Raft leader to which the client should send its retry, if any.
         code: Default: the code for the kind of the failure.
+        request_id: The ID that the caller passed in, if any.
     """
     code = code or CODES[failure.kind]
     message = failure.reason
@@ -53,6 +54,8 @@ def status_of(
     metadata: dict[str, str] = {"retry": failure.kind.retry}
     if leader:
         metadata["leader"] = leader
+    if request_id:
+        metadata["request_id"] = request_id
     info = AnyMessage()
     info.Pack(ErrorInfo(reason=failure.kind.name, domain=DOMAIN, metadata=metadata))
     details = Status(code=_number(code), message=message, details=[info]).SerializeToString()

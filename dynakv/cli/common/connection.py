@@ -18,7 +18,7 @@ import grpc.aio
 
 from dynakv import limits
 from dynakv.cli.common import terminal
-from dynakv.client import codec
+from dynakv.client import codec, settings
 from dynakv.client.cluster import channels
 from dynakv.errors import RefusedError
 from dynakv.v1 import (
@@ -63,6 +63,7 @@ class AdminConnection:
         self.endpoint = ""
         self.endpoints = list(endpoints)
         self._connect_ms = connect_ms
+        self._metadata = settings.request_metadata()
         self._channel: grpc.aio.Channel | None = None
         self._methods: dict[str, Callable[..., Awaitable[Any]]] = {}
 
@@ -189,7 +190,9 @@ class AdminConnection:
         wait_ms = (timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS) + GRACE_MS
         try:
             async with asyncio.timeout(wait_ms / 1000):
-                return await self._methods[method](request, timeout=timeout_ms / 1000 or None)
+                return await self._methods[method](
+                    request, timeout=timeout_ms / 1000 or None, metadata=self._metadata
+                )
         except grpc.aio.AioRpcError as error:
             if not codec.retry_advice(error):  # The transport failed, so prefer another endpoint.
                 await self.close()

@@ -97,13 +97,16 @@ class Channels:
         self,
         node_timeout_ms: int = limits.defaults.REQUEST_TIMEOUT_MS,
         grace_ms: int = settings.GRACE_MS,
+        metadata: tuple[tuple[str, str], ...] = (),
     ) -> None:
         """Create an empty pool.
 
         Args:
             node_timeout_ms: The timeout that nodes apply to a request without a gRPC deadline.
             grace_ms: Extra time to wait for a response after an attempt's timeout.
+            metadata: The gRPC metadata of every request.
         """
+        self._metadata = metadata
         self._node_timeout_ms = node_timeout_ms
         self._grace_ms = grace_ms
         self._nodes: dict[str, _NodeChannel] = {}
@@ -210,7 +213,7 @@ class Channels:
                         FailureCause.UNREACHABLE, f"{endpoint}: could not connect"
                     )
                 is_sent = True
-                return await node.calls[name](request, timeout=timeout_s)
+                return await node.calls[name](request, timeout=timeout_s, metadata=self._metadata)
         except grpc.aio.AioRpcError as error:
             return codec.classify_status(error, endpoint)
         except TimeoutError:

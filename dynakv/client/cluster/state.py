@@ -42,7 +42,8 @@ class ClusterState:
         self._settings = client_settings
         fail_fast = client_settings.fail_fast
         self.channels = Channels(
-            grace_ms=settings.FAIL_FAST_GRACE_MS if fail_fast else settings.GRACE_MS
+            grace_ms=settings.FAIL_FAST_GRACE_MS if fail_fast else settings.GRACE_MS,
+            metadata=client_settings.metadata,
         )
         self._handshake_timeout_ms = settings.CONNECT_MS
         if fail_fast:  # A slow node gets few chances, so each is as long as an attempt of a call.

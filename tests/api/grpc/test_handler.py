@@ -55,7 +55,7 @@ def test_submit_returns_none_if_the_queue_is_full(node: Any) -> None:
 def test_a_method_that_refuses_is_reported_as_unavailable() -> None:
     """Without the mapping, gRPC reports UNKNOWN, which means that it may have been applied."""
     method = AsyncMock(side_effect=RefusedError("not now"))
-    context = AsyncMock(**{"abort.side_effect": grpc.aio.AbortError})
+    context = AsyncMock(caller=GRPC_CALLER, **{"abort.side_effect": grpc.aio.AbortError})
     handler: Any = unary(method, raft_pb2.TakeLeadershipRequest)
     with pytest.raises(grpc.aio.AbortError):
         asyncio.run(handler.unary_unary(b"", context))
@@ -66,7 +66,7 @@ def test_a_call_that_grpcio_has_just_ended_is_not_aborted_twice() -> None:
     async def method(request: Any, context: Any) -> Any:
         await context.abort(grpc.StatusCode.NOT_FOUND)
 
-    context = AsyncMock(**{"abort.side_effect": grpc.aio.InternalError})
+    context = AsyncMock(caller=GRPC_CALLER, **{"abort.side_effect": grpc.aio.InternalError})
     handler: Any = unary(method, raft_pb2.TakeLeadershipRequest)
     for raw in (b"", b"\xff"):
         with pytest.raises(grpc.aio.InternalError):

@@ -438,7 +438,7 @@ class Call:
 
     def fail(self, failure: Failure, leader: str = "") -> None:
         """Finish the call with an error. `leader` is the Raft leader to which a retry should go."""
-        self.finish(*status_of(failure, leader))
+        self.finish(*status_of(failure, leader, request_id=self.caller.request_id))
 
     def finish(self, code: StatusCode, details: str = "", metadata: Metadata = ()) -> None:
         """Finish the call with a status code, a message and trailing metadata."""
@@ -472,7 +472,8 @@ class Call:
     def _fail_too_large(self, reason: str) -> None:
         """Fail with the code that gRPC prescribes, and with details that advise against a retry."""
         failure = Failure(ErrorKind.INVALID, reason)
-        self.finish(*status_of(failure, code=StatusCode.RESOURCE_EXHAUSTED))
+        code = StatusCode.RESOURCE_EXHAUSTED
+        self.finish(*status_of(failure, code=code, request_id=self.caller.request_id))
 
     def _reject_http(self, status: bytes, reason: str) -> None:
         """Reject a request that is not gRPC with an HTTP error, so that it is not taken for 200."""

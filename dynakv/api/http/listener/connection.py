@@ -271,7 +271,7 @@ class HttpConnection(asyncio.Protocol):
             await self._server.app(_build_scope(request, caller), exchange.receive, exchange.send)
             self._send_collected(request, caller, exchange)
         except Exception as error:  # noqa: BLE001
-            log_fault("serving an HTTP request", error)
+            log_fault("serving an HTTP request", error, caller.request_id)
             self._send_problem(request, caller, HANDLER_FAULT, HTTPStatus.INTERNAL_SERVER_ERROR)
         finally:
             self._task = None
