@@ -81,6 +81,7 @@ class PeerHandler(NodeView, Protocol):
         message: PeerRequest,
         on_response: Callable[[PeerResponse], None],
         timeout_ms: int = 0,
+        trace_contexts: bytes = b"",
     ) -> bool:
         """Queue a request from a peer.
 
@@ -90,6 +91,7 @@ class PeerHandler(NodeView, Protocol):
             on_response: Receives exactly one response.
             timeout_ms: A request that is queued for longer than this is answered with a failure
                 and is not executed. 0 means no limit.
+            trace_contexts: The traces that the request belongs to, as they arrived from the peer.
 
         Returns:
             False if the queue is full or the node is stopping. `on_response` is then never called.

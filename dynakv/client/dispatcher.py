@@ -43,6 +43,7 @@ class BatchKey(NamedTuple):
     options: RequestOptions
     attempt_timeout_ms: int  # Timeout of this attempt.
     reads: bool  # Reads are batched separately, so that they do not wait for disk writes.
+    parent_span: Any = None  # A request belongs to at most one trace.
 
     @property
     def returns_values(self) -> bool:
@@ -407,7 +408,9 @@ class Dispatcher:
         endpoint = self._router.choose(
             op.options.keyspace, op.key, op.endpoints_to_avoid, now_ms, any_replica=any_replica
         )
-        key = BatchKey(endpoint, op.options, attempt_timeout_ms, op.kind is OperationKind.GET)
+        key = BatchKey(
+            endpoint, op.options, attempt_timeout_ms, op.kind is OperationKind.GET, op.parent_span
+        )
         queue = self._queues.get(key)
         if queue is None:
             queue = self._queues[key] = BatchQueue(key, self._keys_max)
@@ -456,7 +459,7 @@ class Dispatcher:
         endpoint = queue.key.endpoint
         request = codec.encode_pipeline(steps, self.cluster.clock.writer)
         response = await self.cluster.channels.pipeline(
-            endpoint, request, queue.key.attempt_timeout_ms
+            endpoint, request, queue.key.attempt_timeout_ms, queue.key.parent_span
         )
         if isinstance(response, AttemptFailure):
             if response.cause is FailureCause.TOO_LARGE:
@@ -486,7 +489,9 @@ class Dispatcher:
                 self.fail(op, error)
         if len(queue):
             self._flush(queue)
-        elif queue.is_idle and len(self._queues) > settings.QUEUES_MAX:
+        elif queue.is_idle and (
+            queue.key.parent_span is not None or len(self._queues) > settings.QUEUES_MAX
+        ):
             self._queues.pop(queue.key, None)
 
     def _finish_successes(

@@ -5,6 +5,7 @@ keyspace. `client/dispatcher.py` sends many operations together in one Pipeline 
 """
 
 import asyncio
+import sys
 from collections.abc import Callable, Sequence
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -12,10 +13,22 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from dynakv.client.request_ids import SequenceWindow
 
 if TYPE_CHECKING:
+    from opentelemetry.trace import Span
+
     from dynakv.v1 import kvstore_pb2 as pb
 
 
 PER_KEY_BYTES: Final = 32  # Approximate protobuf overhead per key.
+
+
+def sampled_span() -> "Span | None":
+    """Return the application's current span if its trace is sampled, and otherwise None."""
+    # An application that has not imported OpenTelemetry has no span, and the import is slow.
+    get_current_span = getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)
+    if get_current_span is None:
+        return None
+    span: Span = get_current_span()
+    return span if span.get_span_context().trace_flags.sampled else None
 
 
 class OperationKind(IntEnum):
@@ -80,6 +93,7 @@ class Operation:
         "operations",
         "options",
         "original_kind",
+        "parent_span",
         "sequence",
         "sequence_window",
         "size_bytes",
@@ -131,6 +145,7 @@ class Operation:
         self.sequence_window: SequenceWindow | None = None  # Issued its request ID.
         self.sequence = 0  # Sequence number of the request ID. 0 until one is assigned.
         self.issued_ms = 0  # Cluster time at which the request ID was assigned.
+        self.parent_span = sampled_span()  # The application's span, if it traces this call.
 
     @property
     def is_read(self) -> bool:

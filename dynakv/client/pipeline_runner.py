@@ -63,7 +63,9 @@ async def _attempt(dispatcher: Dispatcher, pending: list[Operation]) -> list[Ope
     )
     steps = codec.group_into_steps(pending)
     request = codec.encode_pipeline(steps, cluster.clock.writer)
-    response = await cluster.channels.pipeline(endpoint, request, attempt_timeout_ms)
+    response = await cluster.channels.pipeline(
+        endpoint, request, attempt_timeout_ms, first.parent_span
+    )
     if isinstance(response, AttemptFailure):
         outcomes: list[object] = [response] * len(pending)
         cluster.record_failure(endpoint, response, mono_ms())

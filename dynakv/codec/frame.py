@@ -73,6 +73,7 @@ class Frame(Struct, frozen=True, gc=False):
     requests: list[tuple[int, PeerRequest | None]]
     responses: list[tuple[int, PeerResponse]]
     timeouts_ms: list[int]  # The sender's timeout for each request.
+    trace_contexts: dict[int, bytes] = {}  # By call ID, for the requests that are traced.
 
 
 # --- Encoding --------------------------------------------------------------------------------
@@ -102,13 +103,17 @@ def encode_request_body(request: PeerRequest) -> bytes:
     return envelope.SerializeToString()
 
 
-def wrap_request_body(call_id: int, timeout_ms: int, body: bytes) -> bytes:
-    """Add a call ID and a timeout to a request that `encode_request_body` has encoded.
+def wrap_request_body(
+    call_id: int, timeout_ms: int, body: bytes, trace_contexts: bytes = b""
+) -> bytes:
+    """Add a call ID, a timeout and trace contexts to the result of `encode_request_body`.
 
     The result can be passed to `encode_frame`.
     """
     timeout_ms = min(timeout_ms, TIMEOUT_MS_MAX)
     head = pb.PeerRequest(call_id=call_id, timeout_ms=timeout_ms).SerializeToString()
+    if trace_contexts:
+        head += pb.PeerRequest(trace_contexts=trace_contexts).SerializeToString()
     return b"".join((_REQUESTS_TAG, _varint(len(head) + len(body)), head, body))
 
 
@@ -200,6 +205,7 @@ def decode_frame(raw: bytes) -> Frame:
         [(request.call_id, _decode_request(request)) for request in wire.requests],
         [(response.call_id, _decode_response(response)) for response in wire.responses],
         timeouts_ms,
+        {r.call_id: r.trace_contexts for r in wire.requests if r.trace_contexts},
     )
 
 

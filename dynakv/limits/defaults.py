@@ -130,3 +130,6 @@ RAFT_LOG_ENTRIES_KEPT: Final = 1_024
 # Total size of the entries in one Raft group's log. The log is normally compacted to three quarters
 # of this. The last quarter is used only for entries that a lagging follower needs.
 RAFT_LOG_BYTES_MAX: Final = 16 << 20
+
+# The share of the requests without a trace context that a node with tracing samples.
+TRACE_SAMPLE_RATIO: Final = 0.001

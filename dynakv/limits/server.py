@@ -99,3 +99,17 @@ REQUEST_LOG_INTERVAL_MS: Final = 10_000
 LOAD_WINDOW_S: Final = 2
 # From this number of request series on, each new series removes those of dropped keyspaces.
 REQUEST_SERIES_PRUNE_MIN: Final = 256
+
+# The unanswered requests that one node traces at a time. Further requests are served without
+# spans, even if their callers have sampled them.
+TRACED_REQUESTS_MAX: Final = 128
+# The peer messages and disk operations of one request that get a span.
+TRACE_CHILD_SPANS_MAX: Final = 128
+# The span of a Raft append ends after this time if the follower has not started to commit it.
+TRACE_APPEND_WAIT_MS: Final = 1_000
+
+# Finished spans that wait for the collector. Each takes about 3 KB. More spans are dropped.
+TRACE_QUEUED_SPANS_MAX: Final = 4_096
+TRACE_EXPORT_INTERVAL_MS: Final = 1_000
+TRACE_SHUTDOWN_MS: Final = 1_000  # A stopping node waits this long for the last export.
+TRACE_WARNING_INTERVAL_MS: Final = 60_000  # Between two warnings about the export.

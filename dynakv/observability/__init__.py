@@ -5,4 +5,5 @@ of Prometheus, OpenTelemetry and the log.
 
 * `metrics.py` formats a `snapshot.py` of the node's statistics for Prometheus. `histogram.py` and
   `loop_lag.py` collect durations for it.
+* `tracing/` creates the spans of sampled requests and exports them.
 """

@@ -17,7 +17,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import structlog
 
@@ -47,6 +47,9 @@ from dynakv.observability.requests import RequestStats
 from dynakv.server.disk_queue import DiskQueue
 from dynakv.server.inbox import ClientQueue, PeerQueue, QueuedRequest
 from dynakv.storage.engine import StorageEngine
+
+if TYPE_CHECKING:  # Only a node with tracing imports OpenTelemetry.
+    from dynakv.observability.tracing.tracer import RequestTracer
 
 log = structlog.get_logger()
 
@@ -91,6 +94,7 @@ class Driver:
         self._started_ms = clocks().mono_ms
         self._loop = asyncio.get_running_loop()
         self._transport: Transport | None = None
+        self.tracer: RequestTracer | None = None  # Set before `start` if tracing is on.
         self._store_results: deque[tuple[int, object]] = deque()
         self._peer_responses: deque[tuple[int, PeerResponse]] = deque()
         self._peers = PeerQueue()
@@ -147,6 +151,8 @@ class Driver:
             self.request_stats.record_refusal(tracked, ErrorKind.EXHAUSTED, now_s)
             return False
         self._last_call_id = call_id
+        if self.tracer is not None:
+            self.tracer.start_client_request(call_id, message, caller)
         self.schedule()
         return True
 
@@ -170,6 +176,7 @@ class Driver:
         message: PeerRequest,
         on_response: Callable[[PeerResponse], None],
         timeout_ms: int = 0,
+        trace_contexts: bytes = b"",
     ) -> bool:
         """Queue a peer's request. Return False if the queue is full or the node is stopping."""
         end_s = self._loop.time() + timeout_ms / 1000 if timeout_ms else float("inf")
@@ -179,6 +186,8 @@ class Driver:
         if not self._peers.admit(call_id, message, sender, end_s, on_response):
             return False
         self._last_call_id = call_id
+        if trace_contexts and self.tracer is not None:
+            self.tracer.start_peer_request(call_id, sender, message, trace_contexts)
         self.schedule()
         return True
 
@@ -193,6 +202,8 @@ class Driver:
     def handle_response(self, call_id: int, response: PeerResponse) -> None:
         """Queue a peer's response to a request from this node."""
         self._peer_responses.append((call_id, response))
+        if self.tracer is not None:
+            self.tracer.finish_effect(call_id, response)
         self.schedule()
 
     def header(self) -> Header:
@@ -328,6 +339,8 @@ class Driver:
             if deadline_s < now_s:
                 self._respond(call_id, _reject_expired(message))
             else:
+                if self.tracer is not None:
+                    self.tracer.dispatch(call_id)
                 remaining_s = min(deadline_s - now_s, limits.api.DEADLINE_MS_MAX / 1000)
                 self._node.handle_request(
                     call_id, message, now, sender, now.mono_ms + int(remaining_s * 1000)
@@ -370,6 +383,8 @@ class Driver:
 
     def _execute_effects(self, effects: list[Effect]) -> None:
         assert self._transport is not None
+        if self.tracer is not None:
+            self.tracer.trace_effects(effects)
         for effect in effects:
             if isinstance(effect, SendRequest):
                 if effect.to != STORE:
@@ -390,9 +405,14 @@ class Driver:
 
     def _on_store_results(self, results: Sequence[tuple[int, object]]) -> None:
         self._store_results.extend(results)
+        if self.tracer is not None:
+            for call_id, result in results:
+                self.tracer.finish_effect(call_id, result)
         self.schedule()
 
     def _respond(self, call_id: int, response: object) -> None:
+        if self.tracer is not None:
+            self.tracer.respond(call_id, response)
         now_s = self._loop.time()
         if not self._clients.respond(call_id, response, now_s):  # type: ignore[arg-type]
             self._peers.respond(call_id, response)  # type: ignore[arg-type]

@@ -235,11 +235,11 @@ async def _serve_with(
         cleanup.push_async_callback(snapshots.stop)
         peers = PeerTransport(driver, peer_addresses(config, driver.layout()))
         cleanup.push_async_callback(peers.close)
+        _start_tracing(config, driver, cleanup)
         driver.start(peers)
         if newer is not None:
-            driver.submit_peer_request(
-                config.node_id, PushLayoutRequest(topology_layout.encode(newer)), lambda _: None
-            )
+            push = PushLayoutRequest(topology_layout.encode(newer))
+            driver.submit_peer_request(config.node_id, push, lambda _: None)
         watcher = LayoutWatcher(config, node, driver, stop.set)
         cleanup.push_async_callback(watcher.stop)
         watcher.start(peers)
@@ -287,6 +287,16 @@ async def _start_draining(
     # right away would leave them with an unknown outcome.
     driver.drain()
     await asyncio.sleep(limits.server.SHUTDOWN_REJECT_MS / 1000)
+
+
+def _start_tracing(config: ServerConfig, driver: Driver, cleanup: AsyncExitStack) -> None:
+    if config.tracing.endpoint is not None:
+        from dynakv.observability.tracing.export import SpanExport
+        from dynakv.observability.tracing.tracer import RequestTracer
+
+        export = SpanExport(config.tracing.endpoint, config.node_id)
+        cleanup.push_async_callback(export.stop)
+        driver.tracer = RequestTracer(export.tracer, config.tracing.sample_ratio, driver.layout)
 
 
 async def _wait_for_stop(stop: asyncio.Event, driver: Driver) -> None:

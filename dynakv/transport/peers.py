@@ -206,7 +206,8 @@ class _Link:
         if timeout_ms <= 0:
             return FailureReason.OVERLOADED
         self._last_call_id += 1
-        part = frame.wrap_request_body(self._last_call_id, timeout_ms, self._bodies.encode(message))
+        body = self._bodies.encode(message)
+        part = frame.wrap_request_body(self._last_call_id, timeout_ms, body, request.trace_contexts)
         size = len(part)
         if size > limits.transport.FRAME_BYTES_MAX:
             lane = self._bulk

@@ -73,6 +73,7 @@ class FakeNodeHandle:
         message: PeerRequest,
         answer: Callable[[PeerResponse], None],
         timeout_ms: int = 0,
+        trace_contexts: bytes = b"",
     ) -> bool:
         self.timeouts_ms.append(timeout_ms)
         if self.full:

@@ -72,7 +72,10 @@ class ExchangeStream(CallHandler):
                 self._enqueue(call_id, PeerFailure(FailureReason.CLUSTER_MISMATCH))
             else:
                 respond = partial(self._enqueue, call_id, timeout_s=timeout_ms / 1000)
-                if not self._node.submit_peer_request(header.node_id, request, respond, timeout_ms):
+                traces = frame.trace_contexts.get(call_id, b"")
+                if not self._node.submit_peer_request(
+                    header.node_id, request, respond, timeout_ms, traces
+                ):
                     respond(PeerFailure(FailureReason.OVERLOADED))
 
     def handle_request_end(self) -> None:

@@ -6,7 +6,8 @@ Start with `state.py`, which ties the other modules together and keeps them up t
 * `routing.py` chooses the node for each attempt.
 * `clock.py` estimates the cluster's time and issues the timestamps of writes.
 * `fork.py` detects processes in which gRPC cannot work.
+* `tracing.py` continues the application's trace in each request.
 
-This package may import `codec`, `retry` and `settings` from `dynakv.client`, but not the dispatcher
-or the public clients.
+This package may import `codec`, `operation`, `retry` and `settings` from `dynakv.client`, but not
+the dispatcher or the public clients.
 """

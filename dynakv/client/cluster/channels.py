@@ -9,6 +9,7 @@ Every request therefore carries the cluster ID, and nodes reject requests for ot
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final, cast
 
 import grpc
@@ -17,7 +18,8 @@ from google.protobuf.message import Message
 
 from dynakv import limits
 from dynakv.client import codec, settings
-from dynakv.client.cluster import fork
+from dynakv.client.cluster import fork, tracing
+from dynakv.client.operation import sampled_span
 from dynakv.client.retry import AttemptFailure, FailureCause
 from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
@@ -130,11 +132,18 @@ class Channels:
                 await node.channel.close()
 
     async def pipeline(
-        self, endpoint: str, request: pb.PipelineRequest, attempt_timeout_ms: int
+        self,
+        endpoint: str,
+        request: pb.PipelineRequest,
+        attempt_timeout_ms: int,
+        parent_span: Any = None,
     ) -> pb.PipelineResponse | AttemptFailure:
-        """Send a Pipeline request, the RPC that carries all reads and writes except listings."""
-        response: pb.PipelineResponse | AttemptFailure = await self._invoke(
-            endpoint, "Pipeline", request, attempt_timeout_ms
+        """Send a Pipeline request, the RPC that carries all reads and writes except listings.
+
+        `parent_span` is the OpenTelemetry span in which the request's operations were started.
+        """
+        response: pb.PipelineResponse | AttemptFailure = await self._invoke_traced(
+            endpoint, "Pipeline", request, attempt_timeout_ms, parent_span
         )
         return response
 
@@ -142,8 +151,8 @@ class Channels:
         self, endpoint: str, request: pb.ListRequest, attempt_timeout_ms: int
     ) -> pb.ListResponse | AttemptFailure:
         """Fetch one page of a range listing of keys from the node at `endpoint`."""
-        response: pb.ListResponse | AttemptFailure = await self._invoke(
-            endpoint, "List", request, attempt_timeout_ms
+        response: pb.ListResponse | AttemptFailure = await self._invoke_traced(
+            endpoint, "List", request, attempt_timeout_ms, sampled_span()
         )
         return response
 
@@ -151,8 +160,8 @@ class Channels:
         self, endpoint: str, request: pb.CountRequest, attempt_timeout_ms: int
     ) -> pb.CountResponse | AttemptFailure:
         """Fetch one part of a key count from the node at `endpoint`."""
-        response: pb.CountResponse | AttemptFailure = await self._invoke(
-            endpoint, "Count", request, attempt_timeout_ms
+        response: pb.CountResponse | AttemptFailure = await self._invoke_traced(
+            endpoint, "Count", request, attempt_timeout_ms, sampled_span()
         )
         return response
 
@@ -185,7 +194,22 @@ class Channels:
             attempt_timeout_ms -= 1
         return await self._invoke(endpoint, name, request, attempt_timeout_ms)
 
-    async def _invoke(self, endpoint: str, name: str, request: Any, attempt_timeout_ms: int) -> Any:
+    def _invoke_traced(
+        self, endpoint: str, name: str, request: Any, attempt_timeout_ms: int, parent_span: Any
+    ) -> Awaitable[Any]:
+        if parent_span is None:
+            return self._invoke(endpoint, name, request, attempt_timeout_ms)
+        call = partial(self._invoke, endpoint, name, request, attempt_timeout_ms)
+        return tracing.call_in_span(parent_span, name, endpoint, call)
+
+    async def _invoke(
+        self,
+        endpoint: str,
+        name: str,
+        request: Any,
+        attempt_timeout_ms: int,
+        metadata: tracing.Metadata = (),
+    ) -> Any:
         """Send a request and return its response or an `AttemptFailure`.
 
         Raises:
@@ -213,7 +237,8 @@ class Channels:
                         FailureCause.UNREACHABLE, f"{endpoint}: could not connect"
                     )
                 is_sent = True
-                return await node.calls[name](request, timeout=timeout_s, metadata=self._metadata)
+                metadata = (*(self._metadata or ()), *metadata)
+                return await node.calls[name](request, timeout=timeout_s, metadata=metadata)
         except grpc.aio.AioRpcError as error:
             return codec.classify_status(error, endpoint)
         except TimeoutError:

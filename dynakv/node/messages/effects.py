@@ -31,6 +31,8 @@ class SendRequest(Struct, frozen=True, gc=False):
     message: object  # A `PeerRequest`, or a read or write from `core/store/operations.py`.
     # The monotonic time after which a response is useless. For `STORE`, 0 means no deadline.
     deadline_ms: int
+    # The traces that a request to a peer belongs to. Only `observability/tracing` sets this.
+    trace_contexts: bytes = b""
 
 
 class SendResponse(Struct, frozen=True, gc=False):

@@ -99,6 +99,8 @@ _MESSAGES = {
     "int_parsing_size": "must be an integer of at most 64 bits",
     "int_type": "must be an integer",
     "int_from_float": "must be an integer",
+    "float_parsing": "must be a number",
+    "float_type": "must be a number",
     "bool_parsing": "must be true or false",
     "bool_type": "must be true or false",
     "string_type": "must be a string",

@@ -245,6 +245,15 @@ class RepairSection(Section):
     ] = limits.defaults.SCRUB_INTERVAL_MS
 
 
+class TracingSection(Section):
+    """The `[tracing]` table: the export of traces to an OpenTelemetry collector."""
+
+    # The base URL of an OTLP/HTTP receiver. None disables tracing.
+    endpoint: Annotated[str, BeforeValidator(validators.check_http_url)] | None = None
+    # The share of the requests without a trace context that start a trace.
+    sample_ratio: Annotated[float, Field(ge=0, le=1)] = limits.defaults.TRACE_SAMPLE_RATIO
+
+
 class KeyspaceEntry(Section):
     """One `[[keyspaces]]` table: an initial keyspace of a new cluster."""
 
@@ -279,6 +288,7 @@ class ServerConfig(BaseSettings):
     hints: HintsSection = HintsSection()
     gc: GCSection = GCSection()
     repair: RepairSection = RepairSection()
+    tracing: TracingSection = TracingSection()
     keyspaces: Annotated[
         tuple[KeyspaceEntry, ...], NoDecode, BeforeValidator(validators.parse_json_list)
     ] = ()

@@ -23,6 +23,13 @@ def reject_boolean(value: object) -> object:
     return value
 
 
+def check_http_url(value: object) -> object:
+    """Reject text that is not an HTTP or HTTPS URL with a host."""
+    if isinstance(value, str) and not re.fullmatch(r"https?://[^\s/?#]+(/[^\s?#]*)?", value):
+        raise ValueError("must be a URL such as http://localhost:4318")
+    return value
+
+
 def check_node_id(value: object) -> object:
     """Reject an ID that is unsuitable for file names, environment variables or member lists."""
     if isinstance(value, str):
