@@ -20,8 +20,9 @@ import yaml
 
 from dynakv.cli.demo.cluster import load_plan, make_plan
 from dynakv.server.ports import HOST, free_ports
-from tests.cli.demo.test_end_to_end import pids, running_demo
+from tests.cli.demo.test_end_to_end import pids
 from tests.deploy.files import DEPLOY, ROOT
+from tests.support.demo import running_demo
 
 MONITORING = DEPLOY / "monitoring"
 RUNBOOK = ROOT / "docs/runbook.md"
