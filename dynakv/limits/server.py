@@ -108,7 +108,7 @@ TRACE_CHILD_SPANS_MAX: Final = 128
 # The span of a Raft append ends after this time if the follower has not started to commit it.
 TRACE_APPEND_WAIT_MS: Final = 1_000
 
-# Finished spans that wait for the collector. Each takes about 3 KB. More spans are dropped.
+# Finished spans that wait for the collector. More spans are dropped.
 TRACE_QUEUED_SPANS_MAX: Final = 4_096
 TRACE_EXPORT_INTERVAL_MS: Final = 1_000
 TRACE_SHUTDOWN_MS: Final = 1_000  # A stopping node waits this long for the last export.
