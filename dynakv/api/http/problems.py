@@ -146,6 +146,9 @@ async def handle_exception(request: Request, error: Exception) -> Response:
     else:
         kind = next(kind for type_, kind in _KINDS.items() if isinstance(error, type_))
         failure = Failure(kind, str(error))
+    if failure.kind is ErrorKind.INVALID:
+        # The node counts its own errors, which the routes raise as `ProblemError`.
+        request.app.state.services.node.count_rejection(request.state.caller, failure.kind)
     return problem_response(failure, request_id=request_id)
 
 

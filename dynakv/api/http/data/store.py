@@ -166,6 +166,7 @@ class KeyStore:
                 "level and stamp cannot be combined with a condition, an append, an increment, an"
                 " atomic batch or an Idempotency-Key, because these need a keyspace in Raft mode"
             )
+            self.node.count_rejection(request.state.caller, ErrorKind.PRECONDITION)
             raise ProblemError(Failure(ErrorKind.PRECONDITION, reason))
         ttl_ms = default_ttl_ms(self.node, keyspace)
         batches = [tuple(_with_ttl(step, ttl_ms) for step in command) for command in commands]
