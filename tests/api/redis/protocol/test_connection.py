@@ -489,3 +489,10 @@ def test_the_inflight_limit_drops_with_large_replies_but_never_to_zero() -> None
     assert window.slots == 1
     window.record_replies(1, 0)
     assert 1 <= window.slots <= 2
+
+
+def test_commands_that_never_reach_the_node_are_counted(harness: Harness, client: Client) -> None:
+    for command in ("NOSUCH", "GET", "SET a 1 EX soon"):
+        client.error(command)
+    client.call("GET a")
+    assert [error for _, error in harness.node.rejections] == [ErrorKind.INVALID] * 3
