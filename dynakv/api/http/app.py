@@ -4,7 +4,7 @@ from fastapi import FastAPI
 
 from dynakv.api.http import api_docs, metrics
 from dynakv.api.http.cluster import keyspaces, maintenance, probes, ring, status
-from dynakv.api.http.data.endpoint import DataMiddleware, build_routes
+from dynakv.api.http.data.endpoint import build_routes
 from dynakv.api.http.data.resources import ResourceApi
 from dynakv.api.http.data.simple import SimpleApi
 from dynakv.api.http.data.store import KeyStore
@@ -17,7 +17,13 @@ from dynakv.version import __version__
 def create_app(services: Services) -> FastAPI:
     """Return the application that serves the node behind `services`."""
     app = FastAPI(
-        title="DynaKV", version=__version__, docs_url=None, redoc_url=None, redirect_slashes=False
+        title="DynaKV",
+        version=__version__,
+        docs_url=None,
+        redoc_url=None,
+        redirect_slashes=False,
+        # FastAPI's own instrumentation would record URLs, which contain keys.
+        telemetry={"tracing": False, "metrics": False, "logs": False, "auto_configure": False},
     )
     app.state.services = services
     for module in (status, ring, keyspaces, maintenance, probes):
@@ -26,7 +32,7 @@ def create_app(services: Services) -> FastAPI:
     store = KeyStore(services.node)
     endpoints = SimpleApi(store, services.admin).endpoints() + ResourceApi(store).endpoints()
     app.router.routes[:0] = build_routes(endpoints)  # The router tries the routes in order.
-    app.add_middleware(DataMiddleware, endpoints=endpoints)
+    app.state.data_endpoints = endpoints
     extend_openapi(app, endpoints)
     app.include_router(metrics.router(services))
     app.router.routes.extend(api_docs.routes())

@@ -8,6 +8,7 @@ from starlette.types import ASGIApp
 
 from dynakv import limits
 from dynakv.api.http.app import create_app
+from dynakv.api.http.data.endpoint import DataRouter
 from dynakv.api.http.listener.connection import HttpConnection, HttpServer
 from dynakv.api.http.listener.origins import OriginPolicy
 from dynakv.api.http.listener.responses import encode_head
@@ -57,7 +58,9 @@ async def serve(
     Raises:
         UsageError: The address cannot be bound.
     """
-    return await serve_app(create_app(services), address, resources, policy or OriginPolicy())
+    app = create_app(services)
+    router = DataRouter(app, app.state.data_endpoints)
+    return await serve_app(router, address, resources, policy or OriginPolicy())
 
 
 async def serve_app(

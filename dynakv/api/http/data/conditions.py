@@ -23,10 +23,12 @@ def entity_tag(stamp: str) -> str:
 
 def entity_tags(request: Request, header: str) -> list[str]:
     """Return the entity tags in a header, or `["*"]`. The list is empty if the header is absent."""
-    values = request.headers.getlist(header)
+    # This runs for every write, and is cheaper than `request.headers`.
+    wanted = header.lower().encode()
+    values = [value for name, value in request.scope["headers"] if name == wanted]
     if not values:
         return []
-    text = ", ".join(values).strip()
+    text = b", ".join(values).decode("latin-1").strip()
     if text == "*":
         return [text]
     if not _TAG_LIST.fullmatch(text):

@@ -105,11 +105,12 @@ async def _serve_endpoint(endpoint: Endpoint, request: Request) -> Response:
     return await endpoint.handler(request, parameters)
 
 
-class DataMiddleware:
-    """Serves the data routes before the application's other middleware and its router run.
+class DataRouter:
+    """Serves the data routes in front of the FastAPI application.
 
-    Those would take about as long as the rest of a read. The routes stay in the router too, which
-    answers HEAD and the methods that are not allowed.
+    FastAPI's middleware and routing would take about as long as the rest of a read. Middleware that
+    is added to the application therefore does not see these requests. The routes are also in the
+    application, which answers HEAD and the methods that are not allowed.
     """
 
     def __init__(self, app: ASGIApp, endpoints: Sequence[Endpoint]) -> None:
@@ -120,10 +121,11 @@ class DataMiddleware:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request."""
-        endpoint = self._find(scope) if scope["type"] == "http" else None
+        endpoint = self._find(scope)
         if endpoint is None:
             await self._app(scope, receive, send)
             return
+        scope["app"] = self._app
         request = Request(scope, receive)
         try:
             response = await _serve_endpoint(endpoint, request)

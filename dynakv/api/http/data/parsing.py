@@ -18,6 +18,8 @@ from dynakv.errors import UsageError
 
 _Model = TypeVar("_Model", bound=Struct)
 
+_PERCENT = ord("%")
+
 # The end of a msgspec message. A field name from the request can imitate it, so it is bounded.
 _LOCATION: Final = re.compile(r"([\w.\[\]]{1,64})`", re.ASCII)
 
@@ -87,10 +89,12 @@ def _split_query(query: bytes) -> dict[str, str]:
     for part in query.replace(b"+", b" ").split(b"&"):
         if part:
             raw_name, _, raw_value = part.partition(b"=")
-            name = unquote_to_bytes(raw_name).decode(errors="replace")
+            if _PERCENT in part:
+                raw_name, raw_value = unquote_to_bytes(raw_name), unquote_to_bytes(raw_value)
+            name = raw_name.decode(errors="replace")
             if name in fields:
                 raise UsageError(f"the parameter {quote(name)} is repeated. Give it once.")
-            fields[name] = unquote_to_bytes(raw_value).decode(errors="surrogateescape")
+            fields[name] = raw_value.decode(errors="surrogateescape")
     return fields
 
 

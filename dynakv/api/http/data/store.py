@@ -190,7 +190,7 @@ class KeyStore:
 
 def is_idempotent(request: Request) -> bool:
     """Return True if the request has an `Idempotency-Key` header."""
-    return IDEMPOTENCY_KEY in request.headers
+    return IDEMPOTENCY_KEY.encode() in dict(request.scope["headers"])
 
 
 def put_request(keyspace: str, writes: Sequence[Put | Delete], options: WriteOptions) -> PutRequest:

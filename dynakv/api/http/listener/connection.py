@@ -285,9 +285,10 @@ class HttpConnection(asyncio.Protocol):
         self._release_exchange()
         if len(body) <= limits.api.SMALL_RESPONSE_BYTES_MAX or self._account.has_room(len(body)):
             self._respond(request, caller, exchange.status, exchange.headers, body)
-        else:
-            failure = NO_MEMORY if request.method in _SAFE_METHODS else RESPONSE_DISCARDED
-            self._send_problem(request, caller, failure, HTTPStatus.SERVICE_UNAVAILABLE)
+        elif request.method in _SAFE_METHODS:
+            self._send_problem(request, caller, NO_MEMORY, HTTPStatus.SERVICE_UNAVAILABLE)
+        else:  # A proxy might repeat the write after a 503.
+            self._send_problem(request, caller, RESPONSE_DISCARDED, HTTPStatus.GATEWAY_TIMEOUT)
 
     def _reject(self, failure: Failure, status: HTTPStatus) -> None:
         """Answer the request that is being received, whose end is unknown, and close."""

@@ -255,6 +255,7 @@ async def test_a_slow_reader_holds_one_response_and_small_requests_still_work() 
         rejected = (await harness.ask(upload)).problem()
         codes = [problem["code"].lower() for problem in (read, write, rejected)]
         assert codes == ["exhausted", "unknown", "exhausted"]
+        assert [problem["status"] for problem in (read, write, rejected)] == [503, 504, 503]
         assert "/upload" not in harness.paths
         assert [len((await slow.ask()).body) for _ in range(2)] == [LARGE_BYTES] * 2
 
