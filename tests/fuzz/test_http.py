@@ -37,5 +37,8 @@ def test_every_operation_conforms_to_the_openapi_document(effort: Effort, tmp_pa
         run_schemathesis(target, effort, tmp_path, "--exclude-path-regex", ADMINISTRATION)
         target.assert_serving()
         # These operations come last, because they may drop keyspaces.
-        run_schemathesis(target, effort, tmp_path, "--include-path-regex", ADMINISTRATION)
+        selection = ["--include-path-regex", ADMINISTRATION]
+        if effort.nodes > 1:  # Applying a ring change could remove the node under test.
+            selection += ["--exclude-path", "/v1/cluster/ring/apply"]
+        run_schemathesis(target, effort, tmp_path, *selection)
         target.assert_only_removed_nodes_exited()
