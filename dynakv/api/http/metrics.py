@@ -11,7 +11,7 @@ from dynakv.observability.metrics import CONTENT_TYPE, render_metrics
 
 def router(services: Services) -> APIRouter:
     """Return the route that exposes the metrics of the node behind `services`."""
-    api = APIRouter(tags=["monitoring"])
+    api = APIRouter(tags=["Monitoring"])
     # Concurrent scrapes take turns, so that they use one thread and one snapshot at a time.
     rendering = asyncio.Lock()
 

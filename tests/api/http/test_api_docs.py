@@ -4,9 +4,11 @@ import asyncio
 import shutil
 from pathlib import Path
 
+import httpx
 import pytest
 from playwright.sync_api import sync_playwright
 
+from tests.support.http import wait_writable
 from tests.support.processes import WAIT_TIMEOUT_S, unstarted_cluster
 
 CHROMIUM = shutil.which("chromium")
@@ -14,11 +16,13 @@ CHROMIUM = shutil.which("chromium")
 
 @pytest.mark.slow
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
-def test_the_page_sends_a_request_without_errors_or_other_hosts(tmp_path: Path) -> None:
+def test_the_page_writes_a_key_without_errors_or_other_hosts(tmp_path: Path) -> None:
     errors: list[str] = []
     urls: list[str] = []
     with unstarted_cluster(tmp_path, 1, http=True) as cluster:
         asyncio.run(cluster.start())
+        with httpx.Client(base_url=f"http://{cluster[0].http}", trust_env=False) as client:
+            wait_writable(client)
         origin = f"http://{cluster[0].http}/"
         with sync_playwright() as playwright:
             page = playwright.chromium.launch(executable_path=CHROMIUM).new_page()
@@ -27,9 +31,10 @@ def test_the_page_sends_a_request_without_errors_or_other_hosts(tmp_path: Path) 
             page.on("pageerror", lambda error: errors.append(str(error)))
             page.on("request", lambda request: urls.append(request.url))
             page.goto(f"{origin}docs")
-            page.click('[data-path="/metrics"]')
+            page.click('[data-path="/api/set"]')
             page.get_by_role("button", name="Try it out").click()
             page.get_by_role("button", name="Execute").click()
-            page.get_by_text("dynakv_node_info").first.wait_for()
+            status = page.locator(".live-responses-table .response .response-col_status")
+            assert status.inner_text() == "200"
     assert not errors
     assert [url for url in urls if not url.startswith((origin, "data:", "blob:"))] == []

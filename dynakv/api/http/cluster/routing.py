@@ -78,7 +78,7 @@ def create_router(prefix: str = "/v1/cluster") -> APIRouter:
     """Return an empty router for administrative routes."""
     return APIRouter(
         prefix=prefix,
-        tags=["cluster"],
+        tags=["Cluster"],
         route_class=_CheckedRoute,
         generate_unique_id_function=lambda route: route.name,
     )

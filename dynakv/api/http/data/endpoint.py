@@ -29,6 +29,7 @@ _PATH_PARAMETERS: Final = {
     "keyspace": ("The name of the keyspace.", DEFAULT_KEYSPACE),
     "key": (f"1 to {limits.api.KEY_BYTES_MAX} percent-encoded bytes.", "user:1"),
 }
+_EXAMPLE_FIELDS: Final = {"key": "user:1", "value": "Ada"}
 _HEADERS: Final = {
     "If-Match": "The ETag that the key must have, or `*` for any. A write needs a Raft keyspace.",
     "If-None-Match": "`*` if the key must have no value. A read also accepts ETags. A write needs"
@@ -158,7 +159,7 @@ def _describe(endpoint: Endpoint, schemas: Schema) -> Schema:
     summary, _, description = (getdoc(endpoint.handler) or "").partition("\n\n")
     responses: Schema = {"200": {"description": "Success", **_content(endpoint.result, schemas)}}
     responses |= {str(status): {"description": text} for status, text in endpoint.statuses.items()}
-    operation = {
+    operation: Schema = {
         "operationId": endpoint.name,
         "tags": ["Keys" if endpoint.path.startswith("/v1/") else "Simple API"],
         "summary": summary.removesuffix("."),
@@ -169,6 +170,11 @@ def _describe(endpoint: Endpoint, schemas: Schema) -> Schema:
     if endpoint.body is not None:
         is_required = endpoint.body not in (bytes, endpoint.query)
         operation["requestBody"] = {"required": is_required, **_content(endpoint.body, schemas)}
+    if endpoint.body is endpoint.query:
+        # Swagger UI's own example would have every field, although some exclude each other.
+        fields = endpoint.query.__struct_fields__
+        example = {name: text for name, text in _EXAMPLE_FIELDS.items() if name in fields}
+        operation["requestBody"]["content"][JSON]["example"] = example
     return operation
 
 
@@ -190,6 +196,7 @@ def _describe_parameters(endpoint: Endpoint, schemas: Schema) -> list[Schema]:
     for name, declared in properties.items():
         schema = declared.get("anyOf", [declared])[0]  # A query string cannot express null.
         description = schema.pop("description", "")
+        schema.pop("contentEncoding", None)  # Swagger UI would ask for a file instead of a text.
         parameters.append(
             {"name": name, "in": "query", "description": description, "schema": schema}
         )
