@@ -9,7 +9,7 @@ from starlette.types import ASGIApp
 from dynakv import limits
 from dynakv.api.http.app import create_app
 from dynakv.api.http.data.endpoint import DataRouter
-from dynakv.api.http.listener.connection import HttpConnection, HttpServer
+from dynakv.api.http.listener.connection import HttpConnection, HttpServer, RejectionCounter
 from dynakv.api.http.listener.origins import OriginPolicy
 from dynakv.api.http.listener.responses import encode_head
 from dynakv.api.http.problems import problem_response
@@ -60,14 +60,20 @@ async def serve(
     """
     app = create_app(services)
     router = DataRouter(app, app.state.data_endpoints)
-    return await serve_app(router, address, resources, policy or OriginPolicy())
+    return await serve_app(
+        router, address, resources, policy or OriginPolicy(), services.node.count_rejection
+    )
 
 
 async def serve_app(
-    app: ASGIApp, address: str, resources: ListenerResources, policy: OriginPolicy
+    app: ASGIApp,
+    address: str,
+    resources: ListenerResources,
+    policy: OriginPolicy,
+    count_rejection: RejectionCounter,
 ) -> HttpListener:
     """Start serving any ASGI application. `serve` describes the arguments and the errors."""
-    server = HttpServer(app, policy)
+    server = HttpServer(app, policy, count_rejection)
     listener = await listen(
         address,
         Purpose.HTTP,

@@ -13,6 +13,7 @@ import asyncio
 import itertools
 import secrets
 import time
+from collections.abc import Callable
 from email.utils import formatdate
 from enum import Enum, auto
 from http import HTTPStatus
@@ -43,6 +44,9 @@ _SAFE_METHODS: Final = ("GET", "HEAD", "OPTIONS")
 _REQUEST_ID_PREFIX: Final = secrets.token_hex(6)
 _request_numbers: Final = itertools.count(1)
 
+# Counts a request that the listener answers with an error before the application sees it.
+RejectionCounter = Callable[[Caller, ErrorKind], None]
+
 
 class _Phase(Enum):
     """The activity of a connection."""
@@ -61,10 +65,13 @@ _IDLE, _HEAD, _BODY, _RUNNING, _SENDING, _CLOSING = _Phase
 class HttpServer:
     """The state that the connections of one listener share."""
 
-    def __init__(self, app: ASGIApp, policy: OriginPolicy) -> None:
+    def __init__(
+        self, app: ASGIApp, policy: OriginPolicy, count_rejection: RejectionCounter
+    ) -> None:
         """Create a server without connections. Its owner must call `check_timeouts` regularly."""
         self.app = app
         self.policy = policy
+        self.count_rejection = count_rejection
         self.loop = asyncio.get_running_loop()
         self.connections: dict[HttpConnection, None] = {}
         self.is_draining = False
@@ -294,7 +301,9 @@ class HttpConnection(asyncio.Protocol):
         """Answer the request that is being received, whose end is unknown, and close."""
         request = self._reader.take()
         self._is_last = True
-        self._send_problem(request, _identify_caller(request), failure, status)
+        caller = _identify_caller(request)
+        self._server.count_rejection(caller, failure.kind)
+        self._send_problem(request, caller, failure, status)
 
     def _send_problem(
         self, request: HttpRequest, caller: Caller, failure: Failure, status: HTTPStatus

@@ -18,6 +18,7 @@ from structlog.testing import capture_logs
 from dynakv import limits
 from dynakv.api.http.listener.origins import OriginPolicy
 from dynakv.api.http.server import HttpListener, serve_app
+from dynakv.errors import ErrorKind
 from dynakv.transport.listener import ListenerResources
 
 LARGE_BYTES = 12 << 20  # More than the kernel's socket buffers take.
@@ -79,6 +80,7 @@ class Harness:
     def __init__(self, resources: ListenerResources) -> None:
         self.pool = resources.clients
         self.paths: list[str] = []
+        self.rejections: list[ErrorKind] = []
         self.proceed = asyncio.Event()
         self.clients: list[Client] = []
 
@@ -116,7 +118,9 @@ async def serving(**settings: int) -> AsyncIterator[Harness]:
     resources = ListenerResources(**settings)
     harness = Harness(resources)
     policy = OriginPolicy(["kv.example"], [TOOLS])
-    harness.listener = await serve_app(harness, "127.0.0.1:0", resources, policy)
+    harness.listener = await serve_app(
+        harness, "127.0.0.1:0", resources, policy, lambda _, kind: harness.rejections.append(kind)
+    )
     try:
         yield harness
         for client in harness.clients:
@@ -342,6 +346,7 @@ async def test_only_the_nodes_own_pages_and_programs_reach_the_application() -> 
             assert reply.problem()["status"] == 403, data
             assert "access-control-allow-origin" not in reply.headers
         assert not harness.paths
+        assert harness.rejections == [ErrorKind.INVALID] * len(forbidden)
         for data in allowed:
             assert (await harness.ask(data)).status == 200, data
 
