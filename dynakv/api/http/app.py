@@ -4,6 +4,7 @@ from fastapi import FastAPI
 
 from dynakv.api.http import api_docs, metrics
 from dynakv.api.http.cluster import keyspaces, maintenance, probes, ring, status
+from dynakv.api.http.dashboard import files as dashboard_files
 from dynakv.api.http.data.endpoint import build_routes
 from dynakv.api.http.data.resources import ResourceApi
 from dynakv.api.http.data.simple import SimpleApi
@@ -36,4 +37,5 @@ def create_app(services: Services) -> FastAPI:
     extend_openapi(app, endpoints)
     app.include_router(metrics.router(services))
     app.router.routes.extend(api_docs.routes())
+    app.router.routes.extend(dashboard_files.routes())
     return app

@@ -282,6 +282,7 @@ class _Demo:
                 f"  {node.node_id}  clients {node.client}  peers {node.peer}  redis {node.redis}"
                 f"  http {node.http}"
             )
+        print(f"\nDashboard: http://{first.http}/")
         print("\nTo connect with dynakv-cli or dynakv-admin, first run this in another terminal:")
         print(f"export DYNAKV_ENDPOINTS={self._plan.endpoints()}")
         key, value = _SAMPLE_KEY.decode(), _SAMPLE_VALUE.decode()
