@@ -55,7 +55,7 @@ def test_the_vendored_files_match_their_checksums() -> None:
 
 
 def test_no_module_parses_text_as_html_or_code() -> None:
-    pattern = re.compile(r"(inner|outer|Adjacent|set)HTML|document\.write|DOMParser|\beval\(")
+    pattern = re.compile(r"(inner|outer|Adjacent|set)HTML|document\.write|Parser|Fragment|\beval\(")
     assert not [name for name, source in MODULES.items() if pattern.search(source)]
 
 

@@ -83,21 +83,18 @@ function repairRow({ keyspace, pairs, pairs_repaired: repaired, oldest_ms: oldes
     oldestMs === null
       ? `${repaired} of ${format.plural(pairs, "node pair")} repaired`
       : `Fully repaired ${format.duration(oldestMs)} ago`;
-  return progressRow(html("b", {}, keyspace), text, bar(repaired / pairs, "good"));
+  const cells = [html("b", {}, keyspace), html("span", {}, text), bar(repaired / pairs, "good")];
+  return html("div", { class: "progress-row" }, cells);
 }
 
 function taskRow({ node, kind, done, total }) {
   const text = total ? `${format.count(done)} of ${format.count(total)}` : "Running";
-  const title = html("span", {}, nodeName(node), ` ${kind}`);
-  return progressRow(title, text, bar(total ? done / total : 0, colorClass(node)));
+  return barRow(node, total ? done / total : 0, text, kind);
 }
 
-function progressRow(title, text, progress) {
-  return html("div", { class: "progress-row" }, title, html("span", {}, text), progress);
-}
-
-function barRow(node, share, text) {
-  const cells = [nodeName(node), bar(share, colorClass(node)), html("span", {}, text)];
+function barRow(node, share, text, activity = null) {
+  const title = html("span", { class: activity && "activity" }, nodeName(node), " ", activity);
+  const cells = [title, bar(share, colorClass(node)), html("span", {}, text)];
   return html("div", { class: "bar-row" }, cells);
 }
 

@@ -27,8 +27,8 @@ const LEGEND = {
   moving: "Moving now",
   replica: "Replica",
   down: "Node down",
-  incoming: "To be received",
-  outgoing: "To be handed off",
+  incoming: "Incoming",
+  outgoing: "Outgoing",
   leader: "Raft leader",
 };
 
@@ -208,11 +208,11 @@ export class RingView {
       const replication = mode === "raft" ? `Raft, N=${n}` : `Leaderless, N=${n} R=${r} W=${w}`;
       return lines(format.count(count), count === 1 ? "shard group" : "shard groups", replication);
     }
-    const { groups, groups_moved: moved, remaining_ms: remainingMs } = change;
+    const { groups, groups_moved: moved } = change;
     return lines(
       `${Math.floor(groups ? (100 * moved) / groups : 100)}%`,
       `${format.count(moved)} of ${format.plural(groups, "group")} moved`,
-      remainingMs ? `All keyspaces, about ${format.duration(remainingMs)} left` : "All keyspaces",
+      "In all keyspaces",
     );
   }
 
