@@ -10,7 +10,8 @@ before it is reported. The messages of all groups for one peer are sent as one b
 Only active groups are ticked. A leader whose group has been idle for a while *quiesces* it, as in
 CockroachDB: the leader stops its timers and notifies its followers, and the followers that are up
 to date stop their timers too. A quiesced group becomes active again when it receives a message, or
-when its leader's node appears to be down.
+when its leader's node appears to be down. A leader does not stay quiesced while a majority of its
+voters appears to be down, so it steps down as an active leader would.
 """
 
 from collections import Counter
@@ -23,7 +24,7 @@ from dynakv.core.raft.messages import MemberId, Message, MessageType, Refusal
 from dynakv.core.statemachine.schema import data_keyspace
 from dynakv.core.statemachine.state_hash import StateHash
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite, RaftWriteResult
-from dynakv.core.topology.layout import Layout, NodeId
+from dynakv.core.topology.layout import Layout, NodeId, majority
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.raft import RaftBatchRequest, RaftBatchResponse, RaftResponse, TermAck
@@ -433,7 +434,7 @@ class RaftHost:
             group = self.groups[group_id]
             if group.is_leader and group.is_idle and group.raft.can_quiesce():
                 group.idle_ticks += 1
-                if group.idle_ticks >= limits.raft.QUIESCE_TICKS:
+                if group.idle_ticks >= limits.raft.QUIESCE_TICKS and self._is_quorum_up(group):
                     self._quiesce_leader(group)
                     continue
             group.raft.tick()
@@ -455,6 +456,12 @@ class RaftHost:
         if self._active:
             self._schedule_tick()
 
+    def _is_quorum_up(self, group: RaftGroup) -> bool:
+        ctx, voters = self._ctx, group.state.membership.voters
+        nodes = (group.nodes.get(voter, "") for voter in voters)
+        up = sum(node == ctx.node_id or ctx.peers.is_up(node) for node in nodes)
+        return up >= majority(len(voters))
+
     def _quiesce_leader(self, group: RaftGroup) -> None:
         group.outgoing_snapshots = {}  # All followers are up to date.
         del self._active[group.id]
@@ -469,7 +476,7 @@ class RaftHost:
             ctx.runtime.call_at(ctx.runtime.now.mono_ms + wait_ms, self._poll)
 
     def _poll(self) -> None:
-        """Wake idle groups whose leader appears to be down, compact logs and balance leaders."""
+        """Wake idle groups whose leader or quorum is down, compact logs and balance leaders."""
         ctx = self._ctx
         self._poll_scheduled = False
         if any(placement.raft for placement in ctx.topology.by_id.values()):
@@ -477,7 +484,10 @@ class RaftHost:
         if not all(ctx.peers.is_up(peer) for peer in ctx.peers.ids):
             for group_id, group in self.groups.items():
                 leader = group.leader
-                if leader != ctx.node_id and not (leader and ctx.peers.is_up(leader)):
+                if leader == ctx.node_id:
+                    if not self._is_quorum_up(group):
+                        self.activate(group_id)
+                elif not (leader and ctx.peers.is_up(leader)):
                     self.activate(group_id)
         self._scheduled |= dict.fromkeys(self.compaction.discard_old_entries())
         # Followers send each other no Raft messages, so they bind each other only here.

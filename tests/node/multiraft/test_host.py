@@ -91,6 +91,18 @@ def test_a_quiesced_group_elects_a_new_leader_when_its_leader_is_down() -> None:
     assert nodes.leader(b"k") != leader
 
 
+def test_a_quiesced_leader_steps_down_only_when_it_has_lost_its_quorum() -> None:
+    nodes = RaftNodes(config={"raft_balance_ms": 60_000})
+    nodes.pass_ms(limits.raft.QUIESCE_TICKS * limits.defaults.RAFT_TICK_MS + 6_000)
+    leader, (first, second) = nodes.leader(b"k"), nodes.followers(b"k")
+    nodes.cut_off(first)
+    nodes.pass_ms(limits.defaults.SUSPECT_TIMEOUT_MS + 1_000)
+    assert nodes.nodes[leader].raft.host.is_quiesced((nodes.keyspace_id, nodes.group_of(b"k")))
+    nodes.cut_off(second)
+    nodes.pass_ms(limits.defaults.SUSPECT_TIMEOUT_MS + 4_000)
+    assert nodes.member(leader, b"k").leader is None
+
+
 def test_a_failed_request_starts_an_election_before_the_leader_is_marked_down() -> None:
     nodes = RaftNodes(config={"raft_balance_ms": 60_000, "suspect_timeout_ms": 60_000})
     nodes.pass_ms(limits.raft.QUIESCE_TICKS * limits.defaults.RAFT_TICK_MS + 8_000)
