@@ -51,10 +51,11 @@ def parse_query_and_body(query: bytes, body: bytes, model: type[_Model]) -> _Mod
         return parse_query(query, model)
     parameters = parse_body(body, model)
     if query:
-        fields, defaults = _split_query(query), model()
+        fields = _split_query(query)
+        in_body = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
         from_query = _convert(fields, model)
         for name in fields:
-            if getattr(parameters, name) != getattr(defaults, name):
+            if name in in_body:
                 raise UsageError(f"{name} is in both the query and the body. Give it once.")
             setattr(parameters, name, getattr(from_query, name))
     return parameters

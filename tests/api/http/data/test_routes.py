@@ -52,6 +52,13 @@ def test_short_forms_take_parameters_from_the_query_and_the_body(http: httpx.Cli
     assert http.get("/get?keyspace=raft&key=short").json()["value"] == "a bc"
 
 
+def test_the_query_does_not_override_a_default_that_the_body_names(http: httpx.Client) -> None:
+    body = {"key": "conflict", "value": "a", "keyspace": "default"}
+    response = http.post("/put?keyspace=raft", json=body)
+    assert response.status_code == 400
+    assert "keyspace is in both" in response.json()["detail"]
+
+
 def test_bytes_that_are_not_utf8_are_returned_in_base64(http: httpx.Client) -> None:
     key, value = (base64.b64encode(raw).decode() for raw in (b"bin\xff", b"\xc3\x28"))
     assert http.post("/api/set", json={"key_base64": key, "value_base64": value}).is_success
