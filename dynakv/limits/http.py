@@ -20,6 +20,13 @@ BODY_BYTES_MAX: Final = MESSAGE_BYTES_MAX
 # chunk costs a call of Python code, however small it is.
 CHUNKED_STEP_BYTES: Final = 32 << 10
 
+# In one iteration of the event loop, a listener parses requests for this long, and starts complete
+# requests for this long. The other connections wait for a later iteration.
+TIME_SLICE_MS: Final = 10
+
+# The waiting connections that one iteration resumes.
+RESUMED_CONNECTIONS_MAX: Final = 256
+
 # The request line and the headers must be complete this long after their first byte.
 HEAD_TIMEOUT_MS: Final = HANDSHAKE_TIMEOUT_MS
 

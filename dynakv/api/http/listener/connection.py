@@ -31,6 +31,7 @@ from dynakv.api.http.listener.reader import (
     RequestReader,
 )
 from dynakv.api.http.listener.responses import encode_head, has_body
+from dynakv.api.http.listener.time_slices import TimeSlicer
 from dynakv.api.http.problems import problem_response
 from dynakv.core.caller import Api, Caller, caller_from_headers
 from dynakv.errors import ErrorKind, Failure
@@ -74,6 +75,8 @@ class HttpServer:
         self.count_rejection = count_rejection
         self.loop = asyncio.get_running_loop()
         self.connections: dict[HttpConnection, None] = {}
+        # Each has its own slice, so that parsing cannot keep complete requests from running.
+        self.parsing, self.running = TimeSlicer(), TimeSlicer()
         self.is_draining = False
         self.date_line = _format_date_line()
         self._all_closed = asyncio.Event()
@@ -195,7 +198,10 @@ class HttpConnection(asyncio.Protocol):
             self._keep_unparsed(data)
             return
         try:
-            self._parse(data)
+            if self._server.parsing.has_time():
+                self._parse(data)
+            else:
+                self._parse_later(data)
         except RejectedRequestError as error:
             self._reject(error.failure, error.status)
 
@@ -211,10 +217,18 @@ class HttpConnection(asyncio.Protocol):
         if request.is_complete:
             self._enter(_RUNNING)
             self._task = self._server.loop.create_task(self._run(self._reader.take()))
-        if data:
-            self._keep_unparsed(data)
-            if not request.is_complete:
-                self._server.loop.call_soon(self._parse_unparsed)
+            if data:
+                self._keep_unparsed(data)
+        elif data:
+            self._parse_later(data)
+
+    def _parse_later(self, data: bytes) -> None:
+        """Keep bytes of the current request until a later iteration of the event loop."""
+        if not self._account.try_charge(len(data)):
+            raise _out_of_memory()
+        self._unparsed = data
+        self._transport.pause_reading()
+        self._server.parsing.defer(self._parse_unparsed)
 
     def _parse_head(self, request: HttpRequest, data: bytes) -> int:
         known_headers = len(request.headers)
@@ -229,9 +243,7 @@ class HttpConnection(asyncio.Protocol):
 
     def _charge_request(self, size: int) -> None:
         if not self._account.try_charge(size):
-            raise RejectedRequestError(
-                HTTPStatus.SERVICE_UNAVAILABLE, NO_MEMORY.reason, NO_MEMORY.kind
-            )
+            raise _out_of_memory()
         self._exchange_bytes += size
 
     def _accept_head(self, request: HttpRequest) -> None:
@@ -246,9 +258,7 @@ class HttpConnection(asyncio.Protocol):
     def _keep_unparsed(self, data: bytes) -> None:
         if self._is_last:
             return
-        if self._phase is _BODY:
-            self._account.charge(len(data))  # The next iteration of the event loop parses them.
-        elif not self._account.try_charge(len(data)):
+        if not self._account.try_charge(len(data)):
             # The client repeats unanswered requests on a new connection (RFC 9112, 9.3.2).
             self._is_last = True
             return
@@ -270,6 +280,8 @@ class HttpConnection(asyncio.Protocol):
         """Run the application for a complete request, and send its response."""
         caller = _identify_caller(request)
         try:
+            if not self._server.running.has_time():
+                await self._server.running.wait_for_time()
             if is_preflight(request):
                 self._respond(request, caller, HTTPStatus.NO_CONTENT, [], b"")
                 return
@@ -394,6 +406,10 @@ class HttpConnection(asyncio.Protocol):
         if self._task is not None:
             self._task.cancel()
         return self._task
+
+
+def _out_of_memory() -> RejectedRequestError:
+    return RejectedRequestError(HTTPStatus.SERVICE_UNAVAILABLE, NO_MEMORY.reason, NO_MEMORY.kind)
 
 
 def _timeout_ms(phase: _Phase) -> int:

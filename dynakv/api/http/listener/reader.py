@@ -103,7 +103,9 @@ class RequestReader:
 
     def _feed_head(self, request: HttpRequest, data: bytes) -> int:
         head = self._tail + data
-        end = head.find(_HEAD_END)
+        # The parser skips empty lines before a request, so they do not end a head.
+        start = 0 if request.target else len(head) - len(head.lstrip(b"\r\n"))
+        end = head.find(_HEAD_END, start)
         size = len(data) if end < 0 else end + len(_HEAD_END) - len(self._tail)
         self._tail = head[1 - len(_HEAD_END) :] if end < 0 else b""
         room = _HEAD_BYTES_MAX - request.head_bytes
@@ -194,6 +196,8 @@ def _interpret_head(request: HttpRequest) -> None:
         for name in (b"host", b"origin", b"sec-fetch-site", b"transfer-encoding"):
             if names.count(name) > 1:
                 raise _malformed(f"the header {name.decode()} occurs more than once")
+    if b"#" in request.target:  # The parser would drop the rest, and so shorten a key or a value.
+        raise _malformed("the URL contains '#'. Write it as %23")
     try:
         url = httptools.parse_url(request.target)
         request.raw_path, request.query = url.path or b"/", url.query or b""

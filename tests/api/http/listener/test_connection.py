@@ -145,6 +145,24 @@ async def test_pipelined_requests_are_answered_in_order_also_after_a_half_close(
 
 
 @uvloop_test
+async def test_connections_that_are_ready_together_share_the_event_loop_with_other_work(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(limits.http, "TIME_SLICE_MS", 0)  # One step fills a slice.
+    monkeypatch.setattr(limits.http, "RESUMED_CONNECTIONS_MAX", 3)
+    async with serving() as harness:
+        clients = [await harness.connect() for _ in range(20)]
+        await until(lambda: len(harness.listener.server.connections) == len(clients))
+        for i, client in enumerate(clients):
+            client.writer.write((request(f"PUT /{i}", "Content-Length: 1") + b"x") * 2)
+        while (started := len(harness.paths)) < 2 * len(clients):
+            await asyncio.sleep(0)
+            assert len(harness.paths) - started <= 2
+        for i, client in enumerate(clients):
+            assert [(await client.ask()).body for _ in range(2)] == [b"/%dx" % i] * 2
+
+
+@uvloop_test
 async def test_bodies_arrive_whole_and_head_responses_have_none() -> None:
     async with serving() as harness:
         client = await harness.connect()

@@ -68,6 +68,7 @@ def test_a_request_that_directly_follows_a_chunked_body_ends_the_connection() ->
         (b"GET /\r\n\r\n", 400),
         (b"GET / HTTP/1.1\r\n\r\n", 400),
         (b"CONNECT a:1" + HOST + b"\r\n", 400),
+        (b"PUT /keys/a#b" + HOST + b"\r\n", 400),
         (b"GET /\xff" + HOST + b"\r\n", 400),
         (b"GET /" + HOST + b"Host: other\r\n\r\n", 400),
         (b"PUT /" + HOST + b"Content-Length: -1\r\n\r\n", 400),
@@ -96,6 +97,12 @@ def test_a_malformed_or_oversized_request_is_rejected(data: bytes, status: int) 
     with pytest.raises(RejectedRequestError) as caught:
         read_all(data)
     assert caught.value.status == status
+
+
+def test_empty_lines_before_a_request_are_parsed_in_one_step() -> None:
+    reader, data = RequestReader(), b"\r\n" * 10_000 + b"GET /" + HOST + b"\r\n"
+    assert reader.feed(data + b"GET") == len(data)
+    assert reader.request.is_complete
 
 
 def test_endless_trailers_count_towards_the_body_limit(monkeypatch: pytest.MonkeyPatch) -> None:
