@@ -24,6 +24,10 @@ CHUNKED_STEP_BYTES: Final = 32 << 10
 # requests for this long. The other connections wait for a later iteration.
 TIME_SLICE_MS: Final = 10
 
+# Values of more than this total size are charged to the memory budget before they are encoded, and
+# their encoding waits for a time slice.
+UNRESERVED_VALUES_BYTES_MAX: Final = 16 << 10
+
 # The waiting connections that one iteration resumes.
 RESUMED_CONNECTIONS_MAX: Final = 256
 

@@ -4,12 +4,13 @@ The package fastapi-offline supplies the files of Swagger UI. Its own page is no
 page has an inline script, which the listener's content security policy forbids.
 """
 
+from functools import cache
 from pathlib import Path
 from typing import Final
 
 import fastapi_offline
 from starlette.requests import Request
-from starlette.responses import FileResponse, Response
+from starlette.responses import Response
 from starlette.routing import Route
 
 _STATIC: Final = Path(fastapi_offline.__file__).parent / "static"
@@ -59,7 +60,11 @@ def _text_route(path: str, text: str, media_type: str) -> Route:
 
 
 def _file_route(name: str, media_type: str) -> Route:
+    # All requests share one copy. With `FileResponse`, each would collect its own, outside the
+    # memory budget.
+    read = cache((_STATIC / name).read_bytes)
+
     async def respond(_: Request) -> Response:
-        return FileResponse(_STATIC / name, media_type=media_type)
+        return Response(read(), media_type=media_type)
 
     return Route(f"/docs/{name}", respond)

@@ -8,6 +8,7 @@ import httpx
 import pytest
 from playwright.sync_api import sync_playwright
 
+from dynakv.api.http import api_docs
 from tests.support.http import wait_writable
 from tests.support.processes import WAIT_TIMEOUT_S, unstarted_cluster
 
@@ -38,3 +39,9 @@ def test_the_page_writes_a_key_without_errors_or_other_hosts(tmp_path: Path) -> 
             assert status.inner_text() == "200"
     assert not errors
     assert [url for url in urls if not url.startswith((origin, "data:", "blob:"))] == []
+
+
+def test_all_requests_for_a_file_share_one_copy_of_it() -> None:
+    route = next(route for route in api_docs.routes() if route.path.endswith("bundle.js"))
+    first, second = (asyncio.run(route.endpoint(None)) for _ in range(2))
+    assert first.body is second.body

@@ -74,6 +74,9 @@ async def run_batch(
     commands = [_decode(f"operations[{i}]", given) for i, given in enumerate(batch.operations)]
     run = _BatchRun(store, request, keyspace, batch)
     results = await (run.atomically(commands) if batch.atomic else run.separately(commands))
+    size = sum(len(result.value or result.value_base64 or "") for result in results)
+    has_written = any(given.op != "get" for given in batch.operations)
+    await data_store.reserve_response(request, size, has_written=has_written)
     return BatchResult(all(result.success for result in results), results)
 
 

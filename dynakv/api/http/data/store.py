@@ -59,6 +59,7 @@ from dynakv.node.messages.client import (
     PutRequest,
 )
 from dynakv.reports.text import format_stamp, parse_stamp
+from dynakv.transport.memory import NO_MEMORY, RESPONSE_DISCARDED
 
 IDEMPOTENCY_KEY: Final = "idempotency-key"
 
@@ -82,7 +83,11 @@ class KeyStore:
         """Return the record of a key, or None if the key has no value."""
         shared = (keyspace, options.level, 0, options.timeout_ms, options.max_age_ms)
         record = await self._batcher.read(request.scope["state"]["caller"], shared, key)
-        return None if record is None or record.value is None else record
+        if record is None or record.value is None:
+            return None
+        if len(record.value) > limits.http.UNRESERVED_VALUES_BYTES_MAX:
+            await reserve_response(request, len(record.value))
+        return record
 
     async def write(
         self,
@@ -123,6 +128,7 @@ class KeyStore:
             keyspace, start, end, after, options.limit, options.keys_only, options.timeout_ms
         )
         page = await self.call(request, message, ListResponse)
+        await reserve_response(request, sum(len(r.key) + len(r.value or b"") for r in page.records))
         pairs = []
         for record in page.records:
             pair = Pair(*to_json(record.key))
@@ -186,6 +192,20 @@ class KeyStore:
             issued_ms=[time.time_ns() // 1_000_000] * len(ids),
             first_attempt=[True] * len(ids),
         )
+
+
+async def reserve_response(request: Request, size: int, *, has_written: bool = False) -> None:
+    """Wait until the listener has memory and time for a response with `size` bytes of values.
+
+    The node can answer hundreds of reads at once, and encoding them all would block the event loop.
+
+    Raises:
+        ProblemError: The memory budget is used up.
+    """
+    if size > limits.http.UNRESERVED_VALUES_BYTES_MAX and not await request.state.reserve(size):
+        if has_written:
+            raise ProblemError(RESPONSE_DISCARDED)
+        raise ProblemError(NO_MEMORY, HTTPStatus.SERVICE_UNAVAILABLE)
 
 
 def is_idempotent(request: Request) -> bool:

@@ -13,7 +13,7 @@ import asyncio
 import itertools
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from email.utils import formatdate
 from enum import Enum, auto
 from http import HTTPStatus
@@ -287,7 +287,8 @@ class HttpConnection(asyncio.Protocol):
                 return
             exchange = _Exchange(bytes(request.body))
             request.body.clear()
-            await self._server.app(_build_scope(request, caller), exchange.receive, exchange.send)
+            scope = _build_scope(request, caller, self._reserve)
+            await self._server.app(scope, exchange.receive, exchange.send)
             self._send_collected(request, caller, exchange)
         except Exception as error:  # noqa: BLE001
             log_fault("serving an HTTP request", error, caller.request_id)
@@ -296,6 +297,18 @@ class HttpConnection(asyncio.Protocol):
             self._task = None
             if self._is_lost:
                 self._release_slot()
+
+    async def _reserve(self, size: int) -> bool:
+        """Charge `size` bytes of values, and wait until there is time to encode them.
+
+        The application finds this function as `reserve` in the request's state. The result is False
+        if the values do not fit into the memory budget.
+        """
+        if not self._account.try_charge(size):
+            return False
+        self._exchange_bytes += size
+        await self._server.running.wait_for_time()
+        return True
 
     def _send_collected(self, request: HttpRequest, caller: Caller, exchange: _Exchange) -> None:
         if not exchange.is_complete:
@@ -439,7 +452,9 @@ def _new_request_id() -> str:
     return f"{_REQUEST_ID_PREFIX}-{next(_request_numbers):x}"
 
 
-def _build_scope(request: HttpRequest, caller: Caller) -> Scope:
+def _build_scope(
+    request: HttpRequest, caller: Caller, reserve: Callable[[int], Awaitable[bool]]
+) -> Scope:
     return {
         "type": "http",
         "asgi": _ASGI,
@@ -451,5 +466,5 @@ def _build_scope(request: HttpRequest, caller: Caller) -> Scope:
         "query_string": request.query,
         "root_path": "",
         "headers": request.headers,
-        "state": {"caller": caller, "request_id": caller.request_id},
+        "state": {"caller": caller, "request_id": caller.request_id, "reserve": reserve},
     }

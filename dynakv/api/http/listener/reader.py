@@ -196,14 +196,7 @@ def _interpret_head(request: HttpRequest) -> None:
         for name in (b"host", b"origin", b"sec-fetch-site", b"transfer-encoding"):
             if names.count(name) > 1:
                 raise _malformed(f"the header {name.decode()} occurs more than once")
-    if b"#" in request.target:  # The parser would drop the rest, and so shorten a key or a value.
-        raise _malformed("the URL contains '#'. Write it as %23")
-    try:
-        url = httptools.parse_url(request.target)
-        request.raw_path, request.query = url.path or b"/", url.query or b""
-        request.path = unquote(request.raw_path.decode("ascii"))
-    except (httptools.HttpParserError, UnicodeError):
-        raise _malformed("the URL is invalid. Percent-encode its special characters") from None
+    _split_target(request)
     if (coding := fields.get(b"transfer-encoding")) is not None:
         if coding.lower() != b"chunked" or request.version == "1.0":
             raise _malformed(
@@ -213,6 +206,17 @@ def _interpret_head(request: HttpRequest) -> None:
     elif not request.is_complete:
         request.remaining_bytes = int(fields[b"content-length"].lstrip(b"0"))
         _check_body_size(request.remaining_bytes)
+
+
+def _split_target(request: HttpRequest) -> None:
+    if b"#" in request.target:  # The parser would drop the rest, and so shorten a key or a value.
+        raise _malformed("the URL contains '#'. Write it as %23")
+    try:
+        url = httptools.parse_url(request.target)
+        request.raw_path, request.query = url.path or b"/", url.query or b""
+        request.path = unquote(request.raw_path.decode("ascii"))
+    except (httptools.HttpParserError, UnicodeError):
+        raise _malformed("the URL is invalid. Percent-encode its special characters") from None
 
 
 def quote_header(value: bytes) -> str:

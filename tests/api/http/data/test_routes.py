@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from dynakv import limits
+from dynakv.api.http.listener.connection import HttpConnection
 from dynakv.reports.text import format_stamp
 from tests.support.http import DEFAULT_TTL_MS, VALUE_BYTES_MAX, assert_problem, http_node
 
@@ -57,6 +58,22 @@ def test_the_query_does_not_override_a_default_that_the_body_names(http: httpx.C
     response = http.post("/put?keyspace=raft", json=body)
     assert response.status_code == 400
     assert "keyspace is in both" in response.json()["detail"]
+
+
+def test_large_values_need_memory_before_they_are_encoded(
+    http: httpx.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(*_: object) -> bool:
+        return False
+
+    value = bytes(limits.http.UNRESERVED_VALUES_BYTES_MAX + 1)
+    assert http.put(f"{DEFAULT}/keys/reserved", content=value).is_success
+    monkeypatch.setattr(HttpConnection, "_reserve", refuse)
+    read, write = {"op": "get", "key": "reserved"}, {"op": "delete", "key": "absent"}
+    assert_problem(http.get("/api/get?key=reserved"), 503, "EXHAUSTED")
+    assert_problem(http.get("/api/list?prefix=reserved"), 503, "EXHAUSTED")
+    assert_problem(batch(http, DEFAULT, read), 503, "EXHAUSTED")
+    assert_problem(batch(http, DEFAULT, read, write), 504, "UNKNOWN")
 
 
 def test_bytes_that_are_not_utf8_are_returned_in_base64(http: httpx.Client) -> None:

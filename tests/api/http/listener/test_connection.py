@@ -90,6 +90,8 @@ class Harness:
         body = path.encode() + (await receive())["body"]
         if path == "/wait":
             await self.proceed.wait()
+        if path == "/reserve":
+            body = b"%r" % [await scope["state"]["reserve"](6 << 20) for _ in range(2)]
         if path == "/bug":
             raise KeyError(path)
         media_type = "text/html" if path == "/page" else "application/octet-stream"
@@ -280,6 +282,14 @@ async def test_a_slow_reader_holds_one_response_and_small_requests_still_work() 
         assert [problem["status"] for problem in (read, write, rejected)] == [503, 504, 503]
         assert "/upload" not in harness.paths
         assert [len((await slow.ask()).body) for _ in range(2)] == [LARGE_BYTES] * 2
+
+
+@uvloop_test
+async def test_reserved_bytes_count_towards_the_budget_until_the_response_is_sent() -> None:
+    async with serving(memory_bytes_max=10 << 20) as harness:
+        client = await harness.connect()
+        for _ in range(2):
+            assert (await client.ask(request("GET /reserve"))).body == b"[True, False]"
 
 
 @uvloop_test
