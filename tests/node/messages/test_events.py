@@ -44,13 +44,15 @@ def node_events() -> dict[str, str]:
 
 
 def server_events() -> dict[str, str]:
-    """Return the level of each event that `dynakv.server` or `dynakv.observability` logs."""
+    """Return the level of each event that the process around the node logs."""
     # These two are logged by a helper that receives the name as an argument.
     found = {"join_awaiting_approval": "info", "join_no_seed_reachable": "warning"}
+    found |= {"slow_request": "info", "request_failed": "info"}  # These names are computed.
     found["internal_error"] = "error"  # `dynakv.faults` logs this one.
-    for _, level, name in [*calls("server", *LEVELS), *calls("observability", *LEVELS)]:
-        if isinstance(name, ast.Constant):
-            found[str(name.value)] = level
+    for folder in ("server", "observability", "security"):
+        for _, level, name in calls(folder, *LEVELS):
+            if isinstance(name, ast.Constant):
+                found[str(name.value)] = level
     return found
 
 
