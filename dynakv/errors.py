@@ -2,6 +2,8 @@
 
     DynaKVError
     +-- UsageError            The request is invalid. Change it; do not retry.
+    |   +-- AuthenticationError    The credentials are missing or were not accepted.
+    |   +-- PermissionDeniedError  The user may not do this.
     +-- RefusedError          Nothing was done. It is safe to retry.
     |   +-- UnreachableError  No node could be reached.
     +-- UnknownOutcomeError   The write may or may not have been applied.
@@ -36,6 +38,14 @@ class DynaKVError(Exception):
 
 class UsageError(DynaKVError):
     """The request is invalid and will fail again unless the caller changes it."""
+
+
+class AuthenticationError(UsageError):
+    """The credentials are missing, wrong, expired or revoked. Nothing was done."""
+
+
+class PermissionDeniedError(UsageError):
+    """No role of the authenticated user allows the request. Nothing was done."""
 
 
 class RefusedError(DynaKVError):
@@ -85,6 +95,9 @@ class ErrorKind(Enum):
     EXHAUSTED = "exhausted"  # RefusedError: a queue is full. Retry later.
     TIMEOUT = "timeout"  # RefusedError: too few replicas responded to a read in time.
     UNKNOWN = "unknown"  # UnknownOutcomeError: a write may have been applied.
+    # AuthenticationError: the credentials are missing, wrong, expired or revoked.
+    UNAUTHENTICATED = "unauthenticated"
+    DENIED = "denied"  # PermissionDeniedError: no role of the user allows the request.
 
     @property
     def retry(self) -> Literal["never", "safe", "same-stamp"]:
@@ -94,7 +107,7 @@ class ErrorKind(Enum):
         """
         if self is ErrorKind.UNKNOWN:
             return "same-stamp"
-        return "never" if self in (ErrorKind.INVALID, ErrorKind.PRECONDITION) else "safe"
+        return "never" if issubclass(_ERRORS[self], UsageError) else "safe"
 
 
 class Failure(Struct, frozen=True, gc=False):
@@ -115,4 +128,6 @@ _ERRORS: dict[ErrorKind, type[DynaKVError]] = {
     ErrorKind.EXHAUSTED: RefusedError,
     ErrorKind.TIMEOUT: RefusedError,
     ErrorKind.UNKNOWN: UnknownOutcomeError,
+    ErrorKind.UNAUTHENTICATED: AuthenticationError,
+    ErrorKind.DENIED: PermissionDeniedError,
 }

@@ -15,6 +15,7 @@ from typing import Final
 from msgspec import Struct
 
 from dynakv import limits
+from dynakv.core.auth.model import Identity
 
 # The names of the HTTP headers, which are also the keys in gRPC metadata.
 REQUEST_ID_HEADER: Final = "x-request-id"
@@ -41,6 +42,8 @@ class Caller(Struct, frozen=True, gc=False):
         request_id: The ID that logs and errors carry, or empty. A request that combines several
             calls has their IDs, separated by commas.
         traceparent: The caller's W3C trace context, or empty.
+        identity: The authenticated user, or None.
+        source: The client's network address, if authentication is on.
         is_combined: True if the request combines the calls of several callers. If the node rejects
             it as invalid, the API submits each call again on its own.
     """
@@ -48,6 +51,8 @@ class Caller(Struct, frozen=True, gc=False):
     api: Api
     request_id: str = ""
     traceparent: str = ""
+    identity: Identity | None = None
+    source: str = ""
     is_combined: bool = False
 
     @property

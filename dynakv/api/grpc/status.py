@@ -26,6 +26,8 @@ CODES: Final[dict[ErrorKind, StatusCode]] = {
     ErrorKind.EXHAUSTED: StatusCode.RESOURCE_EXHAUSTED,
     ErrorKind.TIMEOUT: StatusCode.DEADLINE_EXCEEDED,
     ErrorKind.UNKNOWN: StatusCode.UNKNOWN,
+    ErrorKind.UNAUTHENTICATED: StatusCode.UNAUTHENTICATED,
+    ErrorKind.DENIED: StatusCode.PERMISSION_DENIED,
 }
 
 _RETRY_TO_PROTO: Final = {

@@ -34,6 +34,8 @@ STATUSES: Final[dict[ErrorKind, HTTPStatus]] = {
     ErrorKind.EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
     ErrorKind.TIMEOUT: HTTPStatus.GATEWAY_TIMEOUT,
     ErrorKind.UNKNOWN: HTTPStatus.GATEWAY_TIMEOUT,
+    ErrorKind.UNAUTHENTICATED: HTTPStatus.UNAUTHORIZED,
+    ErrorKind.DENIED: HTTPStatus.FORBIDDEN,
 }
 
 _KINDS: Final[dict[type[Exception], ErrorKind]] = {

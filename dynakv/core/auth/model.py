@@ -83,7 +83,7 @@ class LoginMethod(StrEnum):
 
 
 class Identity(Struct, frozen=True, gc=False):
-    """The result of a successful login. It holds no rights, which are looked up for each request."""
+    """The result of a successful login. Its rights are looked up for each request."""
 
     user: str
     method: LoginMethod

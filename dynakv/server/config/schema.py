@@ -7,7 +7,7 @@ Each section class is one table of the TOML file, and `ServerConfig` combines th
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import BeforeValidator, Field
 from pydantic_settings import (
     BaseSettings,
     NoDecode,
@@ -29,25 +29,20 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.server.config import validators
+from dynakv.server.config.section import Int, Section
+from dynakv.server.config.security import AuditSection, AuthSection, EncryptionSection, TlsSection
 
 ENVIRONMENT_PREFIX = "DYNAKV__"
 DEFAULT_NODE_ID = "n1"
 DEFAULT_PEER_ADDRESS = "127.0.0.1:50151"
 DEFAULT_CLIENT_ADDRESS = "127.0.0.1:50051"
 
-Int = Annotated[int, BeforeValidator(validators.reject_boolean)]
 NodeIdText = Annotated[str, BeforeValidator(validators.check_node_id)]
 ZoneText = Annotated[str, BeforeValidator(validators.check_zone)]  # A zone or region name.
 KeyspaceName = Annotated[str, BeforeValidator(validators.check_keyspace_name)]
 AddressText = Annotated[str, BeforeValidator(validators.normalize_address)]
 Weight = Annotated[Int, Field(ge=0, le=limits.topology.WEIGHT_MAX)]
 WalBytes = Annotated[Int, Field(ge=1 << 20, le=limits.storage.SNAPSHOT_WAL_BYTES_HARD_MAX)]
-
-
-class Section(BaseModel):
-    """Base class for a table of the configuration. It is immutable and rejects unknown keys."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True)
 
 
 class NodeSection(Section):
@@ -130,7 +125,7 @@ class PeersSection(Section):
     # of a tunnel. The peer must still answer with its own node ID.
     via: Annotated[
         dict[NodeIdText, AddressText], NoDecode, BeforeValidator(validators.parse_peers_via)
-    ] = {}
+    ] = Field(default_factory=dict)
 
 
 class LimitsSection(Section):
@@ -282,6 +277,10 @@ class ServerConfig(BaseSettings):
     peers: PeersSection = PeersSection()
     # Allows non-loopback listen addresses, although there is no authentication yet.
     insecure: bool = False
+    tls: TlsSection = TlsSection()
+    auth: AuthSection = AuthSection()
+    audit: AuditSection = AuditSection()
+    encryption: EncryptionSection = EncryptionSection()
     limits: LimitsSection = LimitsSection()
     storage: StorageSection = StorageSection()
     timing: TimingSection = TimingSection()

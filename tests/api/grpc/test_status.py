@@ -16,6 +16,8 @@ TABLE = [
     (ErrorKind.EXHAUSTED, "RESOURCE_EXHAUSTED", "safe", pb.RETRY_SAFE),
     (ErrorKind.TIMEOUT, "DEADLINE_EXCEEDED", "safe", pb.RETRY_SAFE),
     (ErrorKind.UNKNOWN, "UNKNOWN", "same-stamp", pb.RETRY_SAME_STAMP),
+    (ErrorKind.UNAUTHENTICATED, "UNAUTHENTICATED", "never", pb.RETRY_NEVER),
+    (ErrorKind.DENIED, "PERMISSION_DENIED", "never", pb.RETRY_NEVER),
 ]
 
 

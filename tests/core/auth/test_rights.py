@@ -2,32 +2,40 @@
 
 import pytest
 
-from dynakv.core.auth.model import AuthState, Grant, Identity, LoginMethod, Role, TokenKey, User
-from dynakv.core.auth.model import Permission as P
+from dynakv.core.auth.model import (
+    AuthState,
+    Grant,
+    Identity,
+    LoginMethod,
+    Permission,
+    Role,
+    TokenKey,
+    User,
+)
 from dynakv.core.auth.rights import Policy, Rights
 from dynakv.errors import ErrorKind, Failure
 
 QUESTIONS = {
-    "read a": (P.READ, "a"),
-    "write a": (P.WRITE, "a"),
-    "admin a": (P.ADMIN, "a"),
-    "read b": (P.READ, "b"),
-    "monitor": (P.MONITOR, None),
-    "admin": (P.ADMIN, None),
+    "read a": (Permission.READ, "a"),
+    "write a": (Permission.WRITE, "a"),
+    "admin a": (Permission.ADMIN, "a"),
+    "read b": (Permission.READ, "b"),
+    "monitor": (Permission.MONITOR, None),
+    "admin": (Permission.ADMIN, None),
 }
 
 
 @pytest.mark.parametrize(
     ("grant", "allowed"),
     [
-        (Grant(P.READ, "a"), {"read a"}),
-        (Grant(P.WRITE, "a"), {"write a"}),
-        (Grant(P.ADMIN, "a"), {"read a", "write a", "admin a"}),
-        (Grant(P.ADMIN, "a", b"x"), set()),
-        (Grant(P.READ, "*"), {"read a", "read b"}),
-        (Grant(P.ADMIN, "*"), {"read a", "write a", "admin a", "read b"}),
-        (Grant(P.MONITOR), {"monitor"}),
-        (Grant(P.ADMIN), set(QUESTIONS)),
+        (Grant(Permission.READ, "a"), {"read a"}),
+        (Grant(Permission.WRITE, "a"), {"write a"}),
+        (Grant(Permission.ADMIN, "a"), {"read a", "write a", "admin a"}),
+        (Grant(Permission.ADMIN, "a", b"x"), set()),
+        (Grant(Permission.READ, "*"), {"read a", "read b"}),
+        (Grant(Permission.ADMIN, "*"), {"read a", "write a", "admin a", "read b"}),
+        (Grant(Permission.MONITOR), {"monitor"}),
+        (Grant(Permission.ADMIN), set(QUESTIONS)),
     ],
 )
 def test_a_grant_allows_exactly_what_it_names(grant: Grant, allowed: set[str]) -> None:
@@ -36,13 +44,13 @@ def test_a_grant_allows_exactly_what_it_names(grant: Grant, allowed: set[str]) -
 
 
 def test_every_key_must_start_with_a_granted_prefix() -> None:
-    rights = Rights("ann", [Grant(P.READ, "a", prefix) for prefix in (b"y", b"x1", b"x")])
-    assert rights.prefixes(P.READ, "a") == (b"x", b"y")
-    assert rights.check(P.READ, "a", [b"x", b"y2"]) is None
-    assert rights.check(P.READ, "a", [b"x", b"z"]) == Failure(
+    rights = Rights("ann", [Grant(Permission.READ, "a", prefix) for prefix in (b"y", b"x1", b"x")])
+    assert rights.prefixes(Permission.READ, "a") == (b"x", b"y")
+    assert rights.check(Permission.READ, "a", [b"x", b"y2"]) is None
+    assert rights.check(Permission.READ, "a", [b"x", b"z"]) == Failure(
         ErrorKind.DENIED, "user 'ann' has no read permission on all requested keys of keyspace 'a'"
     )
-    assert rights.check(P.WRITE, "a", []) is not None
+    assert rights.check(Permission.WRITE, "a", []) is not None
 
 
 @pytest.mark.parametrize(
@@ -55,7 +63,9 @@ def test_every_key_must_start_with_a_granted_prefix() -> None:
     ],
 )
 def test_a_missing_revoked_or_expired_login_has_no_rights(identity: Identity | None) -> None:
-    policy = Policy(AuthState(3, (User("ann", ("r",), "", 3),), (Role("r", (Grant(P.ADMIN),)),)))
+    policy = Policy(
+        AuthState(3, (User("ann", ("r",), "", 3),), (Role("r", (Grant(Permission.ADMIN),)),))
+    )
     assert isinstance(policy.rights_of(Identity("ann", LoginMethod.TOKEN, 3, 1_001), 1_000), Rights)
     failure = policy.rights_of(identity, 1_000)
     assert isinstance(failure, Failure)

@@ -34,6 +34,8 @@ _CODES: Final = {
     ErrorKind.EXHAUSTED: "OVERLOADED",
     ErrorKind.TIMEOUT: "TIMEOUT",
     ErrorKind.UNKNOWN: "UNKNOWNOUTCOME",
+    ErrorKind.UNAUTHENTICATED: "NOAUTH",
+    ErrorKind.DENIED: "NOPERM",
 }
 
 
