@@ -112,6 +112,10 @@ class ConnectionSlot:
         self.memory = pool.memory.open_account(self.abort)
         self.released = False
         self.transport: asyncio.Transport | None = None  # set by the listener
+        # The user or the node that the caller's verified certificate names, if there is one. The
+        # listener sets them before it creates the protocol. A node certificate names no user.
+        self.certificate_user: str | None = None
+        self.certificate_node: str | None = None
 
     def finish_handshake(self) -> None:
         """Exempt the connection from the handshake timeout. Later calls have no effect."""
