@@ -1,4 +1,4 @@
-"""Limits of anti-entropy, replica recovery and tombstone GC."""
+"""Limits of anti-entropy, replica recovery, tombstone GC and hinted handoff."""
 
 from typing import Final
 
@@ -71,3 +71,27 @@ GC_WATERMARK_ADOPT_DELAY_MS: Final = 1_000
 
 # Adopted GC watermarks that are persisted in one transaction.
 GC_WATERMARK_BATCH_MAX: Final = 256
+
+# The highest allowed `hints.bytes_max` setting. More than 1 TiB is almost certainly given in the
+# wrong unit.
+HINT_BYTES_HARD_MAX: Final = 1 << 40
+
+# The pause after a page of hints grows with the time that the page took, but only up to this,
+# because a page may have hung.
+HINT_PAUSE_MS_MAX: Final = 1_000
+
+# A hint counts as its key, its value and this many bytes for stamps, index and checksum.
+HINT_ROW_OVERHEAD_BYTES: Final = 64
+
+# Hints in memory that are waiting to be written to disk.
+HINT_WAITING_BYTES_MAX: Final = 8 << 20
+
+# Shard groups that one page of hints may span. Each needs its own SQL statement.
+HINT_GROUPS_PER_PAGE_MAX: Final = 16
+
+# After a failed delivery, the retry delay starts at one heartbeat interval and doubles this many
+# times: at most 16 s by default.
+HINT_BACKOFF_DOUBLINGS_MAX: Final = 4
+
+# While a target stays down, its hints are checked for expiry this many times per maximum hint age.
+HINT_EXPIRY_CHECKS_PER_AGE: Final = 8

@@ -247,7 +247,7 @@ class HintDelivery:
             self._ctx.metrics.hints_delivered += sum(o is KeyStatus.OK for o in statuses)
             delivery_pass.delivered += len(done)
             target.groups_per_page = min(
-                limits.hints.GROUPS_PER_PAGE_MAX, target.groups_per_page + 1
+                limits.repair.HINT_GROUPS_PER_PAGE_MAX, target.groups_per_page + 1
             )
         if len(done) < len(records):
             done_keys = {record.key for record in done}
@@ -290,13 +290,13 @@ class HintDelivery:
         task = target.task
         if task is not None:
             task.done += 1
-            task.bytes += size - limits.hints.ROW_OVERHEAD_BYTES
+            task.bytes += size - limits.repair.HINT_ROW_OVERHEAD_BYTES
             task.total = task.done + target.rows
 
     def _schedule_next_page(self, delivery_pass: _DeliveryPass) -> None:
         """Schedule the next page after a pause slightly longer than the current page took."""
         now_ms = self._ctx.runtime.now.mono_ms
-        duration_ms = min(now_ms - delivery_pass.page_started_ms, limits.hints.PAUSE_MS_MAX)
+        duration_ms = min(now_ms - delivery_pass.page_started_ms, limits.repair.HINT_PAUSE_MS_MAX)
         self._ctx.runtime.call_at(
             now_ms + self._ctx.config.hint_pause_ms + duration_ms,
             partial(self._read_page, delivery_pass),
@@ -316,7 +316,7 @@ class HintDelivery:
                 backlog.oldest_ms = delivery_pass.age_cutoff_ms  # All remaining hints are newer.
                 backlog.age_check_at_ms = (
                     ctx.runtime.now.mono_ms
-                    + ctx.config.hint_age_ms // limits.hints.EXPIRY_CHECKS_PER_AGE
+                    + ctx.config.hint_age_ms // limits.repair.HINT_EXPIRY_CHECKS_PER_AGE
                 )
             self._schedule_pass(target, 0 if not complete else ctx.config.heartbeat_interval_ms)
             return
@@ -329,7 +329,7 @@ class HintDelivery:
         backlog.groups.update(dict.fromkeys(remaining) | delivery_pass.retry_groups)
         target.delivered += delivery_pass.delivered
         if delivery_pass.failed or (delivery_pass.retry_groups and not delivery_pass.delivered):
-            backoff = min(target.failures, limits.hints.BACKOFF_DOUBLINGS_MAX)
+            backoff = min(target.failures, limits.repair.HINT_BACKOFF_DOUBLINGS_MAX)
             target.failures += 1
             self._schedule_pass(target, ctx.config.heartbeat_interval_ms << backoff)
             return

@@ -131,7 +131,7 @@ class HintService:
         oldest_ms = ctx.clock.wall_now_ms() - ctx.config.hint_age_ms
         free_bytes = min(
             ctx.config.hint_bytes_max - target.bytes - target.buffered_bytes(),
-            limits.hints.WAITING_BYTES_MAX - self._buffered_bytes,
+            limits.repair.HINT_WAITING_BYTES_MAX - self._buffered_bytes,
         )
         if ctx.store.is_low_on_space:
             free_bytes = 0

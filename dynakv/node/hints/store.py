@@ -24,7 +24,7 @@ from dynakv.node.state.tasks import Task
 class HintStats(Struct, frozen=True):
     """Statistics of the hints on disk for one peer.
 
-    `bytes` includes `limits.hints.ROW_OVERHEAD_BYTES` for each row.
+    `bytes` includes `limits.repair.HINT_ROW_OVERHEAD_BYTES` for each row.
     """
 
     node_id: str
@@ -47,7 +47,7 @@ def hint_bytes(row: Row) -> int:
     """Return the size that a row counts towards the hint limits; 0 if it is absent."""
     if row is None:
         return 0
-    return len(row.key) + len(row.value or b"") + limits.hints.ROW_OVERHEAD_BYTES
+    return len(row.key) + len(row.value or b"") + limits.repair.HINT_ROW_OVERHEAD_BYTES
 
 
 def newest_stamp_ms(record: Record) -> int:
@@ -105,7 +105,7 @@ class HintBacklog:
         Their ages are unknown, and they may be in any shard group.
         """
         self.counted = True
-        self.add_usage(rows, size + rows * limits.hints.ROW_OVERHEAD_BYTES)
+        self.add_usage(rows, size + rows * limits.repair.HINT_ROW_OVERHEAD_BYTES)
         if rows:
             self.groups = dict.fromkeys(range(self.groups_count))
             self.oldest_ms = 0
@@ -156,7 +156,7 @@ class HintTarget:
         self.busy = False  # A pending timer or request will continue the delivery.
         self.failures = 0  # Consecutive passes that failed or delivered nothing.
         # The maximum number of groups in the next page.
-        self.groups_per_page = limits.hints.GROUPS_PER_PAGE_MAX
+        self.groups_per_page = limits.repair.HINT_GROUPS_PER_PAGE_MAX
         self.delivered = 0  # Hints delivered since the target last had none.
         # Hints were rejected for lack of space since the target last had none.
         self.shedding = False

@@ -203,7 +203,7 @@ class TimingSection(Section):
 class HintsSection(Section):
     """The `[hints]` table: hinted handoff for unreachable peers. `bytes_max = 0` disables it."""
 
-    bytes_max: Annotated[Int, Field(ge=0, le=limits.hints.BYTES_HARD_MAX)] = (
+    bytes_max: Annotated[Int, Field(ge=0, le=limits.repair.HINT_BYTES_HARD_MAX)] = (
         limits.defaults.HINT_BYTES_MAX
     )
     age_ms: Annotated[Int, Field(ge=1_000, le=limits.api.TTL_MS_MAX)] = limits.defaults.HINT_AGE_MS

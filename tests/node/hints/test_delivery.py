@@ -94,7 +94,7 @@ def test_the_pause_after_a_stalled_page_is_capped() -> None:
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(3_000)
     cluster.release("n3")
-    cluster.pass_ms(limits.hints.PAUSE_MS_MAX + 100)
+    cluster.pass_ms(limits.repair.HINT_PAUSE_MS_MAX + 100)
     assert len(pages(cluster)) > 1
 
 

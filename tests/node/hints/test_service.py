@@ -50,7 +50,7 @@ def test_a_replica_that_missed_an_acknowledged_put_gets_a_hint(reason: FailureRe
     assert counter(cluster, "hints_stored") == 1
     (stats,) = cluster.nodes["n1"].hints.pending()
     assert (stats.node_id, stats.rows) == ("n3", 1)
-    assert stats.bytes == 2 + limits.hints.ROW_OVERHEAD_BYTES
+    assert stats.bytes == 2 + limits.repair.HINT_ROW_OVERHEAD_BYTES
 
 
 def test_deletes_and_expiry_changes_become_hints_too() -> None:
@@ -152,7 +152,7 @@ def test_hints_for_one_key_are_merged() -> None:
     assert isinstance(row, Record)
     assert row.value == b"333"
     (stats,) = cluster.nodes["n1"].hints.pending()
-    assert (stats.rows, stats.bytes) == (1, 4 + limits.hints.ROW_OVERHEAD_BYTES)
+    assert (stats.rows, stats.bytes) == (1, 4 + limits.repair.HINT_ROW_OVERHEAD_BYTES)
 
 
 def test_hints_that_replace_large_ones_are_written_in_parts_and_counted_correctly() -> None:
@@ -166,7 +166,7 @@ def test_hints_that_replace_large_ones_are_written_in_parts_and_counted_correctl
     sizes = [len(m.records) for m in merges if m.keyspace != cluster.keyspace_id]
     assert sizes == [20, 4]
     (stats,) = cluster.nodes["n1"].hints.pending()
-    assert (stats.rows, stats.bytes) == (20, 20 * (2 + limits.hints.ROW_OVERHEAD_BYTES))
+    assert (stats.rows, stats.bytes) == (20, 20 * (2 + limits.repair.HINT_ROW_OVERHEAD_BYTES))
 
 
 def test_one_hint_transaction_is_in_flight_at_a_time_and_the_rest_is_buffered() -> None:
@@ -210,7 +210,7 @@ def test_a_write_missed_by_the_local_replica_queues_anti_entropy() -> None:
 
 def test_hints_beyond_the_byte_limit_queue_anti_entropy_and_are_logged_once() -> None:
     cluster = cluster_failing_writes_to(
-        "n3", hint_bytes_max=3 * (limits.hints.ROW_OVERHEAD_BYTES + 4)
+        "n3", hint_bytes_max=3 * (limits.repair.HINT_ROW_OVERHEAD_BYTES + 4)
     )
     for i in range(5):
         put_response_of(cluster.put(b"k%d" % i, b"vv"))

@@ -38,8 +38,13 @@ def test_the_age_of_a_hint_is_that_of_its_newest_register() -> None:
 
 
 def test_a_hint_counts_its_key_value_and_overhead_and_a_missing_row_counts_zero() -> None:
-    assert hint_bytes(make_record(b"key", b"value", 0, 1, 1)) == 8 + limits.hints.ROW_OVERHEAD_BYTES
-    assert hint_bytes(make_record(b"key", None, 0, 1, 1)) == 3 + limits.hints.ROW_OVERHEAD_BYTES
+    assert (
+        hint_bytes(make_record(b"key", b"value", 0, 1, 1))
+        == 8 + limits.repair.HINT_ROW_OVERHEAD_BYTES
+    )
+    assert (
+        hint_bytes(make_record(b"key", None, 0, 1, 1)) == 3 + limits.repair.HINT_ROW_OVERHEAD_BYTES
+    )
     assert hint_bytes(None) == 0
 
 
@@ -49,7 +54,7 @@ def test_a_target_sums_the_totals_of_its_stores() -> None:
     record = make_record(b"k", b"v", 0, make_timestamp(5), 1)
     one.record_write(3, None, record)
     other.record_existing(10, 100)
-    assert (target.rows, target.bytes) == (11, 102 + 11 * limits.hints.ROW_OVERHEAD_BYTES)
+    assert (target.rows, target.bytes) == (11, 102 + 11 * limits.repair.HINT_ROW_OVERHEAD_BYTES)
     one.reset()
     assert (target.rows, one.rows, one.oldest_ms) == (10, 0, None)
 
