@@ -2,6 +2,7 @@
 
 * `ClientHandler` is the data path: the gRPC and Redis APIs submit client requests to it.
 * `PeerHandler` is the peer path: the transport passes it the messages of other nodes.
+* `AccessControl` authenticates and authorizes clients, and writes the audit log.
 * `NodeAdmin` and `SnapshotManager` provide status and maintenance operations.
 
 `server/driver.py` implements the first two and `server/admin.py` implements `NodeAdmin`. The tests
@@ -11,18 +12,27 @@ An exception in a response callback is logged and does not stop the node. The ca
 would then wait forever, so a callback that can fail must end its request (`faults.isolate`).
 """
 
-from collections.abc import Callable, Collection
+import asyncio
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from typing import Protocol
 
+from dynakv.core.auth.model import Permission
+from dynakv.core.auth.rights import Rights
 from dynakv.core.caller import Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import Layout
-from dynakv.errors import ErrorKind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ClientRequest, ClientResponse
 from dynakv.node.messages.peer import Header, PeerRequest, PeerResponse
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, SnapshotStatus, StoreStats
 from dynakv.observability.snapshot import MetricsSnapshot
+from dynakv.security.credentials import (
+    CertificateCredentials,
+    Credentials,
+    IssuedToken,
+    LoginResult,
+)
 
 
 class NodeView(Protocol):
@@ -50,8 +60,86 @@ class NodeView(Protocol):
         """
 
 
+class AccessControl(Protocol):
+    """Authentication, authorization and auditing for all APIs. See `security/access.py`.
+
+    A `caller` must have its `source`. An `operation` is a short name for the audit log, such as the
+    name of a method or command.
+    """
+
+    @property
+    def audited_keyspaces(self) -> Container[str]:
+        """The names of the keyspaces for which `audit_data` must be called."""
+
+    def authenticate(
+        self, credentials: Credentials, caller: Caller
+    ) -> LoginResult | asyncio.Future[LoginResult]:
+        """Check credentials, and audit the outcome.
+
+        Returns:
+            The identity or a failure. Its kind is UNAUTHENTICATED for wrong credentials, EXHAUSTED
+            after too many attempts, and UNAVAILABLE if the node cannot check them now. The result
+            is a future if a password must be hashed or an issuer's keys must be fetched. The API
+            may cancel that future.
+        """
+
+    def authenticate_request(
+        self, header: bytes | None, certificate: CertificateCredentials | None, caller: Caller
+    ) -> LoginResult | asyncio.Future[LoginResult]:
+        """Authenticate by the `authorization` header or, if there is none, by the certificate."""
+
+    def rights_of(self, caller: Caller) -> Rights | Failure:
+        """Return the caller's current rights, or the reason why it counts as not logged in."""
+
+    def authorize(
+        self,
+        caller: Caller,
+        operation: str,
+        permission: Permission | None,
+        keyspace: str | None = None,
+        keys: Iterable[bytes] = (b"",),
+    ) -> Failure | None:
+        """Return and audit a failure unless the caller has a permission, as in `Rights.check`.
+
+        A `permission` of None allows every user who is logged in.
+        """
+
+    def audit_denial(
+        self, caller: Caller, operation: str, failure: Failure, keyspace: str | None = None
+    ) -> None:
+        """Audit a denial that did not come from `authorize`."""
+
+    def audit_change(
+        self,
+        caller: Caller,
+        operation: str,
+        details: Mapping[str, object] | None = None,
+        failure: Failure | None = None,
+    ) -> None:
+        """Audit an administrative change and its outcome. `details` must contain no secret."""
+
+    def audit_data(
+        self, caller: Caller, operation: str, keyspace: str, keys: Sequence[bytes]
+    ) -> None:
+        """Audit a permitted access to keys of one of the `audited_keyspaces`."""
+
+    def issue_token(self, caller: Caller, lifetime_ms: int = 0) -> IssuedToken | Failure:
+        """Sign a token for the caller, and audit that.
+
+        The token expires after `lifetime_ms`, after the configured lifetime, or together with the
+        caller's own credentials, whichever is first. A `lifetime_ms` of 0 sets no limit of its own.
+        """
+
+    async def hash_password(self, password: bytes) -> str | Failure:
+        """Return the hash for `User.password_hash`, or a failure if the length is not allowed."""
+
+
 class ClientHandler(NodeView, Protocol):
     """The data path, through which client requests enter the node."""
+
+    @property
+    def access(self) -> AccessControl | None:
+        """The node's access control, or None if authentication is off."""
 
     def submit(
         self, message: ClientRequest, on_response: Callable[[ClientResponse], None], caller: Caller

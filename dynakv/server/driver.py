@@ -27,6 +27,7 @@ from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import ErrorKind, Failure
+from dynakv.interfaces import AccessControl
 from dynakv.node.messages.client import ClientRequest, ClientResponse, ErrorResponse, count_entries
 from dynakv.node.messages.effects import (
     STORE,
@@ -95,6 +96,7 @@ class Driver:
         self._loop = asyncio.get_running_loop()
         self._transport: Transport | None = None
         self.tracer: RequestTracer | None = None  # Set before `start` if tracing is on.
+        self.access: AccessControl | None = None  # Set before `start` if authentication is on.
         self._store_results: deque[tuple[int, object]] = deque()
         self._peer_responses: deque[tuple[int, PeerResponse]] = deque()
         self._peers = PeerQueue()

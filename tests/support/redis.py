@@ -22,6 +22,7 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import ErrorKind, Failure
+from dynakv.interfaces import AccessControl
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ClientRequest,
@@ -57,6 +58,7 @@ class FakeNode:
     def __init__(self, mode: Mode = Mode.LEADERLESS) -> None:
         self.records: dict[tuple[str, bytes], Record] = {}
         self.waiting: deque[tuple[ClientRequest, Callable[[ClientResponse], None]]] = deque()
+        self.access: AccessControl | None = None
         self.rejections: list[tuple[Caller, ErrorKind]] = []
         self.requests: list[Any] = []
         self.full = False

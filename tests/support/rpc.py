@@ -11,6 +11,7 @@ from dynakv.core.caller import Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import KeyspaceSettings, Layout, Member, NodeId, first_layout
 from dynakv.errors import ErrorKind
+from dynakv.interfaces import AccessControl
 from dynakv.node.messages.client import ClientRequest, ClientResponse
 from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
@@ -33,6 +34,7 @@ class FakeNodeHandle:
         self.known = True  # The result of `handle_header`.
         self.version = PROTOCOL_VERSION
         self.epoch = 1
+        self.access: AccessControl | None = None
         self.rejections: list[tuple[Caller, ErrorKind]] = []
         self.requests: list[ClientRequest] = []
         self.callers: list[Caller] = []
