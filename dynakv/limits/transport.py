@@ -85,3 +85,10 @@ ADMIN_DOWN_TIMEOUT_MS: Final = 500  # A read waits only this long for a member t
 ADMIN_CALLS_MAX: Final = 64  # Unfinished calls to one member.
 ADMIN_RECONNECT_MS: Final = 250
 ADMIN_IDLE_MS: Final = 30_000  # The connection closes after this long without a call.
+
+# The certificates that `dynakv cert` creates.
+CA_DAYS: Final = 3_650  # Replacing a CA involves every node and client, so it should be rare.
+CERTIFICATE_DAYS: Final = 365  # There is no revocation list, so certificates must expire.
+CERTIFICATE_DAYS_MAX: Final = 36_500
+CERTIFICATE_BACKDATING_S: Final = 3_600  # For machines whose clocks are behind.
+COMMON_NAME_CHARACTERS_MAX: Final = 64  # RFC 5280, appendix A.1.

@@ -36,7 +36,7 @@ LOG_LINES: Final = 40  # Lines of each run's log that are attached to a failure.
 
 ONE, QUORUM, ALL = ring_pb2.LEVEL_ONE, ring_pb2.LEVEL_QUORUM, ring_pb2.LEVEL_ALL
 
-_CHANNEL_OPTIONS: Final = (
+CHANNEL_OPTIONS: Final = (
     ("grpc.enable_retries", 0),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.enable_http_proxy", 0),
@@ -93,11 +93,13 @@ class NodeProcess:
 
     def __init__(self, node_id: str, directory: Path) -> None:
         """Choose free ports for the node, without starting it."""
-        client_port, peer_port, http_port = free_ports(3)
+        client_port, peer_port, http_port, redis_port = free_ports(4)
         self.node_id = node_id
         self.client = f"{HOST}:{client_port}"
         self.peer = f"{HOST}:{peer_port}"
         self.http = f"{HOST}:{http_port}"  # The node listens here only if its cluster has `http`.
+        self.redis = f"{HOST}:{redis_port}"  # Only for a node that is configured to use it.
+        self.env: dict[str, str] = {}  # Environment variables for every run.
         self.data_dir = directory / node_id
         self.arguments: Sequence[str] = ()
         self.program: Sequence[str] = ("-m", "dynakv")
@@ -129,7 +131,7 @@ class NodeProcess:
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
-                    env={**os.environ, **(env or {})},
+                    env={**os.environ, **self.env, **(env or {})},
                 )
             )
         return self
@@ -205,6 +207,7 @@ class Cluster:
     def __init__(self, directory: Path, count: int = 3, *, http: bool = False) -> None:
         """Configure the nodes n1, n2 and so on, without starting them."""
         self._http = http
+        self.client_env: dict[str, str] = {}  # Environment variables that client programs need.
         self._directory = directory
         self.nodes = [NodeProcess(f"n{i + 1}", directory) for i in range(count)]
         for node in self.nodes:
@@ -213,6 +216,10 @@ class Cluster:
     def __getitem__(self, index: int) -> NodeProcess:
         """Return a node by its index. Node n1 has index 0."""
         return self.nodes[index]
+
+    def open_channel(self, node: NodeProcess) -> grpc.aio.Channel:
+        """Open a channel to a node's client port."""
+        return grpc.aio.insecure_channel(node.client, options=CHANNEL_OPTIONS)
 
     def members(self) -> str:
         """Return the member list in the format of `--cluster`."""
@@ -289,7 +296,10 @@ async def run_admin(*arguments: str, cluster: Cluster) -> tuple[int, str]:
     """Run dynakv-admin against the first node, and return its exit code and output."""
     command = [sys.executable, "-m", "dynakv.cli.admin", *arguments, "-e", cluster[0].client]
     process = await asyncio.create_subprocess_exec(
-        *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
+        *command,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+        env={**os.environ, **cluster.client_env},
     )
     output, _ = await process.communicate()
     assert process.returncode is not None
@@ -327,7 +337,7 @@ class Clients:
     async def __aenter__(self) -> "Clients":
         """Open a channel to each node."""
         for node in self._cluster.nodes:
-            self._channels.append(grpc.aio.insecure_channel(node.client, options=_CHANNEL_OPTIONS))
+            self._channels.append(self._cluster.open_channel(node))
         self._stubs = [client_port_stub(channel) for channel in self._channels]
         return self
 

@@ -18,6 +18,7 @@ from typing import Annotated, NoReturn
 import typer
 
 from dynakv.cli.common import terminal
+from dynakv.cli.server import cert
 from dynakv.errors import EXIT_SOFTWARE, OperatorNeededError, UsageError
 
 app = terminal.create_app(
@@ -25,6 +26,7 @@ app = terminal.create_app(
 )
 config_app = typer.Typer(help="Check or show a configuration.", no_args_is_help=True)
 app.add_typer(config_app, name="config")
+app.add_typer(cert.app, name="cert")
 demo_app = typer.Typer()
 app.add_typer(demo_app, name="demo")
 
