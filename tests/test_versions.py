@@ -51,8 +51,8 @@ def describe(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (5, "136504a317cefab2"), (Header, PeerRequest, PeerResponse, *LOGGED)),
-        ("FORMAT", (6, "911897df65b4684e"), (*LOGGED, GroupState, ClientSession)),
+        ("PROTOCOL_VERSION", (6, "00324c0c09dac8c5"), (Header, PeerRequest, PeerResponse, *LOGGED)),
+        ("FORMAT", (7, "bd226b978c2f55a7"), (*LOGGED, GroupState, ClientSession)),
     ],
 )
 def test_a_changed_type_needs_a_new_version_number(

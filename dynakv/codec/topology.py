@@ -2,13 +2,18 @@
 
 A layout is one version of the cluster's members, keyspaces and replica placement. The messages are
 defined in `node/messages/topology.py`. A forwarded layout change has the same protobuf form as the
-client's request, which `codec/layout.py` converts.
+client's request, which `codec/layout.py` converts. A change to users or roles differs from the
+client's request, because it has a hash in place of the password. It is sent as MessagePack.
 """
 
-from typing import Final, assert_never
+from typing import Final
+
+from msgspec import DecodeError, msgpack
+from msgspec.structs import replace
 
 from dynakv.codec import layout
 from dynakv.codec.message_codec import Converter, MessageCodec
+from dynakv.core.auth.changes import AuthChange
 from dynakv.core.topology.changes import ChangeRing, LayoutChange, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.errors import ErrorKind, Failure, PeerError, UsageError
@@ -45,7 +50,7 @@ def _fill_propose_request(out: pb.ProposeLayoutRequest, request: ProposeLayoutRe
         case RevertRing():
             out.revert.CopyFrom(layout.encode_revert_ring(change))
         case _:
-            assert_never(change)
+            out.auth = msgpack.encode(change)
 
 
 def _decode_propose_request(wire: pb.ProposeLayoutRequest) -> ProposeLayoutRequest | None:
@@ -66,9 +71,12 @@ def _decode_propose_request(wire: pb.ProposeLayoutRequest) -> ProposeLayoutReque
                 change = layout.decode_change_ring(wire.ring, wire.timeout_ms)
             case "revert":
                 change = layout.decode_revert_ring(wire.revert, wire.timeout_ms)
+            case "auth":
+                change = msgpack.decode(wire.auth, type=AuthChange)
+                change = replace(change, timeout_ms=wire.timeout_ms)
             case _:
                 return None
-    except UsageError:
+    except (UsageError, DecodeError, RecursionError, UnicodeDecodeError):
         return None
     return ProposeLayoutRequest(change)
 

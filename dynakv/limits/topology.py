@@ -22,6 +22,18 @@ GROUPS_MAX: Final = 4096
 # An encoded layout must fit easily into one storage transaction and one bulk frame.
 LAYOUT_BYTES_MAX: Final = 4 << 20
 
+# Users and roles are part of the layout. With these limits, they take less than half of it.
+USERS_MAX: Final = 500
+ROLES_MAX: Final = 500
+USER_NAME_BYTES_MAX: Final = 128  # The limit applies to role names too.
+USER_ROLES_MAX: Final = 16
+ROLE_GRANTS_MAX: Final = 64
+GRANT_PREFIX_BYTES_MAX: Final = 256
+ROLES_BYTES_MAX: Final = 512 << 10  # All roles with their grants, encoded.
+
+# The key that signs the cluster's tokens, and the previous keys that still verify them.
+TOKEN_KEYS_MAX: Final = 4
+
 # The highest weight of a node.
 WEIGHT_MAX: Final = 64
 

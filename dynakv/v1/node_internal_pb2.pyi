@@ -849,20 +849,22 @@ class ForwardCountResponse(_message.Message):
     def __init__(self, status: _Optional[_Union[RaftResult, str]] = ..., keys: _Optional[int] = ..., leader: _Optional[str] = ...) -> None: ...
 
 class ProposeLayoutRequest(_message.Message):
-    __slots__ = ("create", "alter", "drop", "ring", "revert", "timeout_ms")
+    __slots__ = ("create", "alter", "drop", "ring", "revert", "auth", "timeout_ms")
     CREATE_FIELD_NUMBER: _ClassVar[int]
     ALTER_FIELD_NUMBER: _ClassVar[int]
     DROP_FIELD_NUMBER: _ClassVar[int]
     RING_FIELD_NUMBER: _ClassVar[int]
     REVERT_FIELD_NUMBER: _ClassVar[int]
+    AUTH_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     create: _keyspaces_pb2.CreateKeyspaceRequest
     alter: _keyspaces_pb2.AlterKeyspaceRequest
     drop: _keyspaces_pb2.DropKeyspaceRequest
     ring: _ring_changes_pb2.ChangeRingRequest
     revert: _ring_changes_pb2.RevertRingRequest
+    auth: bytes
     timeout_ms: int
-    def __init__(self, create: _Optional[_Union[_keyspaces_pb2.CreateKeyspaceRequest, _Mapping]] = ..., alter: _Optional[_Union[_keyspaces_pb2.AlterKeyspaceRequest, _Mapping]] = ..., drop: _Optional[_Union[_keyspaces_pb2.DropKeyspaceRequest, _Mapping]] = ..., ring: _Optional[_Union[_ring_changes_pb2.ChangeRingRequest, _Mapping]] = ..., revert: _Optional[_Union[_ring_changes_pb2.RevertRingRequest, _Mapping]] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, create: _Optional[_Union[_keyspaces_pb2.CreateKeyspaceRequest, _Mapping]] = ..., alter: _Optional[_Union[_keyspaces_pb2.AlterKeyspaceRequest, _Mapping]] = ..., drop: _Optional[_Union[_keyspaces_pb2.DropKeyspaceRequest, _Mapping]] = ..., ring: _Optional[_Union[_ring_changes_pb2.ChangeRingRequest, _Mapping]] = ..., revert: _Optional[_Union[_ring_changes_pb2.RevertRingRequest, _Mapping]] = ..., auth: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
 
 class ProposeLayoutResponse(_message.Message):
     __slots__ = ("epoch", "keyspace_id", "kind", "reason")

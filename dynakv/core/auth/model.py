@@ -68,7 +68,7 @@ class TokenKey(Struct, frozen=True):
 class AuthState(Struct, frozen=True):
     """All users, roles and token keys of a cluster. Only nodes may see this value."""
 
-    version: int  # Increases with every change.
+    version: int  # The epoch of the layout that last changed this value.
     users: tuple[User, ...] = ()  # Sorted by name.
     roles: tuple[Role, ...] = ()  # Sorted by name.
     token_keys: tuple[TokenKey, ...] = ()  # The first key signs, and all keys verify.

@@ -8,7 +8,8 @@ moves. They are then applied together as one ring change. Applying further chang
 change is in progress gives it a new target (`core/topology/transition.py`). A ring change can be
 reverted until it has finished.
 
-Keyspace changes are delegated to `core/topology/keyspace_changes.py`.
+Keyspace changes are delegated to `core/topology/keyspace_changes.py`, and changes to users and
+roles to `core/auth/changes.py`.
 """
 
 from collections.abc import Collection
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.address import parse_address
+from dynakv.core.auth.changes import AuthChange, apply_auth_change, describe_auth_subject
 from dynakv.core.topology import keyspace_changes, transition
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace, KeyspaceChange
 from dynakv.core.topology.layout import (
@@ -63,13 +65,13 @@ class RevertRing(Struct, frozen=True, gc=False):
 
 
 RingRequest = ChangeRing | RevertRing
-LayoutChange = KeyspaceChange | ChangeRing | RevertRing
+LayoutChange = KeyspaceChange | RingRequest | AuthChange
 
 
 def validate_layout_change(layout: Layout, change: LayoutChange) -> Failure | None:
-    """Return a failure if a keyspace or membership change is invalid for this cluster, or None."""
-    if isinstance(change, RingRequest):
-        result = _apply_ring_request(layout, change)
+    """Return a failure if a change is invalid for this cluster, or None."""
+    if not isinstance(change, KeyspaceChange):
+        result = _apply_request(layout, change)
         return result if isinstance(result, Failure) else None
     failure = keyspace_changes.validate_keyspace_change(layout, change)
     if failure is None and isinstance(change, CreateKeyspace) and layout.change is not None:
@@ -85,11 +87,19 @@ def apply_layout_change(layout: Layout, change: LayoutChange, keyspace_id: Keysp
 
     `keyspace_id` is used only if the change creates a keyspace.
     """
-    if not isinstance(change, RingRequest):
+    if isinstance(change, KeyspaceChange):
         return keyspace_changes.apply_keyspace_change(layout, change, keyspace_id)
-    result = _apply_ring_request(layout, change)
+    result = _apply_request(layout, change)
     assert isinstance(result, Layout)
     return result
+
+
+def _apply_request(layout: Layout, change: RingRequest | AuthChange) -> Layout | Failure:
+    if isinstance(change, RingRequest):
+        return _apply_ring_request(layout, change)
+    epoch = layout.epoch + 1
+    auth = apply_auth_change(layout.auth, change, epoch)
+    return auth if isinstance(auth, Failure) else replace(layout, epoch=epoch, auth=auth)
 
 
 def _apply_ring_request(layout: Layout, change: RingRequest) -> Layout | Failure:
@@ -245,7 +255,9 @@ def _replicas_needed_to_serve(keyspace: Keyspace, size: int) -> int:
 
 
 def describe_subject(change: LayoutChange) -> str:
-    """Return "the ring" or "keyspace 'name'", to name the subject of a change in a message."""
+    """Return the subject of a change for a message, such as "the ring" or "keyspace 'name'"."""
+    if isinstance(change, AuthChange):
+        return describe_auth_subject(change)
     if isinstance(change, ChangeRing | RevertRing):
         return "the ring"
     return f"keyspace {keyspace_changes.name_of(change)!r}"

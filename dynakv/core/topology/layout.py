@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
 from dynakv import limits
+from dynakv.core.auth.model import AuthState
 from dynakv.core.topology import ring
 from dynakv.core.topology.shares import NodeCapacity
 
@@ -227,6 +228,9 @@ class Layout(Struct, frozen=True):
     # ranges are always separated by an existing keyspace, so there is at most one range more than
     # there are keyspaces.
     dropped: tuple[tuple[int, int], ...] = ()
+    # The users, roles and token keys, or None until a node with authentication creates the first
+    # user. It contains secrets, so an encoded layout may be sent only to nodes.
+    auth: AuthState | None = None
 
     def has_dropped(self, keyspace_id: int, number: int) -> bool:
         """Return True if this layout records that a keyspace was dropped or a meta group replaced.

@@ -26,16 +26,16 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynakv import limits
+from dynakv.core.auth.changes import AuthChange
 from dynakv.core.topology.changes import (
     LayoutChange,
-    RingRequest,
     apply_layout_change,
     check_replicas_available,
     describe_subject,
     may_still_be_served,
     validate_layout_change,
 )
-from dynakv.core.topology.keyspace_changes import check_layout_size, name_of
+from dynakv.core.topology.keyspace_changes import KeyspaceChange, check_layout_size, name_of
 from dynakv.core.topology.layout import KeyspaceId, Layout, NodeId, encode
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ChangeResponse, ErrorResponse
@@ -271,7 +271,7 @@ class LayoutChanges:
         if failure is not None:
             return failure
         pending.epoch, pending.previous_layout = layout.epoch, ctx.topology.layout
-        if not isinstance(change, RingRequest):
+        if isinstance(change, KeyspaceChange):
             existing = ctx.topology.layout.keyspace(name_of(change))
             pending.keyspace_id = int(keyspace_id if existing is None else existing.keyspace_id)
         self._current = pending
@@ -307,7 +307,8 @@ class LayoutChanges:
             )
         for lagging in self._layouts.lagging_members():
             # A ring change is accepted anyway, because each of its steps waits for lagging members.
-            if lagging not in down and not isinstance(change, RingRequest):
+            # A change to users is accepted too, so that one slow member cannot block a revocation.
+            if lagging not in down and isinstance(change, KeyspaceChange):
                 peer_epoch = ctx.peers[lagging].epoch or "unknown"
                 return _unavailable(
                     f"member {lagging} has layout epoch {peer_epoch} and has not fetched epoch"
@@ -412,9 +413,12 @@ class LayoutChanges:
 
 
 def _describe_unknown_outcome(change: LayoutChange, detail: str) -> str:
+    first, second = (
+        ("user list", "role list") if isinstance(change, AuthChange) else ("ring", "keyspace list")
+    )
     return (
         f"the change of {describe_subject(change)} may or may not be applied: {detail}. Check the "
-        "result with 'dynakv-admin ring' or 'dynakv-admin keyspace list'"
+        f"result with 'dynakv-admin {first}' or 'dynakv-admin {second}'"
     )
 
 

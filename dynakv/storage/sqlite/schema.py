@@ -26,7 +26,7 @@ from dynakv.errors import CorruptionError, StorageError
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages
 
-FORMAT: Final = 6
+FORMAT: Final = 7
 
 TABLES: Final = {
     "records": """

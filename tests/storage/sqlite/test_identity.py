@@ -153,10 +153,10 @@ def execute_sql(path: Path, statement: str) -> None:
     ("statement", "reason"),
     [
         (
-            "PRAGMA user_version = 7",
+            "PRAGMA user_version = 8",
             (
-                "database {path}/dynakv.db has format 7, and this version of DynaKV reads only "
-                "format 6"
+                "database {path}/dynakv.db has format 8, and this version of DynaKV reads only "
+                "format 7"
             ),
         ),
         ("PRAGMA user_version = 0", "database {path}/dynakv.db is corrupt: its format number is 0"),
