@@ -165,14 +165,19 @@ Weight = Annotated[
         help="Relative share of the data that this node stores; 0 for none. Default: 1.",
     ),
 ]
+CertsDir = Annotated[
+    str | None,
+    typer.Option(
+        "--certs-dir",
+        metavar="DIR",
+        help="Turn on TLS with ca.crt, node.ID.crt and node.ID.key from this directory.",
+    ),
+]
 Insecure = Annotated[
     bool,
     typer.Option(
         "--insecure",
-        help=(
-            "Allow non-loopback listen addresses, although there is no authentication or "
-            "encryption."
-        ),
+        help="Allow non-loopback listen addresses even without TLS or without authentication.",
     ),
 ]
 
@@ -227,6 +232,7 @@ def start(
     zone: Zone = None,
     region: Region = None,
     weight: Weight = None,
+    certs_dir: CertsDir = None,
     insecure: Insecure = False,
     until_stdin_closes: Annotated[bool, typer.Option("--until-stdin-closes", hidden=True)] = False,
 ) -> None:
@@ -451,6 +457,7 @@ def config_check(
     zone: Zone = None,
     region: Region = None,
     weight: Weight = None,
+    certs_dir: CertsDir = None,
     insecure: Insecure = False,
 ) -> None:
     """Validate a configuration without starting a node. Exit with code 64 if it is invalid."""
@@ -481,6 +488,7 @@ def config_show(
     zone: Zone = None,
     region: Region = None,
     weight: Weight = None,
+    certs_dir: CertsDir = None,
     insecure: Insecure = False,
     output: Annotated[
         OutputFormat, typer.Option("--output", "-o", help="Output format.")

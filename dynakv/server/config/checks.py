@@ -20,7 +20,7 @@ from dynakv.server.config.schema import MemberEntry, ServerConfig
 Problem = tuple[str, object, str]
 
 _BEYOND_LOOPBACK = (
-    "listens beyond this machine, but DynaKV has no authentication or encryption yet; "
+    "listens beyond this machine without {missing}; see docs/security.md, or "
     "set insecure = true (--insecure) if the network is trusted"
 )
 
@@ -99,15 +99,21 @@ def _check_join(config: ServerConfig) -> Iterator[Problem]:
 
 
 def check_listen_addresses(completed: ServerConfig) -> Iterator[Problem]:
-    """Yield errors for duplicate listen addresses, and for public ones without `insecure`."""
+    """Yield errors for duplicate listen addresses, and for unprotected ones beyond loopback."""
     listens = {"listen.client": completed.listen.client, "listen.peer": completed.peer_address}
     if completed.listen.redis is not None:
         listens["listen.redis"] = completed.listen.redis
     if completed.listen.http is not None:
         listens["listen.http"] = completed.listen.http
-    for name, text in listens.items():
-        if not (completed.insecure or addresses.is_loopback(addresses.parse_address(text)[0])):
-            yield name, text, _BEYOND_LOOPBACK
+    protections = {
+        "TLS (tls.certs_dir)": completed.tls.cert_file is not None,
+        "authentication (auth.enabled)": completed.auth.enabled,
+    }
+    missing = " and ".join(name for name, is_on in protections.items() if not is_on)
+    if missing and not completed.insecure:
+        for name, text in listens.items():
+            if not addresses.is_loopback(addresses.parse_address(text)[0]):
+                yield name, text, _BEYOND_LOOPBACK.format(missing=missing)
     for (earlier, taken), (name, text) in combinations(listens.items(), 2):
         if text == taken:
             yield name, text, f"must differ from {earlier}"

@@ -26,7 +26,7 @@ from dynakv.core.topology.layout import (
 from dynakv.errors import UsageError
 from dynakv.server.config import report
 from dynakv.server.config.checks import check_listen_addresses, find_conflicts
-from dynakv.server.config.schema import ENVIRONMENT_PREFIX, ServerConfig
+from dynakv.server.config.schema import DEFAULT_NODE_ID, ENVIRONMENT_PREFIX, ServerConfig
 
 # The flag of `dynakv start` for each setting that has one.
 FLAGS = {
@@ -45,6 +45,7 @@ FLAGS = {
     "listen.http": "--listen-http",
     "listen.advertise": "--advertise",
     "peers.via": "--peer-via",
+    "tls.certs_dir": "--certs-dir",
     "insecure": "--insecure",
 }
 
@@ -73,6 +74,7 @@ def load(file: Path | None = None, flags: Mapping[str, object] | None = None) ->
     _merge_missing(values, _read_environment(), _variable_name, origins)
     if file is not None:
         _merge_missing(values, _read_toml(file), lambda _: str(file), origins)
+    _merge_missing(values, _files_in_certs_dir(values), lambda _: "tls.certs_dir", origins)
     try:
         config = ServerConfig(**values)
     except ValidationError as error:
@@ -127,6 +129,21 @@ def _merge_missing(
         elif key not in values:
             values[key] = value
             origins[name] = origin(name)
+
+
+def _files_in_certs_dir(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings that `tls.certs_dir` implies, by the file names of `security/ca.py`."""
+    match values:
+        case {"node": {"id": node_id}}:
+            name = f"node.{node_id}"
+        case _:
+            name = f"node.{DEFAULT_NODE_ID}"
+    match values:
+        case {"tls": {"certs_dir": str() | Path() as directory}}:
+            files = {"ca_file": "ca.crt", "cert_file": f"{name}.crt", "key_file": f"{name}.key"}
+            return {"tls": {key: str(Path(directory, file)) for key, file in files.items()}}
+        case _:
+            return {}
 
 
 def _nest_flags(flags: Mapping[str, object]) -> dict[str, Any]:

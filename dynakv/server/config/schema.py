@@ -275,7 +275,7 @@ class ServerConfig(BaseSettings):
     listen: ListenSection = ListenSection()
     http: HttpSection = HttpSection()
     peers: PeersSection = PeersSection()
-    # Allows non-loopback listen addresses, although there is no authentication yet.
+    # Allows non-loopback listen addresses, even without TLS or without authentication.
     insecure: bool = False
     tls: TlsSection = TlsSection()
     auth: AuthSection = AuthSection()

@@ -8,6 +8,8 @@ from dynakv.server.config.section import Section
 class TlsSection(Section):
     """The `[tls]` table. If `cert_file` is set, every listener and peer connection uses TLS."""
 
+    # A directory from `dynakv cert`. It supplies the three files below unless they are set.
+    certs_dir: Path | None = None
     ca_file: Path | None = None  # The CAs that sign the certificates of nodes and clients.
     cert_file: Path | None = None
     key_file: Path | None = None

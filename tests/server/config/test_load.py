@@ -6,6 +6,7 @@ import pytest
 
 from dynakv.core.topology.layout import ConsistencyLevel, Member, NodeId
 from dynakv.errors import UsageError
+from dynakv.security.ca import node_files
 from dynakv.server.config.load import FLAGS, LoadedConfig, load, resume_at_stored_address
 
 THREE = '[cluster]\nmembers = ["n1=localhost:1", "n2=localhost:2,west", "n3=localhost:3"]\n'
@@ -336,9 +337,9 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         (
             "[listen]\nclient = '0.0.0.0:50051'\n",
             (
-                'listen.client = "0.0.0.0:50051" (FILE): listens beyond this machine, but DynaKV '
-                "has no authentication or encryption yet; set insecure = true (--insecure) if "
-                "the network is trusted"
+                'listen.client = "0.0.0.0:50051" (FILE): listens beyond this machine without TLS '
+                "(tls.certs_dir) and authentication (auth.enabled); see docs/security.md, or set "
+                "insecure = true (--insecure) if the network is trusted"
             ),
         ),
         (THREE, "node.id: is required and must be one of the members: n1, n2, n3"),
@@ -387,6 +388,25 @@ def test_all_errors_are_reported_together(config_file: Path) -> None:
 def test_insecure_allows_a_bind_beyond_loopback(config_file: Path) -> None:
     text = "insecure = true\n[listen]\nclient = '0.0.0.0:50051'\n"
     assert load_text(config_file, text).config.listen.client == "0.0.0.0:50051"
+
+
+@pytest.mark.parametrize("listener", ["client", "peer", "redis", "http"])
+def test_a_bind_beyond_loopback_needs_both_tls_and_authentication(
+    config_file: Path, listener: str
+) -> None:
+    listen = f"listen.{listener} = '10.0.0.1:1'\n"
+    tls, auth = "tls.certs_dir = 'certs'\n", "auth.enabled = true\n"
+    load_text(config_file, listen + tls + auth)
+    assert "without authentication" in load_errors(config_file, listen + tls)[0]
+    assert "without TLS" in load_errors(config_file, listen + auth)[0]
+
+
+def test_the_certificate_directory_supplies_the_files_that_are_not_set(config_file: Path) -> None:
+    text = "[tls]\ncerts_dir = 'certs'\nca_file = 'other.pem'\n"
+    tls = load_text(config_file, text, {"node.id": "n7"}).config.tls
+    files = node_files(Path("certs"), "n7")
+    assert (tls.cert_file, tls.key_file) == (files.cert_file, files.key_file)
+    assert tls.ca_file == Path("other.pem")
 
 
 def test_a_listed_non_loopback_address_requires_insecure(
