@@ -8,7 +8,7 @@ from tests.core.raft.test_random import STEPS, run
 SEEDS = 200
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", MUTANTS)
 def test_every_mutant_is_detected(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     found = None
