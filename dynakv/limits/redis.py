@@ -20,6 +20,9 @@ BULK_BYTES_MAX: Final = VALUE_BYTES_HARD_MAX
 # Size of one partly received command, such as an MSET with all its values.
 REQUEST_BYTES_MAX: Final = 32 << 20
 
+# The same before the client has logged in, if authentication is on. The largest token fits.
+ANONYMOUS_REQUEST_BYTES_MAX: Final = 20 << 10
+
 # A connection reads this much beyond a long-running command, to detect that the client has
 # disconnected.
 READ_AHEAD_BYTES_MAX: Final = 64 << 10

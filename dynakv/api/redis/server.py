@@ -8,6 +8,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable
 from random import Random
+from weakref import WeakValueDictionary
 
 from dynakv import limits
 from dynakv.api.redis.commands import table
@@ -18,7 +19,7 @@ from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.cursors import CursorCache
 from dynakv.api.redis.protocol.keyspaces import KeyspaceCache
 from dynakv.core.address import format_address, parse_address
-from dynakv.core.caller import REDIS_CALLER
+from dynakv.core.caller import REDIS_CALLER, Caller
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
     ConsistencyLevel,
@@ -68,6 +69,7 @@ class RedisServer:
             call_later: Default: `call_later` of the running event loop.
         """
         self.node = node
+        self.access = node.access
         self.pool = pool
         self.keyspaces = KeyspaceCache(node)
         self.scheduler = BatchScheduler(
@@ -94,7 +96,10 @@ class RedisServer:
         self.commands_received = 0
         self.error_replies = 0  # requests rejected as invalid
         self._last_client_id = 0
-        self._batches: dict[tuple[str, ConsistencyLevel | None], KeyspaceBatches] = {}
+        # An entry disappears when no connection and no running command uses it any more.
+        self._batches: WeakValueDictionary[
+            tuple[Caller, str, ConsistencyLevel | None], KeyspaceBatches
+        ] = WeakValueDictionary()
         self._connections: dict[int, ClientState] = {}
         self._all_closed: asyncio.Future[None] | None = None
 
@@ -113,22 +118,16 @@ class RedisServer:
         layout = self.node.layout()
         if layout is not self._layout:
             self._layout, self._databases = layout, layout.redis_databases()
-            names = {keyspace.settings.name for keyspace in layout.keyspaces}
-            # Release the batches of dropped keyspaces. A connection that has selected such a
-            # keyspace keeps its own reference, and its commands fail until the keyspace is created
-            # again.
-            self._batches = {
-                cache_key: batches
-                for cache_key, batches in self._batches.items()
-                if cache_key[0] in names
-            }
         return self._databases
 
     def batches_for(
-        self, keyspace: str = DEFAULT_KEYSPACE, level: ConsistencyLevel | None = None
+        self,
+        caller: Caller,
+        keyspace: str = DEFAULT_KEYSPACE,
+        level: ConsistencyLevel | None = None,
     ) -> KeyspaceBatches:
-        """Return the shared batches of unsent commands for a keyspace and consistency level."""
-        cache_key = (keyspace, level)
+        """Return the shared batches of unsent commands for a caller, keyspace and level."""
+        cache_key = (caller, keyspace, level)
         batches = self._batches.get(cache_key)
         if batches is None:
             batches = self._batches[cache_key] = KeyspaceBatches(*cache_key, self.scheduler)

@@ -56,6 +56,10 @@ class Rights:
             ErrorKind.DENIED, f"user {self.user!r} has no {permission.value} permission on {scope}"
         )
 
+    def can_see(self, keyspace: str) -> bool:
+        """Return True if the user may know that a keyspace exists, and what its settings are."""
+        return any(grant.keyspace in (None, ALL_KEYSPACES, keyspace) for grant in self._grants)
+
 
 def _covers(grant: Grant, permission: Permission, keyspace: str | None) -> bool:
     if grant.keyspace is None and grant.permission is Permission.ADMIN:

@@ -13,6 +13,7 @@ from dynakv.api.redis.commands import transactions
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import (
+    DEFAULT_USER,
     ClientState,
     Command,
     CommandKind,
@@ -32,13 +33,18 @@ from dynakv.api.redis.protocol.replies import (
     parse_integer,
     text,
 )
+from dynakv.core.auth.model import ALL_KEYSPACES
 from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind, Failure
 
 # The Redis version that DynaKV imitates. Clients read it to decide which commands they can use.
 REDIS_VERSION: Final = "7.2.0"
 
-_USER: Final = b"default"
-_UNKNOWN_USER: Final = "WRONGPASS invalid username-password pair or user is disabled."
+_HELLO_WITHOUT_LOGIN: Final = (
+    "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto>"
+    " AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol"
+    " version at the same time"
+)
 _SETINFO_OPTIONS: Final = {b"LIB-NAME": "lib-name", b"LIB-VER": "lib-ver"}
 
 
@@ -56,21 +62,30 @@ def hello(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
             raise CommandError("NOPROTO unsupported protocol version")
     options = request[2:]
     name: bytes | None = None
+    credentials: Request = []
     while options:
         option = options[0].upper()
         if option == b"AUTH" and len(options) >= 3:
-            _authenticate(options[1])
-            options = options[3:]
+            credentials, options = options[1:3], options[3:]
         elif option == b"SETNAME" and len(options) >= 2:
             name = _checked_name(options[1])
             options = options[2:]
         else:
             bad_option = replies.printable(options[0])
             raise CommandError(f"ERR Syntax error in HELLO option '{bad_option}'")
-    conn.set_protocol(protocol)
-    if name is not None:
-        conn.name = name
-    conn.set_reply(slot, _hello_reply(conn))
+
+    def greet() -> bytes:
+        conn.set_protocol(protocol)
+        if name is not None:
+            conn.name = name
+        return _hello_reply(conn)
+
+    if credentials:
+        _log_in(conn, credentials[0], credentials[1], slot, greet)
+    elif conn.login is not None and isinstance(conn.login.rights(), Failure):
+        raise CommandError(_HELLO_WITHOUT_LOGIN)
+    else:
+        conn.set_reply(slot, greet())
 
 
 def _hello_reply(conn: ClientState) -> bytes:
@@ -88,27 +103,51 @@ def _hello_reply(conn: ClientState) -> bytes:
     )
 
 
-def auth(conn: ClientState, request: Request) -> bytes:
-    """Handle `AUTH [user] password`.
-
-    DynaKV has no authentication yet, so any password is accepted for the user `default`. For that
-    reason, a node listens only on loopback addresses unless it is started with `--insecure`.
-    """
-    del conn
-    if len(request) == 2:
+def auth(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `AUTH [user] password` and `AUTH token`."""
+    del batches
+    if len(request) > 3:
+        raise CommandError(SYNTAX_ERROR)
+    if len(request) == 2 and conn.login is None:
         raise CommandError(
             "ERR AUTH <password> called without any password configured for the default user."
             " Are you sure your configuration is correct?"
         )
-    if len(request) > 3:
-        raise CommandError(SYNTAX_ERROR)
-    _authenticate(request[1])
-    return OK
+    user = request[1] if len(request) == 3 else DEFAULT_USER
+    _log_in(conn, user, request[-1], slot, lambda: OK)
 
 
-def _authenticate(user: bytes) -> None:
-    if user != _USER:
-        raise CommandError(_UNKNOWN_USER)
+def _log_in(
+    conn: ClientState, user: bytes, secret: bytes, slot: ReplySlot, on_success: Callable[[], bytes]
+) -> None:
+    """Check credentials, and reply with an error or with the result of `on_success`.
+
+    If authentication is off, any password is accepted for the user `default`, as in Redis.
+    """
+
+    def on_result(error: CommandError | None) -> None:
+        if error is not None:
+            conn.server.count_rejection(ErrorKind.UNAUTHENTICATED)
+        conn.set_reply(slot, on_success() if error is None else replies.error(str(error)))
+
+    if conn.login is not None:
+        conn.login.log_in(user, secret, on_result)
+    else:
+        on_result(None if user == DEFAULT_USER else CommandError(replies.WRONG_PASSWORD))
+
+
+def acl(conn: ClientState, request: Request) -> bytes:
+    """Handle `ACL WHOAMI`."""
+    error = _ACL_COMMAND.subcommand_error(request)
+    if error is not None:
+        raise error
+    return text(_user_name(conn))
+
+
+def _user_name(conn: ClientState) -> str:
+    if conn.login is None:
+        return DEFAULT_USER.decode()
+    return "" if conn.caller.identity is None else conn.caller.identity.user
 
 
 def ping(conn: ClientState, request: Request) -> bytes:
@@ -146,9 +185,17 @@ def select(conn: ClientState, request: Request) -> bytes:
     """Handle `SELECT index`, which selects the keyspace with that Redis database number."""
     database = parse_integer(request[1])
     name = conn.server.databases.get(database)
+    # Every connection starts in database 0. Any other number gets the same error whether it is
+    # unused or hidden from the user.
+    if conn.login is not None and database:
+        rights = conn.login.rights()
+        if isinstance(rights, Failure) or not rights.can_see(name or ALL_KEYSPACES):
+            reason = f"user {_user_name(conn)!r} has no permission on database {database}"
+            denial = conn.login.deny("SELECT", Failure(ErrorKind.DENIED, reason), name)
+            raise replies.failure_error(denial)
     if name is None:
         raise CommandError("ERR DB index is out of range")
-    conn.select(conn.server.batches_for(name, conn.batches.level), database)
+    conn.select(conn.server.batches_for(conn.caller, name, conn.batches.level), database)
     return OK
 
 
@@ -170,7 +217,8 @@ def consistency(conn: ClientState, request: Request) -> bytes:
             f"ERR invalid consistency level '{replies.printable(request[1])}': use one, quorum, "
             "all or default"
         )
-    conn.select(conn.server.batches_for(conn.batches.keyspace, levels.get(word)), conn.database)
+    batches = conn.server.batches_for(conn.caller, conn.batches.keyspace, levels.get(word))
+    conn.select(batches, conn.database)
     return OK
 
 
@@ -335,7 +383,7 @@ def _describe_client(conn: ClientState) -> str:
         "multi": -1 if conn.queued is None else len(conn.queued.requests),
         "unanswered": conn.unanswered,
         "cmd": conn.last_command.lower() or "NULL",
-        "user": _USER.decode(),
+        "user": _user_name(conn),
         "resp": conn.protocol,
         "lib-name": conn.client_info.get("lib-name", ""),
         "lib-ver": conn.client_info.get("lib-ver", ""),
@@ -387,14 +435,34 @@ _CLIENT_COMMAND: Final = Command(
     subcommands={name: arity for name, (arity, _) in _CLIENT_SUBCOMMANDS.items()},
 )
 
+_ACL_COMMAND: Final = Command(
+    "ACL",
+    -2,
+    "connection",
+    "Supports only WHOAMI. `dynakv-admin` manages users and roles.",
+    CommandKind.LOCAL,
+    local=acl,
+    subcommands={b"WHOAMI": 2},
+)
+
 COMMANDS: Final = (
-    Command("HELLO", -1, "connection", "Selects RESP2 or RESP3.", CommandKind.BARRIER, start=hello),
-    _local_command(
+    Command(
+        "HELLO",
+        -1,
+        "connection",
+        "Selects RESP2 or RESP3, and can log in.",
+        CommandKind.BARRIER,
+        start=hello,
+    ),
+    Command(
         "AUTH",
         -2,
-        auth,
-        "Accepts any password for the user `default`; there is no authentication yet.",
+        "connection",
+        "Logs in with a user and a password, or with a token.",
+        CommandKind.BARRIER,
+        start=auth,
     ),
+    _ACL_COMMAND,
     _local_command("PING", -1, ping, "Returns PONG, or the message."),
     _local_command("ECHO", 2, echo, "Returns the message."),
     _local_command(
@@ -404,7 +472,7 @@ COMMANDS: Final = (
         "RESET",
         1,
         "connection",
-        "Restores the settings of a new connection.",
+        "Logs out, and restores the settings of a new connection.",
         CommandKind.BARRIER,
         start=reset,
         immediate=True,
@@ -432,6 +500,9 @@ COMMANDS: Final = (
         "Makes EXEC fail if the keys are written. Does not detect EXPIRE and PERSIST.",
         CommandKind.BARRIER,
         start=transactions.watch,
+        first_key=1,
+        last_key=-1,
+        key_step=1,
         support=Support.RAFT,
         immediate=True,
     ),

@@ -32,6 +32,8 @@ def flush(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
         keyspace_batches = [
             _batches_at_level(conn, name, batches.level) for name in conn.server.databases.values()
         ]
+    if conn.login is not None:
+        conn.login.audit_change(request[0].decode().upper(), [b.keyspace for b in keyspace_batches])
     _Flush(conn, slot, keyspace_batches).flush_next_keyspace()
 
 
@@ -43,7 +45,7 @@ def _batches_at_level(
     The level is ignored for a Raft keyspace.
     """
     return conn.server.batches_for(
-        keyspace, None if conn.server.keyspaces.get(keyspace).raft else level
+        conn.caller, keyspace, None if conn.server.keyspaces.get(keyspace).raft else level
     )
 
 

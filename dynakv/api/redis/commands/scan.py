@@ -235,11 +235,17 @@ def scan(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: Re
     if not cursor.isdigit() or len(cursor) > 20 or int(cursor) > CURSOR_MAX:
         raise CommandError("ERR invalid cursor")
     options = _parse_scan_options(request)
-    after = _START if options.cursor == END_CURSOR else conn.server.cursors.find(options.cursor)
+    cursors, user = conn.server.cursors, _user_of(conn)
+    after = _START if options.cursor == END_CURSOR else cursors.find(options.cursor, user)
     if after is not None:
         _scan_after(conn, batches, slot, options, after)
     else:
         _search_cursor(conn, batches, slot, options)
+
+
+def _user_of(conn: ClientState) -> str:
+    identity = conn.caller.identity
+    return "" if identity is None else identity.user
 
 
 def _parse_scan_options(request: Request) -> _ScanOptions:
@@ -304,7 +310,7 @@ def _scan_after(
         cursor = (
             END_CURSOR
             if position is None
-            else conn.server.cursors.issue(keyspace, position, last_live_cursor)
+            else conn.server.cursors.issue(keyspace, position, last_live_cursor, _user_of(conn))
         )
         listed = found if options.strings else []
         conn.set_reply(slot, replies.array([replies.bulk(b"%d" % cursor), replies.bulks(listed)]))
@@ -325,7 +331,7 @@ def _search_cursor(
     is saved after each page, so a client that times out and repeats the command eventually gets its
     reply.
     """
-    cursor, keyspace = options.cursor, batches.keyspace
+    cursor, keyspace, user = options.cursor, batches.keyspace, _user_of(conn)
     cursors, searches = conn.server.cursors, conn.server.cursor_searches
     position = _START if cursor_matches(cursor, keyspace, _START) else None
 
@@ -339,9 +345,9 @@ def _search_cursor(
         if position is not None and page.next is not None:
             position = page.next
         if position is None:
-            searches.store(cursor, page.next or _START)
+            searches.store(cursor, page.next or _START, user)
         else:
-            cursors.store(cursor, position)
+            cursors.store(cursor, position, user)
         return True
 
     def on_done(failure: Failure | None) -> None:
@@ -359,7 +365,7 @@ def _search_cursor(
             _scan_after(conn, batches, slot, options, position)
 
     key_range = range_for_pattern(options.pattern)
-    after = searches.find(cursor)
+    after = searches.find(cursor, user)
     KeyPager(conn, keyspace, on_page, on_done).start(
         KeyRange(key_range.start, key_range.end, after)
     )

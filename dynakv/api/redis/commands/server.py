@@ -141,6 +141,8 @@ def config(conn: ClientState, request: Request) -> bytes:
             raise wrong_arity("config|get")
         return _config_get(conn, request[2:])
     if subcommand == b"RESETSTAT":
+        if conn.login is not None:
+            conn.login.audit_change("CONFIG RESETSTAT", [])
         conn.server.reset_stats()
         return OK
     if subcommand in (b"SET", b"REWRITE"):

@@ -109,6 +109,9 @@ def begin(conn: ClientState, queued: QueuedCommands) -> None:
                 f"EXECABORT Transaction discarded: in a Raft keyspace, {command.name} is not "
                 "allowed inside a transaction"
             )
+        # The user's rights may have changed since the command was queued.
+        if conn.login is not None and (denial := conn.login.check(command, request)) is not None:
+            raise replies.failure_error(denial)
         keys.extend(command.keys(request))
     conn.run_keyed(_EXEC, Transaction(queued.requests, watched, keys), queued.held_bytes)
 

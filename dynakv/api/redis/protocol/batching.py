@@ -22,7 +22,7 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.replies import OK, ONE, ZERO
-from dynakv.core.caller import REDIS_CALLER
+from dynakv.core.caller import Caller
 from dynakv.core.statemachine.commands import Operation, OperationResult, SessionExpired
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
@@ -120,7 +120,8 @@ class Batch:
         isolate("submitting Redis commands", self._send, self.abort)()
 
     def _send(self) -> None:
-        if not self.scheduler.submit(self.build_request(), self.handle_response, self.abort):
+        request, caller = self.build_request(), self.owner.caller
+        if not self.scheduler.submit(request, caller, self.handle_response, self.abort):
             self.handle_response(ErrorResponse(list(range(len(self.keys))), OVERLOADED))
 
     def abort(self) -> None:
@@ -356,12 +357,13 @@ class ExecuteBatch(Batch):
     def handle_response(self, response: ClientResponse) -> None:
         """Pass the results of each command or transaction to its callback.
 
-        One invalid command makes the node reject the whole request. In that case each command is
-        sent again in a request of its own, so that only the invalid one fails.
+        One invalid or denied command makes the node reject the whole request. In that case each
+        command is sent again in a request of its own, so that only that command fails.
         """
         if isinstance(response, ErrorResponse):
             retry_separately = (
-                response.failure.kind is ErrorKind.INVALID and len(self._operation_lists) > 1
+                response.failure.kind in (ErrorKind.INVALID, ErrorKind.DENIED)
+                and len(self._operation_lists) > 1
             )
             for i in response.entries:
                 if retry_separately:
@@ -383,9 +385,10 @@ class ExecuteBatch(Batch):
 
 
 class KeyspaceBatches:
-    """The unsent batches of commands for one keyspace and consistency level.
+    """The unsent batches of commands for one caller, keyspace and consistency level.
 
-    All connections add their commands to the same batches.
+    Without authentication, all connections have the same caller and so share their batches. With
+    authentication, only the connections of one user on one host do.
 
     A `level` of None means the keyspace's default. `gets`, `puts`, `expiring` and `deletes` are
     None while no batch of that kind is open. A handler opens a batch only after it has
@@ -393,8 +396,10 @@ class KeyspaceBatches:
     """
 
     __slots__ = (
+        "__weakref__",
         "_execute_batches",
         "_scheduler",
+        "caller",
         "deletes",
         "expiring",
         "gets",
@@ -404,9 +409,14 @@ class KeyspaceBatches:
     )
 
     def __init__(
-        self, keyspace: str, level: ConsistencyLevel | None, scheduler: "BatchScheduler"
+        self,
+        caller: Caller,
+        keyspace: str,
+        level: ConsistencyLevel | None,
+        scheduler: "BatchScheduler",
     ) -> None:
-        """Create the holder for one keyspace and consistency level, with no batches yet."""
+        """Create the holder, with no batches yet."""
+        self.caller = caller
         self.keyspace = keyspace
         self.level = level
         self._scheduler = scheduler
@@ -501,6 +511,7 @@ class BatchScheduler:
     def submit(
         self,
         message: ClientRequest,
+        caller: Caller,
         on_response: Callable[[ClientResponse], None],
         abort: Callable[[], None],
     ) -> bool:
@@ -509,7 +520,7 @@ class BatchScheduler:
         If `on_response` raises an exception, `abort` must close the connections that wait for it.
         """
         return self._node.submit(
-            message, isolate("replying to a Redis command", on_response, abort), REDIS_CALLER
+            message, isolate("replying to a Redis command", on_response, abort), caller
         )
 
     def schedule_flush(self, connection: ReplyReceiver) -> None:

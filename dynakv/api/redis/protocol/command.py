@@ -21,12 +21,17 @@ from dynakv.api.redis.protocol.keyspaces import KeyspaceCache
 from dynakv.api.redis.protocol.memory import requests_bytes
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import CommandError, printable
+from dynakv.core.auth.rights import Rights
+from dynakv.core.caller import Caller
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Condition, IfAbsent, IfStamp
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
-from dynakv.errors import ErrorKind
-from dynakv.interfaces import ClientHandler
+from dynakv.errors import ErrorKind, Failure
+from dynakv.interfaces import AccessControl, ClientHandler
 from dynakv.transport.memory import MemoryAccount
+
+# The user of `AUTH password`, and of every connection if authentication is off.
+DEFAULT_USER: Final = b"default"
 
 # Maximum length of the arguments that are quoted in the "unknown command" error.
 _ERROR_ARGUMENTS_CHARACTERS: Final = 128
@@ -157,7 +162,7 @@ def unknown_command(request: Request) -> CommandError:
 class QueuedCommands:
     """The commands that a client has queued since MULTI, which EXEC will run."""
 
-    __slots__ = ("aborted", "held_bytes", "requests", "size_bytes")
+    __slots__ = ("aborted", "changes_keyspace", "held_bytes", "requests", "size_bytes")
 
     def __init__(self) -> None:
         """Create an empty queue."""
@@ -165,6 +170,7 @@ class QueuedCommands:
         self.size_bytes = 0  # of the arguments
         self.held_bytes = 0  # the memory that `requests` uses
         self.aborted = False  # a command was rejected, so EXEC will fail with EXECABORT
+        self.changes_keyspace = False  # a SELECT is queued
 
     def add(self, command: Command, request: Request) -> CommandError | None:
         """Queue a command, or return an error if the queue is full or the subcommand is invalid."""
@@ -178,6 +184,7 @@ class QueuedCommands:
         error = command.subcommand_error(request)
         if error is None:
             self.requests.append(request)
+            self.changes_keyspace |= command.name == "SELECT"
             self.held_bytes += requests_bytes([request])
         return error
 
@@ -220,6 +227,27 @@ class WatchedKeys:
         return conditions
 
 
+class LoginState(Protocol):
+    """The part of a connection's login that handlers use. `ConnectionLogin` implements it."""
+
+    def log_in(
+        self, user: bytes, secret: bytes, on_result: Callable[[CommandError | None], None]
+    ) -> None:
+        """Check credentials. Only a command that runs alone (a barrier) may call this method."""
+
+    def rights(self) -> Rights | Failure:
+        """Return the user's current rights."""
+
+    def check(self, command: Command, request: Request) -> Failure | None:
+        """Audit and return the denial of a request with a valid number of arguments, if any."""
+
+    def deny(self, operation: str, failure: Failure, keyspace: str | None = None) -> Failure:
+        """Audit a denial, and return it."""
+
+    def audit_change(self, operation: str, keyspaces: list[str]) -> None:
+        """Audit the start of an administrative command that affects these keyspaces."""
+
+
 class ClientState(Protocol):
     """The part of a connection that command handlers use. `Connection` implements it."""
 
@@ -227,6 +255,7 @@ class ClientState(Protocol):
     scheduler: BatchScheduler
     client_id: int
     peer: str  # the client's host:port
+    caller: Caller  # on whose behalf the connection submits requests to the node
     connected_ms: int
     name: bytes  # set by CLIENT SETNAME
     client_info: dict[str, str]  # set by CLIENT SETINFO
@@ -239,6 +268,10 @@ class ClientState(Protocol):
     watched: WatchedKeys
     memory: MemoryAccount  # for the values that a command collects before it replies
     closing: bool  # input is ignored, and the socket closes after the last reply
+
+    @property
+    def login(self) -> LoginState | None:
+        """The connection's login, or None if authentication is off."""
 
     @property
     def closed(self) -> bool:
@@ -280,6 +313,7 @@ class ServerState(Protocol):
     """The part of the server that connections and handlers use. `RedisServer` implements it."""
 
     node: ClientHandler
+    access: AccessControl | None
     scheduler: BatchScheduler
     keyspaces: KeyspaceCache
     catalog: dict[str, Command]  # by upper-case name, in the order of the documentation
@@ -323,9 +357,12 @@ class ServerState(Protocol):
         """Look up a command by its name, ignoring case. Return None if it is unknown."""
 
     def batches_for(
-        self, keyspace: str = DEFAULT_KEYSPACE, level: ConsistencyLevel | None = None
+        self,
+        caller: Caller,
+        keyspace: str = DEFAULT_KEYSPACE,
+        level: ConsistencyLevel | None = None,
     ) -> KeyspaceBatches:
-        """Return the shared batches of unsent commands for a keyspace and consistency level."""
+        """Return the shared batches of unsent commands for a caller, keyspace and level."""
 
     def register(self, connection: ClientState) -> None:
         """Register a new connection."""

@@ -41,6 +41,7 @@ from dynakv.api.redis.protocol.command import (
     unknown_command,
     wrong_arity,
 )
+from dynakv.api.redis.protocol.login import ConnectionLogin
 from dynakv.api.redis.protocol.memory import (
     InflightLimit,
     PostponedGets,
@@ -50,6 +51,8 @@ from dynakv.api.redis.protocol.memory import (
 from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommand, WaitingCommands
 from dynakv.api.redis.protocol.parser import REJECTED, Request, RequestReader
 from dynakv.api.redis.protocol.replies import CommandError
+from dynakv.core.address import format_address
+from dynakv.core.caller import REDIS_CALLER
 from dynakv.errors import ErrorKind, Failure
 from dynakv.transport.listener import ConnectionSlot
 
@@ -86,7 +89,9 @@ class Connection(asyncio.Protocol):
         self._has_received = False
         self.scheduler = server.scheduler
         self.client_id = client_id
-        self.batches = server.batches_for()
+        self.caller = REDIS_CALLER
+        self.login: ConnectionLogin | None = None
+        self.batches = server.batches_for(self.caller)
         self.protocol = 2
         self.null = replies.NULLS[2]
         self.name = b""
@@ -128,7 +133,9 @@ class Connection(asyncio.Protocol):
         transport = cast("asyncio.Transport", transport)
         self._transport = transport
         peer = transport.get_extra_info("peername")
-        self.peer = f"{peer[0]}:{peer[1]}" if peer else ""
+        self.peer = format_address(*peer[:2]) if peer else ""
+        if self.server.access is not None:
+            self.login = ConnectionLogin(self, self.server.access, self._connection_slot)
         _configure_transport(transport)
         self.server.register(self)
 
@@ -137,6 +144,8 @@ class Connection(asyncio.Protocol):
         del exc
         self._transport = None
         self.closing = True
+        if self.login is not None:
+            self.login.close()
         for slot in self._slots:
             slot.batch = None
             slot.reply = slot.reply and _SENT  # A batch may still refer to the slot.
@@ -156,12 +165,17 @@ class Connection(asyncio.Protocol):
         """Parse the data and run the requests that are now complete."""
         if self.closing:
             return
-        if not self._has_received:
+        login = self.login
+        # With authentication, the handshake ends with the login. Until then, a new connection may
+        # take the place of this one.
+        if not self._has_received and login is None:
             self._has_received = True
             self._connection_slot.finish_handshake()
         reader, slots, backlog = self._reader, self._slots, self._backlog
         self._read_ahead_bytes = len(data) + (self._read_ahead_bytes if backlog else 0)
         requests = reader.feed(data)
+        if login is not None and not login.is_valid:
+            reader.limit_incomplete(limits.redis.ANONYMOUS_REQUEST_BYTES_MAX)
         count, started = len(requests), 0
         self.server.commands_received += count
         # One short request on an idle connection is the common case, and is not worth charging.
@@ -175,7 +189,12 @@ class Connection(asyncio.Protocol):
             self._final_error = _NO_MEMORY_REPLY
             self.close_after_replies()
             return
-        if not (slots or backlog) and self.queued is None and 0 < count <= self._inflight.slots:
+        is_idle = not (slots or backlog) and self.queued is None
+        if (
+            is_idle
+            and 0 < count <= self._inflight.slots
+            and (login is None or login.permits_fast_path(requests))
+        ):
             _start_fast_path(self, requests, slots)
             started = len(slots)
             self._untracked = requests[:started]
@@ -400,6 +419,8 @@ class Connection(asyncio.Protocol):
             self._reject(unknown_command(request))
         elif not command.accepts_arity(len(request)):
             self._reject(wrong_arity(command.name))
+        elif self.login is not None and (denial := self.login.check(command, request)) is not None:
+            self._deny(command, self.login.denial_error(denial), denial.kind)
         elif self.queued is not None and not command.immediate:
             error = self.queued.add(command, request)
             if error is None:
@@ -418,6 +439,12 @@ class Connection(asyncio.Protocol):
             self.queued.aborted = True
         self.server.count_rejection(kind)
         self._reply(replies.error(str(error)))
+
+    def _deny(self, command: Command, error: CommandError, kind: ErrorKind) -> None:
+        self._reject(error, kind)
+        if command.name in ("EXEC", "DISCARD"):  # The client considers the transaction ended.
+            self.queued = None
+            self.watched.take()
 
     def _reply(self, reply: bytes) -> None:
         """Reply to a command without running it."""
@@ -533,7 +560,9 @@ class Connection(asyncio.Protocol):
     def reset(self) -> None:
         """Restore the settings of a new connection, but keep the client ID (RESET)."""
         self.set_protocol(2)
-        self.select(self.server.batches_for(), 0)
+        if self.login is not None:
+            self.login.log_out()
+        self.select(self.server.batches_for(self.caller), 0)
         self.name = b""
         self.watched.take()
         self.queued = None

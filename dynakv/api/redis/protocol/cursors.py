@@ -15,6 +15,9 @@ cursor consists of the high bits of the last live key's cursor and the low bits 
 cursor. The node that issued it resumes at the deleted key, and any other node resumes after the
 live key.
 
+The cache holds each user's cursors separately. Otherwise a user could compute the cursor of a key
+that it may not read, and learn from the reply whether another user's scan has stopped at that key.
+
 Three alternatives were rejected. The first 64 bits of the key are not unique, because keys often
 share a prefix. An index into a table would be valid on only one node. Scanning in token order is
 not possible, because storage keeps the rows in key order.
@@ -50,10 +53,12 @@ class CursorCache:
 
     def __init__(self, capacity: int = limits.redis.CURSORS_MAX) -> None:
         """Create an empty cache for at most `capacity` cursors."""
-        self._keys: OrderedDict[int, bytes] = OrderedDict()
+        self._keys: OrderedDict[tuple[str, int], bytes] = OrderedDict()
         self._capacity = capacity
 
-    def issue(self, keyspace: str, key: bytes, last_live_cursor: int | None = None) -> int:
+    def issue(
+        self, keyspace: str, key: bytes, last_live_cursor: int | None = None, user: str = ""
+    ) -> int:
         """Return the cursor for the position after `key`, and store it as the newest entry.
 
         `last_live_cursor` is the cursor of the last key up to this position that has a value. It
@@ -63,16 +68,16 @@ class CursorCache:
         cursor = cursor_of(keyspace, key)
         if last_live_cursor is not None:
             cursor = (last_live_cursor & ~_LOW_BITS | cursor & _LOW_BITS) or 1
-        self.store(cursor, key)
+        self.store(cursor, key, user)
         return cursor
 
-    def store(self, cursor: int, key: bytes) -> None:
+    def store(self, cursor: int, key: bytes, user: str = "") -> None:
         """Store the key of a cursor as the newest entry."""
-        self._keys[cursor] = key
-        self._keys.move_to_end(cursor)
+        self._keys[user, cursor] = key
+        self._keys.move_to_end((user, cursor))
         if len(self._keys) > self._capacity:
             self._keys.popitem(last=False)
 
-    def find(self, cursor: int) -> bytes | None:
+    def find(self, cursor: int, user: str = "") -> bytes | None:
         """Return the key of a cursor, or None if the cursor is not in the cache."""
-        return self._keys.get(cursor)
+        return self._keys.get((user, cursor))

@@ -224,7 +224,7 @@ def _submit(
     immediately. Later requests of the command are retried after a pause. Every one of them must be
     accepted, and giving up would waste the work that is already done.
     """
-    if conn.scheduler.submit(message, on_response, conn.abort):
+    if conn.scheduler.submit(message, conn.caller, on_response, conn.abort):
         return
     if tries == 1:
         on_overload()

@@ -141,6 +141,13 @@ class RequestReader:
             self._rejected, self._arguments, self._needed_bytes = True, [], 0
             self._parse_strictly(b"")
 
+    def limit_incomplete(self, bytes_max: int) -> None:
+        """Set `error` if the incomplete request is too large for a client without a login."""
+        if self.incomplete_bytes > bytes_max:
+            self.error = f"before the reply to AUTH, a request has at most {bytes_max} bytes"
+            self._arguments, self.incomplete_bytes = [], 0
+            self._buffer.clear()
+
     def feed(self, data: bytes) -> list[Request]:
         """Add received bytes, and return the requests that are now complete, in order."""
         if self._missing or self._buffer:

@@ -45,6 +45,7 @@ class CommandError(UsageError):
 
 SYNTAX_ERROR: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
+WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."  # noqa: S105
 CHANGED_TOO_OFTEN: Final = (
     f"OVERLOADED the keys changed {limits.redis.ATOMIC_ATTEMPTS_MAX} times while the command was"
     " being retried; nothing was done, try again"
@@ -91,6 +92,11 @@ def error(message: str) -> bytes:
 def failure(cause: Failure) -> bytes:
     """Encode a failure of the node as an error whose code shows whether a retry is safe."""
     return error(f"{_CODES[cause.kind]} {cause.reason}")
+
+
+def failure_error(cause: Failure) -> CommandError:
+    """Return the exception whose reply is the same as `failure(cause)`."""
+    return CommandError(f"{_CODES[cause.kind]} {cause.reason}")
 
 
 def array(items: Sequence[bytes]) -> bytes:
