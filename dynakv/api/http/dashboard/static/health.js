@@ -32,6 +32,12 @@ export function showFailure(error, updatedMs) {
   show("plain", "Disconnected", format.sentence(error.message), details);
 }
 
+/** Show that the user may not see the status. */
+export function showDenied(error) {
+  const details = ["The key browser shows the keys that this user may read."];
+  show("plain", "Not permitted", format.sentence(error.message), details);
+}
+
 /** Show that the user has paused the updates, so that an old verdict is not taken as current. */
 export function showPaused(updatedMs) {
   const age = updatedMs ? `The data below is from ${format.timeOfDay(updatedMs)}.` : "";

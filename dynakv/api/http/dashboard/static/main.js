@@ -4,13 +4,15 @@ import { ApiError, get } from "./api.js";
 import { TimeChart } from "./chart.js";
 import { byId, render, setOptions } from "./dom.js";
 import * as format from "./format.js";
-import { showFailure, showHealth, showPaused } from "./health.js";
+import { showDenied, showFailure, showHealth, showPaused } from "./health.js";
 import { KeyBrowser } from "./keys.js";
+import { askForLogin, setUpLogin } from "./login.js";
 import { showNodes } from "./nodes.js";
 import { showHints, showRaft, showRepair } from "./panels.js";
 import { RingView } from "./ring.js";
 
 const POLL_INTERVAL_MS = 1000; // The pause between the end of one poll and the start of the next.
+const DENIED_INTERVAL_MS = 60_000; // The pause after a denial, because the node audits each one.
 const THEME_STORAGE_KEY = "dynakv-theme";
 
 const ringView = new RingView();
@@ -42,10 +44,13 @@ let updatedMs = null; // The time of the last successful poll.
 let pollNow = () => {}; // Ends the pause between two polls.
 
 async function poll() {
-  const [status, raft, tasks, { keyspaces }] = await Promise.all(
-    ["status", "raft", "tasks", "keyspaces"].map((name) => get(`v1/cluster/${name}`)),
-  );
+  // Every user may list keyspaces, so the key browser also works without the permission monitor.
+  const { keyspaces } = await get("v1/cluster/keyspaces");
   const options = keyspaces.map(({ name }) => [name, name]);
+  if (options.length && !paused) keyBrowser.update(options);
+  const [status, raft, tasks] = await Promise.all(
+    ["status", "raft", "tasks"].map((name) => get(`v1/cluster/${name}`)),
+  );
   setOptions(byId("ring-keyspace"), options);
   const ring = await get("v1/cluster/ring", { keyspace: byId("ring-keyspace").value });
   if (paused) return;
@@ -58,7 +63,6 @@ async function poll() {
   showHints(status);
   showRepair(status, tasks);
   showRaft(status, raft);
-  keyBrowser.update(options);
 }
 
 function addSamples(loads) {
@@ -72,22 +76,38 @@ function addSamples(loads) {
 
 async function pollForever() {
   for (;;) {
+    let intervalMs = POLL_INTERVAL_MS;
     // A hidden tab sends no requests, because every poll causes work on all nodes.
     if (!paused && !document.hidden) {
       try {
         await poll();
-        document.body.classList.remove("stale");
+        document.body.classList.remove("stale", "denied");
       } catch (error) {
-        if (!(error instanceof ApiError)) console.error(error);
-        document.body.classList.add("stale");
-        if (!paused) showFailure(error, updatedMs);
+        intervalMs = await handleFailure(error);
       }
     }
     await new Promise((resolve) => {
       pollNow = resolve;
-      setTimeout(resolve, POLL_INTERVAL_MS);
+      setTimeout(resolve, intervalMs);
     });
   }
+}
+
+/** Show why a poll failed, and return the pause before the next one. */
+async function handleFailure(error) {
+  if (error.status === 401) {
+    await askForLogin();
+    return 0;
+  }
+  if (error.status === 403) {
+    document.body.classList.add("denied");
+    showDenied(error);
+    return DENIED_INTERVAL_MS;
+  }
+  if (!(error instanceof ApiError)) console.error(error);
+  document.body.classList.add("stale");
+  if (!paused) showFailure(error, updatedMs);
+  return POLL_INTERVAL_MS;
 }
 
 function togglePause() {
@@ -130,6 +150,7 @@ function withStorage(action) {
 }
 
 setUpTheme();
+setUpLogin();
 byId("pause").addEventListener("click", togglePause);
 byId("ring-keyspace").addEventListener("change", () => (paused ? togglePause() : pollNow()));
 document.addEventListener("visibilitychange", () => pollNow());
