@@ -16,6 +16,10 @@ HEADERS_MAX: Final = 100
 # The body of a request, including the framing of its chunks. The largest batch fits in base64.
 BODY_BYTES_MAX: Final = MESSAGE_BYTES_MAX
 
+# With authentication, the credentials of a request with a larger body are checked before the body
+# is read.
+ANONYMOUS_BODY_BYTES_MAX: Final = 16 << 10
+
 # A connection parses this much of a chunked body in one iteration of the event loop, because each
 # chunk costs a call of Python code, however small it is.
 CHUNKED_STEP_BYTES: Final = 32 << 10

@@ -122,6 +122,10 @@ class ConnectionSlot:
         self._pool.handshaking.pop(self, None)
         self._pool.unused.discard(self)
 
+    def stop_handshake_timeout(self) -> None:
+        """Exempt the connection from the timeout, but let a new connection still take its slot."""
+        self.handshake_remaining_ms = None
+
     def release(self) -> None:
         """Return the slot and all its memory to the pool. Later calls have no effect."""
         if not self.released:

@@ -4,6 +4,7 @@ Start with `app.py`, which lists the routes.
 
 * `server.py` opens the port, and `listener/` speaks HTTP/1.1 on its connections.
 * `services.py` holds the parts of the node that the routes use.
+* `permissions.py` lists the permission that each route needs, and `gate.py` enforces the list.
 * `data/` has the routes that read and write keys.
 * `dashboard/` is the web page at `/`.
 * `problems.py` is the format of errors, and `openapi.py` completes the OpenAPI document.

@@ -3,7 +3,7 @@
 from fastapi import FastAPI
 
 from dynakv.api.http import api_docs, metrics
-from dynakv.api.http.cluster import keyspaces, maintenance, probes, ring, status
+from dynakv.api.http.cluster import keyspaces, login, maintenance, probes, ring, status
 from dynakv.api.http.dashboard import files as dashboard_files
 from dynakv.api.http.data.endpoint import build_routes
 from dynakv.api.http.data.resources import ResourceApi
@@ -19,7 +19,8 @@ def create_app(services: Services) -> FastAPI:
     """Return the application that serves the node behind `services`."""
     app = FastAPI(
         title="DynaKV",
-        version=__version__,
+        # The OpenAPI document is public, so a secured node does not state its release there.
+        version=__version__ if services.node.access is None else "1",
         docs_url=None,
         redoc_url=None,
         redirect_slashes=False,
@@ -27,14 +28,14 @@ def create_app(services: Services) -> FastAPI:
         telemetry={"tracing": False, "metrics": False, "logs": False, "auto_configure": False},
     )
     app.state.services = services
-    for module in (status, ring, keyspaces, maintenance, probes):
+    for module in (status, ring, keyspaces, maintenance, login, probes):
         app.include_router(module.router(services))
     add_exception_handlers(app)
     store = KeyStore(services.node)
     endpoints = SimpleApi(store, services.admin).endpoints() + ResourceApi(store).endpoints()
     app.router.routes[:0] = build_routes(endpoints)  # The router tries the routes in order.
     app.state.data_endpoints = endpoints
-    extend_openapi(app, endpoints)
+    extend_openapi(app, endpoints, has_login=services.node.access is not None)
     app.include_router(metrics.router(services))
     app.router.routes.extend(api_docs.routes())
     app.router.routes.extend(dashboard_files.routes())

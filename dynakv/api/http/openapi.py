@@ -7,11 +7,15 @@ from fastapi import FastAPI
 from msgspec import json
 
 from dynakv.api.http.data.endpoint import Endpoint, Schema, add_to_openapi
+from dynakv.api.http.permissions import ROUTE_PERMISSIONS, Requirement, route_name
 from dynakv.api.http.problems import MEDIA_TYPE, ProblemDocument
 
 
-def extend_openapi(app: FastAPI, endpoints: Sequence[Endpoint]) -> None:
-    """Add `endpoints` and the problem documents to the document that `app` serves."""
+def extend_openapi(app: FastAPI, endpoints: Sequence[Endpoint], *, has_login: bool) -> None:
+    """Add `endpoints`, errors and permissions to the document that `app` serves.
+
+    `has_login` is True if authentication is on.
+    """
     generate = app.openapi
 
     @cache
@@ -19,9 +23,27 @@ def extend_openapi(app: FastAPI, endpoints: Sequence[Endpoint]) -> None:
         document = generate()
         add_to_openapi(document, endpoints)
         _describe_problems(document)
+        if has_login:
+            _describe_permissions(document)
         return document
 
     app.openapi = openapi  # type: ignore[method-assign]  # This is FastAPI's documented hook.
+
+
+def _describe_permissions(document: Schema) -> None:
+    document["components"]["securitySchemes"] = {
+        "password": {"type": "http", "scheme": "basic"},
+        "token": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"},
+        "certificate": {"type": "mutualTLS"},
+    }
+    document["security"] = [{name: []} for name in document["components"]["securitySchemes"]]
+    for path, operations in document["paths"].items():
+        for method, operation in operations.items():
+            requirement = ROUTE_PERMISSIONS[route_name(method.upper(), path)]
+            description = f"{operation.get('description', '')}\n\nPermission: {requirement.value}."
+            operation["description"] = description.lstrip()
+            if requirement is Requirement.PUBLIC:
+                operation["security"] = []
 
 
 def _describe_problems(document: Schema) -> None:

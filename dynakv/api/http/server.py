@@ -9,12 +9,14 @@ from starlette.types import ASGIApp
 from dynakv import limits
 from dynakv.api.http.app import create_app
 from dynakv.api.http.data.endpoint import DataRouter
+from dynakv.api.http.gate import RouteGate
 from dynakv.api.http.listener.connection import HttpConnection, HttpServer, RejectionCounter
 from dynakv.api.http.listener.origins import OriginPolicy
 from dynakv.api.http.listener.responses import encode_head
 from dynakv.api.http.problems import problem_response
 from dynakv.api.http.services import Services
 from dynakv.errors import ErrorKind, Failure
+from dynakv.interfaces import AccessControl
 from dynakv.transport.listener import Listener, ListenerResources, Purpose, listen
 
 
@@ -59,9 +61,12 @@ async def serve(
         UsageError: The address cannot be bound.
     """
     app = create_app(services)
-    router = DataRouter(app, app.state.data_endpoints)
+    node = services.node
+    router: ASGIApp = DataRouter(app, app.state.data_endpoints)
+    if node.access is not None:
+        router = RouteGate(router, app, node, node.access)
     return await serve_app(
-        router, address, resources, policy or OriginPolicy(), services.node.count_rejection
+        router, address, resources, policy or OriginPolicy(), node.count_rejection, node.access
     )
 
 
@@ -71,9 +76,10 @@ async def serve_app(
     resources: ListenerResources,
     policy: OriginPolicy,
     count_rejection: RejectionCounter,
+    access: AccessControl | None = None,
 ) -> HttpListener:
     """Start serving any ASGI application. `serve` describes the arguments and the errors."""
-    server = HttpServer(app, policy, count_rejection)
+    server = HttpServer(app, policy, count_rejection, access)
     listener = await listen(
         address,
         Purpose.HTTP,

@@ -17,15 +17,18 @@ from dynakv.api.http.cluster.routing import (
     IfEpoch,
     KeyspaceName,
     LayoutChangeResult,
+    authorize,
     create_router,
     find_keyspace,
     model_of,
     respond,
     submit_change,
+    visible_keyspaces,
 )
 from dynakv.api.http.services import Services
 from dynakv.client.keyspaces import decode_keyspace
 from dynakv.codec.layout import encode_keyspace
+from dynakv.core.auth.model import Permission
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import (
     ConsistencyLevel,
@@ -103,10 +106,10 @@ def router(services: Services) -> APIRouter:
     changed = model_of(LayoutChangeResult)
 
     @routes.get("", response_model=model_of(KeyspaceListing))
-    async def list_keyspaces() -> Response:
+    async def list_keyspaces(request: Request) -> Response:
         """List the keyspaces and their settings."""
-        layout = node.layout()
-        return respond(KeyspaceListing(layout.epoch, list(map(_describe, layout.keyspaces))))
+        keyspaces = visible_keyspaces(node, request)
+        return respond(KeyspaceListing(node.layout().epoch, list(map(_describe, keyspaces))))
 
     @routes.post("", response_model=changed, status_code=HTTPStatus.CREATED)
     async def create_keyspace(request: Request, body: NewKeyspace) -> Response:
@@ -114,14 +117,15 @@ def router(services: Services) -> APIRouter:
         return respond(await submit_change(node, request, body.to_change()), HTTPStatus.CREATED)
 
     @routes.get("/{keyspace}", response_model=model_of(KeyspaceReport))
-    async def get_keyspace(keyspace: str) -> Response:
+    async def get_keyspace(request: Request, keyspace: str) -> Response:
         """Return the settings of a keyspace."""
-        return respond(_describe(find_keyspace(node.layout(), keyspace)))
+        return respond(_describe(find_keyspace(visible_keyspaces(node, request), keyspace)))
 
     @routes.patch("/{keyspace}", response_model=changed)
     async def alter_keyspace(request: Request, keyspace: str, body: KeyspaceUpdate) -> Response:
         """Change a keyspace's default consistency level, default TTL or Redis database number."""
-        find_keyspace(node.layout(), keyspace)
+        authorize(node, request, Permission.ADMIN, keyspace)
+        find_keyspace(visible_keyspaces(node, request), keyspace)
         return respond(await submit_change(node, request, body.to_change(keyspace)))
 
     @routes.delete("/{keyspace}", response_model=changed)
@@ -135,7 +139,8 @@ def router(services: Services) -> APIRouter:
         ] = False,
     ) -> Response:
         """Delete a keyspace and all of its data."""
-        find_keyspace(node.layout(), keyspace)
+        authorize(node, request, Permission.ADMIN, keyspace)
+        find_keyspace(visible_keyspaces(node, request), keyspace)
         change = DropKeyspace(keyspace, if_epoch, force=force)
         return respond(await submit_change(node, request, change))
 

@@ -10,6 +10,7 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from msgspec import Struct
 from pydantic import Field
+from starlette.requests import Request
 from starlette.responses import Response
 
 from dynakv import limits
@@ -126,19 +127,21 @@ def _add_repair_routes(routes: APIRouter, node: NodeView, members: Members) -> N
         return respond(TaskListing(nodes, results.errors))
 
     @routes.post("/repair", response_model=model_of(StartedRepair), status_code=HTTPStatus.ACCEPTED)
-    async def start_repair(body: RepairScope) -> Response:
+    async def start_repair(request: Request, body: RepairScope) -> Response:
         """Start an anti-entropy repair. The list of tasks shows its progress and its result."""
         keyspace = _check_keyspace(node, body.keyspace)
-        request = tasks_pb2.StartRepairRequest(keyspace=keyspace, group=body.group)
-        results = await members.command("StartRepair", request, body.nodes)
+        message = tasks_pb2.StartRepairRequest(keyspace=keyspace, group=body.group)
+        results = await members.command(request.state.caller, "StartRepair", message, body.nodes)
         task_ids = {name: list(response.task_ids) for name, response in results.responses.items()}
         return respond(StartedRepair(task_ids, results.errors), HTTPStatus.ACCEPTED)
 
     @routes.put("/repair/schedule", response_model=model_of(CommandResult))
-    async def set_repair_schedule(body: RepairSchedule) -> Response:
+    async def set_repair_schedule(request: Request, body: RepairSchedule) -> Response:
         """Pause or resume scheduled repair."""
-        request = tasks_pb2.PauseRepairRequest(paused=body.paused)
-        return _report(await members.command("PauseRepair", request, body.nodes))
+        message = tasks_pb2.PauseRepairRequest(paused=body.paused)
+        return _report(
+            await members.command(request.state.caller, "PauseRepair", message, body.nodes)
+        )
 
 
 def _add_raft_routes(routes: APIRouter, node: NodeView, members: Members) -> None:
@@ -147,8 +150,8 @@ def _add_raft_routes(routes: APIRouter, node: NodeView, members: Members) -> Non
     @routes.get("/raft", response_model=model_of(RaftListing))
     async def list_raft_groups(keyspace: str = "") -> Response:
         """Show the leader and the followers of each group, in one Raft keyspace or in all."""
-        request = raft_pb2.ListRaftGroupsRequest(keyspace=_check_keyspace(node, keyspace))
-        results = await members.query("ListRaftGroups", request)
+        message = raft_pb2.ListRaftGroupsRequest(keyspace=_check_keyspace(node, keyspace))
+        results = await members.query("ListRaftGroups", message)
         return await respond_from_thread(
             lambda: RaftListing(
                 list(map(summarize_group, build_reports(results.responses))), results.errors
@@ -156,17 +159,22 @@ def _add_raft_routes(routes: APIRouter, node: NodeView, members: Members) -> Non
         )
 
     @routes.post("/raft/transfer", response_model=result, status_code=accepted)
-    async def transfer_leadership(body: LeaderTransfer) -> Response:
+    async def transfer_leadership(request: Request, body: LeaderTransfer) -> Response:
         """Start a leadership transfer. The list of Raft groups shows whether it succeeded."""
         keyspace = _check_keyspace(node, body.keyspace)
-        request = raft_pb2.TakeLeadershipRequest(keyspace=keyspace, group=body.group)
-        return _report(await members.command("TakeLeadership", request, [body.node]), accepted)
+        message = raft_pb2.TakeLeadershipRequest(keyspace=keyspace, group=body.group)
+        return _report(
+            await members.command(request.state.caller, "TakeLeadership", message, [body.node]),
+            accepted,
+        )
 
     @routes.post("/raft/rebalance", response_model=result, status_code=accepted)
-    async def rebalance_leaders(body: LeaderRebalance) -> Response:
+    async def rebalance_leaders(request: Request, body: LeaderRebalance) -> Response:
         """Start to transfer every Raft group to its preferred leader."""
-        request = raft_pb2.RebalanceLeadersRequest(keyspace=_check_keyspace(node, body.keyspace))
-        return _report(await members.command("RebalanceLeaders", request), accepted)
+        message = raft_pb2.RebalanceLeadersRequest(keyspace=_check_keyspace(node, body.keyspace))
+        return _report(
+            await members.command(request.state.caller, "RebalanceLeaders", message), accepted
+        )
 
 
 def _add_snapshot_routes(routes: APIRouter, members: Members) -> None:
@@ -180,24 +188,28 @@ def _add_snapshot_routes(routes: APIRouter, members: Members) -> None:
         return respond(SnapshotListing(nodes, results.errors))
 
     @routes.post("/snapshots", response_model=result, status_code=accepted)
-    async def create_snapshot(body: NewSnapshot) -> Response:
+    async def create_snapshot(request: Request, body: NewSnapshot) -> Response:
         """Start a snapshot on each member's own disk. The list of snapshots shows the progress."""
-        request = snapshots_pb2.CreateSnapshotRequest(name=body.name)
-        return _report(await members.command("CreateSnapshot", request, body.nodes), accepted)
+        message = snapshots_pb2.CreateSnapshotRequest(name=body.name)
+        return _report(
+            await members.command(request.state.caller, "CreateSnapshot", message, body.nodes),
+            accepted,
+        )
 
     @routes.delete("/snapshots/{name}", response_model=result)
     async def delete_snapshot(
+        request: Request,
         name: str,
         node: Annotated[list[str], Query(default_factory=list, description="Default: all.")],
     ) -> Response:
         """Delete a snapshot on the given members."""
-        request = snapshots_pb2.DeleteSnapshotRequest(name=name)
-        return _report(await members.command("DeleteSnapshot", request, node))
+        message = snapshots_pb2.DeleteSnapshotRequest(name=name)
+        return _report(await members.command(request.state.caller, "DeleteSnapshot", message, node))
 
 
 def _check_keyspace(node: NodeView, name: str | None) -> str:
     """Return the name of an existing keyspace, or "" for all. Raise `ProblemError` otherwise."""
-    return find_keyspace(node.layout(), name).settings.name if name else ""
+    return find_keyspace(node.layout().keyspaces, name).settings.name if name else ""
 
 
 def _report(results: MemberResults, status: HTTPStatus = HTTPStatus.OK) -> Response:

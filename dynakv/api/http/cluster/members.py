@@ -6,14 +6,16 @@ from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 from typing import Any
 
+from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 from msgspec import Struct
 
 from dynakv import limits
 from dynakv.api.http.cluster.routing import invalid, require
 from dynakv.api.http.problems import ProblemError
+from dynakv.core.caller import Caller
 from dynakv.errors import ErrorKind, Failure
-from dynakv.interfaces import NodeView
+from dynakv.interfaces import ClientHandler
 from dynakv.reports.replies import ClusterReplies, NodeReply, has_raft
 from dynakv.transport.admin_client import AdminClient
 from dynakv.v1.node_status_pb2 import GetNodeStatusRequest
@@ -35,7 +37,7 @@ class MemberResults(Struct, frozen=True):
 class Members:
     """The members of this node's cluster, including the node itself."""
 
-    def __init__(self, node: NodeView, client: AdminClient) -> None:
+    def __init__(self, node: ClientHandler, client: AdminClient) -> None:
         """Call the members that are in the layout of `node` through `client`."""
         self._node = node
         self._client = client
@@ -62,17 +64,26 @@ class Members:
         return _split(results)
 
     async def command(
-        self, method: str, request: Message, nodes: Sequence[str] = ()
+        self, caller: Caller, method: str, request: Message, nodes: Sequence[str] = ()
     ) -> MemberResults:
         """Call a Maintenance method that changes something, on `nodes` or on all members.
+
+        The members see only this node's certificate, so this node audits the change for `caller`.
 
         Raises:
             ProblemError: A node is not a member, or the call succeeded on no node.
         """
         results = await self._call_each(method, request, nodes, writes=True)
-        if all(isinstance(result, Failure) for result in results.values()):
-            raise _common_error(results)
-        return _split(results)
+        split = _split(results)
+        error = None if split.responses else _common_error(results)
+        if self._node.access is not None:
+            details = MessageToDict(request, preserving_proto_field_name=True)
+            details |= {"nodes": list(results), "failed_nodes": list(split.errors)}
+            failure = None if error is None else error.failure
+            self._node.access.audit_change(caller, f"Maintenance/{method}", details, failure)
+        if error is not None:
+            raise error
+        return split
 
     async def fetch_replies(self) -> ClusterReplies | Failure:
         """Fetch everything from which the cluster's status is derived."""

@@ -48,6 +48,8 @@ def router(services: Services) -> APIRouter:
         for problem in services.admin.status().node.problems:
             if problem.kind in _NOT_READY:
                 reason = f"{services.node.header().node_id} {problem.message}"
+                if services.node.access is not None:  # The probe needs no login.
+                    reason = "this node is not ready. The cluster's status shows the reason."
                 raise ProblemError(Failure(ErrorKind.UNAVAILABLE, reason))
         return respond(ProbeResult())
 

@@ -6,7 +6,7 @@ the same Structs. The OpenAPI document gets a pydantic model that is derived fro
 
 import asyncio
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from functools import cache, reduce
 from http import HTTPStatus
 from operator import or_
@@ -23,8 +23,9 @@ from starlette.responses import Response
 from dynakv import limits
 from dynakv.api.common.submit import change_layout
 from dynakv.api.http.problems import ProblemError
+from dynakv.core.auth.model import Permission
 from dynakv.core.topology.changes import LayoutChange
-from dynakv.core.topology.layout import Keyspace, Layout
+from dynakv.core.topology.layout import Keyspace
 from dynakv.errors import ErrorKind, Failure
 from dynakv.interfaces import ClientHandler
 
@@ -96,11 +97,33 @@ def require(result: T | Failure) -> T:
     return result
 
 
-def find_keyspace(layout: Layout, name: str) -> Keyspace:
-    """Return a keyspace, or raise `ProblemError` with status 404."""
-    keyspace = layout.keyspace(name)
+def authorize(
+    node: ClientHandler,
+    request: Request,
+    permission: Permission,
+    keyspace: str,
+    keys: Sequence[bytes] = (b"",),
+) -> None:
+    """Raise `ProblemError` unless the user has a permission for the keys, by default for all."""
+    if node.access is not None:
+        operation = f"{request.method} {request.scope['path']}"
+        require(node.access.authorize(request.state.caller, operation, permission, keyspace, keys))
+
+
+def visible_keyspaces(node: ClientHandler, request: Request) -> Sequence[Keyspace]:
+    """Return the keyspaces whose existence the user of a request may know of."""
+    keyspaces = node.layout().keyspaces
+    if node.access is None:
+        return keyspaces
+    rights = require(node.access.rights_of(request.state.caller))
+    return [keyspace for keyspace in keyspaces if rights.can_see(keyspace.settings.name)]
+
+
+def find_keyspace(keyspaces: Sequence[Keyspace], name: str) -> Keyspace:
+    """Return one of the keyspaces, or raise `ProblemError` with status 404."""
+    keyspace = next((k for k in keyspaces if k.settings.name == name), None)
     if keyspace is None:
-        known = ", ".join(k.settings.name for k in layout.keyspaces)
+        known = ", ".join(k.settings.name for k in keyspaces)
         reason = f"keyspace {name!r:.80} does not exist; there are: {known}"
         raise invalid(reason, HTTPStatus.NOT_FOUND)
     return keyspace

@@ -5,19 +5,23 @@ import base64
 from typing import Annotated
 
 from fastapi import APIRouter, Query
+from starlette.requests import Request
 from starlette.responses import Response
 
 from dynakv import limits
 from dynakv.api.http.cluster.members import Members
 from dynakv.api.http.cluster.routing import (
+    authorize,
     create_router,
     find_keyspace,
     invalid,
     model_of,
     require,
     respond,
+    visible_keyspaces,
 )
 from dynakv.api.http.services import Services
+from dynakv.core.auth.model import Permission
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import Failure
 from dynakv.reports.cluster import ClusterStatus, build_status
@@ -60,17 +64,22 @@ def router(services: Services) -> APIRouter:
 
     @routes.get("/replicas", response_model=model_of(KeyReport))
     async def inspect_key(
+        request: Request,
         key: Annotated[str, Query(description="The key, as UTF-8 text.")] = "",
         key_base64: Annotated[str, Query(description="Any key, instead of `key`.")] = "",
         keyspace: str = DEFAULT_KEYSPACE,
     ) -> Response:
         """Show which replica holds which stamp of a key, without its value or a read repair."""
         raw_key = _decode_key(key, key_base64)
+        authorize(services.node, request, Permission.READ, keyspace, [raw_key])
+        access = services.node.access
+        if access is not None and keyspace in access.audited_keyspaces:
+            access.audit_data(request.state.caller, "inspect", keyspace, [raw_key])
         state = await members.ring_state()
-        find_keyspace(services.node.layout(), keyspace)
+        find_keyspace(visible_keyspaces(services.node, request), keyspace)
         location = locate_key(state, keyspace, raw_key)
-        request = InspectKeyRequest(keyspace=keyspace, key=raw_key)
-        results = await members.query("InspectKey", request, list(location.replicas))
+        query = InspectKeyRequest(keyspace=keyspace, key=raw_key)
+        results = await members.query("InspectKey", query, list(location.replicas))
         return respond(build_report(raw_key, location, results.merged()))
 
     return routes

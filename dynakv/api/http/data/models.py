@@ -262,12 +262,15 @@ class BatchResult(Struct):
 
 
 class HealthResult(Struct):
-    """The node that answered, and the number of members that it can reach, including itself."""
+    """The node that answered, and the number of members that it can reach, including itself.
+
+    If authentication is on, there is only the status, because this route needs no login.
+    """
 
     status: Literal["ok"]
-    node_id: str
-    nodes: int
-    nodes_up: int
+    node_id: str | UnsetType = UNSET
+    nodes: int | UnsetType = UNSET
+    nodes_up: int | UnsetType = UNSET
 
 
 class StatsResult(Struct):

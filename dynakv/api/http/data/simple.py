@@ -94,6 +94,8 @@ class SimpleApi:
 
         The status is 200 even if other nodes are down. Load balancers should use `/readyz`.
         """
+        if self._store.node.access is not None:
+            return json_response(HealthResult("ok"))
         node_id = self._store.node.header().node_id
         return json_response(HealthResult("ok", node_id, *self._count_nodes()))
 

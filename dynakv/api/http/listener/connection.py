@@ -7,6 +7,9 @@ requests without reading holds one response at most.
 The connection charges the node's memory budget (`transport/memory.py`) for a request from its first
 byte until it is answered, for pipelined bytes until they are parsed, and for a response until the
 socket has taken it. Every phase in which the connection waits for the client has a timeout.
+
+With authentication, a connection reads a large body only after it has checked the credentials. A
+connection on which no login has succeeded must give up its slot if the node is at its limit.
 """
 
 import asyncio
@@ -19,10 +22,12 @@ from enum import Enum, auto
 from http import HTTPStatus
 from typing import Final, cast
 
+from msgspec.structs import replace
 from starlette.types import ASGIApp, Message, Scope
 
 from dynakv import limits
 from dynakv.api.common.submit import HANDLER_FAULT
+from dynakv.api.http.listener.login import RequestLogin, challenge_lines, needs_login_for_body
 from dynakv.api.http.listener.origins import OriginPolicy, is_preflight
 from dynakv.api.http.listener.reader import (
     Headers,
@@ -32,14 +37,17 @@ from dynakv.api.http.listener.reader import (
 )
 from dynakv.api.http.listener.responses import encode_head, has_body
 from dynakv.api.http.listener.time_slices import TimeSlicer
-from dynakv.api.http.problems import problem_response
+from dynakv.api.http.problems import STATUSES, problem_response
+from dynakv.core.address import format_address
 from dynakv.core.caller import Api, Caller, caller_from_headers
 from dynakv.errors import ErrorKind, Failure
 from dynakv.faults import log_fault
+from dynakv.interfaces import AccessControl
 from dynakv.transport.listener import ConnectionSlot
 from dynakv.transport.memory import NO_MEMORY, RESPONSE_DISCARDED
 
 _ASGI: Final = {"version": "3.0", "spec_version": "2.4"}
+_UNAUTHORIZED: Final = HTTPStatus.UNAUTHORIZED.value
 _SAFE_METHODS: Final = ("GET", "HEAD", "OPTIONS")
 # A generated request ID is this prefix and a number, which is cheaper than a random ID.
 _REQUEST_ID_PREFIX: Final = secrets.token_hex(6)
@@ -54,24 +62,30 @@ class _Phase(Enum):
 
     IDLE = auto()
     HEAD = auto()  # Receiving the request line and the headers.
+    LOGIN = auto()  # Checking the credentials before receiving a large body.
     BODY = auto()
     RUNNING = auto()  # The application has the request, and applies its own timeout.
     SENDING = auto()
     CLOSING = auto()  # Discarding input until the client closes its side.
 
 
-_IDLE, _HEAD, _BODY, _RUNNING, _SENDING, _CLOSING = _Phase
+_IDLE, _HEAD, _LOGIN, _BODY, _RUNNING, _SENDING, _CLOSING = _Phase
 
 
 class HttpServer:
     """The state that the connections of one listener share."""
 
     def __init__(
-        self, app: ASGIApp, policy: OriginPolicy, count_rejection: RejectionCounter
+        self,
+        app: ASGIApp,
+        policy: OriginPolicy,
+        count_rejection: RejectionCounter,
+        access: AccessControl | None,
     ) -> None:
         """Create a server without connections. Its owner must call `check_timeouts` regularly."""
         self.app = app
         self.policy = policy
+        self.access = access
         self.count_rejection = count_rejection
         self.loop = asyncio.get_running_loop()
         self.connections: dict[HttpConnection, None] = {}
@@ -155,7 +169,9 @@ class HttpConnection(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._phase = _IDLE
         self._waited_ms = 0  # in this phase
-        self._task: asyncio.Task[None] | None = None  # runs the application
+        self._task: asyncio.Task[None] | None = None  # runs the application or an early login
+        self._login: RequestLogin | None = None  # of the current request
+        self._source = ""  # the client's address
         self._unparsed = b""  # Reading is paused while there are such bytes.
         self._exchange_bytes = 0  # charged for the current request or its response
         self._is_last = False  # The connection closes after the current response.
@@ -165,6 +181,8 @@ class HttpConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the connection."""
         self._transport = cast("asyncio.Transport", transport)
+        if peer := transport.get_extra_info("peername"):
+            self._source = format_address(*peer[:2])
         # The transport then calls `resume_writing` when the socket has taken all output.
         self._transport.set_write_buffer_limits(0)
         self._server.connections[self] = None
@@ -194,11 +212,13 @@ class HttpConnection(asyncio.Protocol):
         """Parse the bytes, or keep them until the current request is answered."""
         if self._phase is _CLOSING:
             return
-        if self._unparsed or self._phase is _RUNNING or self._phase is _SENDING:
+        if self._phase is _RUNNING or self._phase is _SENDING:
             self._keep_unparsed(data)
             return
         try:
-            if self._server.parsing.has_time():
+            if self._unparsed or self._phase is _LOGIN:
+                self._hold(data)
+            elif self._server.parsing.has_time():
                 self._parse(data)
             else:
                 self._parse_later(data)
@@ -210,6 +230,10 @@ class HttpConnection(asyncio.Protocol):
         request = self._reader.request
         while data and not request.has_head:
             data = data[self._parse_head(request, data) :]
+        if self._phase is _LOGIN:
+            if data:
+                self._hold(data)
+            return
         if data and not request.is_complete:
             size = self._reader.feed(data)
             data = data[size:]
@@ -224,11 +248,15 @@ class HttpConnection(asyncio.Protocol):
 
     def _parse_later(self, data: bytes) -> None:
         """Keep bytes of the current request until a later iteration of the event loop."""
+        self._hold(data)
+        self._server.parsing.defer(self._parse_unparsed)
+
+    def _hold(self, data: bytes) -> None:
+        """Keep bytes that may belong to the current request, and stop reading."""
         if not self._account.try_charge(len(data)):
             raise _out_of_memory()
-        self._unparsed = data
+        self._unparsed += data
         self._transport.pause_reading()
-        self._server.parsing.defer(self._parse_unparsed)
 
     def _parse_head(self, request: HttpRequest, data: bytes) -> int:
         known_headers = len(request.headers)
@@ -247,13 +275,43 @@ class HttpConnection(asyncio.Protocol):
         self._exchange_bytes += size
 
     def _accept_head(self, request: HttpRequest) -> None:
-        self._slot.finish_handshake()
+        access = self._server.access
+        if access is None:
+            self._slot.finish_handshake()
+        else:
+            self._slot.stop_handshake_timeout()  # Probes keep their connections without a login.
+            caller = replace(_identify_caller(request), source=self._source)
+            self._login = RequestLogin(access, self._slot, request, caller)
         self._server.policy.check(request)
-        if not request.is_complete:
-            self._enter(_BODY)
-            expectation = request.fields.get(b"expect", b"").lower()
-            if expectation == b"100-continue" and request.version == "1.1":
-                self._transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+        if request.is_complete:
+            return
+        if self._login is not None and needs_login_for_body(request):
+            self._enter(_LOGIN)
+            self._task = self._server.loop.create_task(self._log_in_early(request, self._login))
+        else:
+            self._expect_body(request)
+
+    def _expect_body(self, request: HttpRequest) -> None:
+        self._enter(_BODY)
+        expectation = request.fields.get(b"expect", b"").lower()
+        if expectation == b"100-continue" and request.version == "1.1":
+            self._transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+    async def _log_in_early(self, request: HttpRequest, login: RequestLogin) -> None:
+        """Check the credentials of a request, and then either read its body or reject it."""
+        try:
+            failure = await login.authenticate()
+        finally:
+            self._task = None
+            if self._is_lost:
+                self._release_slot()
+        if self._phase is not _LOGIN or self._transport.is_closing():
+            return
+        if failure is None:
+            self._expect_body(request)
+            self._parse_unparsed()
+        else:
+            self._reject(failure, STATUSES[failure.kind])
 
     def _keep_unparsed(self, data: bytes) -> None:
         if self._is_last:
@@ -278,7 +336,8 @@ class HttpConnection(asyncio.Protocol):
 
     async def _run(self, request: HttpRequest) -> None:
         """Run the application for a complete request, and send its response."""
-        caller = _identify_caller(request)
+        login, self._login = self._login, None
+        caller = _identify_caller(request) if login is None else login.caller
         try:
             if not self._server.running.has_time():
                 await self._server.running.wait_for_time()
@@ -288,6 +347,8 @@ class HttpConnection(asyncio.Protocol):
             exchange = _Exchange(bytes(request.body))
             request.body.clear()
             scope = _build_scope(request, caller, self._reserve)
+            if login is not None:
+                scope["state"]["login"] = login
             await self._server.app(scope, exchange.receive, exchange.send)
             self._send_collected(request, caller, exchange)
         except Exception as error:  # noqa: BLE001
@@ -326,7 +387,7 @@ class HttpConnection(asyncio.Protocol):
         """Answer the request that is being received, whose end is unknown, and close."""
         request = self._reader.take()
         self._is_last = True
-        caller = _identify_caller(request)
+        caller = _identify_caller(request) if self._login is None else self._login.caller
         self._server.count_rejection(caller, failure.kind)
         self._send_problem(request, caller, failure, status)
 
@@ -345,6 +406,8 @@ class HttpConnection(asyncio.Protocol):
         lines = b"%bx-request-id: %b\r\n" % (server.date_line, caller.request_id.encode())
         if b"origin" in request.fields:
             lines += server.policy.cors_headers(request)
+        if status == _UNAUTHORIZED:
+            lines += challenge_lines(request)
         if self._is_last or server.is_draining or not request.keep_alive:
             self._is_last = True
             lines += b"connection: close\r\n"

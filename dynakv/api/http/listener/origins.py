@@ -87,7 +87,8 @@ class OriginPolicy:
         )
         if is_preflight(request):
             lines += (
-                b"access-control-allow-methods: *\r\naccess-control-allow-headers: *\r\n"
+                b"access-control-allow-methods: *\r\n"
+                b"access-control-allow-headers: *, authorization\r\n"  # * does not include it.
                 b"access-control-max-age: %d\r\n" % limits.http.PREFLIGHT_CACHE_S
             )
         return lines

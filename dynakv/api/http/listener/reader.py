@@ -193,7 +193,7 @@ def _interpret_head(request: HttpRequest) -> None:
         raise _malformed("the Host header is missing")
     if len(fields) < len(request.headers):
         names = [name for name, _ in request.headers]
-        for name in (b"host", b"origin", b"sec-fetch-site", b"transfer-encoding"):
+        for name in (b"host", b"origin", b"sec-fetch-site", b"authorization", b"transfer-encoding"):
             if names.count(name) > 1:
                 raise _malformed(f"the header {name.decode()} occurs more than once")
     _split_target(request)

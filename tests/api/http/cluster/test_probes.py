@@ -12,7 +12,7 @@ from dynakv.node.state.problems import Problem, ProblemKind
 
 def test_only_a_node_that_rejects_requests_itself_is_not_ready() -> None:
     admin = Mock()
-    transport = httpx.ASGITransport(create_app(Services(Mock(), admin, Mock())))
+    transport = httpx.ASGITransport(create_app(Services(Mock(access=None), admin, Mock())))
 
     async def find_unready_kinds() -> set[str]:
         kinds = set()
