@@ -146,6 +146,9 @@ class ClientHandler(NodeView, Protocol):
     ) -> bool:
         """Queue a client request.
 
+        If authentication is on, the request is first authorized with the caller's current rights
+        (`node/request/authorization.py`). A denial is an `ErrorResponse` for all of its keys.
+
         Args:
             message: The request, which may contain many keys.
             on_response: Receives the response. It is called several times if the keys are answered

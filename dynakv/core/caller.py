@@ -43,9 +43,10 @@ class Caller(Struct, frozen=True, gc=False):
             calls has their IDs, separated by commas.
         traceparent: The caller's W3C trace context, or empty.
         identity: The authenticated user, or None.
-        source: The client's network address, if authentication is on.
+        source: The client's host:port, if authentication is on. A request that combines several
+            calls has their addresses, separated by commas.
         is_combined: True if the request combines the calls of several callers. If the node rejects
-            it as invalid, the API submits each call again on its own.
+            it as invalid or denied, the API submits each call again on its own.
     """
 
     api: Api
@@ -93,11 +94,18 @@ def caller_from_headers(api: Api, request_id: bytes | None, traceparent: bytes |
 def merge_callers(callers: Sequence[Caller]) -> Caller:
     """Return the caller of a request that combines the calls of one or more callers of one API.
 
-    It has the first `BATCH_REQUEST_IDS_MAX` request IDs. It has a trace context only if there is
-    one caller, so an API must not combine a sampled call with others.
+    It has the first `BATCH_REQUEST_IDS_MAX` request IDs and addresses. It has a trace context only
+    if there is one caller, so an API must not combine a sampled call with others. All callers must
+    have the same identity.
     """
     if len(callers) == 1:
         return callers[0]
     request_ids = [caller.request_id for caller in callers if caller.request_id]
     listed = ",".join(request_ids[: limits.api.BATCH_REQUEST_IDS_MAX])
-    return Caller(callers[0].api, listed, is_combined=True)
+    api, identity = callers[0].api, callers[0].identity
+    if identity is None:
+        return Caller(api, listed, is_combined=True)
+    if any(caller.identity != identity for caller in callers):
+        raise ValueError("the calls of different users must not be combined")
+    sources = list({caller.source: None for caller in callers})[: limits.api.BATCH_REQUEST_IDS_MAX]
+    return Caller(api, listed, identity=identity, source=",".join(sources), is_combined=True)

@@ -5,6 +5,9 @@ from typing import Final
 # The longest `authorization` header or token. Tokens of external issuers can list many groups.
 AUTHORIZATION_BYTES_MAX: Final = 8 << 10
 
+# The request of a gRPC method that needs no credentials, with its large headers.
+PUBLIC_CALL_BYTES_MAX: Final = 32 << 10
+
 # The length of a new password. The minimum follows NIST SP 800-63B.
 PASSWORD_BYTES_MIN: Final = 8
 PASSWORD_BYTES_MAX: Final = 1_024

@@ -280,6 +280,6 @@ def _add(
 def _will_be_resubmitted(request: TrackedRequest, response: ErrorResponse) -> bool:
     """Return True if no client sees the error, because the API submits the calls again in parts."""
     return request.caller.is_combined and (
-        response.failure.kind is ErrorKind.INVALID
+        response.failure.kind in (ErrorKind.INVALID, ErrorKind.DENIED)
         or (response.failure == RESPONSE_FULL and len(response.entries) < request.entries)
     )

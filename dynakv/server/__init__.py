@@ -4,6 +4,7 @@ Read `process.py` first: it assembles a node, starts it and shuts it down. `driv
 that passes events to the node and executes the effects (I/O actions) that the node returns.
 
 * Request queues: `inbox.py`, with `admission.py` and `batching.py`, and `disk_queue.py`.
+* Authorization and auditing of client requests: `guard.py`.
 * Cluster membership of the process: `join.py` and `membership.py`.
 * The restart and salvage after corruption: `salvage.py`.
 * Operations: `config/`, `admin.py`, `memory.py`, `ports.py` and `systemd.py`.

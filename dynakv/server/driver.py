@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import structlog
 
 from dynakv import limits
-from dynakv.core.caller import INTERNAL_CALLER, Caller
+from dynakv.core.caller import INTERNAL_CALLER, Api, Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import Layout
@@ -46,6 +46,7 @@ from dynakv.node.status import QueueStats, RequestLoad
 from dynakv.observability.histogram import Histogram
 from dynakv.observability.requests import RequestStats
 from dynakv.server.disk_queue import DiskQueue
+from dynakv.server.guard import guard_request
 from dynakv.server.inbox import ClientQueue, PeerQueue, QueuedRequest
 from dynakv.storage.engine import StorageEngine
 
@@ -139,6 +140,14 @@ class Driver:
         """Queue a client request. Return False if too many keys are waiting for a response."""
         now_s = self._loop.time()
         tracked = self.request_stats.start(message, caller, now_s)
+        if self.access is not None and caller.api is not Api.INTERNAL:
+            allowed = guard_request(self.access, self._node.layout, message, on_response, caller)
+            if isinstance(allowed, Failure):
+                denial = ErrorResponse(list(range(tracked.entries)), allowed)
+                self.request_stats.record_response(tracked, denial, now_s, is_last=True)
+                self._loop.call_soon(on_response, denial)
+                return True
+            message, on_response = allowed
         if self._draining:
             self.request_stats.record_refusal(tracked, ErrorKind.UNAVAILABLE, now_s)
             failure = Failure(ErrorKind.UNAVAILABLE, "nothing was done: the node is shutting down")

@@ -1,8 +1,8 @@
 """Batching of the single-key calls that arrive in one event loop iteration, for gRPC and HTTP.
 
-Calls with the same options share a batch, and each batch goes to the node as one request at the end
-of the iteration. The Redis API has its own batches, because it must also keep the order of each
-connection's commands (`api/redis/protocol/batching.py`).
+Calls with the same options and the same user share a batch, and each batch goes to the node as one
+request at the end of the iteration. The Redis API has its own batches, because it must also keep
+the order of each connection's commands (`api/redis/protocol/batching.py`).
 
 The calls of a batch come from different clients, so one call must never make another fail. If the
 node rejects a batch because of something that only some calls can be blamed for, nothing has been
@@ -11,7 +11,7 @@ written, and the batch is submitted again in smaller parts.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from dynakv import limits
 from dynakv.api.common.submit import HANDLER_FAULT, QUEUE_FULL
@@ -42,6 +42,8 @@ Write = tuple[bytes, bytes | None, int, int, int, int]
 # Answers some calls of a batch. The arguments are the node's response, all calls of the batch,
 # their keys or writes, and the node's HLC time.
 Responder = Callable[[Any, Sequence[Any], list[Any], int], None]
+
+_CAUSED_BY_ONE_CALL: Final = (ErrorKind.INVALID, ErrorKind.DENIED)
 
 
 class BatchedCall(Protocol):
@@ -89,7 +91,7 @@ class _Batch:
     def _handle_response(self, response: ClientResponse) -> None:
         if not isinstance(response, ErrorResponse):
             self._operation.respond(response, self.calls, self.entries, self._node.header().hlc)
-        elif response.failure.kind is ErrorKind.INVALID and len(self.calls) > 1:
+        elif response.failure.kind in _CAUSED_BY_ONE_CALL and len(self.calls) > 1:
             for i in response.entries:
                 self._submit_again([i])
         elif response.failure == RESPONSE_FULL and len(response.entries) < len(self.calls):
@@ -119,26 +121,31 @@ class CallBatcher:
         self._node = node
         self._read = _Operation(_build_read, respond_to_reads)
         self._write = _Operation(_build_write, respond_to_writes)
-        # The two kinds of options have different lengths, so reads and writes never share a batch.
-        self._batches: dict[ReadOptions | WriteOptions, _Batch] = {}
+        # The key is the options, or the pair of the options and the caller's identity. The two
+        # kinds of options have different lengths, so reads and writes never share a batch.
+        self._batches: dict[object, _Batch] = {}
 
     def add_read(self, options: ReadOptions, key: bytes, call: BatchedCall) -> None:
         """Read a key for a call."""
-        if call.caller.traceparent and call.caller.is_sampled:
+        caller = call.caller
+        if caller.traceparent and caller.is_sampled:
             self._submit_alone(self._read, options, key, call)
             return
-        batch = self._batches.get(options) or self._open(self._read, options)
+        slot = options if caller.identity is None else (options, caller.identity)
+        batch = self._batches.get(slot) or self._open(slot, self._read, options)
         batch.calls.append(call)
         batch.entries.append(key)
         if len(batch.calls) == limits.api.REQUEST_KEYS_MAX:
-            self._batches.pop(options).submit()
+            self._batches.pop(slot).submit()
 
     def add_write(self, options: WriteOptions, write: Write, call: BatchedCall) -> None:
         """Write or delete a key for a call."""
-        if call.caller.traceparent and call.caller.is_sampled:
+        caller = call.caller
+        if caller.traceparent and caller.is_sampled:
             self._submit_alone(self._write, options, write, call)
             return
-        batch = self._batches.get(options) or self._open(self._write, options)
+        slot = options if caller.identity is None else (options, caller.identity)
+        batch = self._batches.get(slot) or self._open(slot, self._write, options)
         batch.calls.append(call)
         batch.entries.append(write)
         batch.value_bytes += len(write[1] or b"")
@@ -146,7 +153,7 @@ class CallBatcher:
             len(batch.calls) == limits.api.REQUEST_KEYS_MAX
             or batch.value_bytes > limits.api.BATCH_BYTES_MAX
         ):
-            self._batches.pop(options).submit()
+            self._batches.pop(slot).submit()
 
     def _submit_alone(
         self, operation: _Operation, options: object, entry: object, call: BatchedCall
@@ -156,10 +163,12 @@ class CallBatcher:
         batch.calls, batch.entries = [call], [entry]
         batch.submit()
 
-    def _open(self, operation: _Operation, options: ReadOptions | WriteOptions) -> _Batch:
+    def _open(
+        self, slot: object, operation: _Operation, options: ReadOptions | WriteOptions
+    ) -> _Batch:
         if not self._batches:
             asyncio.get_running_loop().call_soon(self._submit_all)
-        batch = self._batches[options] = _Batch(self._node, operation, options)
+        batch = self._batches[slot] = _Batch(self._node, operation, options)
         return batch
 
     def _submit_all(self) -> None:

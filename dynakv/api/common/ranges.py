@@ -3,15 +3,10 @@
 from typing import Final
 
 from dynakv import limits
+from dynakv.core.key_range import after_prefix
 from dynakv.errors import UsageError
 
 _CURSOR_VERSION: Final = b"\x01"  # The first byte of a cursor, so that its format can change.
-
-
-def after_prefix(prefix: bytes) -> bytes | None:
-    """Return the smallest key above all keys with this prefix, or None if there is no such key."""
-    stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes((stem[-1] + 1,)) if stem else None
 
 
 def key_range(prefix: bytes, start: bytes, end: bytes) -> tuple[bytes, bytes | None]:

@@ -7,6 +7,7 @@ the node's messages, so that the node applies the same rules to gRPC and Redis r
 Start with `server.py`, then read `kv.py`.
 
 * `server.py` starts and stops the two gRPC servers, and `engine` is the server that they run on.
+* `access` authenticates calls, and declares the permission that each method needs.
 * `handler.py` and `status.py` provide the request handling and the error format of all methods.
 * `kv.py` is the KVStore service. It uses `batching.py` for Put, Get and Delete, `atomic.py` for the
   methods of Raft keyspaces, and `convert.py` for shared fields.

@@ -8,7 +8,15 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from dynakv.api.common.submit import change_layout
-from dynakv.api.grpc.handler import Context, Method, caller_of, require_cluster, timeout_ms, unary
+from dynakv.api.grpc.handler import (
+    Context,
+    Method,
+    caller_of,
+    require_cluster,
+    rights_of,
+    timeout_ms,
+    unary,
+)
 from dynakv.codec.layout import (
     decode_alter_keyspace,
     decode_change_ring,
@@ -85,9 +93,12 @@ class Cluster:
 
     async def list(
         self, request: keyspaces_pb2.ListKeyspacesRequest, context: Context
-    ) -> keyspaces_pb2.ListKeyspacesResponse:
-        """Return the keyspaces, and the peers that may still have older cluster metadata."""
-        del request, context
+    ) -> keyspaces_pb2.ListKeyspacesResponse | Failure:
+        """Return the keyspaces that the user may see, and the peers that may have older ones."""
+        del request
+        rights = rights_of(self._node.access, context)
+        if isinstance(rights, Failure):
+            return rights
         header, layout = self._node.header(), self._node.layout()
         status = self._admin.status().node
         return keyspaces_pb2.ListKeyspacesResponse(
@@ -96,7 +107,11 @@ class Cluster:
             epoch=layout.epoch,
             newest_epoch=status.newest_epoch,
             behind=[p.node_id for p in status.peers if p.epoch is None or p.epoch < layout.epoch],
-            keyspaces=[encode_keyspace(keyspace) for keyspace in layout.keyspaces],
+            keyspaces=[
+                encode_keyspace(keyspace)
+                for keyspace in layout.keyspaces
+                if rights is None or rights.can_see(keyspace.settings.name)
+            ],
         )
 
     async def change_ring(

@@ -18,6 +18,7 @@ from dynakv import limits
 from dynakv.api.common.submit import HANDLER_FAULT
 from dynakv.api.grpc.status import status_of
 from dynakv.codec.parsing import TooManyFieldsError, parse
+from dynakv.core.auth.rights import Rights
 from dynakv.core.caller import (
     REQUEST_ID_HEADER,
     TRACEPARENT_HEADER,
@@ -27,7 +28,7 @@ from dynakv.core.caller import (
 )
 from dynakv.errors import ErrorKind, Failure, PeerError, RefusedError, UsageError
 from dynakv.faults import log_fault
-from dynakv.interfaces import ClientHandler
+from dynakv.interfaces import AccessControl, ClientHandler
 from dynakv.node.messages.client import ErrorResponse
 from dynakv.transport.connection import start_task
 
@@ -193,13 +194,13 @@ async def parse_or_abort(raw: bytes, request_type: type[Request], context: Conte
 
 def _report(error: Exception, caller: Caller, node: ClientHandler | None) -> Failure:
     """Return the failure for an exception of a method, and count it if there is a `node`."""
-    failure = _failure_of(error, caller)
+    failure = failure_of(error, caller)
     if node is not None:
         node.count_rejection(caller, failure.kind)
     return failure
 
 
-def _failure_of(error: Exception, caller: Caller) -> Failure:
+def failure_of(error: Exception, caller: Caller) -> Failure:
     """Return the failure that reports an exception of a method. An unexpected one is logged."""
     if isinstance(error, UsageError | PeerError):
         return Failure(ErrorKind.INVALID, str(error))
@@ -267,7 +268,7 @@ def _wrong_cluster(node: ClientHandler, requested: int) -> Failure:
 
 
 def caller_of(context: Deadline) -> Caller:
-    """Return the request ID and the trace context from the metadata of a `Context` or a call."""
+    """Return the origin of a `Context` or a call, with its identity if authentication is on."""
     caller: Caller | None = getattr(context, "caller", None)
     if caller is not None:
         return caller
@@ -280,6 +281,11 @@ def caller_of(context: Deadline) -> Caller:
     return caller_from_headers(
         Api.GRPC, metadata.get(REQUEST_ID_HEADER), metadata.get(TRACEPARENT_HEADER)
     )
+
+
+def rights_of(access: AccessControl | None, context: Deadline) -> Rights | Failure | None:
+    """Return the current rights of a call's user, or None if authentication is off."""
+    return None if access is None else access.rights_of(caller_of(context))
 
 
 def timeout_ms(context: Deadline) -> int:

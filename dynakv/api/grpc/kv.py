@@ -32,15 +32,17 @@ from dynakv.api.grpc.handler import (
     caller_of,
     require_cluster,
     require_room,
+    rights_of,
     timeout_ms,
     unary,
 )
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.api.grpc.overflow import OverflowCache
-from dynakv.api.grpc.ring_state import RingState
+from dynakv.api.grpc.ring_state import RingState, routing_state
 from dynakv.codec.layout import decode_level
+from dynakv.core.auth.model import Permission
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
-from dynakv.errors import UsageError
+from dynakv.errors import Failure, UsageError
 from dynakv.interfaces import ClientHandler
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
@@ -90,7 +92,7 @@ class KVStore:
 
     def handlers(self) -> dict[str, Method]:
         """Return the gRPC handler of each method, by method name."""
-        ring_state = require_cluster(self._node, self._ring_state.get)
+        ring_state = require_cluster(self._node, self.get_ring_state)
         return {
             "Put": callback_unary(self.put, pb.PutRequest, self._node),
             "Get": callback_unary(self.get, pb.GetRequest, self._node),
@@ -280,6 +282,18 @@ class KVStore:
             wall_ms=self._wall_ms(),
             former_cluster_ids=self._node.former_clusters(),
         )
+
+    async def get_ring_state(
+        self, request: ring_pb2.GetRingStateRequest, context: Context
+    ) -> ring_pb2.GetRingStateResponse | Failure:
+        """Return the ring. Without `monitor`, a user gets only what is needed to route requests."""
+        rights = rights_of(self._node.access, context)
+        if isinstance(rights, Failure):
+            return rights
+        state = await self._ring_state.get(request, context)
+        if rights is None or rights.check(Permission.MONITOR) is None:
+            return state
+        return routing_state(state, rights)
 
     async def _submit(
         self, context: Context, message: ClientRequest

@@ -9,11 +9,24 @@ import contextlib
 from collections.abc import Callable
 from typing import Any, Final
 
+from google.protobuf.json_format import MessageToDict
+from google.protobuf.message import Message
 from msgspec.structs import asdict
 
 from dynakv import limits
 from dynakv.api.common.submit import QUEUE_FULL
-from dynakv.api.grpc.handler import Context, Method, timeout_ms, unary
+from dynakv.api.grpc.handler import (
+    Context,
+    ErrorResult,
+    Method,
+    Request,
+    Serve,
+    caller_of,
+    failure_of,
+    timeout_ms,
+    unary,
+)
+from dynakv.core.auth.model import Permission
 from dynakv.core.record import Record, is_expired
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
@@ -24,7 +37,7 @@ from dynakv.core.topology.layout import (
     token_of,
 )
 from dynakv.errors import ErrorKind, Failure, RefusedError, StorageError, UsageError
-from dynakv.interfaces import NodeAdmin, NodeView, PeerHandler, SnapshotManager
+from dynakv.interfaces import AccessControl, NodeAdmin, NodeView, PeerHandler, SnapshotManager
 from dynakv.node.messages.peer import Header, PeerFailure, PeerResponse
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.state.tasks import TaskState, TaskStatus
@@ -35,12 +48,15 @@ from dynakv.version import __version__
 
 SERVICE: Final = maintenance_pb2.DESCRIPTOR.services_by_name["Maintenance"]
 
+_CANCELLED: Final = Failure(ErrorKind.UNKNOWN, "the outcome is unknown: the call was cancelled")
+
 
 def handlers(
     node: PeerHandler,
     admin: NodeAdmin,
     wall_ms: Callable[[], int],
     snapshots: SnapshotManager | None = None,
+    access: AccessControl | None = None,
 ) -> dict[str, Method]:
     """Return the gRPC handler of each method of the Maintenance service, by method name.
 
@@ -49,9 +65,14 @@ def handlers(
         admin: The node's status and maintenance operations.
         wall_ms: Returns the wall-clock time in Unix milliseconds.
         snapshots: The node's snapshots. If None, the snapshot methods are not served.
+        access: Authorizes key inspection and audits changes. It is None on the peer port.
     """
+
+    def change(method: Serve[Request], request_type: type[Request]) -> Method:
+        return unary(method if access is None else _audited(access, method), request_type)
+
     status, tasks, raft = (
-        StatusMethods(node, admin, wall_ms),
+        StatusMethods(node, admin, wall_ms, access),
         TaskMethods(node, admin),
         RaftMethods(node, admin),
     )
@@ -59,21 +80,43 @@ def handlers(
         "GetNodeStatus": unary(status.get, pb.GetNodeStatusRequest),
         "InspectKey": unary(status.inspect, pb.InspectKeyRequest),
         "ListTasks": unary(tasks.list, tasks_pb2.ListTasksRequest),
-        "StartRepair": unary(tasks.repair, tasks_pb2.StartRepairRequest),
-        "PauseRepair": unary(tasks.pause, tasks_pb2.PauseRepairRequest),
-        "AcceptDataLoss": unary(tasks.accept_data_loss, tasks_pb2.AcceptDataLossRequest),
+        "StartRepair": change(tasks.repair, tasks_pb2.StartRepairRequest),
+        "PauseRepair": change(tasks.pause, tasks_pb2.PauseRepairRequest),
+        "AcceptDataLoss": change(tasks.accept_data_loss, tasks_pb2.AcceptDataLossRequest),
         "ListRaftGroups": unary(raft.list, raft_pb2.ListRaftGroupsRequest),
-        "TakeLeadership": unary(raft.take, raft_pb2.TakeLeadershipRequest),
-        "RebalanceLeaders": unary(raft.rebalance, raft_pb2.RebalanceLeadersRequest),
+        "TakeLeadership": change(raft.take, raft_pb2.TakeLeadershipRequest),
+        "RebalanceLeaders": change(raft.rebalance, raft_pb2.RebalanceLeadersRequest),
     }
     if snapshots is not None:
         snapshot = SnapshotMethods(node, snapshots, wall_ms)
         methods |= {
-            "CreateSnapshot": unary(snapshot.create, snapshots_pb2.CreateSnapshotRequest),
+            "CreateSnapshot": change(snapshot.create, snapshots_pb2.CreateSnapshotRequest),
             "ListSnapshots": unary(snapshot.list, snapshots_pb2.ListSnapshotsRequest),
-            "DeleteSnapshot": unary(snapshot.delete, snapshots_pb2.DeleteSnapshotRequest),
+            "DeleteSnapshot": change(snapshot.delete, snapshots_pb2.DeleteSnapshotRequest),
         }
     return methods
+
+
+def _audited(access: AccessControl, method: Serve[Request]) -> Serve[Request]:
+    """Wrap a method so that its request and its outcome are written to the audit log."""
+
+    async def serve(request: Request, context: Context) -> Message | ErrorResult:
+        caller = caller_of(context)
+        result: Message | ErrorResult = _CANCELLED
+        try:
+            result = await method(request, context)
+        except Exception as error:  # noqa: BLE001
+            result = failure_of(error, caller)
+        finally:
+            access.audit_change(
+                caller,
+                f"Maintenance/{request.DESCRIPTOR.name.removesuffix('Request')}",
+                MessageToDict(request, preserving_proto_field_name=True),
+                result if isinstance(result, Failure) else None,
+            )
+        return result
+
+    return serve
 
 
 _TASK_STATES: Final = {
@@ -260,11 +303,13 @@ class StatusMethods:
         node: PeerHandler,
         admin: NodeAdmin,
         wall_ms: Callable[[], int],
+        access: AccessControl | None = None,
     ) -> None:
         """Create the methods for one node. `wall_ms` returns the Unix time in ms."""
         self._node = node
         self._admin = admin
         self._wall_ms = wall_ms
+        self._access = access
 
     async def get(
         self, request: pb.GetNodeStatusRequest, context: object
@@ -284,8 +329,10 @@ class StatusMethods:
         It sends the local replica the same read that a coordinator would send. A node that is not a
         replica of the key reports that the record is absent.
         """
-        keyspace = _find_keyspace(self._node.layout(), request.keyspace or DEFAULT_KEYSPACE)
-        key = request.key
+        name, key = request.keyspace or DEFAULT_KEYSPACE, request.key
+        if (failure := self._authorize_inspection(context, name, key)) is not None:
+            return failure
+        keyspace = _find_keyspace(self._node.layout(), name)
         if not 1 <= len(key) <= limits.api.KEY_BYTES_MAX:
             raise UsageError(
                 f"key has {len(key)} bytes, but must have 1 to {limits.api.KEY_BYTES_MAX} bytes"
@@ -310,6 +357,21 @@ class StatusMethods:
         )
         _fill_record(response, result.records[0], self._wall_ms())
         return response
+
+    def _authorize_inspection(self, context: Context, keyspace: str, key: bytes) -> Failure | None:
+        """Return a failure unless the user may read the key and its keyspace exists."""
+        access = self._access
+        if access is None:
+            return None
+        caller, operation = caller_of(context), "Maintenance/InspectKey"
+        failure = access.authorize(caller, operation, Permission.READ, keyspace, [key])
+        if failure is not None:
+            return failure
+        if self._node.layout().keyspace(keyspace) is None:  # The usual error names all keyspaces.
+            return Failure(ErrorKind.INVALID, f"keyspace {keyspace!r} does not exist")
+        if keyspace in access.audited_keyspaces:
+            access.audit_data(caller, operation, keyspace, [key])
+        return None
 
     async def _read_local_replica(
         self, header: Header, request: ReplicaReadRequest, context: Context

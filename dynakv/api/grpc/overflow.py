@@ -44,8 +44,9 @@ _VALUES_BYTES_MAX: Final = limits.transport.MESSAGE_BYTES_MAX - (1 << 20)
 # The total size of the values that batches return. One batch may use all of it.
 _RESULT_BYTES_MAX: Final = limits.api.REQUEST_BYTES_MAX
 
-# The keyspace, the first key of a batch, and the client ID and sequence number of its request ID.
-_ResultKey = tuple[str, bytes, int, int]
+# The keyspace, the first key of a batch, the client ID and sequence number of its request ID, and
+# the user. Cached results do not pass authorization again, so only their own user may fetch them.
+_ResultKey = tuple[str, bytes, int, int, str]
 
 
 class ReadLimit:
@@ -86,14 +87,16 @@ class OverflowCache:
         """Create an empty cache."""
         self._results = OverflowResults[_ResultKey, ExecuteResponse]()
 
-    def take(self, message: ExecuteRequest, skip: Sequence[int]) -> list[ClientResponse]:
+    def take(
+        self, message: ExecuteRequest, skip: Sequence[int], user: str = ""
+    ) -> list[ClientResponse]:
         """Remove and return the results cached for an earlier attempt of a request's batches.
 
         `skip` holds the indexes of the batches to leave out.
         """
         if not self._results:
             return []
-        keys = dict(enumerate(_result_keys(message)))
+        keys = dict(enumerate(_result_keys(message, user)))
         for entry in skip:
             del keys[entry]
         found = [(entry, self._results.take(key)) for entry, key in keys.items()]
@@ -103,7 +106,7 @@ class OverflowCache:
             if result is not None
         ]
 
-    def fit(self, steps: Sequence[tuple[object, list[ClientResponse]]]) -> int:
+    def fit(self, steps: Sequence[tuple[object, list[ClientResponse]]], user: str = "") -> int:
         """Shrink the responses to a Pipeline call in place, so that they fit in one gRPC message.
 
         `steps` pairs each request of the pipeline with the node's responses to it. A result that
@@ -116,7 +119,7 @@ class OverflowCache:
         )
         for message, parts in steps:
             if isinstance(message, ExecuteRequest):
-                remaining = self._fit_step(_result_keys(message), parts, remaining)
+                remaining = self._fit_step(_result_keys(message, user), parts, remaining)
         return _RESULT_BYTES_MAX - remaining
 
     def _fit_step(self, keys: list[_ResultKey], parts: list[ClientResponse], remaining: int) -> int:
@@ -171,13 +174,13 @@ def _reject_excess_reads(responses: Sequence[list[ClientResponse]]) -> None:
                     remaining -= size
 
 
-def _result_keys(message: ExecuteRequest) -> list[_ResultKey]:
+def _result_keys(message: ExecuteRequest, user: str) -> list[_ResultKey]:
     """Return the cache key of each batch. The client ID is 0 if the batch has no request ID."""
     count = len(message.batches)
     clients, sequences = message.clients or [0] * count, message.sequences or [0] * count
     keys = [batch[0].key if batch else b"" for batch in message.batches]
     return [
-        (message.keyspace, *request_key)
+        (message.keyspace, *request_key, user)
         for request_key in zip(keys, clients, sequences, strict=True)
     ]
 

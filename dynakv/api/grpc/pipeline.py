@@ -139,6 +139,7 @@ async def run(
     running: list[tuple[int, ResponseCollector]] = []
     concurrent, failed, budget = _ConcurrentKeys(), _FailedKeys(), ResponseBudget()
     read_limit, started, caller = ReadLimit(), False, caller_of(context)
+    user = "" if caller.identity is None else caller.identity.user
 
     async def wait_for_running() -> None:
         for position, collector in running:
@@ -161,7 +162,7 @@ async def run(
         blocked = failed.blocked_entries(message)
         known: list[ClientResponse] = [ErrorResponse(blocked, _BLOCKED)] if blocked else []
         if isinstance(message, ExecuteRequest):
-            known += overflow.take(message, blocked)
+            known += overflow.take(message, blocked, user)
         collector = _submit(node, ready, caller, known, read_limit)
         if collector is None and not started:
             return QUEUE_FULL
@@ -174,7 +175,7 @@ async def run(
             )
         )
     await wait_for_running()
-    size = overflow.fit(list(zip(messages, responses, strict=True)))
+    size = overflow.fit(list(zip(messages, responses, strict=True)), user)
     require_room(context, size, read_only=all(isinstance(m, GetRequest) for m in messages))
     return [
         encode_step_result(message, parts)

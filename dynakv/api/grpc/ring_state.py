@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.codec.layout import encode_keyspace, encode_member, encode_member_changes
 from dynakv.codec.membership import LIVENESS_TO_PROTO, fill_member_stats
+from dynakv.core.auth.rights import Rights
 from dynakv.core.topology.layout import Keyspace, Layout, NodeId
 from dynakv.core.topology.transition import change_progress, final_layout
 from dynakv.interfaces import NodeView
@@ -64,6 +65,31 @@ class RingState:
         if self._join_requests is not None:
             response.join_requests.extend(map(encode_member, self._join_requests.pending()))
         return response
+
+
+def routing_state(
+    state: ring_pb2.GetRingStateResponse, rights: Rights
+) -> ring_pb2.GetRingStateResponse:
+    """Return the part of a response that a user's client needs to route its requests."""
+    return ring_pb2.GetRingStateResponse(
+        answered_by=state.answered_by,
+        hlc=state.hlc,
+        cluster_id=state.cluster_id,
+        epoch=state.epoch,
+        members=[
+            ring_pb2.Member(
+                node_id=member.node_id,
+                zone=member.zone,
+                region=member.region,
+                state=member.state,
+                client_address=member.client_address,
+                gossip=member.gossip,
+            )
+            for member in state.members
+        ],
+        keyspaces=[keyspace for keyspace in state.keyspaces if rights.can_see(keyspace.name)],
+        in_memory=state.in_memory,
+    )
 
 
 def _encode_layout(layout: Layout) -> ring_pb2.GetRingStateResponse:

@@ -19,6 +19,7 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from dynakv import limits
 from dynakv.api.grpc import cluster, kv, maintenance, node_internal
+from dynakv.api.grpc.access.gate import CallGate
 from dynakv.api.grpc.engine.call import StreamRequestMethod
 from dynakv.api.grpc.engine.server import Nghttp2Server
 from dynakv.api.grpc.exchange import ExchangeStream
@@ -163,13 +164,18 @@ async def serve_clients(
         UsageError: The address cannot be bound.
     """
     resources = resources or ListenerResources()
-    server = Nghttp2Server() if engine == "nghttp2" else _create_grpcio_server(resources)
+    gate = None if node.access is None else CallGate(node, node.access)
+    server = (
+        Nghttp2Server(None if gate is None else gate.admit)
+        if engine == "nghttp2"
+        else _create_grpcio_server(resources, gate)
+    )
     _add_service(server, kv.SERVICE.full_name, kv.KVStore(node, wall_ms, join_requests).handlers())
     _add_service(server, cluster.SERVICE.full_name, cluster.Cluster(node, admin).handlers())
     _add_service(
         server,
         maintenance.SERVICE.full_name,
-        maintenance.handlers(node, admin, wall_ms, snapshots),
+        maintenance.handlers(node, admin, wall_ms, snapshots, node.access),
     )
     health_servicer = _Health()
     _add_service(server, health.SERVICE_NAME, health_servicer.handlers())
@@ -245,10 +251,11 @@ def _is_worth_logging(record: logging.LogRecord) -> bool:
     return not (record.exc_info and isinstance(record.exc_info[1], grpc.aio.InternalError))
 
 
-def _create_grpcio_server(resources: ListenerResources) -> grpc.aio.Server:
+def _create_grpcio_server(resources: ListenerResources, gate: CallGate | None) -> grpc.aio.Server:
     logging.getLogger("grpc._cython.cygrpc").addFilter(_is_worth_logging)
     connections = ("grpc.max_allowed_incoming_connections", resources.reserve_client_connections())
     return grpc.aio.server(
+        interceptors=None if gate is None else [gate],
         options=(*_GRPCIO_OPTIONS, connections),
         maximum_concurrent_rpcs=limits.api.CONCURRENT_CALLS_MAX,
     )

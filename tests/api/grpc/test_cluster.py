@@ -82,6 +82,7 @@ def test_list_keyspaces_names_lagging_members_and_omits_the_groups(node: Any, ru
     async def scenario() -> None:
         context: Any = Context()
         found = await Cluster(node, node).list(pb.ListKeyspacesRequest(), context)
+        assert not isinstance(found, Failure)
         assert (found.answered_by, found.epoch, found.newest_epoch) == ("n1", 1, 2)
         assert list(found.behind) == ["n3"]
         (keyspace,) = found.keyspaces

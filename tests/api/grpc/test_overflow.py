@@ -11,6 +11,7 @@ import pytest
 from dynakv import limits
 from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.overflow import RESULT_TOO_LARGE, OverflowCache
+from dynakv.core.caller import GRPC_CALLER
 from dynakv.core.record import make_value_record
 from dynakv.core.statemachine.commands import Applied, Delete, Operation
 from dynakv.node.messages.client import (
@@ -186,7 +187,8 @@ def test_a_full_queue_does_not_lose_a_cached_result(node: Any, run: Run) -> None
         cache = OverflowCache()
         cache.fit([(delete_request(), delete_responses())])
         again = delete_pipeline({b"new": 9, b"c": 3})
-        (result,) = await pipeline.run(node, again, Mock(time_remaining=lambda: None), cache)  # type: ignore[misc]
+        context = Mock(time_remaining=lambda: None, caller=GRPC_CALLER)
+        (result,) = await pipeline.run(node, again, context, cache)  # type: ignore[misc]
         (errors,) = result.errors
         assert (list(errors.entries), errors.retry) == ([0], pb.RETRY_SAFE)
         assert result.execute.batches[1].results[0].previous.value == LARGE

@@ -77,6 +77,9 @@ class StreamRequestMethod(NamedTuple):
 
 
 EngineMethod = UnaryRequestMethod | StreamRequestMethod
+# Checks a new call, and then either fails it or calls its `accept`. It must pause a call for which
+# it decides later.
+Gate = Callable[["Call", EngineMethod], None]
 
 
 class CallConnection(Protocol):
@@ -88,6 +91,8 @@ class CallConnection(Protocol):
     output_bytes: int  # The part of the account's balance that is charged for unsent output.
     inflating: asyncio.Lock  # Held by the call that is decompressing a large message.
     now_s: Callable[[], float]  # Reads the clock to which deadlines refer.
+    source: str  # The client's host:port.
+    certificate_user: str | None  # The user that the client's verified certificate names.
 
     def schedule_flush(self) -> None:
         """Send the queued output soon."""
@@ -107,6 +112,7 @@ class Call:
         handler: The receiver of the call's events, if any.
         headers: The request's headers, including its metadata. They are discarded once the call has
             finished, or has been started without a handler.
+        held_bytes_max: If not 0, the most memory that the request may occupy.
         finished: True once the status has been sent or the client has gone.
     """
 
@@ -126,6 +132,7 @@ class Call:
         "finished",
         "handler",
         "headers",
+        "held_bytes_max",
         "stream_id",
     )
 
@@ -143,6 +150,7 @@ class Call:
             )
         self.handler: CallHandler | None = None
         self.finished = False
+        self.held_bytes_max = 0
         self._start: Callable[[bytes, Call], None] | None = None  # Set for a unary request.
         self._deadline_s: float | None = None
         self._headers_sent = False
@@ -162,7 +170,7 @@ class Call:
 
     # --- The request -------------------------------------------------------------------------
 
-    def begin(self, method: EngineMethod | None) -> None:
+    def begin(self, method: EngineMethod | None, gate: Gate | None = None) -> None:
         """Check the request's headers, and prepare `method`, which is None if it is unknown."""
         headers = self.headers
         if headers.get(b":method") != b"POST":
@@ -173,11 +181,18 @@ class Call:
             path = headers[b":path"].decode(errors="replace")
             self.finish(StatusCode.UNIMPLEMENTED, f"this port has no method {path:.200}")
         elif (timeout := headers.get(b"grpc-timeout")) is None or self._set_deadline(timeout):
-            if type(method) is UnaryRequestMethod:
-                self._start = method.start
+            if gate is not None:
+                gate(self, method)
             else:
-                assert isinstance(method, StreamRequestMethod)
-                self.handler = method.open(self)
+                self.accept(method)
+
+    def accept(self, method: EngineMethod) -> None:
+        """Let a method receive the call's request."""
+        if type(method) is UnaryRequestMethod:
+            self._start = method.start
+        else:
+            assert isinstance(method, StreamRequestMethod)
+            self.handler = method.open(self)
 
     def hold_headers(self) -> None:
         """Charge large headers to the memory budget, or fail the call."""
@@ -342,6 +357,9 @@ class Call:
 
     def hold(self, size: int) -> bool:
         """Charge bytes of the request to the memory budget, or fail the call and return False."""
+        if 0 < self.held_bytes_max < self._held_bytes + size:
+            self._fail_too_large(f"a call of this method may have {self.held_bytes_max} bytes")
+            return False
         if not self.connection.account.try_charge(size):
             self.fail(NO_MEMORY)
             return False

@@ -5,7 +5,8 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 from dynakv import limits
-from dynakv.api.grpc.engine.call import Call, EngineMethod
+from dynakv.api.grpc.engine.call import Call, EngineMethod, Gate
+from dynakv.core.address import format_address
 from dynakv.transport import http2
 from dynakv.transport.listener import ConnectionSlot
 
@@ -28,6 +29,7 @@ class ConnectionOwner(Protocol):
     """The part of the server (`engine/server.py`) that its connections use."""
 
     methods: dict[bytes, EngineMethod]  # By the path of the request.
+    gate: Gate | None
     open_calls: int  # On all connections.
     reads: http2.ReadScheduler
 
@@ -53,6 +55,8 @@ class ServerConnection(http2.Http2Protocol):
         self._server = server
         self._slot = slot
         self.account = slot.memory
+        self.source = ""
+        self.certificate_user = slot.certificate_user
         self.now_s = self.loop.time
         self.output_bytes = 0
         self.inflating = asyncio.Lock()
@@ -99,7 +103,7 @@ class ServerConnection(http2.Http2Protocol):
         server.open_calls += 1
         headers = dict(event.headers)
         call = self._calls[stream_id] = Call(self, stream_id, headers)
-        call.begin(server.methods.get(headers.get(b":path", b"")))
+        call.begin(server.methods.get(headers.get(b":path", b"")), server.gate)
         if event.end_stream:
             call.receive(b"", end=True)
 
@@ -189,6 +193,8 @@ class ServerConnection(http2.Http2Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the connection with the server."""
+        if address := transport.get_extra_info("peername"):
+            self.source = format_address(*address[:2])
         super().connection_made(transport)
         self._server.add_connection(self)
 

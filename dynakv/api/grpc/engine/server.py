@@ -8,7 +8,7 @@ from typing import Any
 
 from grpc import RpcMethodHandler
 
-from dynakv.api.grpc.engine.call import EngineMethod, UnaryRequestMethod
+from dynakv.api.grpc.engine.call import EngineMethod, Gate, UnaryRequestMethod
 from dynakv.api.grpc.engine.connection import ServerConnection
 from dynakv.api.grpc.engine.servicer import adapt
 from dynakv.transport.http2 import ReadScheduler
@@ -18,8 +18,9 @@ from dynakv.transport.listener import Listener, ListenerResources, Purpose, list
 class Nghttp2Server:
     """A gRPC server. Generated `add_..._to_server` functions accept it as they do grpcio's."""
 
-    def __init__(self) -> None:
-        """Create a server without methods."""
+    def __init__(self, gate: Gate | None = None) -> None:
+        """Create a server without methods. `gate` checks each call before its method sees it."""
+        self.gate = gate
         self.methods: dict[bytes, EngineMethod] = {}
         self.open_calls = 0
         self.reads = ReadScheduler()

@@ -11,7 +11,6 @@ from typing import Final
 from msgspec import Struct, structs
 
 from dynakv import limits
-from dynakv.api.common.ranges import after_prefix
 from dynakv.api.redis.commands.glob import matcher, prefix_of
 from dynakv.api.redis.protocol import node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_pattern
@@ -20,6 +19,7 @@ from dynakv.api.redis.protocol.command import AsyncHandler, ClientState, Command
 from dynakv.api.redis.protocol.cursors import CURSOR_MAX, END_CURSOR, cursor_matches, cursor_of
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import SYNTAX_ERROR, CommandError, parse_integer
+from dynakv.core.key_range import after_prefix
 from dynakv.core.record import Record
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import CountResponse, ListRequest, ListResponse

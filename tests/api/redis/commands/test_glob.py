@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynakv.api.common.ranges import after_prefix
 from dynakv.api.redis.commands.glob import matcher, prefix_of
+from dynakv.core.key_range import after_prefix
 
 letters = st.text("ab*?[]^-\\", max_size=8).map(str.encode)
 

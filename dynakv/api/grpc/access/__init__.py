@@ -1,0 +1,7 @@
+"""Authentication and authorization of the calls on the client port.
+
+* `permissions.py` declares the permission that each method needs. Read it first.
+* `gate.py` enforces that table with both engines, before a request is parsed.
+
+The keys and keyspaces of a request are checked later, in `node/request/authorization.py`.
+"""
