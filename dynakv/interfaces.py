@@ -18,6 +18,7 @@ from typing import Protocol
 
 from dynakv.core.auth.model import Permission
 from dynakv.core.auth.rights import Rights
+from dynakv.core.auth.stats import AccessStats
 from dynakv.core.caller import Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import Layout
@@ -132,6 +133,9 @@ class AccessControl(Protocol):
 
     async def hash_password(self, password: bytes) -> str | Failure:
         """Return the hash for `User.password_hash`, or a failure if the length is not allowed."""
+
+    def stats(self) -> AccessStats:
+        """Return the counters for the node's metrics."""
 
 
 class ClientHandler(NodeView, Protocol):

@@ -42,6 +42,9 @@ TABLE_ENTRIES_MAX: Final = 4_096
 # The default lifetime of the cluster's tokens.
 TOKEN_LIFETIME_MS: Final = 3_600_000
 
+# The lowest allowed `auth.token_lifetime_ms` setting. The times in a token are whole seconds.
+TOKEN_LIFETIME_MS_MIN: Final = 2_000
+
 # No token is accepted if its `exp` is more than this after its `iat`.
 TOKEN_LIFETIME_MS_MAX: Final = 24 * 3_600_000
 
@@ -51,6 +54,9 @@ TOKEN_CLOCK_SKEW_MS: Final = 30_000
 # For this long after a token was issued, a node that has older users than the issuing node reports
 # that it is unavailable instead of rejecting the token.
 TOKEN_PROPAGATION_MS: Final = 10_000
+
+# A cached token is verified again after this time.
+TOKEN_RECHECK_MS: Final = 60_000
 
 # The keys of an external issuer are fetched again when they are this old.
 JWKS_REFRESH_MS: Final = 300_000
@@ -95,6 +101,14 @@ AUDIT_TEXT_LENGTH_MAX: Final = 256
 
 # The keys that one record of data access lists.
 AUDIT_KEYS_MAX: Final = 256
+
+# The range of the `audit.file_bytes_max` setting, and the highest allowed `audit.backups` setting.
+AUDIT_FILE_BYTES_MIN: Final = 1 << 20
+AUDIT_FILE_BYTES_HARD_MAX: Final = 1 << 40
+AUDIT_BACKUPS_MAX: Final = 1_000
+
+# An audit file is written and synced at most once in this interval.
+AUDIT_WRITE_INTERVAL_MS: Final = 100
 
 # A node that stops waits this long for its audit records to be written.
 AUDIT_FLUSH_MS: Final = 2_000

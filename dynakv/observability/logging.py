@@ -121,7 +121,11 @@ def configure_logs() -> None:
         _render_json,
     ]
     if to_terminal:
-        renderers = [structlog.dev.ConsoleRenderer(colors=not os.environ.get("NO_COLOR"))]
+        # The default formatter prints local variables, which can hold passwords and values.
+        console = structlog.dev.ConsoleRenderer(
+            colors=not os.environ.get("NO_COLOR"), exception_formatter=structlog.dev.plain_traceback
+        )
+        renderers = [console]
     structlog.configure(
         processors=[*shared, *renderers],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),

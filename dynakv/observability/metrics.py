@@ -17,6 +17,7 @@ from prometheus_client.core import (
     Metric,
 )
 
+from dynakv.core.auth.stats import AccessStats
 from dynakv.core.store.disk_space import reserve_bytes
 from dynakv.node.state.problems import ProblemKind
 from dynakv.observability.histogram import BOUNDS_US, Histogram
@@ -108,6 +109,7 @@ class SnapshotCollector:
         for collect in (_node, _load, _counters, _keyspaces, _peers, _storage, _repair, _raft):
             yield from collect(self._snapshot)
         yield from _requests(self._snapshot.requests)
+        yield from _access(self._snapshot.access)
         yield from _PROCESS.collect()
 
 
@@ -191,6 +193,26 @@ def _requests(series: list[RequestSeries]) -> Iterator[Metric]:
         "The time from the submission of a request to the node until its response.",
         {one.labels: one.latency for one in series},
         *labels,
+    )
+
+
+def _access(stats: AccessStats) -> Iterator[Metric]:
+    yield _counter(
+        "authentications",
+        "Checks of credentials, including those that a cache answered.",
+        stats.authentications,
+        *("method", "outcome"),
+    )
+    yield _counter("access_denials", "Requests that authorization rejected.", stats.denials)
+    yield _counter(
+        "jwks_fetch_failures", "Failed fetches of an external issuer's keys.", stats.jwks_failures
+    )
+    yield _counter("audit_records", "Records in the audit log.", stats.audit_records, "event")
+    yield _counter(
+        "audit_records_dropped",
+        "Audit records that were only counted (suppressed) or could not be written (failed).",
+        {"suppressed": stats.audit_suppressed, "failed": stats.audit_failed},
+        "reason",
     )
 
 

@@ -5,6 +5,7 @@ A snapshot shares no mutable state with the node, so another thread can format i
 
 from msgspec import Struct
 
+from dynakv.core.auth.stats import AccessStats
 from dynakv.core.store.disk_space import DiskSpace
 from dynakv.node.keyspace_stats import KeyspaceStats
 from dynakv.node.state.config import NodeConfig
@@ -28,3 +29,4 @@ class MetricsSnapshot(Struct, frozen=True, kw_only=True):
     loop_lag: Histogram
     requests: list[RequestSeries]
     dropped_log_lines: int
+    access: AccessStats

@@ -13,6 +13,8 @@ from dynakv.core.auth.model import Identity
 from dynakv.errors import ErrorKind, Failure
 
 AUTHORIZATION_HEADER: Final = "authorization"
+# The `iss` and `aud` of the cluster's tokens. Clusters differ in their signing keys.
+CLUSTER_ISSUER: Final = "dynakv"
 
 _MALFORMED: Final = Failure(
     ErrorKind.UNAUTHENTICATED,

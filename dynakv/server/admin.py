@@ -6,6 +6,7 @@ client and peer requests, they bypass the driver's queues, so they also work on 
 
 from msgspec.structs import replace
 
+from dynakv.core.auth.stats import AccessStats
 from dynakv.core.store.memory_budget import DEFAULT_SHARES, MemoryShares
 from dynakv.node.keyspace_stats import build_keyspace_stats
 from dynakv.node.node import Node
@@ -85,6 +86,7 @@ class AdminService:
             loop_lag=self.loop_lag.copy(),
             requests=self._driver.request_stats.snapshot(),
             dropped_log_lines=dropped_log_lines(),
+            access=self._driver.access.stats() if self._driver.access else AccessStats(),
         )
 
     def store_stats(self) -> StoreStats:

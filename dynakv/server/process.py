@@ -236,10 +236,9 @@ async def _serve_with(
         peers = PeerTransport(driver, peer_addresses(config, driver.layout()))
         cleanup.push_async_callback(peers.close)
         _start_tracing(config, driver, cleanup)
+        _start_access_control(config, driver, cleanup)
         driver.start(peers)
-        if newer is not None:
-            push = PushLayoutRequest(topology_layout.encode(newer))
-            driver.submit_peer_request(config.node_id, push, lambda _: None)
+        _push_newer_layout(config, driver, newer)
         watcher = LayoutWatcher(config, node, driver, stop.set)
         cleanup.push_async_callback(watcher.stop)
         watcher.start(peers)
@@ -277,6 +276,12 @@ async def _serve_with(
         await _start_draining(config, driver, client_listener)
 
 
+def _push_newer_layout(config: ServerConfig, driver: Driver, newer: Layout | None) -> None:
+    if newer is not None:
+        push = PushLayoutRequest(topology_layout.encode(newer))
+        driver.submit_peer_request(config.node_id, push, lambda _: None)
+
+
 async def _start_draining(
     config: ServerConfig, driver: Driver, client_listener: server.Server
 ) -> None:
@@ -297,6 +302,27 @@ def _start_tracing(config: ServerConfig, driver: Driver, cleanup: AsyncExitStack
         export = SpanExport(config.tracing.endpoint, config.node_id)
         cleanup.push_async_callback(export.stop)
         driver.tracer = RequestTracer(export.tracer, config.tracing.sample_ratio, driver.layout)
+
+
+def _start_access_control(config: ServerConfig, driver: Driver, cleanup: AsyncExitStack) -> None:
+    auth, audit = config.auth, config.audit
+    if not auth.enabled:
+        return
+    from dynakv.security.access import AccessOptions, AccessService
+    from dynakv.security.audit import AuditOptions
+    from dynakv.security.tokens import ExternalIssuer
+
+    issuer = audit_options = None
+    if auth.jwks_url and auth.jwt_issuer and auth.jwt_audience:
+        issuer = ExternalIssuer(
+            auth.jwks_url, auth.jwt_issuer, auth.jwt_audience, auth.jwt_algorithm
+        )
+    if audit.file is not None:
+        keyspaces = frozenset(audit.keyspaces)
+        audit_options = AuditOptions(audit.file, keyspaces, audit.file_bytes_max, audit.backups)
+    options = AccessOptions(auth.password_cost, auth.token_lifetime_ms, issuer, audit_options)
+    driver.access = access = AccessService(config.node_id, lambda: driver.layout().auth, options)
+    cleanup.callback(access.close)
 
 
 async def _wait_for_stop(stop: asyncio.Event, driver: Driver) -> None:

@@ -147,6 +147,8 @@ class SecureCluster(Cluster):
             settings["AUTH__ENABLED"] = "true"
             settings["AUTH__ADMIN_PASSWORD_FILE"] = self.admin_password_file
             settings["AUDIT__FILE"] = self.audit_file(node)
+            settings["AUTH__PASSWORD_MEMORY_KIB"] = 8
+            settings["AUTH__PASSWORD_ITERATIONS"] = 1
         if self.encryption:
             settings["ENCRYPTION__MASTER_KEY_FILE"] = self.master_key_file
         if self._redis:

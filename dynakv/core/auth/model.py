@@ -89,3 +89,4 @@ class Identity(Struct, frozen=True, gc=False):
     method: LoginMethod
     credentials_version: int  # The user's `credentials_version` when the credentials were checked.
     expires_ms: int = 0  # The Unix time at which the token or certificate expires, or 0 for never.
+    token_key_id: str = ""  # The cluster's key that signed the token. Revoking it ends the login.

@@ -6,13 +6,13 @@ from typing import Final
 from dynakv.core.auth.model import ALL_KEYSPACES, AuthState, Grant, Identity, Permission
 from dynakv.errors import ErrorKind, Failure
 
-_NOT_LOGGED_IN: Final = Failure(
+NOT_LOGGED_IN: Final = Failure(
     ErrorKind.UNAUTHENTICATED, "authentication is required: send a password, token or certificate"
 )
 _LOGIN_ENDED: Final = Failure(
     ErrorKind.UNAUTHENTICATED, "the credentials have expired or were revoked: log in again"
 )
-_NO_STATE: Final = Failure(
+NO_USERS: Final = Failure(
     ErrorKind.UNAVAILABLE, "nothing was done: this node has not received the cluster's users yet"
 )
 
@@ -77,6 +77,7 @@ class Policy:
         """Index the state. With None, the policy denies everything."""
         self.state = state
         self.users = {} if state is None else {user.name: user for user in state.users}
+        self.token_keys = {} if state is None else {key.key_id: key for key in state.token_keys}
         roles = {} if state is None else {role.name: role.grants for role in state.roles}
         self._rights = {
             name: Rights(name, (grant for role in user.roles for grant in roles.get(role, ())))
@@ -89,14 +90,15 @@ class Policy:
         Call this for every request, so that changes reach open connections. `now_ms` is Unix time.
         """
         if identity is None:
-            return _NOT_LOGGED_IN
+            return NOT_LOGGED_IN
         if self.state is None:
-            return _NO_STATE
+            return NO_USERS
         user = self.users.get(identity.user)
         if (
             user is None
             or user.credentials_version != identity.credentials_version
             or 0 < identity.expires_ms <= now_ms
+            or (identity.token_key_id and identity.token_key_id not in self.token_keys)
         ):
             return _LOGIN_ENDED
         return self._rights[identity.user]

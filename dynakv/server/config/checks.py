@@ -14,6 +14,7 @@ from dynakv.core import address as addresses
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
 )
+from dynakv.security.credentials import CLUSTER_ISSUER
 from dynakv.server.config.schema import MemberEntry, ServerConfig
 
 # A configuration error: dotted name, value (None if not set) and message.
@@ -50,6 +51,7 @@ def find_conflicts(config: ServerConfig) -> Iterator[Problem]:
         if name in names[:i]:
             yield f"keyspaces[{i}].name", name, "is listed twice"
     yield from _check_join(config)
+    yield from _check_auth(config)
     if config.cluster.members:
         yield from _check_member_list(config.cluster.members)
         yield from _check_own_entry(config)
@@ -117,6 +119,24 @@ def check_listen_addresses(completed: ServerConfig) -> Iterator[Problem]:
     for (earlier, taken), (name, text) in combinations(listens.items(), 2):
         if text == taken:
             yield name, text, f"must differ from {earlier}"
+
+
+def _check_auth(config: ServerConfig) -> Iterator[Problem]:
+    """Yield the errors in the settings for authentication and the audit log."""
+    auth, audit = config.auth, config.audit
+    if auth.admin_password is not None and auth.admin_password_file is not None:
+        yield "auth.admin_password", None, "cannot be used with auth.admin_password_file"
+    external = {name: getattr(auth, name) for name in ("jwks_url", "jwt_issuer", "jwt_audience")}
+    for name, value in external.items():
+        if not value and any(external.values()):
+            yield f"auth.{name}", None, "is required to accept the tokens of an external issuer"
+    if auth.jwt_issuer == CLUSTER_ISSUER:
+        yield "auth.jwt_issuer", auth.jwt_issuer, "is reserved for the cluster's own tokens"
+    if audit.keyspaces and audit.file is None:
+        yield "audit.keyspaces", None, "requires audit.file"
+    for name, value in (("audit.file", audit.file), ("auth.jwks_url", auth.jwks_url)):
+        if value is not None and not auth.enabled:
+            yield name, value, "requires auth.enabled = true"
 
 
 def _check_redis_dbs(config: ServerConfig) -> Iterator[Problem]:

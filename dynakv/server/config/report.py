@@ -6,15 +6,22 @@ file that set the value. Defaults have no origin.
 
 import difflib
 import json
+import re
 from collections.abc import Iterator, Mapping
 from enum import Enum
 from pathlib import Path
 from typing import Any, get_args
 
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel, SecretStr, ValidationError
 from pydantic_core import ErrorDetails
 
 VALUE_CHARACTERS_MAX = 80  # Longer values are truncated in error messages.
+
+# Errors omit the value of an unknown key with such a name, because it may be a misspelled secret.
+_MAYBE_SECRET = re.compile(r"^(auth|tls|encryption)|pass|secret|token|key$", re.IGNORECASE)
+# The settings that hold a secret, and their tables.
+_SECRET_SETTINGS = ("auth", "auth.admin_password")
+_URL_USER = re.compile(r"(?<=://)[^/\s]*@")
 
 
 def format_errors(
@@ -55,7 +62,7 @@ def origin_of(name: str, origins: Mapping[str, str]) -> str | None:
 
 
 def as_tables(config: BaseModel) -> dict[str, Any]:
-    """Convert a configuration to plain dicts, lists, strings and numbers, omitting None values."""
+    """Convert a configuration to dicts, lists, strings and numbers, omitting secrets and None."""
     return {name: _to_plain(getattr(config, name)) for name in type(config).model_fields}
 
 
@@ -81,6 +88,8 @@ def _format_pydantic_error(
     context = details.get("ctx", {})
     value: object = details["input"]
     message = _MESSAGES.get(kind, details["msg"][:1].lower() + details["msg"][1:])
+    if name in _SECRET_SETTINGS or (kind == "extra_forbidden" and _MAYBE_SECRET.search(name)):
+        value = None
     if kind == "extra_forbidden":
         message = f"unknown key{_suggest_key(details['loc'], model)}"
     elif kind == "missing":
@@ -153,7 +162,7 @@ def _all_names(model: type[BaseModel]) -> Iterator[str]:
 
 
 def _quote(value: object) -> str:
-    text = json.dumps(value, default=str, ensure_ascii=False)
+    text = _URL_USER.sub("***@", json.dumps(value, default=str, ensure_ascii=False))
     if len(text) > VALUE_CHARACTERS_MAX:
         return f"{text[:VALUE_CHARACTERS_MAX]}... ({len(text)} characters)"
     return text
@@ -166,6 +175,11 @@ def _to_plain(value: object) -> Any:
         return [_to_plain(v) for v in value]
     if isinstance(value, Enum):
         return value.value
+    # A placeholder would become the password of a node that loads the output.
+    if isinstance(value, SecretStr):
+        return None
+    if isinstance(value, str):
+        return _URL_USER.sub("***@", value)
     return str(value) if isinstance(value, Path) else value
 
 

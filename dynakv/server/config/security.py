@@ -1,8 +1,20 @@
 """The settings for TLS, authentication, the audit log and encryption at rest."""
 
 from pathlib import Path
+from typing import Annotated, Literal
 
-from dynakv.server.config.section import Section
+from pydantic import BeforeValidator, Field, SecretStr
+from pydantic_settings import NoDecode
+
+from dynakv import limits
+from dynakv.security.passwords import PasswordCost, read_secret_file
+from dynakv.server.config import validators
+from dynakv.server.config.section import Int, Section
+
+# Only asymmetric algorithms are allowed, because the keys in a JWK Set are public.
+JwtAlgorithm = Literal[
+    "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"
+]
 
 
 class TlsSection(Section):
@@ -22,12 +34,64 @@ class AuthSection(Section):
     enabled: bool = False
     # The password of the user `admin`. It is read only while the cluster has no users.
     admin_password_file: Path | None = None
+    admin_password: SecretStr | None = None  # The same password, usually from the environment.
+    # The cost of argon2id for new passwords.
+    password_memory_kib: Annotated[
+        Int,
+        Field(
+            ge=limits.security.PASSWORD_MEMORY_KIB_MIN, le=limits.security.PASSWORD_MEMORY_KIB_MAX
+        ),
+    ] = limits.security.PASSWORD_MEMORY_KIB
+    password_iterations: Annotated[Int, Field(ge=1, le=limits.security.PASSWORD_ITERATIONS_MAX)] = (
+        limits.security.PASSWORD_ITERATIONS
+    )
+    token_lifetime_ms: Annotated[
+        Int,
+        Field(ge=limits.security.TOKEN_LIFETIME_MS_MIN, le=limits.security.TOKEN_LIFETIME_MS_MAX),
+    ] = limits.security.TOKEN_LIFETIME_MS
+    # An external issuer of tokens. The first three settings are needed together.
+    jwks_url: Annotated[str, BeforeValidator(validators.check_jwks_url)] | None = None
+    jwt_issuer: str | None = None
+    jwt_audience: str | None = None
+    jwt_algorithm: JwtAlgorithm = "RS256"
+
+    @property
+    def password_cost(self) -> PasswordCost:
+        """The argon2id parameters for new passwords."""
+        return PasswordCost(self.password_memory_kib, self.password_iterations)
+
+    def read_admin_password(self) -> bytes | None:
+        """Return the first password of the user `admin`, or None if none is configured.
+
+        Raises:
+            UsageError: The file cannot be read.
+        """
+        if self.admin_password is not None:
+            return self.admin_password.get_secret_value().encode(errors="surrogateescape")
+        if self.admin_password_file is None:
+            return None
+        return read_secret_file(self.admin_password_file)
 
 
 class AuditSection(Section):
     """The `[audit]` table: the log of logins, denials and administrative changes."""
 
-    file: Path | None = None
+    file: Path | None = None  # None disables the audit log.
+    # The keyspaces whose reads and writes are recorded too, in a second file.
+    keyspaces: Annotated[
+        tuple[Annotated[str, BeforeValidator(validators.check_keyspace_name)], ...],
+        NoDecode,
+        BeforeValidator(validators.parse_address_list),
+    ] = ()
+    file_bytes_max: Annotated[
+        Int,
+        Field(
+            ge=limits.security.AUDIT_FILE_BYTES_MIN, le=limits.security.AUDIT_FILE_BYTES_HARD_MAX
+        ),
+    ] = limits.security.AUDIT_FILE_BYTES_MAX
+    backups: Annotated[Int, Field(ge=1, le=limits.security.AUDIT_BACKUPS_MAX)] = (
+        limits.security.AUDIT_BACKUPS
+    )
 
 
 class EncryptionSection(Section):

@@ -7,6 +7,7 @@ unchanged. An invalid value raises ValueError with a message that states the rul
 import json
 import re
 from typing import Any
+from urllib.parse import urlsplit
 
 from dynakv import limits
 from dynakv.core import address as addresses
@@ -27,6 +28,16 @@ def check_http_url(value: object) -> object:
     """Reject text that is not an HTTP or HTTPS URL with a host."""
     if isinstance(value, str) and not re.fullmatch(r"https?://[^\s/?#]+(/[^\s?#]*)?", value):
         raise ValueError("must be a URL such as http://localhost:4318")
+    return value
+
+
+def check_jwks_url(value: object) -> object:
+    """Reject a URL unless it uses HTTPS or loopback. Its keys could otherwise be replaced."""
+    if isinstance(value, str):
+        url = urlsplit(value)
+        is_local = url.scheme == "http" and addresses.is_loopback(url.hostname or "")
+        if not ((url.scheme == "https" and url.hostname) or is_local) or "@" in url.netloc:
+            raise ValueError("must be an https URL without a user name, or an http URL on loopback")
     return value
 
 
