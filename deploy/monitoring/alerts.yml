@@ -57,6 +57,15 @@ groups:
           summary: "{{ $value }} Raft groups of keyspace {{ $labels.keyspace }} have no leader on {{ $labels.instance }}."
           runbook_url: docs/runbook.md#dynakvnoleader
 
+      - alert: DynaKVCertificate
+        expr: max without (kind) (dynakv_problem{kind=~"certificate_expiring|certificate_reload_failed"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires soon or cannot be reloaded."
+          runbook_url: docs/runbook.md#dynakvcertificate
+
   - name: dynakv-storage
     rules:
       # A node rejects writes when its free space falls below the reserve. The first condition ignores

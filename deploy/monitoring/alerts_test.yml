@@ -225,6 +225,22 @@ tests:
               runbook_url: docs/runbook.md#dynakvcorruption
       - { alertname: DynaKVCorruption, eval_time: 3m, exp_alerts: [] }
 
+  - name: The certificate of a expires soon, and the files of b are inconsistent for a moment
+    interval: 1m
+    input_series:
+      - series: dynakv_problem{job="dynakv", instance="a", kind="certificate_expiring"}
+        values: 1+0x10
+      - series: dynakv_problem{job="dynakv", instance="b", kind="certificate_reload_failed"}
+        values: 0 0 0 0 0 1 1 0
+    alert_rule_test:
+      - alertname: DynaKVCertificate
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: dynakv, instance: a }
+            exp_annotations:
+              summary: The certificate of a expires soon or cannot be reloaded.
+              runbook_url: docs/runbook.md#dynakvcertificate
+
   - name: Only the node with the wrong clock is named
     interval: 1m
     input_series:

@@ -71,3 +71,24 @@ STALL_MS_WHEN_SHORT: Final = 3_000
 
 # At other times, a connection has this long. That is enough to receive and execute any request.
 STALL_MS_MAX: Final = 2 * DEADLINE_MS_MAX
+
+# A TLS connection encrypts and decrypts this much at a time. OpenSSL's buffers never shrink, so
+# this bounds the memory that a connection keeps in each direction.
+TLS_STEP_BYTES: Final = 16 << 10
+
+# A connection is closed if TLS itself must send a message while this much output is unread.
+TLS_UNREAD_BYTES_MAX: Final = 256 << 10
+
+# Certificates whose parsed owner is cached.
+TLS_IDENTITIES_CACHED_MAX: Final = 256
+
+# The node compares its certificate files with the ones in use at this interval.
+TLS_RELOAD_INTERVAL_MS: Final = 1_000
+
+# At most one failed TLS handshake of each kind is logged in this time.
+TLS_FAILURE_LOG_INTERVAL_MS: Final = 10_000
+
+# The status reports a certificate that expires within this time and has less than 1/N of its
+# lifetime left. The second condition keeps short-lived certificates from always being reported.
+TLS_EXPIRY_WARNING_MS: Final = 14 * 24 * 3_600_000
+TLS_EXPIRY_DIVISOR: Final = 10

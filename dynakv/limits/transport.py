@@ -67,6 +67,7 @@ RECONNECT_MS_MAX: Final = 1_000
 # Timeout of one connection attempt. A peer behind a broken network link does not refuse the
 # connection.
 CONNECT_TIMEOUT_MS: Final = 1_000
+TLS_HANDSHAKE_TIMEOUT_MS: Final = 2_000  # With TLS, this is added to the time for connecting.
 
 # Idle connections are probed at this interval.
 KEEPALIVE_MS: Final = 1_000

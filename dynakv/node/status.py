@@ -121,6 +121,14 @@ class ConnectionStats(Struct, frozen=True):
     stalled_connections: int = 0
 
 
+class TlsStatus(Struct, frozen=True):
+    """The Unix times at which a node's certificate and its CA expire, and the failures of TLS."""
+
+    certificate_expires_ms: int
+    ca_expires_ms: int
+    failed_handshakes: int
+
+
 class StoreStats(Struct, frozen=True):
     """The size of the data on disk.
 
@@ -208,6 +216,7 @@ class ServerStatus(Struct, frozen=True):
     peers: ConnectionStats = ConnectionStats()
     memory: MemoryStats = MemoryStats()
     load: RequestLoad = RequestLoad()
+    tls: TlsStatus | None = None
 
 
 def build_node_status(

@@ -106,7 +106,17 @@ class SnapshotCollector:
 
     def collect(self) -> Iterator[Metric]:
         """Yield every metric family, including those that have no series at the moment."""
-        for collect in (_node, _load, _counters, _keyspaces, _peers, _storage, _repair, _raft):
+        for collect in (
+            _node,
+            _load,
+            _counters,
+            _keyspaces,
+            _peers,
+            _storage,
+            _repair,
+            _raft,
+            _tls,
+        ):
             yield from collect(self._snapshot)
         yield from _requests(self._snapshot.requests)
         yield from _access(self._snapshot.access)
@@ -317,6 +327,22 @@ def _peers(snapshot: MetricsSnapshot) -> Iterator[Metric]:
         "Shard groups whose tombstone GC waits for the peer.",
         zeros | node.gc_waits_for,
         "peer",
+    )
+
+
+def _tls(snapshot: MetricsSnapshot) -> Iterator[Metric]:
+    tls = snapshot.status.tls
+    expires_ms = {"node": tls.certificate_expires_ms, "ca": tls.ca_expires_ms} if tls else {}
+    yield _gauge(
+        "certificate_expiry_timestamp_seconds",
+        "The Unix time at which the node's certificate or its CA expires.",
+        {certificate: unix_ms / 1000 for certificate, unix_ms in expires_ms.items()},
+        "certificate",
+    )
+    yield _counter(
+        "tls_handshake_failures",
+        "TLS handshakes that failed, on all listeners and with peers.",
+        tls.failed_handshakes if tls else 0,
     )
 
 

@@ -56,7 +56,9 @@ class AdminService:
         """Return the node's status, uptime, queue lengths, connections and memory use."""
         driver = self._driver
         node = self._node.status()
-        node = replace(node, problems=[*driver.find_problems(), *node.problems])
+        tls = self._resources.tls
+        expiring = tls.find_problems(driver.now().wall_ms) if tls else ()
+        node = replace(node, problems=[*driver.find_problems(), *node.problems, *expiring])
         clients, peers = self._resources.clients.stats(), self._resources.peers.stats()
         buffers_bytes = clients.memory_bytes + peers.memory_bytes
         memory = build_memory_stats(self._shares, node, self._disk.memory_usage(), buffers_bytes)
@@ -68,6 +70,7 @@ class AdminService:
             peers,
             memory,
             driver.request_load(),
+            tls.status() if tls else None,
         )
 
     def metrics(self) -> MetricsSnapshot:

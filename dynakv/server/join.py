@@ -22,6 +22,7 @@ import structlog
 from dynakv import limits
 from dynakv.core.topology.layout import Layout, Member, describe_engine_mismatch
 from dynakv.errors import RefusedError
+from dynakv.security.tls import NodeTls
 from dynakv.server.config.schema import ServerConfig
 from dynakv.transport.join_client import (
     JoinResponse,
@@ -38,7 +39,9 @@ PROBE_TIMEOUT_S: Final = 0.5  # Timeout of the optional queries to the seeds on 
 log = structlog.get_logger()
 
 
-async def join_cluster(config: ServerConfig, stop: asyncio.Event) -> Layout | None:
+async def join_cluster(
+    config: ServerConfig, stop: asyncio.Event, tls: NodeTls | None = None
+) -> Layout | None:
     """Repeat the join request until the cluster admits this node.
 
     Returns:
@@ -47,7 +50,7 @@ async def join_cluster(config: ServerConfig, stop: asyncio.Event) -> Layout | No
     Raises:
         RefusedError: The cluster cannot accept the node, for example because its ID is taken.
     """
-    joiner = _Joiner(config)
+    joiner = _Joiner(config, tls)
     stopped = asyncio.create_task(stop.wait())
     try:
         while not stop.is_set():
@@ -65,7 +68,7 @@ async def join_cluster(config: ServerConfig, stop: asyncio.Event) -> Layout | No
     return None
 
 
-async def check_same_engine(config: ServerConfig) -> None:
+async def check_same_engine(config: ServerConfig, tls: NodeTls | None = None) -> None:
     """Raise RefusedError if a running member in the configured list has another storage engine.
 
     Nodes that start at the same moment can all pass this check. They still never form one cluster,
@@ -73,14 +76,16 @@ async def check_same_engine(config: ServerConfig) -> None:
     """
     peers = [member for member in config.cluster.members if member.id != config.node_id]
     addresses = [config.peers.via.get(member.id, member.address) for member in peers]
-    states = await asyncio.gather(*(fetch_ring_state(a, PROBE_TIMEOUT_S) for a in addresses))
+    states = await asyncio.gather(*(fetch_ring_state(a, PROBE_TIMEOUT_S, tls) for a in addresses))
     for peer, state in zip(peers, states, strict=True):
         if state and state.answered_by == peer.id and state.in_memory != config.in_memory:
             reason = describe_engine_mismatch(config.node_id, node_in_memory=config.in_memory)
             raise RefusedError(f"according to {peer.id}, {reason}")
 
 
-async def check_same_cluster(config: ServerConfig, cluster_id: int) -> None:
+async def check_same_cluster(
+    config: ServerConfig, cluster_id: int, tls: NodeTls | None = None
+) -> None:
     """Raise RefusedError if a seed belongs to another cluster than the data directory.
 
     Seeds that do not respond quickly are ignored, because a restart does not depend on them.
@@ -88,7 +93,7 @@ async def check_same_cluster(config: ServerConfig, cluster_id: int) -> None:
     seeds = config.cluster.join
     for address, (_, seed_cluster_id) in zip(
         seeds,
-        await asyncio.gather(*(fetch_identity(a, PROBE_TIMEOUT_S) for a in seeds)),
+        await asyncio.gather(*(fetch_identity(a, PROBE_TIMEOUT_S, tls) for a in seeds)),
         strict=True,
     ):
         if seed_cluster_id not in (0, cluster_id):
@@ -99,7 +104,9 @@ async def check_same_cluster(config: ServerConfig, cluster_id: int) -> None:
             )
 
 
-async def fetch_newer_layout(config: ServerConfig, known: Layout) -> Layout | None:
+async def fetch_newer_layout(
+    config: ServerConfig, known: Layout, tls: NodeTls | None = None
+) -> Layout | None:
     """Fetch the seeds' newest layout (cluster metadata), or None if it is not newer than `known`.
 
     This lets a node rejoin even if all members that it knew were replaced while it was down.
@@ -109,7 +116,9 @@ async def fetch_newer_layout(config: ServerConfig, known: Layout) -> Layout | No
     if member is None:
         return None
     requests = [
-        request_join(a, member, admit=False, timeout_s=PROBE_TIMEOUT_S, in_memory=config.in_memory)
+        request_join(
+            a, member, admit=False, timeout_s=PROBE_TIMEOUT_S, in_memory=config.in_memory, tls=tls
+        )
         for a in config.cluster.join
     ]
     answers = await asyncio.gather(*requests, return_exceptions=True)
@@ -122,10 +131,11 @@ async def fetch_newer_layout(config: ServerConfig, known: Layout) -> Layout | No
 class _Joiner:
     """Sends a node's join requests and logs their progress."""
 
-    def __init__(self, config: ServerConfig) -> None:
+    def __init__(self, config: ServerConfig, tls: NodeTls | None) -> None:
         assert config.advertised is not None
         node = config.node
         self._config = config
+        self._tls = tls
         weight = 1 if node.weight is None else node.weight
         self._member = Member(
             config.node_id, config.advertised, node.zone or "", node.region or "", weight
@@ -152,6 +162,7 @@ class _Joiner:
                     admit=auto and not index,
                     timeout_s=JOIN_TIMEOUT_S,
                     in_memory=self._config.in_memory,
+                    tls=self._tls,
                 )
                 for index, address in enumerate(addresses)
             )

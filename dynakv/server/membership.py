@@ -30,6 +30,7 @@ from dynakv.core.topology.layout import Layout, SetAddress
 from dynakv.errors import RefusedError
 from dynakv.interfaces import NodeView
 from dynakv.node.node import Node
+from dynakv.security.tls import NodeTls
 from dynakv.server.config.schema import ServerConfig
 from dynakv.transport.connection import start_task
 from dynakv.transport.join_client import fetch_run_id, request_ring_change
@@ -53,7 +54,7 @@ def peer_addresses(config: ServerConfig, layout: Layout) -> dict[str, str]:
 
 
 async def check_no_duplicate(
-    config: ServerConfig, layout: Layout, run_id: int | None = None
+    config: ServerConfig, layout: Layout, run_id: int | None = None, tls: NodeTls | None = None
 ) -> None:
     """Raise RefusedError if this node has moved, but its node ID still answers at the old address.
 
@@ -64,7 +65,7 @@ async def check_no_duplicate(
     if config.advertised in (None, layout_address):
         return
     if await fetch_run_id(
-        layout_address, config.node_id, layout.cluster_id, PROBE_TIMEOUT_S
+        layout_address, config.node_id, layout.cluster_id, PROBE_TIMEOUT_S, tls
     ) not in (None, run_id):
         raise RefusedError(
             f"node {config.node_id} cannot run at {config.advertised}: it runs at "
@@ -81,12 +82,18 @@ class LayoutWatcher:
     """
 
     def __init__(
-        self, config: ServerConfig, node: Node, view: NodeView, shutdown: Callable[[], None]
+        self,
+        config: ServerConfig,
+        node: Node,
+        view: NodeView,
+        shutdown: Callable[[], None],
+        tls: NodeTls | None = None,
     ) -> None:
         """Set up the watcher. `shutdown` is called if the node is removed or has a duplicate."""
         self._config = config
         self._node = node
         self._view = view
+        self._tls = tls
         self._shutdown = shutdown
         self._peers: PeerTransport | None = None
         self._address_task: asyncio.Task[None] | None = None
@@ -178,7 +185,7 @@ class LayoutWatcher:
         while self._address_in_layout() not in (None, new):
             try:
                 await check_no_duplicate(
-                    self._config, self._node.layout, self._node.rollback_detector.run_id
+                    self._config, self._node.layout, self._node.rollback_detector.run_id, self._tls
                 )
             except RefusedError as error:
                 if duplicate_seen:
@@ -206,11 +213,15 @@ class LayoutWatcher:
         members still send their Raft messages to its old address.
         """
         views = self._view.member_views()
-        own = views.pop(self._config.node_id).client_address
-        known = [view.client_address for view in views.values() if view.client_address]
+        del views[self._config.node_id]
+        assert self._peers is not None
+        # A member's client address is known only after a message from that member has arrived.
+        reached = [self._peers.address_of(peer) for peer in views if views[peer].client_address]
+        known = [address for address in reached if address is not None]
         if views and not known:
             return "no other member has been reached yet"
-        return await request_ring_change(known or [own], move, CHANGE_TIMEOUT_S)
+        addresses = known or [self._config.peer_address]
+        return await request_ring_change(addresses, move, CHANGE_TIMEOUT_S, self._tls)
 
     def _address_in_layout(self) -> str | None:
         members = self._node.layout.members

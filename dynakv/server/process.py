@@ -3,8 +3,9 @@
 `run_node` tunes the interpreter, and `serve` assembles the store, the node, the driver, the peer
 transport and the listeners.
 
-The first SIGTERM, SIGINT or SIGHUP starts a graceful shutdown, as does the node's removal from the
-cluster or the discovery of a second process with the same node ID:
+With TLS, SIGHUP reloads the certificates. Otherwise it acts like SIGTERM. The first SIGTERM or
+SIGINT starts a graceful shutdown, as does the node's removal from the cluster or the discovery of a
+second process with the same node ID:
 
 1. The health service reports NOT_SERVING, and for `SHUTDOWN_REJECT_MS` new client requests are
    rejected with an error.
@@ -46,6 +47,7 @@ from dynakv.node.messages.topology import PushLayoutRequest
 from dynakv.node.node import Node, NodeConfig
 from dynakv.observability.logging import configure_logs, flush_logs
 from dynakv.observability.loop_lag import measure_loop_lag
+from dynakv.security.tls import NodeTls
 from dynakv.server import join, salvage, systemd
 from dynakv.server.admin import AdminService
 from dynakv.server.config.load import resume_at_stored_address
@@ -114,24 +116,38 @@ async def serve(config: ServerConfig, *, until_stdin_closes: bool = False) -> in
             not outlive it.
 
     Raises:
+        UsageError: The certificates cannot be used.
         StorageError: The data directory cannot be used.
         RefusedError: An address is in use, or the node conflicts with a running cluster.
     """
     _raise_file_limit()
     stop = asyncio.Event()
     _install_stop_handlers(stop, until_stdin_closes=until_stdin_closes)
+    tls = config.tls.load(config.node_id, config.cluster.name or "")
+    if tls is None:
+        return await _start_and_serve(config, stop, None)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, tls.request_reload)
+    reloading = start_task(tls.watch())
+    try:
+        return await _start_and_serve(config, stop, tls)
+    finally:
+        reloading.cancel()
+
+
+async def _start_and_serve(config: ServerConfig, stop: asyncio.Event, tls: NodeTls | None) -> int:
+    """Join the cluster if necessary, open the store, and serve until `stop` is set."""
     layout = config.layout()
     with _startup_errors(config):
         is_first_start = config.in_memory or is_new(config.node.data_dir)
     if is_first_start:
         # Fail before a data directory is created and before a cluster admits this node.
         _check_ports(config)
-        await join.check_same_engine(config)
+        await join.check_same_engine(config, tls)
     if is_first_start and config.cluster.join:
         if not config.in_memory:
             with _startup_errors(config):
                 check_usable(config.node.data_dir)
-        joined_layout = await join.join_cluster(config, stop)
+        joined_layout = await join.join_cluster(config, stop, tls)
         if joined_layout is None:
             return 0
         layout = joined_layout
@@ -145,10 +161,10 @@ async def serve(config: ServerConfig, *, until_stdin_closes: bool = False) -> in
     try:
         stored_layout = topology_layout.decode(store.persisted.layout)
         config = resume_at_stored_address(config, stored_layout)
-        await check_no_duplicate(config, stored_layout)
-        await join.check_same_cluster(config, stored_layout.cluster_id)
-        newer = await join.fetch_newer_layout(config, stored_layout)
-        await _serve_with(store, config, stop, newer)
+        await check_no_duplicate(config, stored_layout, tls=tls)
+        await join.check_same_cluster(config, stored_layout.cluster_id, tls)
+        newer = await join.fetch_newer_layout(config, stored_layout, tls)
+        await _serve_with(store, config, stop, newer, tls)
     finally:
         await store.close()
     log.info("stopped", node_id=config.node_id)
@@ -212,7 +228,11 @@ def _check_ports(config: ServerConfig) -> None:
 
 
 async def _serve_with(
-    store: StorageEngine, config: ServerConfig, stop: asyncio.Event, newer: Layout | None
+    store: StorageEngine,
+    config: ServerConfig,
+    stop: asyncio.Event,
+    newer: Layout | None,
+    tls: NodeTls | None = None,
 ) -> None:
     """Open the listeners, serve until `stop` is set, and shut down gracefully.
 
@@ -221,7 +241,8 @@ async def _serve_with(
     random = Random(secrets.randbits(64))  # noqa: S311 - not used for secrets
     node = Node(store.persisted, _node_config(config), random, read_clocks())
     driver = Driver(node, store, slow_request_ms=config.timing.slow_request_ms)
-    resources = ListenerResources(config.limits.connections_max, config.limits.memory_bytes_max)
+    bounds = config.limits
+    resources = ListenerResources(bounds.connections_max, bounds.memory_bytes_max, tls)
     salvaged_ms = 0 if config.in_memory else last_salvage_ms(config.node.data_dir)
     admin = AdminService(
         node, store, driver, resources, config.storage.memory_shares, last_salvage_ms=salvaged_ms
@@ -233,26 +254,20 @@ async def _serve_with(
         if isinstance(store, Store):
             cleanup.callback(salvage.watch_store(store, driver, node).cancel)
         cleanup.push_async_callback(snapshots.stop)
-        peers = PeerTransport(driver, peer_addresses(config, driver.layout()))
+        peers = PeerTransport(driver, peer_addresses(config, driver.layout()), tls=tls)
         cleanup.push_async_callback(peers.close)
         _start_tracing(config, driver, cleanup)
         _start_access_control(config, driver, cleanup)
         driver.start(peers)
         _push_newer_layout(config, driver, newer)
-        watcher = LayoutWatcher(config, node, driver, stop.set)
+        watcher = LayoutWatcher(config, node, driver, stop.set, tls)
         cleanup.push_async_callback(watcher.stop)
         watcher.start(peers)
         join_requests = JoinRequests(driver)
-        peer_listener = await _open_listener(
-            server.serve_peers(
-                driver,
-                config.peer_address,
-                join_requests,
-                resources,
-                admin=admin,
-                snapshots=snapshots,
-            )
+        opening = server.serve_peers(
+            driver, config.peer_address, join_requests, resources, admin=admin, snapshots=snapshots
         )
+        peer_listener = await _open_listener(opening)
         cleanup.push_async_callback(peer_listener.stop)
         cleanup.push_async_callback(driver.flush)
         client_listener = await _open_listener(
@@ -377,7 +392,9 @@ async def _open_optional_listeners(
         cleanup.callback(start_task(measure_loop_lag(admin.loop_lag)).cancel)
         # This node dials its own listening address, because the advertised one may be behind NAT.
         own = {str(config.node_id): config.peer_address}
-        admin_client = AdminClient(lambda: peer_addresses(config, driver.layout()) | own)
+        admin_client = AdminClient(
+            lambda: peer_addresses(config, driver.layout()) | own, resources.tls
+        )
         cleanup.push_async_callback(admin_client.close)
         services = Services(driver, admin, snapshots, admin_client)
         policy = OriginPolicy(config.http_hosts, config.http.allowed_origins)

@@ -7,11 +7,13 @@ side is in `api/grpc/exchange.py`.
   socket.
 * `http2.py` connects libnghttp2 to asyncio, for these streams and for the gRPC server.
 * `listener.py` binds the addresses of all listeners, and limits their connections.
+* `tls.py` runs TLS on accepted sockets and on the connections to peers.
+* `peer_channel.py` makes unary calls to a peer port that uses TLS.
 * `memory.py` has the memory budget that these connections share.
 * `resolver.py` resolves host names.
 * `join_client.py` makes the calls of a node that is joining a cluster or has changed its address.
 * `admin_client.py` calls the Maintenance service of the members, for the HTTP API.
 
-This package may import `dynakv.client`, `dynakv.codec`, `dynakv.interfaces`, `dynakv.v1` and the
-types of `dynakv.node` and `dynakv.core`.
+This package may import `dynakv.client`, `dynakv.codec`, `dynakv.interfaces`, `dynakv.security`,
+`dynakv.v1` and the types of `dynakv.node` and `dynakv.core`.
 """

@@ -1,7 +1,7 @@
 """Administrative calls from this node to the members of its cluster, over their peer ports.
 
 The HTTP API uses them to report on the whole cluster and to start maintenance on other nodes. They
-are unary calls through the gRPC library, so they bypass the node's queues and its peer links. A
+are unary calls on their own connections, so they bypass the node's queues and its peer links. A
 node calls itself in the same way as it calls any other member.
 """
 
@@ -17,6 +17,8 @@ from dynakv import limits
 from dynakv.client.cluster.channels import connect
 from dynakv.client.codec import retry_advice
 from dynakv.errors import ErrorKind, Failure
+from dynakv.security.tls import NodeTls
+from dynakv.transport.peer_channel import PeerChannel
 from dynakv.v1.maintenance_pb2_grpc import MaintenanceStub
 from dynakv.v1.node_internal_pb2_grpc import NodeInternalStub
 
@@ -38,16 +40,21 @@ _KINDS: Final = {
 }
 _NO_CONNECTION: Final = Failure(ErrorKind.UNAVAILABLE, "no connection")
 
+_Target = tuple[str, str]  # A member's node ID and its address.
+
 
 class AdminClient:
     """Calls the Maintenance service and GetRingState, with at most one connection per member."""
 
-    def __init__(self, addresses: Callable[[], Mapping[str, str]]) -> None:
+    def __init__(
+        self, addresses: Callable[[], Mapping[str, str]], tls: NodeTls | None = None
+    ) -> None:
         """Create a client. `addresses` returns the peer address of every member, by node ID."""
         self._addresses = addresses
-        self._channels: dict[str, grpc.aio.Channel] = {}  # By address.
-        self._methods: dict[str, dict[str, Any]] = {}  # By address, and then by method name.
-        self._running: Counter[str] = Counter()  # The unfinished calls, by address.
+        self._tls = tls
+        self._channels: dict[_Target, grpc.aio.Channel | PeerChannel] = {}
+        self._methods: dict[_Target, dict[str, Any]] = {}  # The inner key is the method's name.
+        self._running: Counter[_Target] = Counter()  # The unfinished calls.
 
     async def call(
         self, node_id: str, method: str, request: Message, timeout_ms: int, *, writes: bool = False
@@ -68,18 +75,19 @@ class AdminClient:
         address = self._addresses().get(node_id)
         if address is None:
             return Failure(ErrorKind.UNAVAILABLE, "it is no longer a member")
-        if self._running[address] >= (calls_max := limits.transport.ADMIN_CALLS_MAX):
+        target = (node_id, address)
+        if self._running[target] >= (calls_max := limits.transport.ADMIN_CALLS_MAX):
             reason = f"{calls_max} administrative calls to it are unfinished, which is the limit"
             return Failure(ErrorKind.EXHAUSTED, reason)
-        self._running[address] += 1
+        self._running[target] += 1
         try:
-            if not await connect(self._open_channel(address), timeout_ms):
+            if not await _connect(self._open_channel(target), timeout_ms):
                 return _NO_CONNECTION
-            response = await self._methods[address][method](request, timeout=timeout_ms / 1000)
+            response = await self._methods[target][method](request, timeout=timeout_ms / 1000)
         except grpc.aio.AioRpcError as error:
             return _failure_of(error, timeout_ms, writes=writes)
         finally:
-            self._running[address] -= 1
+            self._running[target] -= 1
         responder = getattr(response, "answered_by", "") or getattr(response, "node_id", node_id)
         if responder != node_id:
             kind = ErrorKind.UNKNOWN if writes else ErrorKind.UNAVAILABLE
@@ -90,20 +98,36 @@ class AdminClient:
         """Close all connections, which cancels the unfinished calls."""
         await asyncio.gather(*(channel.close() for channel in self._channels.values()))
 
-    def _open_channel(self, address: str) -> grpc.aio.Channel:
-        if address not in self._channels:
-            channel = self._channels[address] = grpc.aio.insecure_channel(address, _OPTIONS)
-            self._methods[address] = vars(MaintenanceStub(channel)) | {
+    def _open_channel(self, target: _Target) -> grpc.aio.Channel | PeerChannel:
+        if target not in self._channels:
+            node_id, address = target
+            channel: Any = (
+                grpc.aio.insecure_channel(address, _OPTIONS)
+                if self._tls is None
+                else PeerChannel(address, self._tls, node_id)
+            )
+            self._channels[target] = channel
+            self._methods[target] = vars(MaintenanceStub(channel)) | {
                 "GetRingState": NodeInternalStub(channel).GetRingState
             }
-        return self._channels[address]
+        return self._channels[target]
 
     async def _close_unused(self) -> None:
-        """Close the channels to addresses that no member has any more."""
-        for address in self._channels.keys() - self._addresses().values():
-            if address in self._channels and not self._running[address]:
-                del self._methods[address], self._running[address]
-                await self._channels.pop(address).close()
+        """Close the channels to members that have moved or were removed."""
+        for target in self._channels.keys() - self._addresses().items():
+            if target in self._channels and not self._running[target]:
+                del self._methods[target], self._running[target]
+                await self._channels.pop(target).close()
+
+
+async def _connect(channel: grpc.aio.Channel | PeerChannel, timeout_ms: int) -> bool:
+    if not isinstance(channel, PeerChannel):
+        return await connect(channel, timeout_ms)
+    try:
+        await asyncio.wait_for(channel.connect(), timeout_ms / 1000)
+    except OSError:  # This includes TimeoutError.
+        return False
+    return True
 
 
 def _failure_of(error: grpc.aio.AioRpcError, timeout_ms: int, *, writes: bool) -> Failure:

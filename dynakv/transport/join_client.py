@@ -1,11 +1,12 @@
 """The calls that a node makes to a cluster while it is joining or has changed its address.
 
-The node has no links to its peers at that point, so these are unary calls through the gRPC library.
+The node has no links to its peers at that point, so these are unary calls to their peer ports.
+Each function takes `tls`, the node's certificates, which is None if the cluster does not use TLS.
 """
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 import grpc.aio
 import msgspec
@@ -13,10 +14,12 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.codec.layout import encode_member_changes
-from dynakv.core.topology.layout import Layout, Member, MemberChange
+from dynakv.core.topology.layout import Layout, Member, SetAddress
 from dynakv.core.topology.validation import decode_verified
 from dynakv.errors import PeerError, RefusedError
 from dynakv.node.messages.peer import PROTOCOL_VERSION
+from dynakv.security.tls import NodeTls
+from dynakv.transport.peer_channel import PeerChannel
 from dynakv.v1 import cluster_pb2_grpc, node_internal_pb2_grpc, ring_changes_pb2, ring_pb2
 from dynakv.v1 import node_internal_pb2 as pb
 
@@ -37,7 +40,13 @@ class JoinResponse(Struct, frozen=True):
 
 
 async def request_join(
-    address: str, member: Member, *, admit: bool, timeout_s: float, in_memory: bool = False
+    address: str,
+    member: Member,
+    *,
+    admit: bool,
+    timeout_s: float,
+    in_memory: bool = False,
+    tls: NodeTls | None = None,
 ) -> JoinResponse | str:
     """Send a join request to one member of a cluster.
 
@@ -47,6 +56,7 @@ async def request_join(
         admit: Add the node immediately, without an operator's approval.
         timeout_s: Timeout of the call.
         in_memory: True if the node uses the `memory` storage engine.
+        tls: The node's certificates.
 
     Returns:
         The member's response, or the error message of a failure that is worth retrying.
@@ -66,7 +76,7 @@ async def request_join(
         version=PROTOCOL_VERSION,
         in_memory=in_memory,
     )
-    async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
+    async with _open_channel(address, tls) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)
         try:
             response = await stub.AddNode(request, timeout=timeout_s)
@@ -78,9 +88,11 @@ async def request_join(
         raise PeerError(f"{address} returned an invalid layout: {error}") from None
 
 
-async def fetch_ring_state(address: str, timeout_s: float) -> ring_pb2.GetRingStateResponse | None:
+async def fetch_ring_state(
+    address: str, timeout_s: float, tls: NodeTls | None = None
+) -> ring_pb2.GetRingStateResponse | None:
     """Return the ring state of the node at a peer address, or None if it does not respond."""
-    async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
+    async with _open_channel(address, tls) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)
         try:
             state: ring_pb2.GetRingStateResponse = await stub.GetRingState(
@@ -88,21 +100,27 @@ async def fetch_ring_state(address: str, timeout_s: float) -> ring_pb2.GetRingSt
             )
         except grpc.aio.AioRpcError:
             return None
+    if tls is not None and state.answered_by != channel.certified_node:
+        return None
     return state
 
 
-async def fetch_identity(address: str, timeout_s: float) -> tuple[str, int]:
+async def fetch_identity(
+    address: str, timeout_s: float, tls: NodeTls | None = None
+) -> tuple[str, int]:
     """Return the node ID and cluster ID of the node at a peer address, or ("", 0) on failure."""
-    state = await fetch_ring_state(address, timeout_s)
+    state = await fetch_ring_state(address, timeout_s, tls)
     return ("", 0) if state is None else (state.answered_by, state.cluster_id)
 
 
-async def fetch_run_id(address: str, node_id: str, cluster_id: int, timeout_s: float) -> int | None:
+async def fetch_run_id(
+    address: str, node_id: str, cluster_id: int, timeout_s: float, tls: NodeTls | None = None
+) -> int | None:
     """Return the random ID of a node's current process, which changes at every restart.
 
     Return None if the node with this node ID and cluster ID does not respond at `address`.
     """
-    async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
+    async with _open_channel(address, tls, node_id) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)
         try:
             pong = await stub.Heartbeat(pb.Ping(), timeout=timeout_s)
@@ -113,18 +131,19 @@ async def fetch_run_id(address: str, node_id: str, cluster_id: int, timeout_s: f
 
 
 async def request_ring_change(
-    addresses: Sequence[str], change: MemberChange, timeout_s: float
+    addresses: Sequence[str], change: SetAddress, timeout_s: float, tls: NodeTls | None = None
 ) -> str:
-    """Ask the cluster to apply one membership change now, regardless of any staged changes.
+    """Ask the cluster to change this node's address now, regardless of any staged changes.
 
     The addresses are tried in turn. Failures are retried, because during a rebalance a member
     briefly rejects changes whenever it is about to receive the next version of the cluster
     metadata. The change must therefore be safe to send twice.
 
     Args:
-        addresses: Client addresses of members; at least one.
+        addresses: Peer addresses of members; at least one.
         change: The change to apply.
         timeout_s: Timeout of each call. No new pass over the addresses starts after this time.
+        tls: The node's certificates.
 
     Returns:
         An empty string if the change was applied, otherwise the last error.
@@ -137,7 +156,7 @@ async def request_ring_change(
     reason = ""
     while loop.time() < deadline_s:
         for address in addresses:
-            async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
+            async with _open_channel(address, tls) as channel:
                 stub = cluster_pb2_grpc.ClusterStub(channel)
                 try:
                     await stub.ChangeRing(request, timeout=timeout_s)
@@ -149,6 +168,12 @@ async def request_ring_change(
                     return ""
         await asyncio.sleep(_RETRY_INTERVAL_S)
     return reason
+
+
+def _open_channel(address: str, tls: NodeTls | None, node_id: str | None = None) -> Any:
+    if tls is None:
+        return grpc.aio.insecure_channel(address, options=_OPTIONS)
+    return PeerChannel(address, tls, node_id)
 
 
 def _describe_error(address: str, error: grpc.aio.AioRpcError) -> str:

@@ -4,6 +4,9 @@ Every listener is opened with `listen`, so addresses are parsed and bound in one
 all listeners share one `ConnectionPool`, and the peer port has another, so that clients cannot lock
 out the node's peers. Together the pools stay far enough below the limit on open files that storage
 can always open its files. Each pool has a memory budget (`memory.py`).
+
+If the node has certificates, every listener requires TLS. A connection has its slot during the TLS
+handshake, and gets its protocol only afterwards.
 """
 
 import asyncio
@@ -20,7 +23,10 @@ from dynakv import limits
 from dynakv.core.address import parse_address
 from dynakv.errors import UsageError
 from dynakv.node.status import ConnectionStats
+from dynakv.security.credentials import CertificateCredentials
+from dynakv.security.tls import CertificateIdentity, NodeTls
 from dynakv.transport.memory import MemoryBudget
+from dynakv.transport.tls import HandshakeError, TlsTransport
 
 _BIND_REASONS: Final[dict[int | None, str]] = {
     errno.EADDRINUSE: "another process uses the port",
@@ -35,6 +41,9 @@ class Purpose(Enum):
     REDIS = ("Redis clients", "--listen-redis")
     HTTP = ("HTTP clients", "--listen-http")
     PEERS = ("peers", "--listen-peer")
+
+
+_ALPN_PROTOCOLS: Final = {Purpose.CLIENTS: "h2", Purpose.HTTP: "http/1.1", Purpose.REDIS: ""}
 
 
 class ConnectionPool:
@@ -64,11 +73,9 @@ class ConnectionPool:
             self._abort_handshake(next(iter(self.handshaking)))
         slot = ConnectionSlot(self, handshake_timeout_ms)
         self.connections += 1
-        unused_max = self.connections_max // limits.listeners.UNUSED_CONNECTIONS_DIVISOR
-        if handshake_timeout_ms is None and len(self.unused) < unused_max:
-            self.unused.add(slot)
-        else:
-            self.handshaking[slot] = None
+        self.handshaking[slot] = None
+        if handshake_timeout_ms is None:
+            slot.remove_handshake_timeout()
         return slot
 
     def abort_stalled(self, elapsed_ms: int) -> None:
@@ -114,8 +121,15 @@ class ConnectionSlot:
         self.transport: asyncio.Transport | None = None  # set by the listener
         # The user or the node that the caller's verified certificate names, if there is one. The
         # listener sets them before it creates the protocol. A node certificate names no user.
-        self.certificate_user: str | None = None
+        self.certificate: CertificateCredentials | None = None
         self.certificate_node: str | None = None
+
+    def remove_handshake_timeout(self) -> None:
+        """Let the connection stay unused, as `listen` describes for a timeout of None."""
+        pool, self.handshake_remaining_ms = self._pool, None
+        if len(pool.unused) < pool.connections_max // limits.listeners.UNUSED_CONNECTIONS_DIVISOR:
+            del pool.handshaking[self]
+            pool.unused.add(self)
 
     def finish_handshake(self) -> None:
         """Exempt the connection from the handshake timeout. Later calls have no effect."""
@@ -150,6 +164,7 @@ class ListenerResources:
         self,
         connections_max: int = limits.defaults.CONNECTIONS_MAX,
         memory_bytes_max: int = limits.defaults.MEMORY_BYTES_MAX,
+        tls: NodeTls | None = None,
     ) -> None:
         """Divide the process's file descriptors between storage, peers and clients.
 
@@ -157,7 +172,9 @@ class ListenerResources:
             connections_max: Client connections on all listeners together. The limit is lower if
                 the process may not open enough files.
             memory_bytes_max: The memory budget of these connections.
+            tls: The node's certificates, if its listeners use TLS.
         """
+        self.tls = tls
         bounds = limits.listeners
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if files == resource.RLIM_INFINITY:
@@ -311,17 +328,56 @@ async def listen(
         resources: The node's connection limits and memory budgets.
         handshake_timeout_ms: A connection is closed unless it calls `finish_handshake` within this
             time. With None, it is closed only when a new connection needs its slot, and the first
-            such connections not even then.
-        rejection: Sent to a caller that is rejected because the limit has been reached.
+            such connections not even then. A TLS handshake always has a timeout.
+        rejection: Sent to a caller that is rejected because the limit has been reached, unless the
+            listener uses TLS.
 
     Raises:
         UsageError: The address is malformed or cannot be bound.
     """
     sockets = bind(address, purpose)
     pool = resources.peers if purpose is Purpose.PEERS else resources.clients
+    if resources.tls is not None:
+        may_idle = handshake_timeout_ms is None
+        protocol_factory = partial(_start_tls, resources.tls, purpose, protocol_factory, may_idle)
+        handshake_timeout_ms = handshake_timeout_ms or limits.listeners.HANDSHAKE_TIMEOUT_MS
+        rejection = b""
     take_slot = partial(pool.take_slot, handshake_timeout_ms)
     resources.add_listener()
     return Listener(sockets, take_slot, protocol_factory, rejection, resources.remove_listener)
+
+
+def _start_tls(
+    tls: NodeTls,
+    purpose: Purpose,
+    protocol_factory: ProtocolFactory,
+    may_idle: bool,
+    slot: ConnectionSlot,
+) -> asyncio.Protocol:
+    """Return a protocol that runs the TLS handshake, and then the listener's own protocol."""
+
+    def accept(identity: CertificateIdentity | None) -> asyncio.Protocol:
+        if slot.released:
+            raise HandshakeError("the handshake took too long")
+        identity = identity or CertificateIdentity()
+        if purpose is not Purpose.PEERS:
+            slot.certificate = identity.credentials
+        elif reason := tls.check_peer(identity):
+            raise HandshakeError(reason)
+        else:
+            slot.certificate_node = identity.node_id
+        if may_idle:
+            slot.remove_handshake_timeout()
+        return protocol_factory(slot)
+
+    def fail(address: str, reason: str) -> None:
+        slot.release()
+        if reason:  # A TCP health check closes its connection without a handshake.
+            tls.report_failure(f"from {purpose.value[0]}", address, reason)
+
+    if purpose is Purpose.PEERS:
+        return TlsTransport(tls.current.peer_listener, accept, fail)
+    return TlsTransport(tls.current.client_listeners[_ALPN_PROTOCOLS[purpose]], accept, fail)
 
 
 def check_address(address: str, purpose: Purpose) -> None:

@@ -16,7 +16,6 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
-from functools import partial
 from random import SystemRandom
 
 from dynakv import limits
@@ -34,8 +33,10 @@ from dynakv.node.messages.peer import (
     PeerResponse,
 )
 from dynakv.node.messages.raft import RaftBatchRequest
+from dynakv.security.tls import NodeTls
 from dynakv.transport.connection import PeerConnection, start_task
 from dynakv.transport.resolver import Resolver
+from dynakv.transport.tls import connect_to_peer
 
 
 class TransportMetrics:
@@ -61,6 +62,7 @@ class PeerTransport:
         addresses: Mapping[str, str],
         *,
         mono_ms: Callable[[], int] = lambda: time.monotonic_ns() // 1_000_000,
+        tls: NodeTls | None = None,
     ) -> None:
         """Start connecting to the peers.
 
@@ -68,7 +70,9 @@ class PeerTransport:
             node: The node that receives the responses.
             addresses: The host:port of each peer's NodeInternal service, by node ID.
             mono_ms: The monotonic clock to which the requests' deadlines refer.
+            tls: The node's certificates. With them, each peer must prove its node ID.
         """
+        self._tls = tls
         self._node = node
         self._loop = asyncio.get_running_loop()
         self.metrics = TransportMetrics()
@@ -95,7 +99,7 @@ class PeerTransport:
                 resolver = self._resolvers.setdefault(host, Resolver(host))
                 metrics, bodies = self.metrics, self._bodies
                 self._links[peer] = _Link(
-                    self._node, peer, resolver, port, self._mono_ms, metrics, bodies
+                    self._node, peer, resolver, port, self._mono_ms, metrics, bodies, self._tls
                 )
         self._addresses = dict(addresses)
         for peer in removed:
@@ -105,6 +109,10 @@ class PeerTransport:
                 peer,
                 self._links[peer],
             )
+
+    def address_of(self, peer: str) -> str | None:
+        """Return the host:port at which a peer is being dialed, or None if it is not a peer."""
+        return self._addresses.get(peer)
 
     def _close_if_removed(self, peer: str, link: "_Link") -> None:
         if self._links.get(peer) is link and peer not in self._addresses:
@@ -174,7 +182,9 @@ class _Link:
         mono_ms: Callable[[], int],
         metrics: TransportMetrics,
         bodies: _BodyCache,
+        tls: NodeTls | None,
     ) -> None:
+        self.tls = tls
         self._bodies = bodies
         self.node = node
         self.node_id = node_id
@@ -367,14 +377,16 @@ class _Lane:
 
     async def _connect(self) -> None:
         """Connect to the peer's first reachable address, or raise `OSError` if there is none."""
-        addresses = await self._link.resolver.addresses()
+        link = self._link
+        timeout_ms = limits.transport.CONNECT_TIMEOUT_MS
+        if link.tls is not None:
+            timeout_ms += limits.transport.TLS_HANDSHAKE_TIMEOUT_MS
+        addresses = await link.resolver.addresses()
         for address in addresses:
             self._connection = connection = PeerConnection(self)
             try:
-                async with asyncio.timeout(limits.transport.CONNECT_TIMEOUT_MS / 1000):
-                    await self._loop.create_connection(
-                        partial(_identity, connection), address, self._link.port
-                    )
+                async with asyncio.timeout(timeout_ms / 1000):
+                    await connect_to_peer(connection, address, link.port, link.tls, link.node_id)
             except OSError:
                 connection.abort()
                 if address == addresses[-1]:
@@ -428,10 +440,6 @@ class _Lane:
             # towards a quorum.
             response = PeerFailure(FailureReason.CONNECTION_LOST)
         self._link.node.handle_response(request.call_id, response)
-
-
-def _identity(connection: PeerConnection) -> PeerConnection:
-    return connection
 
 
 def _is_control(message: object) -> bool:

@@ -25,7 +25,7 @@ class GetNodeStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetNodeStatusResponse(_message.Message):
-    __slots__ = ("node_id", "version", "cluster_id", "epoch", "layout_digest", "hlc", "wall_ms", "incarnation", "starts", "uptime_ms", "commit_sequence", "clock", "peers", "load", "cache", "store", "counters", "disk_full", "hints", "gc", "memory", "recovering_groups", "recovering_raft_groups", "differing_raft_groups", "exchanges", "tree_drifts", "downtime_ms_max", "shared_settings", "problems")
+    __slots__ = ("node_id", "version", "cluster_id", "epoch", "layout_digest", "hlc", "wall_ms", "incarnation", "starts", "uptime_ms", "commit_sequence", "clock", "peers", "load", "cache", "store", "counters", "disk_full", "hints", "gc", "memory", "recovering_groups", "recovering_raft_groups", "differing_raft_groups", "exchanges", "tree_drifts", "downtime_ms_max", "shared_settings", "problems", "tls")
     class CountersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -69,6 +69,7 @@ class GetNodeStatusResponse(_message.Message):
     DOWNTIME_MS_MAX_FIELD_NUMBER: _ClassVar[int]
     SHARED_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    TLS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     version: str
     cluster_id: int
@@ -98,7 +99,18 @@ class GetNodeStatusResponse(_message.Message):
     downtime_ms_max: int
     shared_settings: _containers.ScalarMap[str, int]
     problems: _containers.RepeatedCompositeFieldContainer[Problem]
-    def __init__(self, node_id: _Optional[str] = ..., version: _Optional[str] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., layout_digest: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., incarnation: _Optional[int] = ..., starts: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., clock: _Optional[_Union[ClockStatus, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., load: _Optional[_Union[LoadStatus, _Mapping]] = ..., cache: _Optional[_Union[CacheStatus, _Mapping]] = ..., store: _Optional[_Union[StoreStatus, _Mapping]] = ..., counters: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., hints: _Optional[_Iterable[_Union[HintStatus, _Mapping]]] = ..., gc: _Optional[_Union[GCStatus, _Mapping]] = ..., memory: _Optional[_Union[MemoryStatus, _Mapping]] = ..., recovering_groups: _Optional[int] = ..., recovering_raft_groups: _Optional[int] = ..., differing_raft_groups: _Optional[int] = ..., exchanges: _Optional[_Iterable[_Union[ExchangeStatus, _Mapping]]] = ..., tree_drifts: _Optional[int] = ..., downtime_ms_max: _Optional[int] = ..., shared_settings: _Optional[_Mapping[str, int]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ...) -> None: ...
+    tls: TlsStatus
+    def __init__(self, node_id: _Optional[str] = ..., version: _Optional[str] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., layout_digest: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., incarnation: _Optional[int] = ..., starts: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., clock: _Optional[_Union[ClockStatus, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., load: _Optional[_Union[LoadStatus, _Mapping]] = ..., cache: _Optional[_Union[CacheStatus, _Mapping]] = ..., store: _Optional[_Union[StoreStatus, _Mapping]] = ..., counters: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., hints: _Optional[_Iterable[_Union[HintStatus, _Mapping]]] = ..., gc: _Optional[_Union[GCStatus, _Mapping]] = ..., memory: _Optional[_Union[MemoryStatus, _Mapping]] = ..., recovering_groups: _Optional[int] = ..., recovering_raft_groups: _Optional[int] = ..., differing_raft_groups: _Optional[int] = ..., exchanges: _Optional[_Iterable[_Union[ExchangeStatus, _Mapping]]] = ..., tree_drifts: _Optional[int] = ..., downtime_ms_max: _Optional[int] = ..., shared_settings: _Optional[_Mapping[str, int]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., tls: _Optional[_Union[TlsStatus, _Mapping]] = ...) -> None: ...
+
+class TlsStatus(_message.Message):
+    __slots__ = ("certificate_expires_ms", "ca_expires_ms", "failed_handshakes")
+    CERTIFICATE_EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    CA_EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    FAILED_HANDSHAKES_FIELD_NUMBER: _ClassVar[int]
+    certificate_expires_ms: int
+    ca_expires_ms: int
+    failed_handshakes: int
+    def __init__(self, certificate_expires_ms: _Optional[int] = ..., ca_expires_ms: _Optional[int] = ..., failed_handshakes: _Optional[int] = ...) -> None: ...
 
 class Problem(_message.Message):
     __slots__ = ("kind", "message")

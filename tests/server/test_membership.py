@@ -48,13 +48,13 @@ class MovedNode:
         return replace(layout, members=(replace(first, address=address), *others))
 
     async def fetch_run_id(
-        self, address: str, node_id: str, cluster_id: int, within_s: float
+        self, address: str, node_id: str, cluster_id: int, within_s: float, tls: None
     ) -> int | None:
         assert (node_id, cluster_id) == ("a", self.node.layout.cluster_id)
         return self.run_ids.get("there") if address == THERE else OWN_RUN_ID
 
     async def request_ring_change(
-        self, known: Sequence[str], change: SetAddress, within_s: float
+        self, known: Sequence[str], change: SetAddress, within_s: float, tls: None
     ) -> str:
         self.proposed.append(change)
         self.node.layout = self.layout(self.node.layout, change.address)

@@ -35,6 +35,7 @@ class ExchangeStream(CallHandler):
         """Send a frame that has only a header, which tells the peer that this node is serving."""
         self._node = node
         self._call = call
+        self._certificate_node = call.connection.certificate_node
         self._account = call.connection.account
         self._loop = asyncio.get_running_loop()
         # Each encoded response, with the event loop time after which it is dropped.
@@ -56,6 +57,11 @@ class ExchangeStream(CallHandler):
 
     def _submit_frame(self, frame: codec_frame.Frame) -> None:
         header = frame.header
+        if self._certificate_node not in (None, header.node_id):
+            raise PeerError(
+                f"the frame is from node {header.node_id!r:.80}, but the certificate is for node"
+                f" {self._certificate_node!r}"
+            )
         if frame.responses:
             raise PeerError(
                 f"{header.node_id} sent responses on a stream on which it may only send requests"

@@ -1,4 +1,4 @@
-"""The AddNode method, and the list of nodes that are waiting to join the cluster.
+"""The methods with which a node joins or changes its address, and the nodes that wait to join.
 
 A joining node repeats its request to every member until it appears in the layout, which is the
 cluster's agreed metadata (`transport/join_client.py`). The list is kept only in memory and only
@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dynakv import limits
 from dynakv.api.common.submit import change_layout
 from dynakv.api.grpc.handler import Context
+from dynakv.codec.layout import decode_member_changes
 from dynakv.core.address import parse_address
 from dynakv.core.caller import INTERNAL_CALLER
 from dynakv.core.topology.changes import ChangeRing
@@ -19,12 +20,14 @@ from dynakv.core.topology.layout import (
     Layout,
     Member,
     NodeId,
+    SetAddress,
     describe_engine_mismatch,
     encode,
 )
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import ClientHandler
 from dynakv.v1 import node_internal_pb2 as pb
+from dynakv.v1 import ring_changes_pb2
 
 _ADMIT_TIMEOUT_MS = 5_000  # For one attempt. The joining node repeats its request if it fails.
 
@@ -56,7 +59,9 @@ class JoinRequests:
 
         If the request sets `admit`, also try to add the node now, without an operator's approval.
         """
-        del context
+        return _check_certificate(context, request.node_id) or await self._add_node(request)
+
+    async def _add_node(self, request: pb.AddNodeRequest) -> pb.AddNodeResponse | Failure:
         version = self._node.header().version
         if request.version and request.version != version:
             return _precondition(
@@ -95,6 +100,22 @@ class JoinRequests:
         layout = self._node.layout()
         return pb.AddNodeResponse(epoch=layout.epoch, layout=encode(layout), waits_for=waits_for)
 
+    async def change_address(
+        self, request: ring_changes_pb2.ChangeRingRequest, context: Context
+    ) -> ring_changes_pb2.ChangeRingResponse | Failure:
+        """Serve ChangeRing on the peer port, where a member may change only its own address."""
+        match decode_member_changes(request.changes):
+            case [SetAddress() as move]:
+                if (failure := _check_certificate(context, move.node_id)) is not None:
+                    return failure
+            case _:
+                return _precondition("the peer port accepts only the change of one node's address")
+        change = ChangeRing((move,), apply=True, skip_staged=True, timeout_ms=_ADMIT_TIMEOUT_MS)
+        result = await change_layout(self._node, change, INTERNAL_CALLER)
+        if isinstance(result, Failure):
+            return result
+        return ring_changes_pb2.ChangeRingResponse(epoch=result.epoch)
+
     def _is_up(self, node_id: NodeId) -> bool:
         view = self._node.member_views().get(node_id)
         return view is not None and view.up
@@ -102,6 +123,16 @@ class JoinRequests:
     def _record(self, member: Member) -> None:
         if member.node_id in self._requests or len(self._requests) < limits.topology.MEMBERS_MAX:
             self._requests[member.node_id] = (member, self._mono_s())
+
+
+def _check_certificate(context: Context, node_id: str) -> Failure | None:
+    """Return a failure if the caller acts for another node than the one in its certificate."""
+    certified = getattr(context, "certificate_node", None)
+    if certified in (None, node_id):
+        return None
+    return _precondition(
+        f"the request is for node {node_id!r:.80}, but the certificate is for node {certified!r}"
+    )
 
 
 def _decode_member(request: pb.AddNodeRequest) -> Member:

@@ -475,6 +475,7 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
             misses=node.cache_misses,
         ),
         memory=pb.MemoryStatus(**asdict(status.memory)),
+        tls=pb.TlsStatus(**asdict(status.tls)) if status.tls else None,
         counters=node.counters,
         disk_full=node.disk_full,
         recovering_groups=node.recovering_groups,

@@ -27,7 +27,9 @@ from dynakv.api.grpc.handler import Context, Method, parse_or_abort, unary
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.core.address import format_address, parse_address
 from dynakv.interfaces import NodeAdmin, NodeHandle, SnapshotManager
+from dynakv.security.tls import Certificates, NodeTls
 from dynakv.transport.listener import ListenerResources, Purpose, bind_error, check_address
+from dynakv.v1.ring_changes_pb2 import ChangeRingRequest
 
 Engine = Literal["nghttp2", "grpcio"]
 
@@ -183,7 +185,7 @@ async def serve_clients(
     if isinstance(server, Nghttp2Server):
         port = await server.start(address, Purpose.CLIENTS, resources)
     else:
-        port = await _start_grpcio_server(server, address)
+        port = await _start_grpcio_server(server, address, resources.tls)
     return Server(server, port, health_servicer)
 
 
@@ -212,7 +214,10 @@ async def serve_peers(
     """
     server = Nghttp2Server()
     service = node_internal.SERVICE.full_name
+    join_requests = join_requests or JoinRequests(node)
     _add_service(server, service, node_internal.NodeInternal(node, join_requests).handlers())
+    change_address = unary(join_requests.change_address, ChangeRingRequest)
+    _add_service(server, cluster.SERVICE.full_name, {"ChangeRing": change_address})
     server.add_method(service, "Exchange", StreamRequestMethod(partial(ExchangeStream, node)))
     if admin is not None:
         methods = maintenance.handlers(node, admin, _wall_ms, snapshots)
@@ -261,11 +266,32 @@ def _create_grpcio_server(resources: ListenerResources, gate: CallGate | None) -
     )
 
 
-async def _start_grpcio_server(server: grpc.aio.Server, address: str) -> int:
+def _grpcio_credentials(tls: NodeTls) -> grpc.ServerCredentials:
+    """Return credentials that follow reloads. grpcio cannot make client certificates optional."""
+    installed: Certificates | None = None
+
+    def fetch_if_changed() -> grpc.ServerCertificateConfiguration | None:
+        nonlocal installed
+        if installed is tls.current:
+            return None
+        installed = tls.current
+        pairs = [(installed.key_pem, installed.cert_pem)]
+        return grpc.ssl_server_certificate_configuration(pairs, installed.ca_pem)
+
+    initial: Any = fetch_if_changed()
+    fetcher: Any = fetch_if_changed
+    return grpc.dynamic_ssl_server_credentials(initial, fetcher, tls.require_client_certificate)
+
+
+async def _start_grpcio_server(server: grpc.aio.Server, address: str, tls: NodeTls | None) -> int:
     # grpcio binds the address itself, but it does not say why that fails.
     check_address(address, Purpose.CLIENTS)
+    target = format_address(*parse_address(address))
     try:
-        port = server.add_insecure_port(format_address(*parse_address(address)))
+        if tls is None:
+            port = server.add_insecure_port(target)
+        else:
+            port = server.add_secure_port(target, _grpcio_credentials(tls))
     except RuntimeError as error:
         raise bind_error(address, Purpose.CLIENTS, str(error)) from error
     await server.start()

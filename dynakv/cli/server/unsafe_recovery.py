@@ -24,6 +24,7 @@ from dynakv.core.topology.unsafe_recovery import (
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage import unsafe_recovery
 from dynakv.transport.join_client import fetch_identity
+from dynakv.transport.tls import probe_node_id
 
 PROBE_TIMEOUT_S: Final = 1.0  # Timeout of the check that no member is still running.
 
@@ -141,14 +142,19 @@ def _count_groups_given_up(stored: unsafe_recovery.DirectoryState, plan: UnsafeR
 def _check_no_member_running(layout: Layout) -> None:
     """Raise UsageError if a member responds, because it is either not lost or not yet stopped."""
 
-    async def probe_members() -> list[tuple[str, int]]:
-        return await asyncio.gather(
-            *(fetch_identity(m.address, PROBE_TIMEOUT_S) for m in layout.members)
+    async def probe(address: str) -> str:
+        (node_id, cluster_id), certified = await asyncio.gather(
+            fetch_identity(address, PROBE_TIMEOUT_S), probe_node_id(address, PROBE_TIMEOUT_S)
         )
+        # This command has no certificate, so a node with TLS reveals only its node ID.
+        if any(member.node_id == certified for member in layout.members):
+            return certified
+        return node_id if cluster_id == layout.cluster_id else ""
 
-    running = [
-        node for node, cluster in asyncio.run(probe_members()) if cluster == layout.cluster_id
-    ]
+    async def probe_members() -> list[str]:
+        return await asyncio.gather(*(probe(member.address) for member in layout.members))
+
+    running = [node_id for node_id in asyncio.run(probe_members()) if node_id]
     if running:
         raise UsageError(
             f"these nodes are still running: {', '.join(running)}. A running node is not lost, and"

@@ -52,6 +52,7 @@ def find_conflicts(config: ServerConfig) -> Iterator[Problem]:
             yield f"keyspaces[{i}].name", name, "is listed twice"
     yield from _check_join(config)
     yield from _check_auth(config)
+    yield from _check_tls(config)
     if config.cluster.members:
         yield from _check_member_list(config.cluster.members)
         yield from _check_own_entry(config)
@@ -137,6 +138,16 @@ def _check_auth(config: ServerConfig) -> Iterator[Problem]:
     for name, value in (("audit.file", audit.file), ("auth.jwks_url", auth.jwks_url)):
         if value is not None and not auth.enabled:
             yield name, value, "requires auth.enabled = true"
+
+
+def _check_tls(config: ServerConfig) -> Iterator[Problem]:
+    """Yield errors if only some settings of `[tls]` are given, which would leave TLS off."""
+    tls = config.tls
+    files = {"ca_file": tls.ca_file, "cert_file": tls.cert_file, "key_file": tls.key_file}
+    if tls.require_client_certificate or any(files.values()):
+        for name, path in files.items():
+            if path is None:
+                yield f"tls.{name}", None, "is required if any other setting of [tls] is given"
 
 
 def _check_redis_dbs(config: ServerConfig) -> Iterator[Problem]:

@@ -8,6 +8,7 @@ from pydantic_settings import NoDecode
 
 from dynakv import limits
 from dynakv.security.passwords import PasswordCost, read_secret_file
+from dynakv.security.tls import NodeTls, TlsFiles
 from dynakv.server.config import validators
 from dynakv.server.config.section import Int, Section
 
@@ -26,6 +27,19 @@ class TlsSection(Section):
     cert_file: Path | None = None
     key_file: Path | None = None
     require_client_certificate: bool = False  # Otherwise clients may connect without one.
+
+    def load(self, node_id: str, cluster: str) -> NodeTls | None:
+        """Return the node's certificates, or None if TLS is off. `NodeTls` lists the errors."""
+        if self.cert_file is None:
+            return None
+        assert self.ca_file is not None
+        assert self.key_file is not None
+        return NodeTls(
+            TlsFiles(self.ca_file, self.cert_file, self.key_file),
+            node_id,
+            cluster,
+            require_client_certificate=self.require_client_certificate,
+        )
 
 
 class AuthSection(Section):

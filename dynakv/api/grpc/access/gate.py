@@ -23,7 +23,8 @@ from dynakv.core.caller import Api, Caller
 from dynakv.errors import ErrorKind, Failure
 from dynakv.faults import isolate
 from dynakv.interfaces import AccessControl, ClientHandler
-from dynakv.security.credentials import AUTHORIZATION_HEADER, CertificateCredentials, LoginResult
+from dynakv.security.credentials import AUTHORIZATION_HEADER, LoginResult
+from dynakv.security.tls import certificate_of_grpc_call
 
 _AUTHORIZATION: Final = AUTHORIZATION_HEADER.encode()
 _CLUSTER_PERMISSIONS: Final = {
@@ -92,7 +93,7 @@ class CallGate(grpc.aio.ServerInterceptor):
             call.accept(method)
             return
         login = self._access.authenticate_request(
-            headers.get(_AUTHORIZATION), _certificate_of(connection.certificate_user), caller
+            headers.get(_AUTHORIZATION), connection.certificate, caller
         )
         if isinstance(login, asyncio.Future):
             call.pause()
@@ -152,7 +153,7 @@ class CallGate(grpc.aio.ServerInterceptor):
         header = dict(list(context.invocation_metadata() or ())).get(AUTHORIZATION_HEADER)
         login = self._access.authenticate_request(
             header.encode(errors="replace") if isinstance(header, str) else header,
-            None,
+            certificate_of_grpc_call(context.auth_context()),
             caller,
         )
         result = self._authorize(
@@ -161,10 +162,6 @@ class CallGate(grpc.aio.ServerInterceptor):
         if isinstance(result, Failure):
             await context.abort(*status_of(result, request_id=caller.request_id))
         return result
-
-
-def _certificate_of(user: str | None) -> CertificateCredentials | None:
-    return None if user is None else CertificateCredentials(user)
 
 
 class _CheckedContext:

@@ -26,6 +26,7 @@ from dynakv.core.caller import (
     caller_from_headers,
 )
 from dynakv.errors import ErrorKind, Failure
+from dynakv.security.credentials import CertificateCredentials
 from dynakv.transport import http2
 from dynakv.transport.connection import start_task
 from dynakv.transport.memory import NO_MEMORY, RESPONSE_DISCARDED, MemoryAccount
@@ -87,12 +88,13 @@ class CallConnection(Protocol):
 
     session: http2.Connection
     account: MemoryAccount
+    certificate_node: str | None  # The caller's node ID, on a peer port that uses TLS.
     blocked_calls: dict[int, "Call"]  # The calls that wait for `handle_writable`, by stream ID.
     output_bytes: int  # The part of the account's balance that is charged for unsent output.
     inflating: asyncio.Lock  # Held by the call that is decompressing a large message.
     now_s: Callable[[], float]  # Reads the clock to which deadlines refer.
     source: str  # The client's host:port.
-    certificate_user: str | None  # The user that the client's verified certificate names.
+    certificate: CertificateCredentials | None  # The client's verified certificate.
 
     def schedule_flush(self) -> None:
         """Send the queued output soon."""

@@ -56,7 +56,8 @@ class ServerConnection(http2.Http2Protocol):
         self._slot = slot
         self.account = slot.memory
         self.source = ""
-        self.certificate_user = slot.certificate_user
+        self.certificate = slot.certificate
+        self.certificate_node = slot.certificate_node
         self.now_s = self.loop.time
         self.output_bytes = 0
         self.inflating = asyncio.Lock()

@@ -64,6 +64,7 @@ class ServicerContext(CallHandler):
         self._turn = turn
         self._handler = handler
         self._call = call
+        self.certificate_node = call.connection.certificate_node
         self.caller = call.caller
         self._message: bytes | None = None  # The streamed message that the handler reads next.
         self._held_bytes = 0  # The charge for the latest streamed message.

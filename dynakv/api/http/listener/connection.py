@@ -185,6 +185,7 @@ class HttpConnection(asyncio.Protocol):
             self._source = format_address(*peer[:2])
         # The transport then calls `resume_writing` when the socket has taken all output.
         self._transport.set_write_buffer_limits(0)
+        self._scheme = "https" if transport.get_extra_info("ssl_object") else "http"
         self._server.connections[self] = None
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's signature
@@ -349,6 +350,7 @@ class HttpConnection(asyncio.Protocol):
             scope = _build_scope(request, caller, self._reserve)
             if login is not None:
                 scope["state"]["login"] = login
+            scope["scheme"] = self._scheme
             await self._server.app(scope, exchange.receive, exchange.send)
             self._send_collected(request, caller, exchange)
         except Exception as error:  # noqa: BLE001
@@ -523,7 +525,6 @@ def _build_scope(
         "asgi": _ASGI,
         "http_version": request.version,
         "method": request.method,
-        "scheme": "http",
         "path": request.path,
         "raw_path": request.raw_path,
         "query_string": request.query,

@@ -11,7 +11,6 @@ from dynakv.core.auth.model import Identity
 from dynakv.core.caller import Caller
 from dynakv.errors import Failure
 from dynakv.interfaces import AccessControl
-from dynakv.security.credentials import CertificateCredentials
 from dynakv.transport.listener import ConnectionSlot
 
 _BEARER_CHALLENGE: Final = b'www-authenticate: Bearer realm="DynaKV"\r\n'
@@ -40,8 +39,7 @@ class RequestLogin:
         """Check the credentials unless that has already succeeded, and return the failure."""
         if self.caller.identity is not None:
             return None
-        user = self._slot.certificate_user
-        certificate = None if user is None else CertificateCredentials(user, 0)
+        certificate = self._slot.certificate
         pending = self._access.authenticate_request(self._header, certificate, self.caller)
         result = await pending if isinstance(pending, asyncio.Future) else pending
         if not isinstance(result, Identity):

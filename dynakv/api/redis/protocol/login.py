@@ -24,7 +24,6 @@ from dynakv.errors import ErrorKind, Failure
 from dynakv.faults import isolate
 from dynakv.interfaces import AccessControl
 from dynakv.security.credentials import (
-    CertificateCredentials,
     PasswordCredentials,
     TokenCredentials,
 )
@@ -101,12 +100,12 @@ class ConnectionLogin:
         """Return the user's current rights. Log in with the certificate if that is necessary."""
         rights = self._access.rights_of(self.caller)
         if isinstance(rights, Failure):
-            identity, user = self.caller.identity, self._slot.certificate_user
+            identity, certificate = self.caller.identity, self._slot.certificate
             # A client that has sent AUTH must not silently become another user.
-            if user is not None and (
+            if certificate is not None and (
                 identity is None or identity.method is LoginMethod.CERTIFICATE
             ):
-                result = self._access.authenticate(CertificateCredentials(user, 0), self.caller)
+                result = self._access.authenticate(certificate, self.caller)
                 if isinstance(result, Identity):
                     self._set_identity(result)
                     rights = self._access.rights_of(self.caller)

@@ -117,7 +117,7 @@ class Harness:
 @asynccontextmanager
 async def serving(**settings: int) -> AsyncIterator[Harness]:
     """Yield a harness. Afterwards, check that closed connections have released everything."""
-    resources = ListenerResources(**settings)
+    resources = ListenerResources(tls=None, **settings)
     harness = Harness(resources)
     policy = OriginPolicy(["kv.example"], [TOOLS])
     harness.listener = await serve_app(
