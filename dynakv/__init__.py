@@ -38,11 +38,14 @@ if TYPE_CHECKING:
         Stamp,
         WriteResult,
     )
+    from dynakv.client.security.credentials import Credentials
     from dynakv.client.sync import Client
     from dynakv.client.transaction import AsyncTransaction, Transaction
     from dynakv.core.topology.layout import ConsistencyLevel, Mode
     from dynakv.errors import (
+        AuthenticationError,
         DynaKVError,
+        PermissionDeniedError,
         RefusedError,
         UnknownOutcomeError,
         UnreachableError,
@@ -55,11 +58,13 @@ __all__ = [
     "AsyncKeyspaces",
     "AsyncPipeline",
     "AsyncTransaction",
+    "AuthenticationError",
     "BatchError",
     "CasResult",
     "Client",
     "ConditionError",
     "ConsistencyLevel",
+    "Credentials",
     "DynaKVError",
     "Entry",
     "KeyspaceChanged",
@@ -68,6 +73,7 @@ __all__ = [
     "Keyspaces",
     "Mode",
     "PendingResult",
+    "PermissionDeniedError",
     "Pipeline",
     "RefusedError",
     "Ring",
@@ -84,6 +90,7 @@ __all__ = [
 
 _NAMES_BY_MODULE = {
     "dynakv.client.aio": ("AsyncClient",),
+    "dynakv.client.security.credentials": ("Credentials",),
     "dynakv.client.sync": ("Client",),
     "dynakv.client.keyspaces": (
         "AsyncKeyspaces",
@@ -108,7 +115,9 @@ _NAMES_BY_MODULE = {
     ),
     "dynakv.core.topology.layout": ("ConsistencyLevel", "Mode"),
     "dynakv.errors": (
+        "AuthenticationError",
         "DynaKVError",
+        "PermissionDeniedError",
         "RefusedError",
         "UnknownOutcomeError",
         "UnreachableError",

@@ -53,7 +53,10 @@ class RefusedError(DynaKVError):
 
 
 class UnreachableError(RefusedError):
-    """The client could not connect to any endpoint, so the request was never sent."""
+    """The client could not connect to any endpoint, so the request was never sent.
+
+    If the cause is a mistake in the TLS setup, `node_message` describes it.
+    """
 
 
 class UnknownOutcomeError(DynaKVError):

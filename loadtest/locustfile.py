@@ -5,7 +5,9 @@ r"""A Locust load test that sends puts and gets to a DynaKV cluster over gRPC.
 
 Without --headless, Locust serves its web UI on port 8089. `--host host:port,...` overrides
 DYNAKV_ENDPOINTS. All keys are written once before the users start, unless `--no-fill` is given. A
-get that then finds no value has detected data loss, and counts as a failure.
+get that then finds no value has detected data loss, and counts as a failure. TLS files and
+credentials come from the same environment variables as for the Python client, such as
+DYNAKV_CA_FILE.
 
 Locust simulates users and does not measure capacity: one Locust process makes about a thousand
 calls per second. Use `python -m loadtest` to measure capacity.
@@ -31,6 +33,7 @@ from locust.env import Environment
 from locust.runners import WorkerRunner
 
 from dynakv import limits
+from dynakv.client.security.loader import CredentialLoader
 from dynakv.client.settings import DEFAULT_ENDPOINT, ENDPOINTS_VARIABLE
 from dynakv.client.settings import endpoints as endpoints_of
 from dynakv.errors import UsageError
@@ -111,8 +114,9 @@ class Target:
         if not 0 <= options.read_share <= 1:
             raise ValueError(f"--read-share {options.read_share}: must be between 0 and 1")
         self.endpoints = endpoints_of(host or None)
+        self.loader = CredentialLoader()
         self.stubs = [
-            kvstore_pb2_grpc.KVStoreStub(grpc.insecure_channel(endpoint, options=CHANNEL_OPTIONS))
+            kvstore_pb2_grpc.KVStoreStub(self.loader.open_blocking_channel(endpoint, CHANNEL_OPTIONS))
             for endpoint in self.endpoints
         ]
         self.read_share: float = options.read_share
@@ -143,13 +147,13 @@ class Target:
         while True:
             stub = self.stubs[next(self.round_robin) % len(self.stubs)]
             try:
-                response = stub.Pipeline(request, timeout=CALL_TIMEOUT_S)
+                response = stub.Pipeline(request, timeout=CALL_TIMEOUT_S, metadata=self.loader.metadata())
                 failure = "; ".join(errors.message for errors in response.results[0].errors)
             except grpc.RpcError as error:
                 failure = failures.classify_rpc_error(error, is_write=True)
             if not failure:
                 return
-            if time.monotonic() > deadline:
+            if time.monotonic() > deadline or failure.startswith("usage"):
                 raise FailedError(f"the keys could not be written: {failure}")
             time.sleep(PRELOAD_RETRY_PAUSE_S)
 
@@ -215,13 +219,13 @@ class KeyValueUser(User):
         stubs = self.target.stubs
         stub = stubs[self.endpoint_index % len(stubs)]
         failure: FailedError | None = None
-        length = sent_bytes
+        length, metadata = sent_bytes, self.target.loader.metadata()
         started = time.perf_counter()
         try:
             if operation == "put":
-                stub.Put(request, timeout=CALL_TIMEOUT_S)
+                stub.Put(request, timeout=CALL_TIMEOUT_S, metadata=metadata)
             else:
-                response = stub.Get(request, timeout=CALL_TIMEOUT_S)
+                response = stub.Get(request, timeout=CALL_TIMEOUT_S, metadata=metadata)
                 length = len(response.value)
                 if self.target.preload and not response.exists:
                     failure = FailedError("lost: a key that was written was not found")

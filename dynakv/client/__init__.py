@@ -5,7 +5,8 @@ thread. `pipeline.py`, `transaction.py`, `keyspaces.py` and `results.py` are the
 API, and docs/clients.md is the user guide.
 
 A call passes through `arguments.py` (validation), `dispatcher.py` (batching, and retries as decided
-by `retry.py`), `codec.py` (protobuf) and the `cluster` package (routing and gRPC channels).
+by `retry.py`), `codec.py` (protobuf) and the `cluster` package (routing and gRPC channels). The
+`security` package provides TLS and credentials.
 
 This package may import `dynakv.core`, `dynakv.errors`, `dynakv.limits` and `dynakv.v1`. It never
 imports the node or the server.

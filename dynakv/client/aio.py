@@ -22,6 +22,7 @@ from dynakv.client.operation import Operation, OperationKind, RequestOptions
 from dynakv.client.pipeline import AsyncPipeline
 from dynakv.client.results import AnyValue, CasResult, Entry, Ring, Stamp, WriteResult
 from dynakv.client.settings import ClientSettings
+from dynakv.client.security.credentials import Credentials
 from dynakv.client.transaction import AsyncTransaction
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.v1 import kvstore_pb2 as pb
@@ -50,6 +51,7 @@ class AsyncClient:
         learn_endpoints: bool = True,
         fail_fast: bool = False,
         request_id: str | None = None,
+        credentials: Credentials | None = None,
     ) -> None:
         """Create a client. It connects on its first call.
 
@@ -66,11 +68,12 @@ class AsyncClient:
                 until `timeout`. This suits command-line tools. The node then timestamps leaderless
                 writes, so one with an unknown outcome is not retried.
             request_id: The ID under which nodes log all requests. Default: DYNAKV_REQUEST_ID.
+            credentials: TLS files, and a password or token. Default: from the environment.
 
         Raises:
             UsageError: An argument is invalid.
         """
-        client_settings = ClientSettings(
+        self._settings = client_settings = ClientSettings(
             endpoints=arguments.endpoints(endpoints),
             keyspace=arguments.keyspace(keyspace),
             level=arguments.level(level),
@@ -80,9 +83,9 @@ class AsyncClient:
             learn_endpoints=learn_endpoints and not fail_fast,
             fail_fast=fail_fast,
             metadata=settings.request_metadata(request_id),
+            credentials=credentials,
         )
         random = Random(secrets.randbits(64))  # noqa: S311 - not used for security
-        self._settings = client_settings
         self._dispatcher = Dispatcher(client_settings, random)
         self._default_options = RequestOptions(client_settings.keyspace, client_settings.level)
         self.keyspaces = AsyncKeyspaces(self._dispatcher, self._timeouts_ms)

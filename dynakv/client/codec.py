@@ -35,6 +35,7 @@ from dynakv.client.results import (
 )
 from dynakv.client.retry import AttemptFailure, FailureCause
 from dynakv.client.settings import describe_transport_error
+from dynakv.errors import AuthenticationError, PermissionDeniedError
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
@@ -220,6 +221,8 @@ def raise_for_status(error: grpc.aio.AioRpcError, endpoint: str, *, writes: bool
     rejected, a write (`writes=True`) is assumed to have an unknown outcome.
     """
     code, text = error.code(), error.details() or error.code().name
+    if access_error := _ACCESS_ERRORS.get(code.value[0]):
+        raise access_error(text) from None
     retry = retry_advice(error)
     if retry == "never":
         raise UsageError(text) from None
@@ -275,6 +278,10 @@ _RESPONSE_MISMATCH: Final = (
 _STAMP_ERROR_PREFIX: Final = "stamp "
 _MODE_ERROR_PREFIX: Final = "conditions, appends"
 _USAGE_CODES: Final = (_Code.INVALID_ARGUMENT, _Code.FAILED_PRECONDITION, _Code.UNIMPLEMENTED)
+_ACCESS_ERRORS: Final[dict[int, type[UsageError]]] = {
+    _Code.UNAUTHENTICATED.value[0]: AuthenticationError,
+    _Code.PERMISSION_DENIED.value[0]: PermissionDeniedError,
+}
 # Part of gRPC's error for an oversized message. The status code alone can also mean overload.
 _TOO_LARGE: Final = "larger than max"
 
@@ -403,7 +410,7 @@ def decode_step_failures(result: pb.StepResult, node: str) -> dict[int, AttemptF
     failures: dict[int, AttemptFailure] = {}
     for error in result.errors:
         failure = AttemptFailure(
-            _entry_cause(error), f"{node}: {error.message}", node, error.message
+            _entry_cause(error), f"{node}: {error.message}", node, error.message, _ACCESS_ERRORS.get(error.code, UsageError)
         )
         for index in error.entries:
             failures[index] = failure
@@ -610,6 +617,8 @@ def _refine_cause(cause: FailureCause, code: int, message: str) -> FailureCause:
 def classify_status(error: grpc.aio.AioRpcError, node: str) -> AttemptFailure:
     """Classify a gRPC status, which applies to every operation of the request."""
     code, message = error.code(), error.details() or ""
+    if access_error := _ACCESS_ERRORS.get(code.value[0]):
+        return AttemptFailure(FailureCause.USAGE, f"{node}: {message}", node, message, access_error)
     advice = retry_advice(error)
     if advice is not None:
         cause = _CAUSES.get(advice, FailureCause.SAME_STAMP)

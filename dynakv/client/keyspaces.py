@@ -531,7 +531,7 @@ _NOT_APPLIED: Final = (FailureCause.REFUSED, FailureCause.BUSY, FailureCause.UNR
 def _change_error(failure: AttemptFailure) -> Exception:
     match failure.cause:
         case FailureCause.USAGE | FailureCause.STAMP:
-            return UsageError(failure.text)
+            return failure.usage_error(failure.text)
         case FailureCause.REFUSED | FailureCause.BUSY:
             return RefusedError(failure.text)
         case FailureCause.UNREACHABLE:

@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from dynakv.client import settings
 from dynakv.client.operation import Operation
-from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
+from dynakv.errors import AuthenticationError, DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 
 
 class FailureCause(Enum):
@@ -57,10 +57,16 @@ class AttemptFailure(Struct, frozen=True):
     # If a node reported the failure: its endpoint, and its message without any additions.
     endpoint: str = ""
     node_message: str = ""
+    usage_error: type[UsageError] = UsageError  # The specific error class if the cause is USAGE.
+
+    @property
+    def is_unauthenticated(self) -> bool:
+        """True if the node did not accept the credentials."""
+        return self.usage_error is AuthenticationError
 
     def to_error(self, error_type: type[DynaKVError], text: str) -> DynaKVError:
         """Return an exception with the message `text` that also carries the node's own message."""
-        error = error_type(text)
+        error = (self.usage_error if error_type is UsageError else error_type)(text)
         error.endpoint, error.node_message = self.endpoint, self.node_message
         return error
 
@@ -89,6 +95,8 @@ def decide(op: Operation, failure: AttemptFailure, batch_keys: int) -> RetryDeci
             return _after_rejected_stamp(op)
         case FailureCause.TOO_LARGE if not op.is_read:
             return _after_unknown_outcome(op)
+        case FailureCause.USAGE if failure.is_unauthenticated:
+            return RetryDecision.FAIL  # A smaller batch would have the same credentials.
         case FailureCause.USAGE | FailureCause.TOO_LARGE:
             return _split_batch(op, batch_keys)
 

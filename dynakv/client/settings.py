@@ -9,6 +9,7 @@ from typing import Final
 from msgspec import Struct
 
 from dynakv import limits
+from dynakv.client.security.credentials import Credentials
 from dynakv.core import address
 from dynakv.core.caller import REQUEST_ID_HEADER, is_request_id
 from dynakv.errors import UsageError
@@ -88,6 +89,8 @@ REFRESH_MS: Final = 10_000  # Interval between refreshes of the clock and the la
 PROBE_MS: Final = 500  # Interval between handshakes with a node that is down.
 # Avoid a node for this long after a refusal. It is short, because the cause may be another node.
 AVOID_MS: Final = 200
+# After a node has rejected a password or token, requests with it fail in the client for this long.
+LOGIN_PAUSE_MS: Final = 1_000
 BACKOFF_MS: Final = 25  # Base of the exponential backoff between retries.
 BACKOFF_MS_MAX: Final = 1_000  # Upper limit of the backoff.
 # Shortened attempt timeouts are rounded to this, so that they can share a batch.
@@ -131,3 +134,4 @@ class ClientSettings(Struct, frozen=True):
     learn_endpoints: bool = True
     fail_fast: bool = False
     metadata: tuple[tuple[str, str], ...] = ()  # The gRPC metadata of every request.
+    credentials: Credentials | None = None  # None means those in the environment.

@@ -18,6 +18,7 @@ from dynakv.client.keyspaces import Keyspaces
 from dynakv.client.loop_thread import LoopThread
 from dynakv.client.pipeline import Pipeline
 from dynakv.client.results import AnyValue, CasResult, Entry, Ring, Stamp, WriteResult
+from dynakv.client.security.credentials import Credentials
 from dynakv.client.transaction import Transaction
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 
@@ -37,6 +38,7 @@ class Client:
         learn_endpoints: bool = True,
         fail_fast: bool = False,
         request_id: str | None = None,
+        credentials: Credentials | None = None,
     ) -> None:
         """Create a client. It connects on its first call.
 
@@ -53,6 +55,7 @@ class Client:
                 until `timeout`. This suits command-line tools. The node then timestamps leaderless
                 writes, so one with an unknown outcome is not retried.
             request_id: The ID under which nodes log all requests. Default: DYNAKV_REQUEST_ID.
+            credentials: TLS files, and a password or token. Default: from the environment.
 
         Raises:
             UsageError: An argument is invalid.
@@ -67,6 +70,7 @@ class Client:
             learn_endpoints=learn_endpoints,
             fail_fast=fail_fast,
             request_id=request_id,
+            credentials=credentials,
         )
         self._loop_thread = LoopThread(self._client)
         self._wait = self._loop_thread.wait

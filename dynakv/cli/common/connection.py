@@ -20,6 +20,8 @@ from dynakv import limits
 from dynakv.cli.common import terminal
 from dynakv.client import codec, settings
 from dynakv.client.cluster import channels
+from dynakv.client.security.credentials import Credentials
+from dynakv.client.security.loader import CredentialLoader
 from dynakv.errors import RefusedError
 from dynakv.v1 import (
     cluster_pb2_grpc,
@@ -57,13 +59,18 @@ class AdminConnection:
         endpoints: All endpoints, starting with the one that is in use or will be tried next.
     """
 
-    def __init__(self, endpoints: Sequence[str], connect_ms: int = CONNECT_MS) -> None:
-        """Store the endpoints without connecting. `connect_ms` applies to each endpoint."""
+    def __init__(self, endpoints: Sequence[str], connect_ms: int = CONNECT_MS, *, credentials: Credentials | None = None) -> None:
+        """Store the endpoints without connecting. `connect_ms` applies to each endpoint.
+
+        `credentials` default to those in the environment. Raise UsageError if they are invalid.
+        """
         assert endpoints
         self.endpoint = ""
         self.endpoints = list(endpoints)
         self._connect_ms = connect_ms
         self._metadata = settings.request_metadata()
+        self._loader = CredentialLoader(credentials)
+        self._tls_problem = ""
         self._channel: grpc.aio.Channel | None = None
         self._methods: dict[str, Callable[..., Awaitable[Any]]] = {}
 
@@ -184,14 +191,15 @@ class AdminConnection:
             except RefusedError as error:
                 refusal = error
                 await self.close()
-        raise refusal or terminal.unreachable_error(self.endpoints)
+        raise refusal or terminal.unreachable_error(self.endpoints, self._tls_problem)
 
     async def _attempt(self, method: str, request: object, timeout_ms: int, *, writes: bool) -> Any:
         wait_ms = (timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS) + GRACE_MS
+        metadata = (*self._metadata, *self._loader.metadata())
         try:
             async with asyncio.timeout(wait_ms / 1000):
                 return await self._methods[method](
-                    request, timeout=timeout_ms / 1000 or None, metadata=self._metadata
+                    request, timeout=timeout_ms / 1000 or None, metadata=metadata
                 )
         except grpc.aio.AioRpcError as error:
             if not codec.retry_advice(error):  # The transport failed, so prefer another endpoint.
@@ -204,7 +212,7 @@ class AdminConnection:
 
     async def _connect(self, endpoint: str) -> bool:
         """Open a channel. If that fails, move the endpoint to the end and return False."""
-        channel = grpc.aio.insecure_channel(endpoint, options=_CHANNEL_OPTIONS)
+        channel = self._loader.open_channel(endpoint, _CHANNEL_OPTIONS)
         if await channels.connect(channel, self._connect_ms):
             self._channel, self.endpoint = channel, endpoint
             self._methods = {
@@ -212,7 +220,11 @@ class AdminConnection:
             }
             return True
         self._move_to_end(endpoint)
-        await channel.close()
+        try:
+            if problem := await self._loader.diagnose(channel, endpoint):
+                self._tls_problem = f"{endpoint}: {problem}"
+        finally:
+            await channel.close()
         return False
 
     def _move_to_end(self, endpoint: str) -> None:

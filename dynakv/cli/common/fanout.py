@@ -3,6 +3,9 @@
 `query_cluster` starts with the given endpoints. Each response lists the client addresses of the
 cluster's nodes, which are then queried too. A dead node fails at once, and a paused or partitioned
 node fails when the timeout expires. Neither delays the responses of the others.
+
+A failure is normally part of the result. If no node succeeds and the cause is the credentials or
+the TLS setup, that error is raised instead, because the cluster would otherwise appear to be down.
 """
 
 import asyncio
@@ -13,7 +16,8 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from dynakv.cli.common.connection import AdminConnection
-from dynakv.errors import DynaKVError, UnreachableError, UsageError
+from dynakv.client.security.loader import CredentialLoader
+from dynakv.errors import AuthenticationError, PermissionDeniedError, DynaKVError, UnreachableError, UsageError
 from dynakv.reports.replies import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply, has_raft
 from dynakv.v1.node_status_pb2 import InspectKeyResponse
 from dynakv.v1.raft_pb2 import ListRaftGroupsRequest
@@ -33,8 +37,10 @@ async def query_cluster(
 
     Return as soon as every known node has responded, or after `timeout_ms`. A higher
     `busy_timeout_ms` applies instead while a missing node may only be busy: some node reports it as
-    up, or no node has responded yet. Failures are recorded in `NodeReply.error` and are not raised.
+    up, or no node has responded yet. Failures of nodes are recorded in `NodeReply.error`.
     """
+    _check_credentials(endpoints)
+    errors: list[DynaKVError] = []
     busy_timeout_ms = max(timeout_ms, busy_timeout_ms)
     tasks: dict[str, asyncio.Task[None]] = {}
     replies: dict[str, NodeReply] = {}
@@ -43,7 +49,7 @@ async def query_cluster(
         for address in addresses:
             if address and address not in tasks:
                 tasks[address] = asyncio.create_task(
-                    _query_node(address, busy_timeout_ms, replies, start_queries)
+                    _query_node(address, busy_timeout_ms, replies, errors, start_queries)
                 )
 
     start_queries(endpoints)
@@ -60,6 +66,8 @@ async def query_cluster(
             pending.values(), timeout=remaining_s, return_when=asyncio.FIRST_COMPLETED
         )
     await _cancel(tasks.values())
+    if all(reply.status is None for reply in replies.values()):
+        _raise_security_error(errors)
     for address in tasks:
         reply = replies.get(address, NodeReply())
         if not (reply.complete or reply.error):
@@ -85,17 +93,20 @@ async def first_ring_state(
     async def state(connection: AdminConnection) -> GetRingStateResponse:
         return await connection.ring_state(timeout_ms)
 
+    _check_credentials(endpoints)
+    errors: list[DynaKVError] = []
     tasks = [asyncio.create_task(_call_node(e, timeout_ms, state)) for e in endpoints]
     try:
         for done in asyncio.as_completed(tasks, timeout=timeout_ms / 1000):
             try:
                 return await done
-            except DynaKVError:
-                continue
+            except DynaKVError as error:
+                errors.append(error)
     except TimeoutError:
         pass
     finally:
         await _cancel(tasks)
+    _raise_security_error(errors)
     raise _unreachable_error(endpoints, timeout_ms)
 
 
@@ -111,6 +122,7 @@ async def newest_ring_state(
     async def state(connection: AdminConnection) -> GetRingStateResponse:
         return await connection.ring_state(timeout_ms)
 
+    _check_credentials(endpoints)
     results = await call_each({endpoint: endpoint for endpoint in endpoints}, state, timeout_ms)
     states = [answer for answer in results.values() if not isinstance(answer, str)]
     if not states:
@@ -157,6 +169,7 @@ async def call_each(
     timeout_ms: int = DEFAULT_TIMEOUT_MS,
 ) -> dict[str, T | str]:
     """Run `call` against every node concurrently. Return a result or error message by node ID."""
+    errors: list[DynaKVError] = []
 
     async def answer(address: str) -> T | str:
         if not address:
@@ -167,9 +180,12 @@ async def call_each(
         except TimeoutError:
             return f"no answer within {timeout_ms / 1000:g} s"
         except DynaKVError as error:
+            errors.append(error)
             return _describe_error(error)
 
     answers = await asyncio.gather(*map(answer, addresses.values()))
+    if all(isinstance(result, str) for result in answers):
+        _raise_security_error(errors)
     return dict(zip(addresses, answers, strict=True))
 
 
@@ -177,6 +193,7 @@ async def _query_node(
     address: str,
     timeout_ms: int,
     replies: dict[str, NodeReply],
+    errors: list[DynaKVError],
     on_addresses: Callable[[Iterable[str]], None],
 ) -> None:
     """Query one address. Store each response in `replies` at once, in case a later call hangs."""
@@ -195,6 +212,7 @@ async def _query_node(
                 raft = await connection.administer("ListRaftGroups", groups, timeout_ms)
                 replies[address] = replace(reply, raft=raft)
     except DynaKVError as error:
+        errors.append(error)
         replies[address] = replace(reply, error=_describe_error(error))
 
 
@@ -208,9 +226,23 @@ def _is_complete(replies: dict[str, NodeReply]) -> bool:
     return bool(members) and members <= responded
 
 
+def _check_credentials(endpoints: Iterable[str]) -> None:
+    """Raise UsageError if the credentials are invalid, or must not be sent to an endpoint."""
+    loader = CredentialLoader()
+    for endpoint in endpoints:
+        loader.check_endpoint(endpoint)
+
+
+def _raise_security_error(errors: Iterable[DynaKVError]) -> None:
+    for error in errors:
+        is_tls_problem = isinstance(error, UnreachableError) and error.node_message
+        if is_tls_problem or isinstance(error, AuthenticationError | PermissionDeniedError):
+            raise error
+
+
 def _describe_error(error: DynaKVError) -> str:
     if isinstance(error, UnreachableError):
-        return "no connection"
+        return error.node_message.partition(": ")[2] or "no connection"
     if isinstance(error, UsageError) and "UNIMPLEMENTED" in str(error):
         return NOT_A_CLIENT_PORT
     return str(error)

@@ -2,7 +2,7 @@
 
 Data goes to stdout and everything else to stderr. An error is printed as one line without a stack
 trace. Setting DYNAKV_TRACEBACK shows the stack trace of an unexpected error. Exit codes follow
-sysexits.h where it has a suitable one: 64 is EX_USAGE and 70 is EX_SOFTWARE.
+sysexits.h where it has a suitable one: 64 is EX_USAGE, 70 is EX_SOFTWARE and 77 is EX_NOPERM.
 """
 
 import contextlib
@@ -15,10 +15,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, NoReturn, cast
 
 import typer
+from typer.core import TyperGroup
 
 from dynakv.errors import (
     EXIT_SOFTWARE,
+    AuthenticationError,
     DynaKVError,
+    PermissionDeniedError,
     RefusedError,
     UnknownOutcomeError,
     UnreachableError,
@@ -39,6 +42,7 @@ EXIT_CODES: Final[dict[type[BaseException], int]] = {
 # Exit codes of all programs.
 EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 64
+EXIT_NO_PERMISSION: Final = 77
 EXIT_INTERRUPTED: Final = 130
 EXIT_BROKEN_PIPE: Final = 141  # The reader closed stdout. A shell reports SIGPIPE with this code.
 
@@ -57,7 +61,7 @@ _ParserError = cast(type[Exception], typer.BadParameter.__base__)
 
 
 def create_app(
-    name: str, text: str, default_action: Callable[[], None] | None = None
+    name: str, text: str, default_action: Callable[[], None] | None = None, *, group: type[TyperGroup] | None = None
 ) -> typer.Typer:
     """Create a Typer application with `--version` and no commands.
 
@@ -66,6 +70,7 @@ def create_app(
     """
     app = typer.Typer(
         name=name,
+        cls=group,
         help=text,
         no_args_is_help=default_action is None,
         invoke_without_command=default_action is not None,
@@ -172,12 +177,16 @@ def report_error(
 ) -> int:
     """Print an error to stderr with the program's name on each line, and return its exit code."""
     print_stderr(_LINE.sub(f"{name}: ", str(error)))
-    known = {**(codes or {}), UsageError: EXIT_USAGE}
+    known = {**(codes or {}), AuthenticationError: EXIT_NO_PERMISSION, PermissionDeniedError: EXIT_NO_PERMISSION, UsageError: EXIT_USAGE}
     return next((c for kind, c in known.items() if isinstance(error, kind)), EXIT_FAILED)
 
 
-def unreachable_error(endpoints: Iterable[str]) -> UnreachableError:
+def unreachable_error(endpoints: Iterable[str], tls_problem: str = "") -> UnreachableError:
     """Return the error for a command that could not connect to any of its endpoints."""
+    if tls_problem:
+        error = UnreachableError(f"no endpoint could be reached; {tls_problem}")
+        error.node_message = tls_problem
+        return error
     return UnreachableError(
         f"no endpoint could be reached; tried {', '.join(endpoints)} "
         "(name others with --endpoints or DYNAKV_ENDPOINTS)"
@@ -192,8 +201,8 @@ def concise_errors(endpoints: Iterable[str]) -> Iterator[None]:
     """
     try:
         yield
-    except UnreachableError:
-        raise unreachable_error(endpoints) from None
+    except UnreachableError as error:
+        raise unreachable_error(endpoints, error.node_message) from None
     except DynaKVError as error:
         if not error.node_message:
             raise

@@ -12,6 +12,7 @@ import typer
 
 from dynakv import limits
 from dynakv.cli.common import formats, terminal
+from dynakv.cli.common.credentials import CredentialsGroup
 from dynakv.cli.common.terminal import EXIT_CODES, EXIT_NOT_FOUND
 from dynakv.cli.kv import listing, output
 from dynakv.cli.kv.options import (
@@ -41,7 +42,7 @@ from dynakv.reports.text import format_stamp, parse_stamp
 HELP: Final = """Read and write the keys of a DynaKV cluster. Without a command, start a prompt.
 
 Exit codes: 0 success; 1 no such key, or the command failed; 2 unavailable, nothing was done;
-3 unknown outcome, the write may have happened; 64 invalid usage.
+3 unknown outcome, the write may have happened; 64 invalid usage; 77 not logged in, or not allowed.
 
 Put -- before a key or value that starts with a dash, unless it is a negative number.
 """
@@ -51,7 +52,7 @@ def _start_prompt() -> None:
     shell()
 
 
-app: Final[typer.Typer] = terminal.create_app("dynakv-cli", HELP, _start_prompt)
+app: Final[typer.Typer] = terminal.create_app("dynakv-cli", HELP, _start_prompt, group=CredentialsGroup)
 
 
 @app.command(cls=NegativeNumberCommand)

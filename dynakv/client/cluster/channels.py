@@ -5,9 +5,12 @@ is sent only over an established connection, so a node that is down never causes
 
 gRPC reconnects automatically, and by then the address may belong to a node of another cluster.
 Every request therefore carries the cluster ID, and nodes reject requests for other clusters.
+
+A channel keeps the TLS files with which it was opened, so it is replaced when they are rotated.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, cast
@@ -19,6 +22,9 @@ from google.protobuf.message import Message
 from dynakv import limits
 from dynakv.client import codec, settings
 from dynakv.client.cluster import fork, tracing
+from dynakv.client.cluster.clock import mono_ms
+from dynakv.client.security.loader import CredentialLoader, Metadata
+from dynakv.errors import UsageError
 from dynakv.client.operation import sampled_span
 from dynakv.client.retry import AttemptFailure, FailureCause
 from dynakv.v1 import keyspaces_pb2, ring_pb2
@@ -76,8 +82,12 @@ _OPTIONS: Final = [
 class _NodeChannel:
     """The gRPC channel to one endpoint, and its RPC methods by name."""
 
-    def __init__(self, endpoint: str) -> None:
-        self.channel = grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
+    def __init__(self, endpoint: str, loader: CredentialLoader) -> None:
+        self.channel = loader.open_channel(endpoint, _OPTIONS)
+        self.tls_files = loader.tls_files
+        self.tls_problem = ""  # The reason why the last handshake could not connect, if it is TLS.
+        # The credentials that the node rejected last, its response, and the end of the pause.
+        self.rejection: tuple[Metadata, AttemptFailure, int] | None = None
         fork.register_channel(self.channel)
         self.calls: dict[str, Call] = {
             name: cast(
@@ -100,6 +110,7 @@ class Channels:
         node_timeout_ms: int = limits.defaults.REQUEST_TIMEOUT_MS,
         grace_ms: int = settings.GRACE_MS,
         metadata: tuple[tuple[str, str], ...] = (),
+        loader: CredentialLoader | None = None,
     ) -> None:
         """Create an empty pool.
 
@@ -107,7 +118,10 @@ class Channels:
             node_timeout_ms: The timeout that nodes apply to a request without a gRPC deadline.
             grace_ms: Extra time to wait for a response after an attempt's timeout.
             metadata: The gRPC metadata of every request.
+            loader: The source of the credentials. Default: the environment.
         """
+        self._loader = loader or CredentialLoader()
+        self._closing: set[asyncio.Task[None]] = set()  # These close replaced channels.
         self._metadata = metadata
         self._node_timeout_ms = node_timeout_ms
         self._grace_ms = grace_ms
@@ -121,15 +135,21 @@ class Channels:
         nodes, self._nodes = list(self._nodes.values()), {}
         for node in nodes:
             await node.channel.close()
+        for task in self._closing:
+            task.cancel()
+        await asyncio.gather(*self._closing, return_exceptions=True)
+
+    @property
+    def tls_problem(self) -> str:
+        """A description of a TLS mistake that prevents a connection to some endpoint, or ""."""
+        problems = (f"{e}: {n.tls_problem}" for e, n in self._nodes.items() if n.tls_problem)
+        return next(problems, "")
 
     async def close_endpoint(self, endpoint: str) -> None:
         """Close the channel to an endpoint after the calls in flight on it have finished."""
         node = self._nodes.pop(endpoint, None)
         if node is not None:
-            try:
-                await node.channel.close(limits.api.DEADLINE_MS_MAX / 1000)
-            finally:  # Close at once if the client was closed during the wait.
-                await node.channel.close()
+            await _close_after_calls(node.channel)
 
     async def pipeline(
         self,
@@ -172,6 +192,14 @@ class Channels:
         response: pb.HandshakeResponse | AttemptFailure = await self._invoke(
             endpoint, "Handshake", pb.HandshakeRequest(), attempt_timeout_ms
         )
+        if (node := self._nodes.get(endpoint)) is not None:
+            # A client that has already reached the cluster without TLS has made no TLS mistake.
+            may_be_tls = node.tls_files is not None or not self.cluster_id
+            if may_be_tls and isinstance(response, AttemptFailure):
+                with contextlib.suppress(_ChannelClosedError):
+                    node.tls_problem = await self._loader.diagnose(node.channel, endpoint)
+            else:
+                node.tls_problem = ""
         return response
 
     async def ring(
@@ -219,9 +247,10 @@ class Channels:
             request.cluster_id = self.cluster_id
         if self.is_closed:
             return AttemptFailure(FailureCause.UNREACHABLE, "the client is closed")
-        node = self._nodes.get(endpoint)
-        if node is None:
-            node = self._nodes[endpoint] = _NodeChannel(endpoint)
+        authorization = self._loader.metadata()
+        node = self._channel_for(endpoint, authorization)
+        if isinstance(node, AttemptFailure):
+            return node
         # Send no gRPC deadline if the timeout equals the nodes' default. The node then responds at
         # its own timeout with a status for each key. A gRPC deadline would expire in the client
         # first, and that response would be discarded.
@@ -233,14 +262,16 @@ class Channels:
         try:
             async with asyncio.timeout(wait_ms / 1000):
                 if not await connect(node.channel):
-                    return AttemptFailure(
-                        FailureCause.UNREACHABLE, f"{endpoint}: could not connect"
-                    )
+                    reason = node.tls_problem or "could not connect"
+                    return AttemptFailure(FailureCause.UNREACHABLE, f"{endpoint}: {reason}")
                 is_sent = True
-                metadata = (*(self._metadata or ()), *metadata)
+                metadata = (*self._metadata, *authorization, *metadata)
                 return await node.calls[name](request, timeout=timeout_s, metadata=metadata)
         except grpc.aio.AioRpcError as error:
-            return codec.classify_status(error, endpoint)
+            status = codec.classify_status(error, endpoint)
+            if status.is_unauthenticated:
+                return self._handle_rejection(node, authorization, status)
+            return status
         except TimeoutError:
             cause = FailureCause.LOST if is_sent else FailureCause.UNREACHABLE
             return AttemptFailure(cause, f"{endpoint}: no answer within {wait_ms} ms")
@@ -251,6 +282,42 @@ class Channels:
             if failure is None:
                 raise
             return failure
+
+    def _channel_for(self, endpoint: str, authorization: Metadata) -> _NodeChannel | AttemptFailure:
+        """Return the channel for a request, or the reason why the request must not be sent."""
+        node = self._nodes.get(endpoint)
+        if node is None or node.tls_files is not self._loader.tls_files:
+            if node is not None:
+                task = asyncio.create_task(_close_after_calls(node.channel))
+                self._closing.add(task)
+                task.add_done_callback(self._closing.discard)
+            try:
+                node = self._nodes[endpoint] = _NodeChannel(endpoint, self._loader)
+            except UsageError as error:  # A node advertises an address that would need TLS.
+                return AttemptFailure(FailureCause.UNREACHABLE, str(error))
+        if node.rejection is not None:
+            rejected, failure, until_ms = node.rejection
+            if rejected == authorization and mono_ms() < until_ms:
+                return failure
+            node.rejection = None
+        return node
+
+    def _handle_rejection(
+        self, node: _NodeChannel, sent: Metadata, failure: AttemptFailure
+    ) -> AttemptFailure:
+        """Allow a retry if the rejected credentials have been rotated, or else pause their use.
+
+        Without the pause, an application that ignores the error would exhaust the node's limit of
+        failed logins.
+        """
+        if node.rejection is None:  # One reload is enough for all requests that were in flight.
+            self._loader.reload()
+        # A token function may return a new token every time, so its tokens are not compared.
+        is_rotated = self._loader.metadata() != sent and self._loader.credentials.token is None
+        if is_rotated or node.tls_files is not self._loader.tls_files:
+            return AttemptFailure(FailureCause.REFUSED, failure.text)
+        node.rejection = (sent, failure, mono_ms() + settings.LOGIN_PAUSE_MS)
+        return failure
 
     def _closed_channel_failure(self, endpoint: str, *, is_sent: bool) -> AttemptFailure | None:
         """Classify a call that ended because its channel was closed.
@@ -265,6 +332,13 @@ class Channels:
             return AttemptFailure(FailureCause.LOST, "the client was closed")
         cause = FailureCause.LOST if is_sent else FailureCause.UNREACHABLE
         return AttemptFailure(cause, f"{endpoint}: no longer an address of the cluster")
+
+
+async def _close_after_calls(channel: grpc.aio.Channel) -> None:
+    try:
+        await channel.close(limits.api.DEADLINE_MS_MAX / 1000)
+    finally:  # Close at once if the client was closed during the wait.
+        await channel.close()
 
 
 async def connect(channel: grpc.aio.Channel, timeout_ms: int = settings.CONNECT_MS) -> bool:

@@ -23,6 +23,7 @@ from dynakv.client.cluster.channels import Channels
 from dynakv.client.cluster.clock import ClientClock, mono_ms
 from dynakv.client.cluster.routing import Router
 from dynakv.client.retry import AttemptFailure, FailureCause
+from dynakv.client.security.loader import CredentialLoader
 from dynakv.client.settings import ClientSettings
 from dynakv.errors import DynaKVError, RefusedError, UnreachableError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
@@ -41,9 +42,13 @@ class ClusterState:
         """
         self._settings = client_settings
         fail_fast = client_settings.fail_fast
+        loader = CredentialLoader(client_settings.credentials)
+        for endpoint in client_settings.endpoints:
+            loader.check_endpoint(endpoint)
         self.channels = Channels(
             grace_ms=settings.FAIL_FAST_GRACE_MS if fail_fast else settings.GRACE_MS,
             metadata=client_settings.metadata,
+            loader=loader,
         )
         self._handshake_timeout_ms = settings.CONNECT_MS
         if fail_fast:  # A slow node gets few chances, so each is as long as an attempt of a call.
@@ -84,9 +89,10 @@ class ClusterState:
         Raises:
             UnreachableError: No endpoint responded before the deadline.
             UsageError: The endpoints belong to different clusters.
+            AuthenticationError: The nodes did not accept the credentials.
         """
         if not self.is_open:
-            if self._open_task is None or (self._open_task.done() and self._settings.fail_fast):
+            if self._open_task is None or (self._open_task.done() and self._stops_opening):
                 self._open_task = self.spawn(self._open())
             remaining_s = max(deadline_ms - mono_ms(), 0) / 1000
             done, _ = await asyncio.wait({self._open_task}, timeout=remaining_s)
@@ -97,12 +103,25 @@ class ClusterState:
         if self._mixed_clusters_error is not None:
             raise self._mixed_clusters_error
         if not self.is_open:
-            if self._settings.fail_fast and self._handshake_rejection is not None:
+            if self._stops_opening and self._handshake_rejection is not None:
                 raise _read_error(self._handshake_rejection, ())
-            raise UnreachableError(
+            tls_problem = self.channels.tls_problem
+            error = UnreachableError(
                 f"no endpoint answered in time; tried {', '.join(self.router.configured)}; "
-                f"last error: {self._last_failure}; nothing was sent"
+                f"last error: {tls_problem or self._last_failure}; nothing was sent"
             )
+            error.node_message = tls_problem
+            raise error
+
+    @property
+    def _stops_opening(self) -> bool:
+        """True if the client stops connecting after a failure, until the next call."""
+        return self._settings.fail_fast or self._is_login_rejected
+
+    @property
+    def _is_login_rejected(self) -> bool:
+        rejection = self._handshake_rejection
+        return rejection is not None and rejection.is_unauthenticated
 
     def is_ready(self, keyspace: str) -> bool:
         """Return True if a request to the keyspace can be routed without first contacting a node.
@@ -176,6 +195,7 @@ class ClusterState:
     async def _open(self) -> None:
         """Handshake with all configured endpoints until the first one responds."""
         wait_ms = settings.BACKOFF_MS
+        self._handshake_rejection = None
         for rounds in itertools.count(1):
             handshakes = [
                 self.spawn(self.handshake(endpoint)) for endpoint in self.router.configured
@@ -185,6 +205,8 @@ class ClusterState:
                 if self.is_open or self._mixed_clusters_error is not None:
                     self.spawn(self._refresh_forever())
                     return
+            if self._is_login_rejected:
+                return
             if self._settings.fail_fast and rounds == settings.FAIL_FAST_CONNECT_ROUNDS:
                 return
             await asyncio.sleep(wait_ms / 1000)
@@ -205,7 +227,10 @@ class ClusterState:
             self._last_failure = response.text
             if not response.cause.is_node_down:
                 self._handshake_rejection = response
-            self._mark_down(endpoint)
+            if response.is_unauthenticated and was_open and endpoint in self.router.endpoints:
+                self.router.mark_up(endpoint)  # Frequent probes would count as failed logins.
+            else:
+                self._mark_down(endpoint)
             return
         if not self._check_identity(endpoint, response):
             # A node that unsafe recovery removed is running again.

@@ -24,6 +24,7 @@ from dynakv.cli.admin.commands.options import (
     run_and_exit,
 )
 from dynakv.cli.common import formats, terminal
+from dynakv.cli.common.credentials import CredentialsGroup
 from dynakv.client import settings
 from dynakv.errors import UnreachableError, UsageError
 
@@ -35,7 +36,8 @@ app = terminal.create_app(
     "dynakv-admin",
     "Inspect and manage a running DynaKV cluster. Start with 'dynakv-admin status'.\n\n"
     "Exit codes: 0 success or healthy; 1 failed; 2 degraded; 3 unavailable, or a change with an "
-    "unknown outcome; 4 no node answered; 64 usage error.",
+    "unknown outcome; 4 no node answered; 64 usage error; 77 not logged in, or not allowed.",
+    group=CredentialsGroup,
 )
 
 app.add_typer(ring.ring_app, name="ring")
