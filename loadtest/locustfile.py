@@ -116,7 +116,9 @@ class Target:
         self.endpoints = endpoints_of(host or None)
         self.loader = CredentialLoader()
         self.stubs = [
-            kvstore_pb2_grpc.KVStoreStub(self.loader.open_blocking_channel(endpoint, CHANNEL_OPTIONS))
+            kvstore_pb2_grpc.KVStoreStub(
+                self.loader.open_blocking_channel(endpoint, CHANNEL_OPTIONS)
+            )
             for endpoint in self.endpoints
         ]
         self.read_share: float = options.read_share
@@ -147,7 +149,9 @@ class Target:
         while True:
             stub = self.stubs[next(self.round_robin) % len(self.stubs)]
             try:
-                response = stub.Pipeline(request, timeout=CALL_TIMEOUT_S, metadata=self.loader.metadata())
+                response = stub.Pipeline(
+                    request, timeout=CALL_TIMEOUT_S, metadata=self.loader.metadata()
+                )
                 failure = "; ".join(errors.message for errors in response.results[0].errors)
             except grpc.RpcError as error:
                 failure = failures.classify_rpc_error(error, is_write=True)

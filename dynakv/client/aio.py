@@ -21,8 +21,8 @@ from dynakv.client.keyspaces import AsyncKeyspaces
 from dynakv.client.operation import Operation, OperationKind, RequestOptions
 from dynakv.client.pipeline import AsyncPipeline
 from dynakv.client.results import AnyValue, CasResult, Entry, Ring, Stamp, WriteResult
-from dynakv.client.settings import ClientSettings
 from dynakv.client.security.credentials import Credentials
+from dynakv.client.settings import ClientSettings
 from dynakv.client.transaction import AsyncTransaction
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.v1 import kvstore_pb2 as pb

@@ -35,8 +35,14 @@ from dynakv.client.results import (
 )
 from dynakv.client.retry import AttemptFailure, FailureCause
 from dynakv.client.settings import describe_transport_error
-from dynakv.errors import AuthenticationError, PermissionDeniedError
-from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
+from dynakv.errors import (
+    AuthenticationError,
+    DynaKVError,
+    PermissionDeniedError,
+    RefusedError,
+    UnknownOutcomeError,
+    UsageError,
+)
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
 
@@ -410,7 +416,11 @@ def decode_step_failures(result: pb.StepResult, node: str) -> dict[int, AttemptF
     failures: dict[int, AttemptFailure] = {}
     for error in result.errors:
         failure = AttemptFailure(
-            _entry_cause(error), f"{node}: {error.message}", node, error.message, _ACCESS_ERRORS.get(error.code, UsageError)
+            _entry_cause(error),
+            f"{node}: {error.message}",
+            node,
+            error.message,
+            _ACCESS_ERRORS.get(error.code, UsageError),
         )
         for index in error.entries:
             failures[index] = failure

@@ -17,7 +17,13 @@ from msgspec import Struct
 
 from dynakv.client import settings
 from dynakv.client.operation import Operation
-from dynakv.errors import AuthenticationError, DynaKVError, RefusedError, UnknownOutcomeError, UsageError
+from dynakv.errors import (
+    AuthenticationError,
+    DynaKVError,
+    RefusedError,
+    UnknownOutcomeError,
+    UsageError,
+)
 
 
 class FailureCause(Enum):

@@ -24,6 +24,7 @@ from dynakv.client.security.credentials import Credentials
 from dynakv.client.security.loader import CredentialLoader
 from dynakv.errors import RefusedError
 from dynakv.v1 import (
+    auth_pb2_grpc,
     cluster_pb2_grpc,
     kvstore_pb2_grpc,
     maintenance_pb2_grpc,
@@ -38,6 +39,7 @@ GRACE_MS: Final = 5_000  # Wait this long past the node's own timeout before tre
 
 _STUBS: Final[tuple[Any, ...]] = (
     kvstore_pb2_grpc.KVStoreStub,
+    auth_pb2_grpc.AuthStub,
     cluster_pb2_grpc.ClusterStub,
     maintenance_pb2_grpc.MaintenanceStub,
 )
@@ -59,7 +61,13 @@ class AdminConnection:
         endpoints: All endpoints, starting with the one that is in use or will be tried next.
     """
 
-    def __init__(self, endpoints: Sequence[str], connect_ms: int = CONNECT_MS, *, credentials: Credentials | None = None) -> None:
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        connect_ms: int = CONNECT_MS,
+        *,
+        credentials: Credentials | None = None,
+    ) -> None:
         """Store the endpoints without connecting. `connect_ms` applies to each endpoint.
 
         `credentials` default to those in the environment. Raise UsageError if they are invalid.

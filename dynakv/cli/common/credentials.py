@@ -24,7 +24,7 @@ _OPTIONS: Final = {
     "--token-file": ("FILE", "A file with a token, instead of $DYNAKV_TOKEN."),
 }
 _FLAG: Final = "--tls"
-_MAY_PROMPT: Final = "dynakv.may_prompt"  # A key in the `meta` of Typer's context.
+_COMMAND: Final = "dynakv.command"  # The key of the other arguments in the `meta` of the context.
 
 
 class CredentialsGroup(TyperGroup):
@@ -36,8 +36,8 @@ class CredentialsGroup(TyperGroup):
         text = "Use TLS, by default with the system's CAs. [default: $DYNAKV_TLS]"
         self.params.append(TyperOption(param_decls=[_FLAG], is_flag=True, help=text))
         for name, (metavar, text) in _OPTIONS.items():
-            text += f" [default: $DYNAKV_{_field(name).upper()}]"
-            self.params.append(TyperOption(param_decls=[name], metavar=metavar, help=text))
+            default = f" [default: $DYNAKV_{_field(name).upper()}]"
+            self.params.append(TyperOption(param_decls=[name], metavar=metavar, help=text + default))
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Move the options in front of the subcommand, and parse the arguments."""
@@ -56,19 +56,21 @@ class CredentialsGroup(TyperGroup):
                 options.append(word)
             else:
                 others.append(word)
-        ctx.meta[_MAY_PROMPT] = {"-h", "--help"}.isdisjoint(others)
+        ctx.meta[_COMMAND] = others
         return super().parse_args(ctx, options + others)
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command with the credentials in the environment."""
         given = {_field(name): ctx.params.pop(_field(name)) or None for name in (_FLAG, *_OPTIONS)}
-        if not ctx.meta[_MAY_PROMPT]:
-            return super().invoke(ctx)
+        command = ctx.meta[_COMMAND]
+        is_help = command[-1:] in (["-h"], ["--help"]) and "--" not in command
+        if command[:1] == ["login"] and not given["token_file"]:
+            given["token"] = ""  # The token in the environment may have expired.
         resolved = Credentials(**given).resolve()
         # The default of `tls` must follow a `--ca-file` on a later line of the prompt.
         if not (resolved.tls or resolved.ca_file or resolved.cert_file):
             resolved = replace(resolved, tls=None)
-        with _read_one_time_secrets(resolved).as_default():
+        with (resolved if is_help else _read_one_time_secrets(resolved)).as_default():
             return super().invoke(ctx)
 
 

@@ -17,7 +17,13 @@ from msgspec.structs import replace
 
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.client.security.loader import CredentialLoader
-from dynakv.errors import AuthenticationError, PermissionDeniedError, DynaKVError, UnreachableError, UsageError
+from dynakv.errors import (
+    AuthenticationError,
+    DynaKVError,
+    PermissionDeniedError,
+    UnreachableError,
+    UsageError,
+)
 from dynakv.reports.replies import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply, has_raft
 from dynakv.v1.node_status_pb2 import InspectKeyResponse
 from dynakv.v1.raft_pb2 import ListRaftGroupsRequest

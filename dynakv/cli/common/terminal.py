@@ -61,7 +61,11 @@ _ParserError = cast(type[Exception], typer.BadParameter.__base__)
 
 
 def create_app(
-    name: str, text: str, default_action: Callable[[], None] | None = None, *, group: type[TyperGroup] | None = None
+    name: str,
+    text: str,
+    default_action: Callable[[], None] | None = None,
+    *,
+    group: type[TyperGroup] | None = None,
 ) -> typer.Typer:
     """Create a Typer application with `--version` and no commands.
 
@@ -177,7 +181,12 @@ def report_error(
 ) -> int:
     """Print an error to stderr with the program's name on each line, and return its exit code."""
     print_stderr(_LINE.sub(f"{name}: ", str(error)))
-    known = {**(codes or {}), AuthenticationError: EXIT_NO_PERMISSION, PermissionDeniedError: EXIT_NO_PERMISSION, UsageError: EXIT_USAGE}
+    known = {
+        **(codes or {}),
+        AuthenticationError: EXIT_NO_PERMISSION,
+        PermissionDeniedError: EXIT_NO_PERMISSION,
+        UsageError: EXIT_USAGE,
+    }
     return next((c for kind, c in known.items() if isinstance(error, kind)), EXIT_FAILED)
 
 

@@ -52,7 +52,9 @@ def _start_prompt() -> None:
     shell()
 
 
-app: Final[typer.Typer] = terminal.create_app("dynakv-cli", HELP, _start_prompt, group=CredentialsGroup)
+app: Final[typer.Typer] = terminal.create_app(
+    "dynakv-cli", HELP, _start_prompt, group=CredentialsGroup
+)
 
 
 @app.command(cls=NegativeNumberCommand)

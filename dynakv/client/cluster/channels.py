@@ -23,10 +23,10 @@ from dynakv import limits
 from dynakv.client import codec, settings
 from dynakv.client.cluster import fork, tracing
 from dynakv.client.cluster.clock import mono_ms
-from dynakv.client.security.loader import CredentialLoader, Metadata
-from dynakv.errors import UsageError
 from dynakv.client.operation import sampled_span
 from dynakv.client.retry import AttemptFailure, FailureCause
+from dynakv.client.security.loader import CredentialLoader, Metadata
+from dynakv.errors import UsageError
 from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
 
@@ -245,8 +245,6 @@ class Channels:
         """
         if name != "Handshake":  # A handshake is how the client learns the cluster ID.
             request.cluster_id = self.cluster_id
-        if self.is_closed:
-            return AttemptFailure(FailureCause.UNREACHABLE, "the client is closed")
         authorization = self._loader.metadata()
         node = self._channel_for(endpoint, authorization)
         if isinstance(node, AttemptFailure):
@@ -269,9 +267,8 @@ class Channels:
                 return await node.calls[name](request, timeout=timeout_s, metadata=metadata)
         except grpc.aio.AioRpcError as error:
             status = codec.classify_status(error, endpoint)
-            if status.is_unauthenticated:
-                return self._handle_rejection(node, authorization, status)
-            return status
+            is_rejected = status.is_unauthenticated
+            return self._handle_rejection(node, authorization, status) if is_rejected else status
         except TimeoutError:
             cause = FailureCause.LOST if is_sent else FailureCause.UNREACHABLE
             return AttemptFailure(cause, f"{endpoint}: no answer within {wait_ms} ms")
@@ -285,6 +282,8 @@ class Channels:
 
     def _channel_for(self, endpoint: str, authorization: Metadata) -> _NodeChannel | AttemptFailure:
         """Return the channel for a request, or the reason why the request must not be sent."""
+        if self.is_closed:
+            return AttemptFailure(FailureCause.UNREACHABLE, "the client is closed")
         node = self._nodes.get(endpoint)
         if node is None or node.tls_files is not self._loader.tls_files:
             if node is not None:

@@ -78,7 +78,7 @@ class Credentials(Struct, frozen=True, kw_only=True):
         """
         given = {name: value for name, value in asdict(self).items() if value is not None}
         has_login = not given.keys().isdisjoint(("user", *_PASSWORD))
-        if has_login and not given.keys().isdisjoint(_TOKEN):
+        if has_login and (self.token or self.token_file):
             raise UsageError("give either a user with a password or a token, but not both")
         fields: dict[str, Any] = {
             name: os.environ.get(_variable(name)) or None for name in self.__struct_fields__
@@ -95,6 +95,17 @@ class Credentials(Struct, frozen=True, kw_only=True):
             fields["tls"] = _parse_boolean(fields["tls"])
         _check_fields(fields)
         return type(self)(**fields)
+
+    def read_password(self) -> str:
+        """Return the password of `user`. Raise UsageError if there is none."""
+        if self.password_file:
+            return read_secret(self.password_file, describe_field("password_file"))
+        if not self.password:
+            raise UsageError(
+                f"user {self.user!r} has no password: set {describe_field('password')} or "
+                f"{describe_field('password_file')}"
+            )
+        return self.password
 
     def to_environment(self) -> dict[str, str]:
         """Return all environment variables for these credentials, with "" for an unset field.

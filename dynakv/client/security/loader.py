@@ -36,9 +36,6 @@ class CredentialLoader:
 
     def __init__(self, credentials: Credentials | None = None) -> None:
         """Read the files. Raise UsageError if the credentials or their files are invalid."""
-        if not isinstance(credentials, Credentials | None):
-            kind = type(credentials).__name__
-            raise UsageError(f"credentials must be a dynakv.Credentials, not {kind}")
         self.credentials = given = (credentials or Credentials()).resolve()
         self.tls_files: tls.TlsFiles | None = None
         self._secret_file = given.password_file or given.token_file
@@ -73,8 +70,9 @@ class CredentialLoader:
         """Raise UsageError if a password or token would leave this machine without TLS."""
         given = self.credentials
         has_secret = given.user or given.token or given.token_file
-        if has_secret and not given.tls:
-            if not address.is_loopback(address.parse_address(endpoint)[0]):
+        if not has_secret or given.tls:
+            return
+        if not address.is_loopback(address.parse_address(endpoint)[0]):
                 raise UsageError(
                     f"{endpoint} is not a loopback address, so a password or token is sent to it "
                     f"only over TLS; set {describe_field('ca_file')} or {describe_field('tls')}"
@@ -118,15 +116,7 @@ class CredentialLoader:
             return _bearer(given.token)
         if not given.user:
             return ()
-        password = given.password
-        if given.password_file:
-            password = read_secret(given.password_file, describe_field("password_file"))
-        if not password:
-            raise UsageError(
-                f"user {given.user!r} has no password: set {describe_field('password')} or "
-                f"{describe_field('password_file')}"
-            )
-        pair = f"{given.user}:{password}".encode(errors="surrogateescape")
+        pair = f"{given.user}:{given.read_password()}".encode(errors="surrogateescape")
         return (("authorization", f"Basic {base64.b64encode(pair).decode()}"),)
 
 

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, NoReturn
 
 import typer
 
-from dynakv.cli.admin.commands import keyspace, raft, ring, snapshot
+from dynakv.cli.admin.commands import auth, keyspace, raft, ring, snapshot
 from dynakv.cli.admin.commands.options import (
     Endpoints,
     Keyspace,
@@ -285,6 +285,7 @@ def accept_data_loss(
 
 
 ring.add_membership_commands(app)
+auth.add_commands(app)
 
 
 def main() -> NoReturn:
