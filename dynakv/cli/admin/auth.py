@@ -126,7 +126,9 @@ def login(endpoints: str | None, save: Path | None) -> None:
                 path.write_text(response.token + "\n")
                 path.replace(save)
         except OSError as error:
-            raise UsageError(f"--save: cannot write {os.fspath(save)!r}: {error.strerror}") from None
+            raise UsageError(
+                f"--save: cannot write {os.fspath(save)!r}: {error.strerror}"
+            ) from None
     terminal.print_stderr(f"logged in as {response.user} until {format_time(response.expires_ms)}")
 
 

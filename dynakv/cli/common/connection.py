@@ -20,6 +20,7 @@ from dynakv import limits
 from dynakv.cli.common import terminal
 from dynakv.client import codec, settings
 from dynakv.client.cluster import channels
+from dynakv.client.security import tls
 from dynakv.client.security.credentials import Credentials
 from dynakv.client.security.loader import CredentialLoader
 from dynakv.errors import RefusedError
@@ -78,7 +79,7 @@ class AdminConnection:
         self._connect_ms = connect_ms
         self._metadata = settings.request_metadata()
         self._loader = CredentialLoader(credentials)
-        self._tls_problem = ""
+        self._failed_at_once: dict[str, None] = {}  # Endpoints that failed without a timeout.
         self._channel: grpc.aio.Channel | None = None
         self._methods: dict[str, Callable[..., Awaitable[Any]]] = {}
 
@@ -199,7 +200,14 @@ class AdminConnection:
             except RefusedError as error:
                 refusal = error
                 await self.close()
-        raise refusal or terminal.unreachable_error(self.endpoints, self._tls_problem)
+        raise refusal or terminal.unreachable_error(self.endpoints, await self._diagnose())
+
+    async def _diagnose(self) -> str:
+        """Describe the first TLS mistake that prevented a connection, or return ""."""
+        for endpoint in self._failed_at_once:
+            if problem := await tls.diagnose(endpoint, self._loader.credentials):
+                return f"{endpoint}: {problem}"
+        return ""
 
     async def _attempt(self, method: str, request: object, timeout_ms: int, *, writes: bool) -> Any:
         wait_ms = (timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS) + GRACE_MS
@@ -228,11 +236,9 @@ class AdminConnection:
             }
             return True
         self._move_to_end(endpoint)
-        try:
-            if problem := await self._loader.diagnose(channel, endpoint):
-                self._tls_problem = f"{endpoint}: {problem}"
-        finally:
-            await channel.close()
+        if channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+            self._failed_at_once[endpoint] = None
+        await channel.close()
         return False
 
     def _move_to_end(self, endpoint: str) -> None:

@@ -37,7 +37,9 @@ class CredentialsGroup(TyperGroup):
         self.params.append(TyperOption(param_decls=[_FLAG], is_flag=True, help=text))
         for name, (metavar, text) in _OPTIONS.items():
             default = f" [default: $DYNAKV_{_field(name).upper()}]"
-            self.params.append(TyperOption(param_decls=[name], metavar=metavar, help=text + default))
+            self.params.append(
+                TyperOption(param_decls=[name], metavar=metavar, help=text + default)
+            )
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Move the options in front of the subcommand, and parse the arguments."""

@@ -10,7 +10,6 @@ A channel keeps the TLS files with which it was opened, so it is replaced when t
 """
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, cast
@@ -25,6 +24,7 @@ from dynakv.client.cluster import fork, tracing
 from dynakv.client.cluster.clock import mono_ms
 from dynakv.client.operation import sampled_span
 from dynakv.client.retry import AttemptFailure, FailureCause
+from dynakv.client.security import tls
 from dynakv.client.security.loader import CredentialLoader, Metadata
 from dynakv.errors import UsageError
 from dynakv.v1 import keyspaces_pb2, ring_pb2
@@ -195,9 +195,8 @@ class Channels:
         if (node := self._nodes.get(endpoint)) is not None:
             # A client that has already reached the cluster without TLS has made no TLS mistake.
             may_be_tls = node.tls_files is not None or not self.cluster_id
-            if may_be_tls and isinstance(response, AttemptFailure):
-                with contextlib.suppress(_ChannelClosedError):
-                    node.tls_problem = await self._loader.diagnose(node.channel, endpoint)
+            if may_be_tls and node.channel.get_state() is _STATE.TRANSIENT_FAILURE:
+                node.tls_problem = await tls.diagnose(endpoint, self._loader.credentials)
             else:
                 node.tls_problem = ""
         return response

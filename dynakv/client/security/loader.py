@@ -73,10 +73,10 @@ class CredentialLoader:
         if not has_secret or given.tls:
             return
         if not address.is_loopback(address.parse_address(endpoint)[0]):
-                raise UsageError(
-                    f"{endpoint} is not a loopback address, so a password or token is sent to it "
-                    f"only over TLS; set {describe_field('ca_file')} or {describe_field('tls')}"
-                )
+            raise UsageError(
+                f"{endpoint} is not a loopback address, so a password or token is sent to it "
+                f"only over TLS; set {describe_field('ca_file')} or {describe_field('tls')}"
+            )
 
     def open_channel(self, endpoint: str, options: Sequence[tuple[str, Any]]) -> grpc.aio.Channel:
         """Return a new asyncio channel. Raise the error of `check_endpoint`."""
@@ -93,12 +93,6 @@ class CredentialLoader:
         if self.tls_files is None:
             return grpc.insecure_channel(endpoint, options)
         return grpc.secure_channel(endpoint, self.tls_files.to_grpc(), options)
-
-    async def diagnose(self, channel: grpc.aio.Channel, endpoint: str) -> str:
-        """Describe the TLS mistake that made a channel fail to connect, or return ""."""
-        if channel.get_state() is not grpc.ChannelConnectivity.TRANSIENT_FAILURE:
-            return ""  # The endpoint has not responded, so another attempt would only wait again.
-        return await tls.diagnose(endpoint, self.credentials)
 
     def _read_tls_files(self) -> None:
         files = tls.read_files(self.credentials)

@@ -24,6 +24,7 @@ from dynakv.client import settings
 from dynakv.client.security import loader, tls
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc
+from tests.support.processes import async_test_with_timeout
 from tests.support.security import HOSTS, Certificates, basic, write_secret
 
 
@@ -40,21 +41,23 @@ class FakeNode(kvstore_pb2_grpc.KVStoreServicer):
             self.rejections[method] += 1
             await context.abort(grpc.StatusCode.UNAUTHENTICATED, "wrong credentials")
 
-    async def Handshake(self, request: Any, context: Any) -> Any:  # noqa: N802
+    async def Handshake(self, request: Any, context: Any) -> Any:
         await self._authenticate(context, "Handshake")
         return pb.HandshakeResponse(node_id="n1", cluster_id=1, wall_ms=int(time.time() * 1000))
 
-    async def GetRingState(self, request: Any, context: Any) -> Any:  # noqa: N802
+    async def GetRingState(self, request: Any, context: Any) -> Any:
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, "there is no ring")
 
-    async def Pipeline(self, request: Any, context: Any) -> Any:  # noqa: N802
+    async def Pipeline(self, request: Any, context: Any) -> Any:
         await self._authenticate(context, "Pipeline")
         keys = request.steps[0].get.keys
         if b"forbidden" in keys:
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, "no read permission")
         (user,) = context.auth_context().get("x509_common_name", [b"nobody"])
         count = len(keys)
-        found = pb.GetResults(exists=[True] * count, values=[user] * count)
+        found = pb.GetResults(
+            exists=[True] * count, values=[user] * count, times=[1] * count, writers=[1] * count
+        )
         return pb.PipelineResponse(results=[pb.StepResult(get=found)])
 
 
@@ -95,6 +98,7 @@ async def explain(node: FakeNode, credentials: Credentials) -> str:
     return raised.value.node_message
 
 
+@async_test_with_timeout(60)
 async def test_tls_mistakes_are_explained(certificates: Certificates, tmp_path: Path) -> None:
     trusting, foreign = Credentials(ca_file=certificates.ca_file), Certificates(tmp_path / "other")
     async with serve() as node:
@@ -109,6 +113,7 @@ async def test_tls_mistakes_are_explained(certificates: Certificates, tmp_path: 
         assert "has expired" in await explain(node, trusting)
 
 
+@async_test_with_timeout(60)
 async def test_a_rotated_certificate_is_used_without_a_failed_call(
     certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,6 +135,7 @@ async def test_a_rotated_certificate_is_used_without_a_failed_call(
         assert await client.get("key") == b"bob"
 
 
+@async_test_with_timeout(60)
 async def test_a_rejected_token_is_read_again_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -144,6 +150,7 @@ async def test_a_rejected_token_is_read_again_at_once(
         assert node.rejections == {"Pipeline": 1}
 
 
+@async_test_with_timeout(60)
 async def test_a_token_function_provides_the_current_token() -> None:
     tokens = ["first"]
     credentials = Credentials(token=lambda: tokens[-1])
@@ -155,6 +162,7 @@ async def test_a_token_function_provides_the_current_token() -> None:
         assert not node.rejections
 
 
+@async_test_with_timeout(60)
 async def test_a_rejected_login_is_not_repeated_during_the_pause(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -167,6 +175,7 @@ async def test_a_rejected_login_is_not_repeated_during_the_pause(
         assert node.rejections == {"Handshake": 1}
 
 
+@async_test_with_timeout(60)
 async def test_a_client_recovers_after_a_rejected_login(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(settings, "LOGIN_PAUSE_MS", 0)
     credentials = Credentials(user="ann", password="pässword")
@@ -181,6 +190,7 @@ async def test_a_client_recovers_after_a_rejected_login(monkeypatch: pytest.Monk
         assert node.rejections == {"Handshake": 1, "Pipeline": 1}
 
 
+@async_test_with_timeout(60)
 async def test_a_denied_key_does_not_fail_the_calls_that_share_its_request() -> None:
     async with serve() as node, AsyncClient(node.address) as client:
         calls = [client.get(key) for key in ("a", "forbidden", "b")]

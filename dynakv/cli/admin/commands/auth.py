@@ -35,7 +35,10 @@ Permissions = Annotated[
 GrantKeyspace = Annotated[
     str | None,
     typer.Option(
-        "--keyspace", "-k", metavar="NAME", help="A keyspace, or '*' for all. [default: the cluster]"
+        "--keyspace",
+        "-k",
+        metavar="NAME",
+        help="A keyspace, or '*' for all. [default: the cluster]",
     ),
 ]
 Prefix = Annotated[
