@@ -82,6 +82,10 @@ class CorruptionError(StorageError):
     """Stored data failed verification, or one of the node's files was removed or replaced."""
 
 
+class EncryptionKeyError(StorageError):
+    """A key for encryption at rest is missing, wrong or invalid. The data has not been changed."""
+
+
 class OperatorNeededError(StorageError):
     """The data directory is corrupt, and starting the node again will not repair it."""
 

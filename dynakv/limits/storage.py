@@ -112,6 +112,12 @@ RECOVERY_REASON_CHARACTERS_MAX: Final = 300
 # After a salvage, the node checks at this interval whether it can delete the damaged files.
 SALVAGE_POLL_MS: Final = 500
 
+# A node with encryption at rest reads its master key file at this interval.
+MASTER_KEY_POLL_MS: Final = 1_000
+MASTER_KEY_FILE_BYTES_MAX: Final = 128 << 10  # about 1,200 keys
+# The encryption of an existing database reports its progress after this many SQLite instructions.
+ENCRYPTION_PROGRESS_STEPS: Final = 10_000
+
 # Fraction of the disk that stays free (see `core/store/disk_space.py`).
 DISK_RESERVE_SHARE: Final = 0.05
 

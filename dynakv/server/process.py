@@ -47,8 +47,9 @@ from dynakv.node.messages.topology import PushLayoutRequest
 from dynakv.node.node import Node, NodeConfig
 from dynakv.observability.logging import configure_logs, flush_logs
 from dynakv.observability.loop_lag import measure_loop_lag
+from dynakv.security.encryption import MasterKeys
 from dynakv.security.tls import NodeTls
-from dynakv.server import join, salvage, systemd
+from dynakv.server import encryption, join, salvage, systemd
 from dynakv.server.admin import AdminService
 from dynakv.server.config.load import resume_at_stored_address
 from dynakv.server.config.schema import ServerConfig
@@ -138,6 +139,7 @@ async def _start_and_serve(config: ServerConfig, stop: asyncio.Event, tls: NodeT
     """Join the cluster if necessary, open the store, and serve until `stop` is set."""
     layout = config.layout()
     with _startup_errors(config):
+        master_keys = encryption.load_master_keys(config)
         is_first_start = config.in_memory or is_new(config.node.data_dir)
     if is_first_start:
         # Fail before a data directory is created and before a cluster admits this node.
@@ -146,7 +148,7 @@ async def _start_and_serve(config: ServerConfig, stop: asyncio.Event, tls: NodeT
     if is_first_start and config.cluster.join:
         if not config.in_memory:
             with _startup_errors(config):
-                check_usable(config.node.data_dir)
+                check_usable(config.node.data_dir, master_keys)
         joined_layout = await join.join_cluster(config, stop, tls)
         if joined_layout is None:
             return 0
@@ -155,7 +157,7 @@ async def _start_and_serve(config: ServerConfig, stop: asyncio.Event, tls: NodeT
     elif is_first_start and len(layout.members) == 1:
         layout = replace(layout, cluster_id=secrets.randbits(64) or 1)
     with _startup_errors(config):
-        store = await _open_engine(config, topology_layout.encode(layout), stop)
+        store = await _open_engine(config, topology_layout.encode(layout), master_keys, stop)
     if store is None:
         return 0
     try:
@@ -172,7 +174,7 @@ async def _start_and_serve(config: ServerConfig, stop: asyncio.Event, tls: NodeT
 
 
 async def _open_engine(
-    config: ServerConfig, layout: bytes, stop: asyncio.Event
+    config: ServerConfig, layout: bytes, master_keys: MasterKeys | None, stop: asyncio.Event
 ) -> StorageEngine | None:
     """Open the configured storage engine, or return None if `stop` is set during a salvage.
 
@@ -183,7 +185,15 @@ async def _open_engine(
             "not_durable", reason="storage.engine is 'memory', so no data is written to disk"
         )
         return MemoryEngine(config.node_id, layout, config.storage.in_memory_bytes_max)
-    return await salvage.open_store(config, layout, stop)
+    return await salvage.open_store(config, layout, master_keys, stop)
+
+
+def _watch_store(
+    store: Store, config: ServerConfig, driver: Driver, node: Node, cleanup: AsyncExitStack
+) -> None:
+    cleanup.callback(salvage.watch_store(store, driver, node).cancel)
+    if store.master_keys is not None:
+        cleanup.callback(start_task(encryption.follow_master_key(store, config.snapshots)).cancel)
 
 
 def _snapshot_service(store: StorageEngine, config: ServerConfig) -> SnapshotService | NoSnapshots:
@@ -252,7 +262,7 @@ async def _serve_with(
         cleanup.callback(driver.halted.cancel)  # A closed store is not a failed disk.
         cleanup.push_async_callback(_exit_if_halted, driver, store, node, stop)
         if isinstance(store, Store):
-            cleanup.callback(salvage.watch_store(store, driver, node).cancel)
+            _watch_store(store, config, driver, node, cleanup)
         cleanup.push_async_callback(snapshots.stop)
         peers = PeerTransport(driver, peer_addresses(config, driver.layout()), tls=tls)
         cleanup.push_async_callback(peers.close)

@@ -25,6 +25,7 @@ from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.errors import CorruptionError, OperatorNeededError
 from dynakv.node.node import Node
 from dynakv.observability.logging import flush_logs
+from dynakv.security.encryption import MasterKeys
 from dynakv.server import systemd
 from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver
@@ -38,34 +39,55 @@ log = structlog.get_logger()
 
 
 class _StopRequestedError(Exception):
-    """The process received a termination signal during a salvage."""
+    """The process received a termination signal during a salvage or an encryption."""
 
 
-async def open_store(config: ServerConfig, layout: bytes, stop: asyncio.Event) -> Store | None:
+async def open_store(
+    config: ServerConfig, layout: bytes, master_keys: MasterKeys | None, stop: asyncio.Event
+) -> Store | None:
     """Open the data directory like `Store.open`, and salvage it first if it is corrupt.
 
     Returns:
-        The store, or None if `stop` was set during the salvage.
+        The store, or None if `stop` was set during a salvage or the encryption of the database.
 
     Raises:
         OperatorNeededError: The directory is corrupt, and the node may not salvage it by itself.
         StorageError: The directory cannot be used for another reason.
     """
+    try:
+        return await _open_or_salvage(config, layout, master_keys, stop)
+    except _StopRequestedError:
+        return None
+
+
+async def _open_or_salvage(
+    config: ServerConfig, layout: bytes, master_keys: MasterKeys | None, stop: asyncio.Event
+) -> Store:
+    due_s = float("-inf")
+
+    def on_encrypting() -> None:
+        nonlocal due_s
+        if stop.is_set():
+            raise _StopRequestedError
+        if time.monotonic() >= due_s:
+            due_s = time.monotonic() + limits.storage.SALVAGE_PROGRESS_INTERVAL_MS / 1000
+            log.info("encrypting_database", data_dir=str(config.node.data_dir))
+            systemd.extend_start_timeout(limits.storage.SALVAGE_STALL_MS_MAX)
+
     open_directory = partial(
         Store.open,
         config.node.data_dir,
         config.node_id,
         layout,
         memory=config.storage.memory_shares,
+        master_keys=master_keys,
+        on_encrypting=on_encrypting,
     )
     try:
         return await open_directory()
     except CorruptionError as error:
         reason = str(error)
-    try:
-        await asyncio.to_thread(_salvage, config, reason, stop)
-    except _StopRequestedError:
-        return None
+    await asyncio.to_thread(_salvage, config, reason, master_keys, stop)
     try:
         return await open_directory()
     except CorruptionError as error:
@@ -75,7 +97,9 @@ async def open_store(config: ServerConfig, layout: bytes, stop: asyncio.Event) -
         ) from error
 
 
-def _salvage(config: ServerConfig, reason: str, stop: asyncio.Event) -> None:
+def _salvage(
+    config: ServerConfig, reason: str, master_keys: MasterKeys | None, stop: asyncio.Event
+) -> None:
     """Salvage the data directory, and report the progress to the log and to systemd."""
 
     def on_progress(rows: int) -> None:
@@ -87,7 +111,7 @@ def _salvage(config: ServerConfig, reason: str, stop: asyncio.Event) -> None:
     log.warning("corruption_detected", reason=reason)
     started_s = time.monotonic()
     policy = procedure.UnattendedPolicy(config.node_id, config.storage.salvage_interval_ms_min)
-    result = procedure.salvage(config.node.data_dir, reason, policy, on_progress)
+    result = procedure.salvage(config.node.data_dir, reason, policy, on_progress, master_keys)
     fields = {} if result is None else asdict(result)
     log.info("salvage_finished", **fields, duration_ms=int((time.monotonic() - started_s) * 1000))
 
@@ -135,9 +159,8 @@ async def report_corruption(store: Store, node: Node) -> bool:
         encode_layout(node.layout),
     )
     # The disk may hang, so the process waits for another thread, and only for a limited time.
-    write = run_detached(
-        partial(write_report, path, CorruptionReport(str(store.failure), identity))
-    )
+    report = CorruptionReport(str(store.failure), identity)
+    write = run_detached(partial(write_report, path, report, store.key, store.master_keys))
     try:
         async with asyncio.timeout(limits.storage.CORRUPTION_REPORT_WRITE_MS_MAX / 1000):
             await asyncio.wrap_future(write)

@@ -7,9 +7,11 @@ package carries the operations out.
     memory.py           the engine for tests and demos, which writes no files
     sqlite/             the durable engine: a commit log and memtables in front of a database
     node_metadata.py    the tables with the node's own state, and their checksums
+    data_key.py         the wrapped data key of encryption at rest, in a directory or a snapshot
+    file_watch.py       detection of files that are removed or replaced while they are open
     salvage/            rebuilding a corrupt database from everything that still verifies
     snapshot/           snapshots and restore
     unsafe_recovery.py  rewriting a stopped node's directory after a permanent loss of quorum
 
-This package may import `core`, `node`, `errors` and `limits`.
+This package may import `core`, `node`, `security`, `errors` and `limits`.
 """

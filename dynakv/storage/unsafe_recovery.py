@@ -52,6 +52,8 @@ from dynakv.core.topology.validation import decode_verified
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.hints.store import hint_keyspace_id
 from dynakv.node.multiraft.startup import bootstrap_state, initial_membership, member_id
+from dynakv.security.durable_files import sync
+from dynakv.security.encryption import MasterKeys, decrypt_with_master_key, parse_key_id
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import commit_log, flush, pages, rows, schema
 from dynakv.storage.sqlite import directory as directories
@@ -91,14 +93,19 @@ def plan_path(directory: Path, cluster_id: int) -> Path:
     return directory / f"{RECOVERY_PREFIX}{cluster_id:016x}"
 
 
-def save_plan(recovery: UnsafeRecovery, directory: Path) -> Path:
+def save_plan(
+    recovery: UnsafeRecovery, directory: Path, master_keys: MasterKeys | None = None
+) -> Path:
     """Durably write the recovery file into a data directory, and return its path.
 
-    The files of earlier attempts are deleted, so that an operator cannot copy the wrong one. Raises
-    StorageError.
+    The files of earlier attempts are deleted, so that an operator cannot copy the wrong one. The
+    layout contains secrets, and the other survivors have other data keys. With `master_keys`, the
+    file is therefore encrypted with the current master key. Raises StorageError.
     """
     path = plan_path(directory, recovery.layout.cluster_id)
     payload = msgpack.encode(recovery)
+    if master_keys is not None:
+        payload = master_keys.current.encrypt(payload)
     try:
         for old_file in directory.glob(f"{RECOVERY_PREFIX}*"):
             old_file.unlink()
@@ -106,14 +113,19 @@ def save_plan(recovery: UnsafeRecovery, directory: Path) -> Path:
             file.write(_MAGIC + xxh3_64_intdigest(payload).to_bytes(8, "big") + payload)
             file.flush()
             os.fsync(file.fileno())
-        directories.sync(directory)
+        sync(directory)
     except OSError as error:
         raise StorageError(f"{path} cannot be written: {error.strerror}") from error
     return path
 
 
-def read_plan(path: Path) -> UnsafeRecovery:
-    """Read a file written by `save_plan`. Raises UsageError if it is unreadable or invalid."""
+def read_plan(path: Path, master_keys: MasterKeys | None = None) -> UnsafeRecovery:
+    """Read a file written by `save_plan`.
+
+    Raises:
+        UsageError: The file is unreadable or invalid.
+        EncryptionKeyError: The file is encrypted with a master key that was not given.
+    """
     try:
         content = path.read_bytes()
     except OSError as error:
@@ -125,23 +137,30 @@ def read_plan(path: Path) -> UnsafeRecovery:
             f"{path} is not a recovery file from `dynakv unsafe-recover`, or was copied "
             "incompletely"
         )
+    if parse_key_id(payload) is not None:
+        decrypted = decrypt_with_master_key(payload, master_keys, f"recovery file {path}")
+        if decrypted is None:
+            raise UsageError(f"recovery file {path} has been altered: it cannot be decrypted")
+        payload = decrypted
     return msgpack.decode(payload, type=UnsafeRecovery)
 
 
 # --- The data directory of a survivor --------------------------------------------------------
 
 
-def read_state(data_dir: Path) -> DirectoryState:
+def read_state(data_dir: Path, master_keys: MasterKeys | None = None) -> DirectoryState:
     """Read the state of a stopped node from its data directory, without changing it.
 
     Raises:
         StorageError: The directory is in use, corrupt, or not a data directory.
     """
-    with _lock_directory(data_dir) as directory:
+    with _lock_directory(data_dir, master_keys) as directory:
         return _read_state(directory)
 
 
-def apply_plan(data_dir: Path, recovery: UnsafeRecovery) -> RecoveryResult:
+def apply_plan(
+    data_dir: Path, recovery: UnsafeRecovery, master_keys: MasterKeys | None = None
+) -> RecoveryResult:
     """Switch the data directory of a stopped node to the layout of an unsafe recovery.
 
     If an error is raised, the recovery has not been applied.
@@ -150,14 +169,14 @@ def apply_plan(data_dir: Path, recovery: UnsafeRecovery) -> RecoveryResult:
         UsageError: The recovery was not planned for this node or its cluster.
         StorageError: The directory is in use, corrupt or not a data directory, or the disk failed.
     """
-    with _lock_directory(data_dir) as directory:
+    with _lock_directory(data_dir, master_keys) as directory:
         stored = _read_state(directory)
         _check_applicable(directory.path, stored, recovery)
         if stored.layout.cluster_id == recovery.layout.cluster_id:
             return RecoveryResult(stored.node_id, already_applied=True)
-        connection = pages.connect(directory.database, "write")
+        connection = pages.connect(directory.database, "write", directory.key)
         try:
-            flush.replay(connection, directory.path)
+            flush.replay(connection, directory.path, directory.key)
             commit_log.delete_log(directory.path)  # its copy of the layout is about to be outdated
             connection.execute("BEGIN IMMEDIATE")
             _write_changes(connection, stored, recovery)
@@ -171,8 +190,8 @@ def apply_plan(data_dir: Path, recovery: UnsafeRecovery) -> RecoveryResult:
 
 
 @contextmanager
-def _lock_directory(data_dir: Path) -> Iterator[Directory]:
-    directory = directories.lock(data_dir, create=False)
+def _lock_directory(data_dir: Path, master_keys: MasterKeys | None = None) -> Iterator[Directory]:
+    directory = directories.lock(data_dir, create=False, master_keys=master_keys)
     try:
         pages.reject_plain_database(directory.database)
         check_wal(directory.database)
@@ -187,14 +206,14 @@ def _lock_directory(data_dir: Path) -> Iterator[Directory]:
 
 def _read_state(directory: Directory) -> DirectoryState:
     """Read the node's state from the database and the commit log, without changing either."""
-    connection = pages.connect(directory.database, "read")
+    connection = pages.connect(directory.database, "read", directory.key)
     try:
         schema.verify(connection, f"database {directory.database}")
         identity = node_metadata.read_identity(connection)
         entries = node_metadata.read_metadata(connection)
         node_id, incarnation = NodeId(identity.node_id), identity.incarnation
         logged, changed = commit_log.merge_batches(
-            flush.read_unflushed_batches(connection, directory.path)
+            flush.read_unflushed_batches(connection, directory.path, directory.key)
         )
         for name, value in changed.items():
             if value is None:

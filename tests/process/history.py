@@ -25,6 +25,7 @@ from typing import Any, Final, Self
 import grpc.aio
 
 from dynakv.core.topology.layout import decode
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import flush, pages
 from dynakv.storage.sqlite.schema import signed
 from dynakv.v1 import kvstore_pb2 as pb
@@ -345,9 +346,9 @@ def rows_on_disk(data_dir: Path, scratch: Path) -> dict[bytes, tuple[object, ...
     must leave that to the node.
     """
     shutil.copytree(data_dir, scratch, ignore=shutil.ignore_patterns("*-shm"))
-    connection = pages.connect(scratch / "dynakv.db", "create")
+    connection = pages.connect(scratch / "dynakv.db", "create", PUBLIC_KEY)
     try:
-        flush.replay(connection, scratch)
+        flush.replay(connection, scratch, PUBLIC_KEY)
         layout = connection.execute("SELECT layout FROM identity").get
         (keyspace,) = decode(layout).keyspaces  # This excludes system keyspaces, such as hints.
         rows = list(

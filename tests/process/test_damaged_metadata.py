@@ -13,6 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv.core.topology.layout import decode, encode
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.directory import DATABASE
 from tests.process.damage import checked_cluster, poll
@@ -52,7 +53,7 @@ async def test_a_node_with_damaged_metadata_repairs_itself_and_harms_no_peer(
         n1, n2, n3 = checked.nodes
         n3.kill()  # The writes are then only in its commit log.
         await n3.wait_for_exit()
-        with closing(pages.connect(n3.data_dir / DATABASE, "write")) as connection:
+        with closing(pages.connect(n3.data_dir / DATABASE, "write", PUBLIC_KEY)) as connection:
             damage(connection)
         checked.start(n3)
 

@@ -12,6 +12,7 @@ import pytest
 
 from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.topology.layout import decode
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages
 from dynakv.v1 import keyspaces_pb2, node_status_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
@@ -191,7 +192,7 @@ async def sees_down(clients: Clients, index: int, node_id: str) -> bool:
 
 def meta_keyspace_ids(cluster: Cluster) -> set[int]:
     """Return the IDs of the keyspaces in which the meta group stores its rows."""
-    connection = pages.connect(cluster[0].data_dir / "dynakv.db", "read")
+    connection = pages.connect(cluster[0].data_dir / "dynakv.db", "read", PUBLIC_KEY)
     try:
         raw = connection.execute("SELECT layout FROM identity").get
     finally:
@@ -207,7 +208,7 @@ async def keyspaces_on_disk(cluster: Cluster, clients: Clients, index: int) -> s
     request = node_status_pb2.GetNodeStatusRequest()
     await eventually(lambda: clients[index].GetNodeStatus(request, timeout=5))
     database = cluster[index].data_dir / "dynakv.db"
-    connection = pages.connect(database, "read")
+    connection = pages.connect(database, "read", PUBLIC_KEY)
     try:
         found = list(connection.execute("SELECT DISTINCT keyspace FROM records"))
     finally:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import node_status_pb2
@@ -44,7 +45,7 @@ def rows_of(data_dir: Path, scratch: Path) -> dict[bytes, tuple[Any, ...]]:
     for name in ("dynakv.db", "dynakv.db-wal"):
         if (data_dir / name).exists():
             (scratch / name).write_bytes((data_dir / name).read_bytes())
-    connection = pages.connect(scratch / "dynakv.db", "create")
+    connection = pages.connect(scratch / "dynakv.db", "create", PUBLIC_KEY)
     try:
         columns = [row[1] for row in connection.execute("PRAGMA table_info(records)")]
         wanted = [name for name in columns if name not in {"id", "rowid"}]

@@ -15,6 +15,7 @@ import pytest
 
 from dynakv.core.topology.layout import group_shift, token_of
 from dynakv.errors import EXIT_SOFTWARE
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.directory import DATABASE
 from dynakv.v1 import tasks_pb2
@@ -38,7 +39,7 @@ def damage_group(checked: CheckedCluster, node: NodeProcess, group: int) -> list
     """Make one record of a group fail its checksum in both keyspaces, and return their keys."""
     keys = keys_of_group(checked, group)
     damaged = [min(key for key in keys if key[0] == database) for database in GROUPS]
-    with closing(pages.connect(node.data_dir / DATABASE, "write")) as connection:
+    with closing(pages.connect(node.data_dir / DATABASE, "write", PUBLIC_KEY)) as connection:
         for _, key in damaged:
             connection.execute("UPDATE records SET checksum = ~checksum WHERE key = ?", (key,))
             assert connection.changes() == 1

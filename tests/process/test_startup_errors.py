@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.schema import FORMAT
 from dynakv.v1 import kvstore_pb2 as pb
@@ -123,7 +124,7 @@ async def test_a_database_in_a_newer_format_is_rejected_and_left_unchanged(tmp_p
 
 
 def set_format(database: Path, number: int) -> None:
-    connection = pages.connect(database, "create")
+    connection = pages.connect(database, "create", PUBLIC_KEY)
     connection.execute(f"PRAGMA user_version = {number}")
     connection.close()
 

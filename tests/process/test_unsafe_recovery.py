@@ -12,6 +12,7 @@ import pytest
 from dynakv import AsyncClient
 from dynakv.core.topology.layout import Keyspace, group_shift, token_of
 from dynakv.errors import RefusedError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage import unsafe_recovery
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.schema import signed
@@ -69,7 +70,7 @@ async def run_recover(node: NodeProcess, *arguments: str) -> str:
 
 def rows_of(node: NodeProcess, keyspace: Keyspace) -> dict[bytes, bytes]:
     """Return a keyspace's keys and values from a database whose commit log has been replayed."""
-    connection = pages.connect(node.data_dir / "dynakv.db", "create")
+    connection = pages.connect(node.data_dir / "dynakv.db", "create", PUBLIC_KEY)
     try:
         found = connection.execute(
             "SELECT key, value FROM records WHERE keyspace = ? AND value IS NOT NULL",

@@ -18,6 +18,7 @@ from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.demo import cluster
 from dynakv.cli.demo.cluster import DemoNode
 from dynakv.errors import DynaKVError, UnknownOutcomeError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages
 from dynakv.v1 import kvstore_pb2
@@ -257,7 +258,10 @@ def test_a_node_whose_clock_was_ahead_rejects_writes_but_its_data_can_be_exporte
         assert cli(first.endpoint, "put", "k", "v").returncode == 0
         first.process.terminate()
         assert first.ended() == 0
-    with closing(pages.connect(tmp_path / "old" / "dynakv.db", "create")) as connection, connection:
+    with (
+        closing(pages.connect(tmp_path / "old" / "dynakv.db", "create", PUBLIC_KEY)) as connection,
+        connection,
+    ):
         ahead_ms = time.time_ns() // 1_000_000 + YEAR_MS
         state = node_metadata.read_node_state(connection)
         ahead_state = node_metadata.NodeState(state.commit_sequence, ahead_ms, state.rows_written)

@@ -18,6 +18,7 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import PutMetadata, RaiseClockBound
 from dynakv.core.topology.layout import encode
 from dynakv.errors import CorruptionError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage import node_metadata, unsafe_recovery
 from dynakv.storage.node_metadata import NodeState
 from dynakv.storage.snapshot.restore import restore
@@ -48,7 +49,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 def change(directory: Path, edit: Callable[[apsw.Connection], object]) -> None:
-    with closing(pages.connect(directory / "dynakv.db", "write")) as connection:
+    with closing(pages.connect(directory / "dynakv.db", "write", PUBLIC_KEY)) as connection:
         edit(connection)
 
 
@@ -135,7 +136,7 @@ def test_replaced_and_deleted_entries_keep_the_total_valid(directory: Path) -> N
 
 
 def test_the_intact_entries_can_be_read_next_to_a_damaged_one(directory: Path) -> None:
-    with closing(pages.connect(directory / "dynakv.db", "write")) as connection:
+    with closing(pages.connect(directory / "dynakv.db", "write", PUBLIC_KEY)) as connection:
         connection.execute("UPDATE metadata SET value = x'00' WHERE key = 'layout'")
         entries, damage = node_metadata.read_intact_metadata(connection)
     assert entries == ENTRIES

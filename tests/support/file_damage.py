@@ -8,6 +8,7 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.pages import PAGE_BYTES
 from dynakv.storage.sqlite.wal_check import FRAME_BYTES
@@ -39,7 +40,9 @@ def live_pages(database: Path) -> list[Page]:
         for file in (database, wal):
             if file.exists():
                 shutil.copy(file, directory)
-        with closing(pages.connect(Path(directory, database.name), "write")) as connection:
+        with closing(
+            pages.connect(Path(directory, database.name), "write", PUBLIC_KEY)
+        ) as connection:
             rows = connection.execute("SELECT pageno, name, pagetype FROM dbstat").fetchall()
     return [page for row in rows if (page := Page._make(row)).number not in in_wal]
 

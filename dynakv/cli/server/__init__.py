@@ -1,4 +1,4 @@
-"""The `dynakv` command: `start`, `demo`, `config`, `cert` and the commands for a stopped node.
+"""The `dynakv` command: `start`, `demo`, `config`, `cert`, `encryption` and offline commands.
 
 Read `main.py` first; it defines the commands and their flags. `restore.py`, `salvage.py` and
 `unsafe_recovery.py` implement the commands that work on the data directory of a stopped node. This

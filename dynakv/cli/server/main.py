@@ -11,6 +11,7 @@ corrupt data directory needs an operator.
 # The parameters only declare the flags. `_flags` reads their values from the typer context.
 # ruff: noqa: ARG001
 
+import os
 from enum import Enum
 from pathlib import Path
 from typing import Annotated, NoReturn
@@ -18,7 +19,8 @@ from typing import Annotated, NoReturn
 import typer
 
 from dynakv.cli.common import terminal
-from dynakv.cli.server import cert
+from dynakv.cli.server import cert, encryption
+from dynakv.cli.server.encryption import MasterKeyFile, load_master_keys
 from dynakv.errors import EXIT_SOFTWARE, OperatorNeededError, UsageError
 
 app = terminal.create_app(
@@ -27,6 +29,7 @@ app = terminal.create_app(
 config_app = typer.Typer(help="Check or show a configuration.", no_args_is_help=True)
 app.add_typer(config_app, name="config")
 app.add_typer(cert.app, name="cert")
+app.add_typer(encryption.app, name="encryption")
 demo_app = typer.Typer()
 app.add_typer(demo_app, name="demo")
 
@@ -269,6 +272,7 @@ def restore(
         ),
     ] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Confirm --discard-old.")] = False,
+    master_key_file: MasterKeyFile = None,
 ) -> None:
     """Replace a stopped node's database with a snapshot.
 
@@ -282,7 +286,7 @@ def restore(
         raise UsageError("--discard-old cannot be undone; add --yes to confirm")
     from dynakv.cli.server.restore import run_restore
 
-    run_restore(data_dir, snapshot, discard=discard_old)
+    run_restore(data_dir, snapshot, load_master_keys(master_key_file), discard=discard_old)
 
 
 @app.command()
@@ -291,6 +295,7 @@ def salvage(
     data_dir: Annotated[
         Path, typer.Option("--data-dir", metavar="DIR", help="Data directory of the stopped node.")
     ],
+    master_key_file: MasterKeyFile = None,
 ) -> None:
     """Replace a stopped node's corrupt database with a copy of everything that still verifies.
 
@@ -300,7 +305,7 @@ def salvage(
     """
     from dynakv.cli.server.salvage import run_salvage
 
-    run_salvage(data_dir)
+    run_salvage(data_dir, load_master_keys(master_key_file))
 
 
 @app.command()
@@ -338,6 +343,7 @@ def unsafe_recover(
             help="Apply the recovery and accept the data loss. This cannot be undone.",
         ),
     ] = False,
+    master_key_file: MasterKeyFile = None,
 ) -> None:
     """Recover a cluster that has permanently lost its quorum. This can lose data.
 
@@ -350,7 +356,9 @@ def unsafe_recover(
 
     from dynakv.cli.server.unsafe_recovery import run_unsafe_recovery
 
-    run_unsafe_recovery(data_dir, lost, layout, accept_loss=accept_loss)
+    run_unsafe_recovery(
+        data_dir, lost, layout, load_master_keys(master_key_file), accept_loss=accept_loss
+    )
 
 
 @demo_app.callback(invoke_without_command=True)
@@ -521,4 +529,5 @@ def _flags(ctx: typer.Context) -> dict[str, object]:
 
 def main() -> NoReturn:
     """Run the `dynakv` command."""
+    os.umask(0o077)  # Only the owner may read the files of a node, including those of SQLite.
     terminal.run("dynakv", app, {OperatorNeededError: EXIT_SOFTWARE})

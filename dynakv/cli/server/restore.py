@@ -3,17 +3,20 @@
 from pathlib import Path
 
 from dynakv.cli.common import terminal
+from dynakv.security.encryption import MasterKeys
 from dynakv.storage.snapshot.restore import restore
 
 
-def run_restore(data_dir: Path, snapshot: Path, *, discard: bool) -> None:
+def run_restore(
+    data_dir: Path, snapshot: Path, master_keys: MasterKeys | None = None, *, discard: bool
+) -> None:
     """Restore a snapshot into a data directory, and print the result and the next steps.
 
     Raises:
         UsageError: The snapshot or the directory cannot be used for this restore.
         StorageError: A file could not be read or written.
     """
-    result = restore(data_dir, snapshot, discard=discard)
+    result = restore(data_dir, snapshot, discard=discard, master_keys=master_keys)
     terminal.print_stderr(
         f"node {result.node_id} restored as of commit {result.commit_sequence:,}: {result.rows:,} "
         f"rows; new incarnation {result.incarnation:016x}"

@@ -3,10 +3,11 @@
 from pathlib import Path
 
 from dynakv.cli.common import terminal
+from dynakv.security.encryption import MasterKeys
 from dynakv.storage.salvage.procedure import salvage
 
 
-def run_salvage(data_dir: Path) -> None:
+def run_salvage(data_dir: Path, master_keys: MasterKeys | None) -> None:
     """Salvage a data directory, and print the result and the next steps.
 
     Raises:
@@ -16,7 +17,7 @@ def run_salvage(data_dir: Path) -> None:
     def on_progress(rows: int) -> None:
         terminal.print_stderr(f"{rows:,} rows copied")
 
-    result = salvage(data_dir, "an operator ran dynakv salvage", None, on_progress)
+    result = salvage(data_dir, "an operator ran dynakv salvage", None, on_progress, master_keys)
     if result is None:
         terminal.print_stderr("An interrupted salvage has been finished. Now start the node.")
         return

@@ -22,6 +22,7 @@ from dynakv.core.topology.unsafe_recovery import (
     plan_unsafe_recovery,
 )
 from dynakv.errors import StorageError, UsageError
+from dynakv.security.encryption import MasterKeys
 from dynakv.storage import unsafe_recovery
 from dynakv.transport.join_client import fetch_identity
 from dynakv.transport.tls import probe_node_id
@@ -30,7 +31,12 @@ PROBE_TIMEOUT_S: Final = 1.0  # Timeout of the check that no member is still run
 
 
 def run_unsafe_recovery(
-    data_dir: Path, lost: str | None, layout: Path | None, *, accept_loss: bool
+    data_dir: Path,
+    lost: str | None,
+    layout: Path | None,
+    master_keys: MasterKeys | None = None,
+    *,
+    accept_loss: bool,
 ) -> None:
     """Report the possible data loss and, with `accept_loss`, apply the recovery.
 
@@ -38,6 +44,7 @@ def run_unsafe_recovery(
         data_dir: Data directory of a stopped survivor.
         lost: Comma-separated IDs of the lost nodes; given on the first survivor only.
         layout: The file that the first survivor wrote; given on the other survivors only.
+        master_keys: The master keys, if the directory or the file is encrypted.
         accept_loss: If False, nothing is changed.
 
     Raises:
@@ -50,14 +57,16 @@ def run_unsafe_recovery(
             " --layout FILE, with the file that it wrote, on all other survivors"
         )
     if lost is not None:
-        _recover_first_survivor(data_dir, lost, accept_loss=accept_loss)
+        _recover_first_survivor(data_dir, lost, master_keys, accept_loss=accept_loss)
     elif layout is not None:
-        _recover_other_survivor(data_dir, layout, accept_loss=accept_loss)
+        _recover_other_survivor(data_dir, layout, master_keys, accept_loss=accept_loss)
 
 
-def _recover_first_survivor(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
+def _recover_first_survivor(
+    data_dir: Path, lost: str, master_keys: MasterKeys | None, *, accept_loss: bool
+) -> None:
     """Plan the recovery on the first survivor, and apply it if the loss is accepted."""
-    stored = unsafe_recovery.read_state(data_dir)
+    stored = unsafe_recovery.read_state(data_dir, master_keys)
     names = [NodeId(name.strip()) for name in lost.split(",") if name.strip()]
     if not names:
         raise UsageError("--lost must list at least one node")
@@ -70,7 +79,9 @@ def _recover_first_survivor(data_dir: Path, lost: str, *, accept_loss: bool) -> 
     _check_no_member_running(stored.layout)
     members = {member.node_id for member in stored.layout.members}
     saved_plan = (
-        unsafe_recovery.read_plan(file) if file.exists() and members.isdisjoint(names) else None
+        unsafe_recovery.read_plan(file, master_keys)
+        if file.exists() and members.isdisjoint(names)
+        else None
     )
     if saved_plan is not None and set(names) == set(saved_plan.lost):
         _print_result(
@@ -96,9 +107,9 @@ def _recover_first_survivor(data_dir: Path, lost: str, *, accept_loss: bool) -> 
             "  - Then add --accept-loss. The lost nodes can never rejoin with their data."
         )
         return
-    file = unsafe_recovery.save_plan(plan, data_dir)
+    file = unsafe_recovery.save_plan(plan, data_dir, master_keys)
     try:
-        recovered = unsafe_recovery.apply_plan(data_dir, plan)
+        recovered = unsafe_recovery.apply_plan(data_dir, plan, master_keys)
     except (StorageError, UsageError):
         # Other survivors must not apply a layout that this node failed to apply.
         file.unlink(missing_ok=True)
@@ -162,15 +173,17 @@ def _check_no_member_running(layout: Layout) -> None:
         )
 
 
-def _recover_other_survivor(data_dir: Path, layout: Path, *, accept_loss: bool) -> None:
+def _recover_other_survivor(
+    data_dir: Path, layout: Path, master_keys: MasterKeys | None, *, accept_loss: bool
+) -> None:
     """Apply the new cluster metadata that the first surviving node wrote to the file `layout`."""
-    plan = unsafe_recovery.read_plan(layout)
+    plan = unsafe_recovery.read_plan(layout, master_keys)
     if not accept_loss:
         raise UsageError(
             f"{layout} removes {', '.join(plan.lost)} from the cluster, and they can never rejoin"
             " with their data; add --accept-loss to confirm"
         )
-    _print_result(unsafe_recovery.apply_plan(data_dir, plan), plan)
+    _print_result(unsafe_recovery.apply_plan(data_dir, plan, master_keys), plan)
 
 
 def _print_next_steps(node_id: NodeId, plan: UnsafeRecovery, file: Path) -> None:

@@ -61,6 +61,7 @@ def find_conflicts(config: ServerConfig) -> Iterator[Problem]:
         yield "cluster.members", None, "must have a member whose weight is not 0"
     yield from _check_peers_via(completed)
     yield from _check_redis_dbs(config)
+    yield from _check_master_key_file(config)
     yield from check_listen_addresses(completed)
 
 
@@ -69,6 +70,15 @@ _JOINS_ITSELF: Final = (
     "is this node's own peer address; use the address of an existing member or, if a member does"
     " listen there, give this node another address with listen.peer (--listen-peer)"
 )
+
+
+def _check_master_key_file(config: ServerConfig) -> Iterator[Problem]:
+    path = config.encryption.master_key_file
+    for directory in (config.node.data_dir, config.snapshots):
+        if path and directory and path.resolve().is_relative_to(directory.resolve()):
+            message = f"must be outside {directory}, or a copy of the data would include its key"
+            yield "encryption.master_key_file", str(path), message
+            return
 
 
 def _check_join(config: ServerConfig) -> Iterator[Problem]:

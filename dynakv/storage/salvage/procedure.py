@@ -23,6 +23,8 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.errors import OperatorNeededError, StorageError
+from dynakv.security.durable_files import sync
+from dynakv.security.encryption import MasterKeys
 from dynakv.storage.salvage.rebuild import rebuild
 from dynakv.storage.salvage.report import read_report
 from dynakv.storage.salvage.source import open_damaged
@@ -50,7 +52,11 @@ class SalvageResult(Struct, frozen=True):
 
 
 def salvage(
-    path: Path, reason: str, policy: UnattendedPolicy | None, on_progress: Callable[[int], None]
+    path: Path,
+    reason: str,
+    policy: UnattendedPolicy | None,
+    on_progress: Callable[[int], None],
+    master_keys: MasterKeys | None = None,
 ) -> SalvageResult | None:
     """Salvage the data directory of a stopped node, or finish an interrupted salvage. O(rows).
 
@@ -60,6 +66,7 @@ def salvage(
         policy: The conditions for a salvage without an operator, or None if an operator asked.
         on_progress: Called with the number of rows copied so far: with 0 when the copy starts, and
             then every `SALVAGE_PROGRESS_INTERVAL_MS`. It may raise an exception to abort.
+        master_keys: The master keys of an encrypted directory. The copy keeps the data key.
 
     Returns:
         The result, or None if only the last steps of an earlier salvage were left to do.
@@ -67,22 +74,24 @@ def salvage(
     Raises:
         OperatorNeededError: The policy forbids the salvage, there is too little free space, the
             owner of the directory is unknown, or the disk failed.
-        StorageError: The directory is in use, or has another format or owner.
+        StorageError: The directory is in use, or has another format or owner, or needs another key.
     """
-    directory = directories.lock(path, create=False, for_restore=True)
+    directory = directories.lock(path, create=False, for_restore=True, master_keys=master_keys)
     try:
         result = None
         if not directory.salvaged.exists():
-            report = read_report(directory.path)
+            report = read_report(directory.path, directory.key)
             reason = reason if report is None else report.reason
             try:
                 result = _write_copy(directory, reason, policy, _throttle(on_progress))
             finally:
                 directory.remove_temporary_files()  # an unfinished copy may have filled the disk
-        (directory.path / directories.LAST_SALVAGE).write_text(f"{reason}\n", errors="replace")
+        # The reason may quote a key.
+        note = reason if directory.key.is_public else "The log of the node has the reason."
+        (directory.path / directories.LAST_SALVAGE).write_text(f"{note}\n", errors="replace")
         directory.move_database_aside(directories.DAMAGED_PREFIX)
         directory.salvaged.rename(directory.database)
-        directories.sync(directory.path)
+        sync(directory.path)
     except (OSError, apsw.Error) as error:
         raise OperatorNeededError(
             f"data directory {directory.path}: salvage failed: {error}"
@@ -118,17 +127,17 @@ def _write_copy(
     """Write the complete and durable copy to `directory.salvaged`."""
     directory.remove_temporary_files()
     with ExitStack() as cleanup:
-        source = open_damaged(directory.database, directory.unfinished)
+        source = open_damaged(directory.database, directory.unfinished, directory.key)
         if source is not None:
             cleanup.callback(source.close)
-        state = read_state(directory.path, source)
+        state = read_state(directory.path, source, directory.key)
         if policy is not None:
             _check_policy(directory, policy, state, reason)
         _check_free_space(directory, reason)
         on_progress(0)
-        rebuilt = rebuild(directory.unfinished, source, state, reason, on_progress)
+        rebuilt = rebuild(directory.unfinished, directory.key, source, state, reason, on_progress)
     directory.unfinished.rename(directory.salvaged)
-    directories.sync(directory.path)
+    sync(directory.path)
     members = len(decode_layout(state.identity.layout).members)
     return SalvageResult(
         state.identity.node_id, rebuilt.rows, rebuilt.recovering_groups, members, state.loss

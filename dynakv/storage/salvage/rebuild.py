@@ -17,12 +17,13 @@ from dynakv.core.store import metadata
 from dynakv.core.store.salvage import plan_restore, plan_salvage, stored_groups
 from dynakv.core.store.sorted_rows import apply_changes
 from dynakv.core.topology.layout import decode as decode_layout
+from dynakv.security.durable_files import sync
+from dynakv.security.encryption import EncryptionKey
 from dynakv.storage import node_metadata
 from dynakv.storage.salvage.records import CopiedRecords, copy_records
 from dynakv.storage.salvage.state import SalvagedState
 from dynakv.storage.sqlite import flush, pages, schema
 from dynakv.storage.sqlite.commit_log import Batch
-from dynakv.storage.sqlite.directory import sync
 
 
 class RebuildResult(Struct, frozen=True):
@@ -36,6 +37,7 @@ class RebuildResult(Struct, frozen=True):
 
 def rebuild(
     path: Path,
+    key: EncryptionKey,
     source: apsw.Connection | None,
     state: SalvagedState,
     reason: str,
@@ -47,6 +49,7 @@ def rebuild(
 
     Args:
         path: The path of the new database, which must not exist.
+        key: The data key of the new database.
         source: The database whose records are copied, or None if it cannot be read.
         state: The identity, the metadata and the logged rows of the new database.
         reason: The reason that the recovery marks give.
@@ -62,8 +65,8 @@ def rebuild(
     if has_lost_commits:
         incarnation = secrets.randbits(64) or 1
         hlc_upper_bound_ms = max(hlc_upper_bound_ms, time.time_ns() // 1_000_000)
-    schema.create_database(path, identity.node_id, incarnation, identity.layout)
-    with closing(pages.connect(path, "write")) as target:
+    schema.create_database(path, identity.node_id, incarnation, identity.layout, key)
+    with closing(pages.connect(path, "write", key)) as target:
         # An unfinished copy is discarded, so it needs no journal and is synced only at the end.
         target.pragma("journal_mode", "OFF")
         target.pragma("synchronous", "OFF")

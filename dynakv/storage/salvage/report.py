@@ -4,7 +4,8 @@ The report makes the next start salvage the directory, even if opening the datab
 the damaged page. It also identifies the directory if its other files are gone, and shows how many
 commits they must contain.
 
-The file holds an xxh3_64 checksum and a `CorruptionReport` in MessagePack.
+The file holds an xxh3_64 checksum and a `CorruptionReport` in MessagePack. They are encrypted with
+the data key, because the layout contains password hashes and token keys.
 """
 
 import os
@@ -15,7 +16,10 @@ import msgspec
 from msgspec import Struct
 from xxhash import xxh3_64_digest
 
-from dynakv.storage.sqlite.directory import CORRUPTION_REPORT, sync
+from dynakv.security.durable_files import sync
+from dynakv.security.encryption import EncryptionKey, MasterKeys
+from dynakv.storage import data_key
+from dynakv.storage.sqlite.directory import CORRUPTION_REPORT
 
 _CHECKSUM_BYTES: Final = 8
 
@@ -38,10 +42,10 @@ class CorruptionReport(Struct, frozen=True):
     identity: NodeIdentity
 
 
-def read_report(directory: Path) -> CorruptionReport | None:
+def read_report(directory: Path, key: EncryptionKey) -> CorruptionReport | None:
     """Return a data directory's report, or None if it is missing or corrupt. Raises OSError."""
     try:
-        content = (directory / CORRUPTION_REPORT).read_bytes()
+        content = key.decrypt((directory / CORRUPTION_REPORT).read_bytes()) or b""
     except (FileNotFoundError, NotADirectoryError):
         return None
     checksum, encoded = content[:_CHECKSUM_BYTES], content[_CHECKSUM_BYTES:]
@@ -50,15 +54,19 @@ def read_report(directory: Path) -> CorruptionReport | None:
     return msgspec.msgpack.decode(encoded, type=CorruptionReport)
 
 
-def write_report(directory: Path, report: CorruptionReport) -> None:
+def write_report(
+    directory: Path, report: CorruptionReport, key: EncryptionKey, master_keys: MasterKeys | None
+) -> None:
     """Durably write the report of a data directory. Raises OSError.
 
     A directory that has been removed is created again, but its parent is not.
     """
     directory.mkdir(mode=0o700, exist_ok=True)
+    if master_keys is not None:
+        data_key.store_key(directory, key, master_keys)  # The key files may be gone as well.
     encoded = msgspec.msgpack.encode(report)
     with (directory / CORRUPTION_REPORT).open("wb") as file:
-        file.write(xxh3_64_digest(encoded) + encoded)
+        file.write(key.encrypt(xxh3_64_digest(encoded) + encoded))
         file.flush()
         os.fsync(file.fileno())
     sync(directory)

@@ -13,6 +13,7 @@ from typing import Final
 import apsw
 
 from dynakv.errors import CorruptionError
+from dynakv.security.encryption import EncryptionKey
 from dynakv.storage.sqlite import pages, schema
 from dynakv.storage.sqlite.pages import PAGE_BYTES
 
@@ -55,12 +56,13 @@ class _SalvageVfs(apsw.VFS):
 _VFS: Final = _SalvageVfs(_VFS_NAME, _BASE_VFS)  # SQLite keeps a pointer to this object.
 
 
-def open_damaged(database: Path, scratch: Path) -> apsw.Connection | None:
+def open_damaged(database: Path, scratch: Path, key: EncryptionKey) -> apsw.Connection | None:
     """Return a read-only connection to a database, or None if no part of it can be read.
 
     Args:
         database: The database, which may be missing, truncated or damaged anywhere.
         scratch: A path at which this function may create and delete a temporary database.
+        key: The database's data key.
 
     Raises:
         StorageError: The database has another format, or belongs to another application.
@@ -72,21 +74,23 @@ def open_damaged(database: Path, scratch: Path) -> apsw.Connection | None:
     if database.stat().st_size < PAGE_BYTES:
         return None
     with suppress(CorruptionError, *DAMAGE_ERRORS):
-        return _connect_verified(database, b"")
+        return _connect_verified(database, key, b"")
     with suppress(CorruptionError, *DAMAGE_ERRORS):
-        return _connect_verified(database, _create_first_page(database, scratch))
+        return _connect_verified(database, key, _create_first_page(database, scratch, key))
     return None
 
 
-def _connect_verified(database: Path, first_page: bytes) -> apsw.Connection:
+def _connect_verified(database: Path, key: EncryptionKey, first_page: bytes) -> apsw.Connection:
     with ExitStack() as cleanup:
-        connection = cleanup.enter_context(closing(connect_unchanged(database, first_page)))
+        connection = cleanup.enter_context(closing(connect_unchanged(database, key, first_page)))
         schema.verify(connection, f"database {database}")
         cleanup.pop_all()
     return connection
 
 
-def connect_unchanged(database: Path, first_page: bytes = b"") -> apsw.Connection:
+def connect_unchanged(
+    database: Path, key: EncryptionKey, first_page: bytes = b""
+) -> apsw.Connection:
     """Open a database of any kind and load its schema, without writing to any of its files.
 
     Raises apsw.Error, which is one of `DAMAGE_ERRORS` if the first page is damaged.
@@ -103,7 +107,7 @@ def connect_unchanged(database: Path, first_page: bytes = b"") -> apsw.Connectio
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         # This makes SQLite accept a file that is shorter than its header says.
         connection.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, 1)
-        pages.set_key(connection)
+        pages.set_key(connection, key)
         connection.pragma("locking_mode", "EXCLUSIVE")
         connection.execute("SELECT count(*) FROM sqlite_schema").fetchall()
     except BaseException:
@@ -112,7 +116,7 @@ def connect_unchanged(database: Path, first_page: bytes = b"") -> apsw.Connectio
     return connection
 
 
-def _create_first_page(database: Path, scratch: Path) -> bytes:
+def _create_first_page(database: Path, scratch: Path, key: EncryptionKey) -> bytes:
     """Return an authenticated first page that describes a file at least as large as `database`.
 
     SQLite writes the size only when a file grows. The new database is therefore extended with a
@@ -122,7 +126,7 @@ def _create_first_page(database: Path, scratch: Path) -> bytes:
     """
     size = sum(path.stat().st_size for path in database.parent.glob(f"{database.name}*"))
     try:
-        schema.create_database(scratch, "none", 1, b"")
+        schema.create_database(scratch, "none", 1, b"", key)
         with scratch.open("r+b") as file:
             (byte,) = os.pread(file.fileno(), 1, _VERSION_VALID_FOR_OFFSET)
             os.pwrite(file.fileno(), bytes([byte ^ 1]), _VERSION_VALID_FOR_OFFSET)
@@ -132,7 +136,7 @@ def _create_first_page(database: Path, scratch: Path) -> bytes:
         ) as unverified:
             unverified.pragma("cipher", "chacha20")
             unverified.pragma("hmac_check", 0)
-            pages.set_key(unverified)
+            pages.set_key(unverified, key)
             unverified.pragma("locking_mode", "EXCLUSIVE")
             unverified.pragma("user_version", schema.FORMAT)
             schema.checkpoint(unverified, scratch)

@@ -18,8 +18,9 @@ from dynakv.core.record import Record, RowKey
 from dynakv.core.store.metadata import LAYOUT
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.errors import CorruptionError, OperatorNeededError, StorageError
+from dynakv.security.encryption import EncryptionKey
 from dynakv.storage import node_metadata
-from dynakv.storage.salvage.report import NodeIdentity, read_report
+from dynakv.storage.salvage.report import CorruptionReport, NodeIdentity, read_report
 from dynakv.storage.salvage.source import DAMAGE_ERRORS, connect_unchanged
 from dynakv.storage.sqlite import commit_log, flush
 from dynakv.storage.sqlite.commit_log import Batch, LogIdentity
@@ -40,12 +41,13 @@ class SalvagedState(Struct, frozen=True):
     loss: str
 
 
-def read_state(path: Path, source: apsw.Connection | None) -> SalvagedState:
+def read_state(path: Path, source: apsw.Connection | None, key: EncryptionKey) -> SalvagedState:
     """Read the state of a damaged data directory. Memory is bounded by the size of the commit log.
 
     Args:
         path: The data directory.
         source: A connection to its database, or None if no part of the database can be read.
+        key: The directory's data key.
 
     Raises:
         OperatorNeededError: No copy of the node's identity is intact.
@@ -72,12 +74,12 @@ def read_state(path: Path, source: apsw.Connection | None) -> SalvagedState:
     if damage is not None:
         losses.append(str(damage))
     read(lambda _: check_wal(path / DATABASE))
-    read(lambda connection: flush.read_unflushed_batches(connection, path))
+    read(lambda connection: flush.read_unflushed_batches(connection, path, key))
 
     copies: list[NodeIdentity] = []
     if stored is not None:
         copies.append(_identity_at(stored, flushed, stored.current_layout(entries)))
-    logged, batches = _read_intact_log(path)
+    logged, batches = _read_intact_log(path, key)
     if logged is not None:
         copies.append(_identity_at(logged, batches[-1] if batches else flushed, logged.layout))
     if stored is not None and logged is not None and logged.starts < stored.starts:
@@ -85,8 +87,10 @@ def read_state(path: Path, source: apsw.Connection | None) -> SalvagedState:
     batches = [batch for batch in batches if batch.sequence > flushed.commit_sequence]
     logged_rows, changes = commit_log.merge_batches(batches)
     merged = {**entries, **changes}
-    entries = {key: value for key, value in merged.items() if value is not None and key != LAYOUT}
-    identity = _combine(path, copies, losses)
+    entries = {
+        name: value for name, value in merged.items() if value is not None and name != LAYOUT
+    }
+    identity = _combine(path, read_report(path, key), copies, losses)
     rows_written = (batches[-1] if batches else flushed).rows_written
     return SalvagedState(identity, rows_written, entries, logged_rows, losses[0] if losses else "")
 
@@ -102,20 +106,24 @@ def _identity_at(
     )
 
 
-def _read_intact_log(path: Path) -> tuple[LogIdentity | None, list[Batch]]:
+def _read_intact_log(path: Path, key: EncryptionKey) -> tuple[LogIdentity | None, list[Batch]]:
     """Return the identity in the commit log, and its batches up to the first damaged one."""
     log, identity, batches = path / COMMIT_LOG, None, []
     if log.exists():
-        with suppress(CorruptionError, *DAMAGE_ERRORS), closing(connect_unchanged(log)) as source:
+        with (
+            suppress(CorruptionError, *DAMAGE_ERRORS),
+            closing(connect_unchanged(log, key)) as source,
+        ):
             identity = commit_log.read_identity(source, log)
             for batch in commit_log.read_batches(source, log, identity.incarnation):
                 batches.append(batch)  # noqa: PERF402 - an exception must keep the earlier batches
     return identity, batches
 
 
-def _combine(path: Path, copies: list[NodeIdentity], losses: list[str]) -> NodeIdentity:
+def _combine(
+    path: Path, report: CorruptionReport | None, copies: list[NodeIdentity], losses: list[str]
+) -> NodeIdentity:
     """Combine the copies of the identity with the corruption report. May append to `losses`."""
-    report = read_report(path)
     known = copies if report is None else [*copies, report.identity]
     if not known:
         raise OperatorNeededError(

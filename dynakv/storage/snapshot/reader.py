@@ -9,15 +9,16 @@ from pathlib import Path
 import apsw
 
 from dynakv.errors import CorruptionError
+from dynakv.security.encryption import EncryptionKey
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages, schema
 
 
-def open_snapshot(path: Path) -> apsw.Connection:
+def open_snapshot(path: Path, key: EncryptionKey) -> apsw.Connection:
     """Open a read-only connection to a snapshot. Raises StorageError or apsw.Error."""
     pages.reject_plain_database(path)
     # With `immutable`, SQLite creates no auxiliary files, but it would also ignore an existing WAL.
-    connection = pages.connect(path, "read" if Path(f"{path}-wal").exists() else "immutable")
+    connection = pages.connect(path, "read" if Path(f"{path}-wal").exists() else "immutable", key)
     try:
         connection.pragma("user_version")
     except apsw.NotADBError as error:
@@ -48,12 +49,12 @@ def verify(connection: apsw.Connection, path: Path) -> int:
     return int(rows)
 
 
-def read_commit_sequence(path: Path) -> int:
+def read_commit_sequence(path: Path, key: EncryptionKey) -> int:
     """Return the sequence number of a snapshot's last commit.
 
     Raises StorageError or apsw.Error.
     """
-    connection = open_snapshot(path)
+    connection = open_snapshot(path, key)
     try:
         return node_metadata.read_node_state(connection).commit_sequence
     finally:

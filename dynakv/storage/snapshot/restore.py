@@ -37,8 +37,10 @@ from msgspec.structs import replace
 
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import decode as decode_layout
-from dynakv.errors import StorageError, UsageError
-from dynakv.storage import node_metadata
+from dynakv.errors import EncryptionKeyError, StorageError, UsageError
+from dynakv.security.durable_files import sync
+from dynakv.security.encryption import EncryptionKey, MasterKeys
+from dynakv.storage import data_key, node_metadata
 from dynakv.storage.salvage.rebuild import RebuildResult, rebuild
 from dynakv.storage.salvage.report import NodeIdentity
 from dynakv.storage.salvage.source import connect_unchanged
@@ -64,7 +66,9 @@ class RestoreResult(Struct, frozen=True):
     old_database: Path | None  # the directory with the old database, if it was kept
 
 
-def restore(data_dir: Path, source: Path, *, discard: bool = False) -> RestoreResult:
+def restore(
+    data_dir: Path, source: Path, *, discard: bool = False, master_keys: MasterKeys | None = None
+) -> RestoreResult:
     """Install a snapshot as the database of a stopped node.
 
     If an error is raised, the directory is either unchanged, or its old database has been moved
@@ -74,24 +78,27 @@ def restore(data_dir: Path, source: Path, *, discard: bool = False) -> RestoreRe
         data_dir: The node's data directory. It is created if it does not exist.
         source: The snapshot file.
         discard: Delete the old database instead of keeping it in a subdirectory of `data_dir`.
+        master_keys: The master keys that the snapshot and the directory need. With them, the new
+            database is always encrypted.
 
     Raises:
+        EncryptionKeyError: The key of the snapshot or of the directory is not available.
         UsageError: `source` is not a valid snapshot, or belongs to another node or cluster.
         StorageError: The directory is in use, is not a data directory or has too little free space,
             or the disk failed.
     """
-    _verify_snapshot(source)
-    directory = directories.lock(data_dir, create=True, for_restore=True)
+    source_key = _verify_snapshot(source, master_keys, data_dir)
+    directory = directories.lock(data_dir, create=True, for_restore=True, master_keys=master_keys)
     try:
-        return _restore(directory, source.absolute(), discard=discard)
+        return _restore(directory, source.absolute(), source_key, discard=discard)
     except (OSError, apsw.Error) as error:
         raise StorageError(f"data directory {directory.path}: restore failed: {error}") from error
     finally:
         directory.release()
 
 
-def _verify_snapshot(source: Path) -> None:
-    """Raise UsageError unless the file is a snapshot in the current format."""
+def _verify_snapshot(source: Path, master_keys: MasterKeys | None, data_dir: Path) -> EncryptionKey:
+    """Return the snapshot's data key. Raise UsageError unless it has the current format."""
     if not source.is_file():
         raise UsageError(f"snapshot {source} does not exist or is not a file")
     wal = Path(f"{source}-wal")
@@ -101,15 +108,18 @@ def _verify_snapshot(source: Path) -> None:
             "node's database"
         )
     try:
-        connection = reader.open_snapshot(source)
+        key = data_key.find_snapshot_key(source, master_keys, data_dir)
+        connection = reader.open_snapshot(source, key)
         try:
             schema.verify(connection, f"snapshot {source}")
             in_use = node_metadata.is_log_in_use(connection)
         finally:
             connection.close()
+    except EncryptionKeyError:
+        raise
     except StorageError as error:
         raise UsageError(str(error)) from None
-    except apsw.Error as error:
+    except (OSError, apsw.Error) as error:
         raise UsageError(f"snapshot {source} cannot be read: {error}") from None
     if in_use:
         raise UsageError(
@@ -117,10 +127,13 @@ def _verify_snapshot(source: Path) -> None:
             "incomplete without its commit log. Create a snapshot with `dynakv-admin snapshot "
             "create`"
         )
+    return key
 
 
-def _restore(directory: Directory, source: Path, *, discard: bool) -> RestoreResult:
-    new = _read_identity(source)
+def _restore(
+    directory: Directory, source: Path, source_key: EncryptionKey, *, discard: bool
+) -> RestoreResult:
+    new = _read_identity(source, source_key)
     old = _read_old_identity(directory)
     if old is not None:
         _check_same_node(directory.path, source, new, old)
@@ -132,10 +145,11 @@ def _restore(directory: Directory, source: Path, *, discard: bool) -> RestoreRes
         )
     _check_free_space(directory.path, source)
     directory.remove_temporary_files()
+    key = data_key.provide_key(directory.path, directory.master_keys)
     try:
-        rebuilt = _copy_snapshot(source, directory.unfinished, new)
+        rebuilt = _copy_snapshot(source, source_key, directory.unfinished, key, new)
         if old is not None and (directory.database.exists() or not directory.old_identity.exists()):
-            _save_old_identity(directory, old)
+            _save_old_identity(directory, old, key)
         old_database = directory.move_database_aside(REPLACED_PREFIX)
         directory.salvaged.unlink(missing_ok=True)  # the result of an interrupted salvage
         directory.install_database()
@@ -158,19 +172,27 @@ def _restore(directory: Directory, source: Path, *, discard: bool) -> RestoreRes
     )
 
 
-def _copy_snapshot(source: Path, target: Path, identity: NodeIdentity) -> RebuildResult:
+def _copy_snapshot(
+    source: Path,
+    source_key: EncryptionKey,
+    target: Path,
+    key: EncryptionKey,
+    identity: NodeIdentity,
+) -> RebuildResult:
     """Write everything in the snapshot that verifies into a new database with this identity."""
-    with contextlib.closing(connect_unchanged(source)) as connection:
+    with contextlib.closing(connect_unchanged(source, source_key)) as connection:
         entries, damage = node_metadata.read_intact_metadata(connection)
         entries.pop(metadata.LAYOUT, None)
         rows_written = node_metadata.read_node_state(connection).rows_written
         state = SalvagedState(identity, rows_written, entries, {}, str(damage or ""))
-        return rebuild(target, connection, state, RECOVERY_REASON, lambda _: None, is_outdated=True)
+        return rebuild(
+            target, key, connection, state, RECOVERY_REASON, lambda _: None, is_outdated=True
+        )
 
 
-def _read_identity(path: Path) -> NodeIdentity:
+def _read_identity(path: Path, key: EncryptionKey) -> NodeIdentity:
     """Read the node's identity from a database file. Raises StorageError or apsw.Error."""
-    connection = reader.open_snapshot(path)
+    connection = reader.open_snapshot(path, key)
     try:
         identity = node_metadata.read_identity(connection)
         state = node_metadata.read_node_state(connection)
@@ -198,17 +220,20 @@ def _read_old_identity(directory: Directory) -> NodeIdentity | None:
     copies: list[NodeIdentity] = []
     if directory.database.exists():
         with contextlib.suppress(StorageError, apsw.Error):
-            copies.append(_read_identity(directory.database))
+            copies.append(_read_identity(directory.database, directory.key))
     else:
         with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
-            return msgspec.msgpack.decode(directory.old_identity.read_bytes(), type=NodeIdentity)
+            # The file has the key of the new database, which the old files may not have.
+            key = data_key.load_key(directory.path, directory.master_keys) or directory.key
+            saved = key.decrypt(directory.old_identity.read_bytes()) or b""
+            return msgspec.msgpack.decode(saved, type=NodeIdentity)
     with contextlib.suppress(StorageError, msgspec.DecodeError):
-        copies.append(_read_logged_identity(directory.path))
+        copies.append(_read_logged_identity(directory.path, directory.key))
     return max(copies, key=lambda copy: (copy.starts, copy.commit_sequence), default=None)
 
 
-def _read_logged_identity(path: Path) -> NodeIdentity:
-    log = commit_log.read_log(path)
+def _read_logged_identity(path: Path, key: EncryptionKey) -> NodeIdentity:
+    log = commit_log.read_log(path, key)
     return NodeIdentity(
         log.identity.node_id,
         log.identity.incarnation,
@@ -219,13 +244,13 @@ def _read_logged_identity(path: Path) -> NodeIdentity:
     )
 
 
-def _save_old_identity(directory: Directory, old: NodeIdentity) -> None:
+def _save_old_identity(directory: Directory, old: NodeIdentity, key: EncryptionKey) -> None:
     """Durably save the old database's identity, before its files are moved away."""
     with directory.old_identity.open("wb") as file:
-        file.write(msgspec.msgpack.encode(old))
+        file.write(key.encrypt(msgspec.msgpack.encode(old)))
         file.flush()
         os.fsync(file.fileno())
-    directories.sync(directory.path)
+    sync(directory.path)
 
 
 def _check_same_node(path: Path, source: Path, new: NodeIdentity, old: NodeIdentity) -> None:

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotState, SnapshotStatus
+from dynakv.storage import data_key
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.detached import run_detached
 from dynakv.storage.snapshot.writer import (
@@ -244,14 +245,14 @@ class SnapshotService:
             )
             paths = sorted(self._directory.glob(f"*{SUFFIX}"), key=lambda p: (p.stat().st_mtime, p))
             newest = paths[-limits.storage.SNAPSHOTS_LISTED_MAX :]
-            return [_read_status(path) for path in newest], bytes_done
+            return [_read_status(path, self._source) for path in newest], bytes_done
         except OSError as error:
             raise StorageError(
                 f"snapshot directory {self._directory} cannot be read: {error.strerror}"
             ) from error
 
 
-def _read_status(path: Path) -> SnapshotStatus:
+def _read_status(path: Path, source: SnapshotSource) -> SnapshotStatus:
     """Return the status of a snapshot file, which is FAILED if its header or state is unreadable.
 
     The records are not verified here. Raises OSError.
@@ -259,7 +260,8 @@ def _read_status(path: Path) -> SnapshotStatus:
     stat = path.stat()
     sequence, error = 0, ""
     try:
-        sequence = reader.read_commit_sequence(path)
+        key = data_key.find_snapshot_key(path, source.master_keys, source.database.parent)
+        sequence = reader.read_commit_sequence(path, key)
     except (apsw.Error, StorageError) as problem:
         error = str(problem)
     return SnapshotStatus(

@@ -7,7 +7,8 @@ connection writes, so it never finishes on a busy node.
 First, everything that has been committed is flushed into the database. The writer thread then
 pauses for a few milliseconds, until the snapshot's read transaction has started. The snapshot is
 therefore the state after one particular commit, contains every write that was acknowledged before
-it was requested, and needs no commit log.
+it was requested, and needs no commit log. The copy keeps the data key of the database, and an
+encrypted snapshot carries that key in wrapped form (`storage/data_key.py`).
 
 While the read transaction is open, SQLite cannot reuse its WAL, which grows with every write. If
 the WAL grows by more than `SnapshotOptions.wal_bytes_max`, or the free disk space approaches the
@@ -32,18 +33,23 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.store.disk_space import reserve_bytes
 from dynakv.errors import StorageError
-from dynakv.storage import node_metadata
+from dynakv.security.durable_files import sync
+from dynakv.security.encryption import EncryptionKey, MasterKeys
+from dynakv.storage import data_key, node_metadata
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.detached import run_detached
 from dynakv.storage.sqlite import pages, schema
 from dynakv.storage.sqlite.connection import connect_reader
-from dynakv.storage.sqlite.directory import free_bytes, sync
+from dynakv.storage.sqlite.directory import free_bytes
 
 UNFINISHED_SUFFIX: Final = ".unfinished"
 
 
 class SnapshotSource(Protocol):
     """The part of `Store` (`storage/sqlite/store.py`) that is needed to take a snapshot."""
+
+    key: EncryptionKey
+    master_keys: MasterKeys | None
 
     @property
     def database(self) -> Path:
@@ -94,14 +100,17 @@ class SnapshotWriter:
 
     def run(self) -> int:
         """Write, verify and publish the snapshot. Return its size in bytes. Raises StorageError."""
+        key = self._source.key
         try:
             # If the directory hangs, let it hang here, before the writer thread is paused.
             self._unfinished.touch()
             run_detached(self._monitor)
             self._copy_database()
-            _mark_self_contained(self._unfinished)
-            with self._interruptible(reader.open_snapshot(self._unfinished)) as copy:
+            _mark_self_contained(self._unfinished, key)
+            with self._interruptible(reader.open_snapshot(self._unfinished, key)) as copy:
                 reader.verify(copy, self._unfinished)
+            if (master_keys := self._source.master_keys) is not None:
+                data_key.append_to_snapshot(self._unfinished, key, master_keys)
             return _publish(self._unfinished, self._target)
         except (OSError, apsw.Error, StorageError) as error:
             with suppress(OSError):  # the next snapshot deletes the file otherwise
@@ -114,7 +123,9 @@ class SnapshotWriter:
     def _copy_database(self) -> None:
         """Write the copy. Corruption that this finds in the database also stops the store."""
         try:
-            with self._interruptible(connect_reader(self._source.database)) as source:
+            with self._interruptible(
+                connect_reader(self._source.database, self._source.key)
+            ) as source:
                 self._pause_writer()
                 _vacuum_into(source, self._unfinished, self._read_started.set)
         except apsw.Error as error:
@@ -240,9 +251,9 @@ def _vacuum_into(connection: apsw.Connection, target: Path, on_started: Callable
         on_started()
 
 
-def _mark_self_contained(path: Path) -> None:
+def _mark_self_contained(path: Path, key: EncryptionKey) -> None:
     """Mark the snapshot as complete without a commit log, unlike the database that it copies."""
-    connection = pages.connect(path, "write")
+    connection = pages.connect(path, "write", key)
     try:
         node_metadata.set_log_in_use(connection, in_use=False)
         schema.checkpoint(connection, path)

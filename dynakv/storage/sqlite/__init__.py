@@ -10,7 +10,6 @@ Read `store.py` first; it implements `StorageEngine`. The other modules are:
     committer.py        the thread that applies transactions and appends them to the commit log
     commit_log.py       the commit log, which is a table in a second SQLite database
     wal_check.py        detection of damage to SQLite's write-ahead logs
-    file_watch.py       detection of files that are removed or replaced while they are open
     memtable.py         committed rows that are still held in memory
     flush.py            flushing memtables into SQLite, and replaying the commit log at startup
     pages.py            opening a database, and the authentication of its pages
@@ -21,5 +20,6 @@ Read `store.py` first; it implements `StorageEngine`. The other modules are:
     queries.py          counts and the search for orphaned rows
     vacuum.py           returning free pages to the file system
     directory.py        the files of a data directory and its lock
+    encrypt.py          encrypting a database that was created without encryption at rest
     identity.py         the check that a directory belongs to this node and cluster
 """

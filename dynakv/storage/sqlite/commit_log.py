@@ -37,8 +37,10 @@ from dynakv import limits
 from dynakv.core.record import Record, RowKey
 from dynakv.core.store.metadata import LAYOUT
 from dynakv.errors import CorruptionError
+from dynakv.security.durable_files import sync
+from dynakv.security.encryption import EncryptionKey
 from dynakv.storage.sqlite import pages
-from dynakv.storage.sqlite.directory import COMMIT_LOG, database_files, storage_error, sync
+from dynakv.storage.sqlite.directory import COMMIT_LOG, database_files, storage_error
 from dynakv.storage.sqlite.wal_check import check_wal
 
 T = TypeVar("T")
@@ -101,7 +103,12 @@ class CommitLog:
     """A commit log that is open for appending. Only one thread at a time may use it."""
 
     def __init__(
-        self, directory: Path, identity: LogIdentity, base: Batch, trim_bytes: int
+        self,
+        directory: Path,
+        identity: LogIdentity,
+        base: Batch,
+        trim_bytes: int,
+        key: EncryptionKey,
     ) -> None:
         """Durably replace a directory's commit log by an empty one. Raises StorageError, OSError.
 
@@ -111,6 +118,7 @@ class CommitLog:
             base: The last commit of the main database. It needs no rows or metadata.
             trim_bytes: Flushed batches are deleted in steps of this size. SQLite reads the pages
                 that it frees, so deleting a whole memtable's batches would stall a commit.
+            key: The directory's data key.
         """
         self._path = directory / COMMIT_LOG
         self._identity = identity
@@ -122,7 +130,7 @@ class CommitLog:
         delete_log(directory)
         try:
             with ExitStack() as cleanup:
-                self._connection = pages.connect(self._path, "create")
+                self._connection = pages.connect(self._path, "create", key)
                 cleanup.callback(self._connection.close)
                 self._create_tables(base)
                 sync(directory)
@@ -219,7 +227,7 @@ def delete_log(directory: Path) -> None:
     sync(directory)  # an old WAL must not reappear next to a new log
 
 
-def read_log(directory: Path) -> LogContents:
+def read_log(directory: Path, key: EncryptionKey) -> LogContents:
     """Read and verify the commit log of a stopped node, without changing its database or its WAL.
 
     A last transaction that a crash left partly written is omitted.
@@ -237,7 +245,7 @@ def read_log(directory: Path) -> LogContents:
         raise storage_error(path, error) from error
     has_wal = Path(f"{path}-wal").exists()  # "read" would otherwise leave an empty WAL behind
     try:
-        with closing(pages.connect(path, "read" if has_wal else "immutable")) as connection:
+        with closing(pages.connect(path, "read" if has_wal else "immutable", key)) as connection:
             identity = read_identity(connection, path)
             batches = list(read_batches(connection, path, identity.incarnation))
     except apsw.Error as error:

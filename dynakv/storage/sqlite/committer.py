@@ -26,6 +26,7 @@ from dynakv.core.record import Record, Row, RowKey
 from dynakv.core.store import operations as store_operations
 from dynakv.core.store.operations import PersistedState, WriteOperation, WriteOperationResult
 from dynakv.errors import StorageError
+from dynakv.security.encryption import EncryptionKey
 from dynakv.storage.sqlite import rows
 from dynakv.storage.sqlite.commit_log import Batch, CommitLog, LogIdentity
 from dynakv.storage.sqlite.connection import Connection, connect_reader
@@ -38,6 +39,7 @@ class Committer(Connection):
     def __init__(
         self,
         database: Path,
+        key: EncryptionKey,
         memtables: Memtables,
         start_flush: Callable[[Memtable], None],
         log_bytes_max: int,
@@ -46,11 +48,13 @@ class Committer(Connection):
 
         Args:
             database: Path of the SQLite database. The commit log is in the same directory.
+            key: The data key of the database and the commit log.
             memtables: The memtables that this committer shares with the writer and the readers.
             start_flush: Called on the commit thread with each frozen memtable that must be flushed.
             log_bytes_max: The logged size at which the active memtable is frozen.
         """
-        super().__init__(partial(connect_reader, database))
+        super().__init__(partial(connect_reader, database, key))
+        self._key = key
         self._directory = database.parent
         self._memtables = memtables
         self._start_flush = start_flush
@@ -79,6 +83,7 @@ class Committer(Connection):
             ),
             Batch(self._commit_sequence, self._hlc_upper_bound_ms, rows_written, {}, {}),
             self._log_bytes_max // limits.storage.COMMIT_LOG_TRIM_STEPS,
+            self._key,
         )
 
     async def finish(self, *, clean: bool) -> None:

@@ -36,6 +36,7 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
 )
 from dynakv.errors import StorageError
+from dynakv.security.encryption import EncryptionKey
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import flush, pages, queries, rows, scan, vacuum
 from dynakv.storage.sqlite.memtable import Memtable, Memtables
@@ -112,8 +113,8 @@ class Connection(aiosqlite.Connection):
 class Reader(Connection):
     """A read-only connection that serves reads from the memtables and the database."""
 
-    def __init__(self, database: Path, memtables: Memtables) -> None:
-        super().__init__(partial(connect_reader, database))
+    def __init__(self, database: Path, key: EncryptionKey, memtables: Memtables) -> None:
+        super().__init__(partial(connect_reader, database, key))
         self._memtables = memtables
 
     def read(self, requests: Sequence[ReadOperation]) -> list[ReadOperationResult]:
@@ -174,10 +175,14 @@ class Writer(Connection):
     """The only connection that writes to the database; it flushes memtables and checkpoints."""
 
     def __init__(
-        self, database: Path, memtables: Memtables, on_failure: Callable[[BaseException], object]
+        self,
+        database: Path,
+        key: EncryptionKey,
+        memtables: Memtables,
+        on_failure: Callable[[BaseException], object],
     ) -> None:
         """Create the writer. `on_failure` runs in the event loop if a flush or vacuum fails."""
-        super().__init__(partial(_connect_writer, database))
+        super().__init__(partial(_connect_writer, database, key))
         self._memtables = memtables
         self._on_failure = on_failure
         self._database = database
@@ -335,8 +340,8 @@ class Writer(Connection):
             self._on_failure(outcome)
 
 
-def _connect_writer(database: Path) -> apsw.Connection:
-    connection = pages.connect(database, "write")
+def _connect_writer(database: Path, key: EncryptionKey) -> apsw.Connection:
+    connection = pages.connect(database, "write", key)
     try:
         # After a failure, closing must leave the database and its WAL as they are.
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
@@ -348,9 +353,9 @@ def _connect_writer(database: Path) -> apsw.Connection:
     return connection
 
 
-def connect_reader(database: Path) -> apsw.Connection:
+def connect_reader(database: Path, key: EncryptionKey) -> apsw.Connection:
     """Open a read-only connection to the database. Raises apsw.Error."""
-    return pages.connect(database, "read")
+    return pages.connect(database, "read", key)
 
 
 def _checkpoint_for_close(connection: apsw.Connection) -> None:

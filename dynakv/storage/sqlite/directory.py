@@ -4,6 +4,8 @@
     dynakv.db         the database; SQLite adds -wal and -shm files while it is open
     commitlog.db      the commit log (`commit_log.py`), also with -wal and -shm files; unless the
                       node was shut down cleanly, the database is incomplete without it
+    data-key          with encryption at rest, the wrapped key of all other files, which is also in
+                      `data-key.copy` (`storage/data_key.py`)
     snapshots/        snapshots (`storage/snapshot/`), unless they are configured to go elsewhere
     recovery-*        the cluster metadata from an unsafe recovery (`storage/unsafe_recovery.py`),
                       which the operator copies to the other surviving nodes
@@ -28,6 +30,9 @@ import apsw
 
 from dynakv.core.store.disk_space import reserve_bytes
 from dynakv.errors import CorruptionError, StorageError
+from dynakv.security.durable_files import sync
+from dynakv.security.encryption import EncryptionKey, MasterKeys
+from dynakv.storage import data_key
 from dynakv.storage.sqlite import pages
 
 DATABASE: Final = "dynakv.db"
@@ -44,15 +49,25 @@ CORRUPTION_REPORT: Final = "corruption-report"
 LAST_SALVAGE: Final = "last-salvage"
 DAMAGED_PREFIX: Final = "damaged-"
 _SALVAGED: Final = "dynakv.db.salvaged"
+_NODE_FILES: Final = (DATABASE, COMMIT_LOG, CORRUPTION_REPORT, _SALVAGED)
 
 
 class Directory:
-    """A locked data directory. The lock is held from `lock` until `release`."""
+    """A locked data directory. The lock is held from `lock` until `release`.
 
-    __slots__ = ("_lock", "path")
+    Attributes:
+        key: The data key of the directory's files, which is `PUBLIC_KEY` if they are not encrypted.
+        master_keys: The configured master keys. If there are any, a new database is encrypted.
+    """
 
-    def __init__(self, path: Path, lock: int) -> None:
+    __slots__ = ("_lock", "key", "master_keys", "path")
+
+    def __init__(
+        self, path: Path, lock: int, key: EncryptionKey, master_keys: MasterKeys | None
+    ) -> None:
         self.path = path
+        self.key = key
+        self.master_keys = master_keys
         self._lock = lock
 
     @property
@@ -139,10 +154,12 @@ def is_new(path: Path) -> bool:
         raise StorageError(
             f"data directory {path.absolute()} cannot be read and written: {error.strerror}"
         ) from error
-    return names.isdisjoint((DATABASE, COMMIT_LOG, CORRUPTION_REPORT, _SALVAGED))
+    return names.isdisjoint(_NODE_FILES)
 
 
-def lock(path: Path, *, create: bool, for_restore: bool = False) -> Directory:
+def lock(
+    path: Path, *, create: bool, for_restore: bool = False, master_keys: MasterKeys | None = None
+) -> Directory:
     """Lock a data directory for this process, until `Directory.release` is called.
 
     Args:
@@ -150,8 +167,10 @@ def lock(path: Path, *, create: bool, for_restore: bool = False) -> Directory:
         create: Create the directory and its parents if necessary, and accept it without a database.
         for_restore: Also accept a directory that has lost its database but still contains
             snapshots, log files or the remains of an interrupted restore, or that needs a salvage.
+        master_keys: The master keys, which an encrypted directory requires.
 
     Raises:
+        EncryptionKeyError: The directory's data key is not available. No file has been changed.
         CorruptionError: The directory needs a salvage.
         StorageError: The directory is missing, inaccessible, in use, or not a data directory.
     """
@@ -172,13 +191,21 @@ def lock(path: Path, *, create: bool, for_restore: bool = False) -> Directory:
         ) from error
     try:
         _acquire_lock(path, descriptor)
+        key = data_key.find_directory_key(path, _NODE_FILES, master_keys)
+        os.ftruncate(descriptor, 0)
+        os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
+    except OSError as error:
+        os.close(descriptor)
+        raise StorageError(
+            f"data directory {path} cannot be read and written: {error.strerror}"
+        ) from error
     except BaseException:
         os.close(descriptor)
         raise
-    return Directory(path, descriptor)
+    return Directory(path, descriptor, key, master_keys)
 
 
-def check_usable(path: Path) -> None:
+def check_usable(path: Path, master_keys: MasterKeys | None = None) -> None:
     """Check that a node could create its database at `path`, without creating the directory.
 
     A node calls this before it asks to join a cluster, so that it is not added as a member and then
@@ -187,7 +214,7 @@ def check_usable(path: Path) -> None:
     path = path.absolute()
     try:
         if path.exists():
-            lock(path, create=True).release()
+            lock(path, create=True, master_keys=master_keys).release()
             return
         parent = next(parent for parent in path.parents if parent.exists())
     except OSError as error:
@@ -214,7 +241,7 @@ def _check_contents(path: Path, names: list[str], *, create: bool, for_restore: 
         return
     # These come from a new file system, from locking, or from an interrupted first start.
     expected = ("lost+found", LOCK, *pending)
-    prefixes = (_UNFINISHED, RECOVERY_PREFIX)
+    prefixes = (_UNFINISHED, RECOVERY_PREFIX, data_key.KEY_FILE)
     unexpected = [name for name in names if name not in expected and not name.startswith(prefixes)]
     remains = [name for name in unexpected if name.startswith((f"{DATABASE}-", COMMIT_LOG))]
     # A finished restore also leaves its subdirectory, but never the saved identity.
@@ -254,22 +281,6 @@ def _acquire_lock(path: Path, descriptor: int) -> None:
         raise StorageError(
             f"data directory {path} is in use by process {owner} (it holds {path / LOCK})"
         ) from None
-    try:
-        os.ftruncate(descriptor, 0)
-        os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
-    except OSError as error:
-        raise StorageError(
-            f"data directory {path} cannot be read and written: {error.strerror}"
-        ) from error
-
-
-def sync(path: Path) -> None:
-    """Make the creation, renaming and deletion of a directory's files durable. Raises OSError."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def storage_error(database: Path, error: BaseException) -> StorageError:

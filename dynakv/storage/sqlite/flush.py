@@ -21,6 +21,7 @@ import apsw
 from dynakv import limits
 from dynakv.core.record import Record, RowKey
 from dynakv.errors import CorruptionError, StorageError
+from dynakv.security.encryption import EncryptionKey
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import commit_log, rows
 from dynakv.storage.sqlite.commit_log import Batch
@@ -57,7 +58,9 @@ def write_to_database(
     yield
 
 
-def read_unflushed_batches(connection: apsw.Connection, directory: Path) -> list[Batch]:
+def read_unflushed_batches(
+    connection: apsw.Connection, directory: Path, key: EncryptionKey
+) -> list[Batch]:
     """Return the commits that are in the commit log but not in the database, oldest first.
 
     After a clean shutdown the database is complete, so a missing or corrupt log is then ignored.
@@ -70,7 +73,7 @@ def read_unflushed_batches(connection: apsw.Connection, directory: Path) -> list
     commit_sequence = node_metadata.read_node_state(connection).commit_sequence
     in_use = node_metadata.is_log_in_use(connection)
     try:
-        log = commit_log.read_log(directory)
+        log = commit_log.read_log(directory, key)
     except CorruptionError:
         if in_use:
             raise
@@ -95,7 +98,7 @@ def read_unflushed_batches(connection: apsw.Connection, directory: Path) -> list
     raise CorruptionError(f"data directory {directory} is corrupt: {reason}")
 
 
-def replay(connection: apsw.Connection, directory: Path) -> None:
+def replay(connection: apsw.Connection, directory: Path, key: EncryptionKey) -> None:
     """Apply the commit log to the database, which then no longer depends on the log.
 
     The caller must have checked the database's WAL before it opened `connection` (`wal_check.py`).
@@ -105,7 +108,7 @@ def replay(connection: apsw.Connection, directory: Path) -> None:
         CorruptionError: Commits may have been lost, or the log belongs to another database.
         StorageError, apsw.Error: The disk failed, or another process is using the database.
     """
-    batches = read_unflushed_batches(connection, directory)
+    batches = read_unflushed_batches(connection, directory, key)
     # A sync of the WAL may have failed in an earlier run. The affected pages can still be read from
     # the page cache, but a power failure would lose them. The checkpoint writes them again.
     checkpoint(connection, directory)

@@ -24,7 +24,7 @@ from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.errors import StorageError
-from dynakv.storage import node_metadata
+from dynakv.storage import data_key, node_metadata
 from dynakv.storage.sqlite import schema
 from dynakv.storage.sqlite.directory import Directory
 
@@ -38,7 +38,8 @@ def create_database(directory: Directory, node_id: str, layout: bytes) -> None:
         # The incarnation is used as a writer ID, and writer 0 marks a register that was never
         # written.
         incarnation = secrets.randbits(64) or 1
-        schema.create_database(directory.unfinished, node_id, incarnation, layout)
+        directory.key = data_key.provide_key(directory.path, directory.master_keys)
+        schema.create_database(directory.unfinished, node_id, incarnation, layout, directory.key)
         directory.install_database()
     except (OSError, apsw.Error) as error:
         raise StorageError(f"database {directory.database} cannot be created: {error}") from error

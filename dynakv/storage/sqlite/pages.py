@@ -6,8 +6,9 @@ in each page of the database and of its WAL. The tag covers the page's content a
 reading a damaged, zeroed or misplaced page raises an error. Only an intact but outdated version of
 a page passes; the scrub finds those.
 
-The key is fixed and published, so the files are not confidential. The `sqlite3` shell cannot read
-them; docs/recovery.md shows how to open them. Never open a running node's database with Python's
+With encryption at rest, the key is the node's secret data key. Otherwise it is fixed and published,
+and the files are not confidential. The `sqlite3` shell cannot read them in either case;
+docs/recovery.md shows how to open them. Never open a running node's database with Python's
 `sqlite3` module, which deletes the WAL when it closes the file.
 
 Source: https://utelle.github.io/SQLite3MultipleCiphers/docs/ciphers/cipher_chacha20/
@@ -20,10 +21,9 @@ import apsw
 
 from dynakv import limits
 from dynakv.errors import CorruptionError, StorageError
+from dynakv.security.encryption import EncryptionKey
 
 PAGE_BYTES: Final = 4096
-# A raw key of 32 bytes needs no key derivation, which would take 40 ms for each connection.
-PUBLIC_KEY: Final = "raw:" + b"DynaKV public page key, format 6".hex()
 _PLAIN_MAGIC: Final = b"SQLite format 3\x00"
 
 # "immutable" takes no locks, creates no auxiliary files and ignores an existing WAL.
@@ -36,7 +36,7 @@ _FLAGS: Final[dict[Access, int]] = {
 }
 
 
-def connect(path: Path, access: Access) -> apsw.Connection:
+def connect(path: Path, access: Access, key: EncryptionKey) -> apsw.Connection:
     """Open a database in autocommit mode. Only `create` accepts a file that does not exist.
 
     A connection that can write syncs every commit. Raises apsw.Error.
@@ -49,7 +49,7 @@ def connect(path: Path, access: Access) -> apsw.Connection:
     )
     try:
         connection.set_busy_timeout(limits.storage.BUSY_TIMEOUT_MS)
-        set_key(connection)
+        set_key(connection, key)
         if access in ("create", "write"):
             connection.pragma("synchronous", "FULL")
             # By default, this build of SQLite overwrites every page that it frees.
@@ -61,10 +61,20 @@ def connect(path: Path, access: Access) -> apsw.Connection:
     return connection
 
 
-def set_key(connection: apsw.Connection) -> None:
+def set_key(connection: apsw.Connection, key: EncryptionKey) -> None:
     """Select the page format and the key. This must precede the first read. Raises apsw.Error."""
     connection.pragma("cipher", "chacha20")
-    connection.pragma("key", PUBLIC_KEY)
+    connection.pragma("key", format_key(key))
+
+
+def format_key(key: EncryptionKey) -> str:
+    """Return a key in the syntax of SQLite3 Multiple Ciphers. The result is secret.
+
+    A raw key needs no key derivation, which would take 40 ms for each connection. The salt that
+    follows it is then unused, but a new database still stores it as its first 16 bytes. The key's
+    header serves as the salt, so that every database identifies its key.
+    """
+    return f"raw:{key.secret.hex()}{key.header.hex()}"
 
 
 def reject_plain_database(path: Path) -> None:

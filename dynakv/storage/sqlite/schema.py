@@ -23,6 +23,7 @@ from typing import Final
 import apsw
 
 from dynakv.errors import CorruptionError, StorageError
+from dynakv.security.encryption import EncryptionKey
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages
 
@@ -61,13 +62,15 @@ def unsigned(number: int) -> int:
     return number & UINT64_MAX
 
 
-def create_database(path: Path, node_id: str, incarnation: int, layout: bytes) -> None:
+def create_database(
+    path: Path, node_id: str, incarnation: int, layout: bytes, key: EncryptionKey
+) -> None:
     """Create a complete database at `path`, which must not exist, and sync its content.
 
     The caller must sync the directory to make the file's name durable. Raises apsw.Error or
     StorageError.
     """
-    connection = pages.connect(path, "create")
+    connection = pages.connect(path, "create", key)
     try:
         for pragma in (
             f"page_size = {pages.PAGE_BYTES}",

@@ -45,13 +45,15 @@ from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.errors import CorruptionError, StorageError
 from dynakv.node.status import StoreMemory, StoreStats
-from dynakv.storage import node_metadata
+from dynakv.security.encryption import MasterKeys
+from dynakv.storage import data_key, node_metadata
+from dynakv.storage.file_watch import FileWatch
 from dynakv.storage.sqlite import directory as directories
 from dynakv.storage.sqlite import flush, identity, pages, schema
 from dynakv.storage.sqlite.committer import Committer
 from dynakv.storage.sqlite.connection import Connection, Reader, Writer
 from dynakv.storage.sqlite.directory import Directory
-from dynakv.storage.sqlite.file_watch import FileWatch
+from dynakv.storage.sqlite.encrypt import encrypt_database
 from dynakv.storage.sqlite.memtable import Memtables
 from dynakv.storage.sqlite.wal_check import check_wal
 
@@ -70,6 +72,8 @@ class Store:
             results are delivered.
         failure: The error that stopped the store, or None.
         on_failure: Called once with that error, even if no request is waiting for the store.
+        key: The data key of the store's files.
+        master_keys: The master keys, or None without encryption at rest. A rotation replaces them.
     """
 
     def __init__(self, directory: Directory, persisted: PersistedState) -> None:
@@ -78,6 +82,8 @@ class Store:
         self.commit_sequence = persisted.commit_sequence
         self.failure: StorageError | None = None
         self.on_failure: Callable[[StorageError], object] = lambda _: None
+        self.key = directory.key
+        self.master_keys = directory.master_keys
         self._directory = directory
         self._loop = asyncio.get_running_loop()
         self._writer: Writer
@@ -102,6 +108,8 @@ class Store:
         create: bool = True,
         log_bytes_max: int = limits.storage.COMMIT_LOG_BYTES_MAX,
         memory: MemoryShares = DEFAULT_SHARES,
+        master_keys: MasterKeys | None = None,
+        on_encrypting: Callable[[], None] = lambda: None,
     ) -> "Store":
         """Open a data directory, replay its commit log, and increment its count of node starts.
 
@@ -114,13 +122,17 @@ class Store:
             log_bytes_max: The size in the commit log at which a memtable is flushed. The log holds
                 about twice as much. The limit is lowered on small disks.
             memory: The memory limits of the memtables and of SQLite's page caches.
+            master_keys: The master keys for encryption at rest. With them, a database that is not
+                encrypted yet is encrypted first (`storage/sqlite/encrypt.py`).
+            on_encrypting: Called often on another thread during that. It may raise to abort.
 
         Raises:
+            EncryptionKeyError: The directory is encrypted, and its key is not available.
             StorageError: The directory is in use, belongs to another node or cluster, has another
                 format or is corrupt, or the disk failed.
         """
         configured = decode_layout(layout)
-        directory = directories.lock(path, create=create)
+        directory = directories.lock(path, create=create, master_keys=master_keys)
         try:
             with _as_storage_error(directory.database):
                 directory.remove_temporary_files()
@@ -132,6 +144,9 @@ class Store:
             if not directory.database.exists():
                 identity.create_database(directory, node_id, layout)
             pages.reject_plain_database(directory.database)
+            if master_keys is not None:
+                with _as_storage_error(directory.database):
+                    await asyncio.to_thread(_enable_encryption, directory, node_id, on_encrypting)
             return await cls._open_locked(directory, node_id, configured, log_bytes_max, memory)
         except BaseException:
             directory.release()
@@ -146,12 +161,14 @@ class Store:
         log_bytes_max: int,
         memory: MemoryShares,
     ) -> "Store":
-        database = directory.database
+        database, key = directory.database, directory.key
         store: Store | None = None
         memtables = Memtables(memory.memtables_bytes)
-        writer = Writer(database, memtables, lambda error: store.fail(error) if store else None)
-        committer = Committer(database, memtables, writer.flush_soon, log_bytes_max)
-        readers = [Reader(database, memtables) for _ in range(limits.storage.READERS)]
+        writer = Writer(
+            database, key, memtables, lambda error: store.fail(error) if store else None
+        )
+        committer = Committer(database, key, memtables, writer.flush_soon, log_bytes_max)
+        readers = [Reader(database, key, memtables) for _ in range(limits.storage.READERS)]
         try:
             with _as_storage_error(database):
                 await asyncio.to_thread(check_wal, database)
@@ -432,12 +449,20 @@ class Store:
         return outcome
 
 
+def _enable_encryption(directory: Directory, node_id: str, on_progress: Callable[[], None]) -> None:
+    """Encrypt the database, or follow a rotation of the master key since the last start."""
+    assert directory.master_keys is not None
+    if directory.key.is_public:
+        encrypt_database(directory, node_id, on_progress)
+    data_key.store_key(directory.path, directory.key, directory.master_keys)
+
+
 def _load(
     connection: apsw.Connection, directory: Directory, node_id: str, configured: Layout
 ) -> tuple[PersistedState, int]:
     """Replay the commit log, and return the persisted state and the total of rows written."""
     schema.verify(connection, f"database {directory.database}")
-    flush.replay(connection, directory.path)
+    flush.replay(connection, directory.path, directory.key)
     persisted = identity.load_and_count_start(connection, directory.path, node_id, configured)
     rows_written = node_metadata.read_node_state(connection).rows_written
     return persisted, rows_written

@@ -24,6 +24,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.errors import EXIT_SOFTWARE, CorruptionError, OperatorNeededError, StorageError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.salvage import procedure, records
 from dynakv.storage.salvage.procedure import SalvageResult, UnattendedPolicy
 from dynakv.storage.salvage.report import CorruptionReport, NodeIdentity, write_report
@@ -195,7 +196,7 @@ def test_a_group_is_marked_if_the_table_has_a_gap_and_its_index_is_damaged(stopp
 
 
 def test_a_record_that_fails_its_checksum_is_not_copied(stopped: Path) -> None:
-    with closing(pages.connect(stopped / DATABASE, "write")) as connection:
+    with closing(pages.connect(stopped / DATABASE, "write", PUBLIC_KEY)) as connection:
         connection.execute("UPDATE records SET value = x'00' WHERE key = ?", (b"flushed-3-007",))
     salvage(stopped)
     assert inspect(stopped, FLUSHED)[1:] == ({(3, b"flushed-3-007")}, {3})
@@ -204,7 +205,7 @@ def test_a_record_that_fails_its_checksum_is_not_copied(stopped: Path) -> None:
 @pytest.mark.parametrize("tree", ["records", "records_by_key"])
 def test_a_stale_page_that_lacks_a_row_marks_its_group(stopped: Path, tree: str) -> None:
     database, old = stopped / DATABASE, (stopped / DATABASE).read_bytes()
-    with closing(pages.connect(database, "write")) as connection:
+    with closing(pages.connect(database, "write", PUBLIC_KEY)) as connection:
         connection.execute("DELETE FROM records WHERE key = ?", (b"flushed-3-007",))
     new, changed = database.read_bytes(), live_pages(database)
     database.write_bytes(old)
@@ -222,7 +223,7 @@ def test_the_rows_before_a_truncation_are_kept(stopped: Path) -> None:
 
 
 def test_the_scan_continues_after_damage_among_sparse_row_ids(stopped: Path) -> None:
-    with closing(pages.connect(stopped / DATABASE, "write")) as connection:
+    with closing(pages.connect(stopped / DATABASE, "write", PUBLIC_KEY)) as connection:
         connection.execute("UPDATE records SET id = id << 40")
     overwrite(stopped / DATABASE, find_page(stopped, "records", "leaf", 5).offset)
     salvage(stopped)
@@ -260,7 +261,7 @@ def test_a_report_forces_a_salvage_and_shows_lost_commits(
     state = inspect(stopped, FLUSHED).persisted
     sequence = state.commit_sequence + commits_ahead
     identity = NodeIdentity("n1", state.incarnation, state.starts, sequence, 0, state.layout)
-    write_report(stopped, CorruptionReport("the reason", identity))
+    write_report(stopped, CorruptionReport("the reason", identity), PUBLIC_KEY, None)
     with pytest.raises(CorruptionError):
         inspect(stopped, FLUSHED)
     salvage(stopped)
@@ -324,7 +325,7 @@ def test_the_directory_of_another_node_is_not_salvaged(stopped: Path) -> None:
 
 
 def test_a_database_of_another_format_or_application_is_not_salvaged(stopped: Path) -> None:
-    with closing(pages.connect(stopped / DATABASE, "write")) as connection:
+    with closing(pages.connect(stopped / DATABASE, "write", PUBLIC_KEY)) as connection:
         connection.pragma("user_version", 99)
     assert_rejected(stopped, StorageError, "has format 99")
     (stopped / DATABASE).unlink()

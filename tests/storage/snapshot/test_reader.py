@@ -7,6 +7,7 @@ import pytest
 
 from dynakv.core.store.operations import MergeRecords
 from dynakv.errors import StorageError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.store import Store
@@ -24,7 +25,7 @@ def test_verification_detects_an_index_that_does_not_match_the_rows(tmp_path: Pa
 
     with_store(tmp_path, scenario)
     path = tmp_path / "snapshots" / "a.db"
-    connection = pages.connect(path, "create")
+    connection = pages.connect(path, "create", PUBLIC_KEY)
     connection.execute("PRAGMA writable_schema = ON")
     root = connection.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'node_state'").get
     connection.execute(

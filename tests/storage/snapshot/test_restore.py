@@ -24,6 +24,7 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import StorageError, UsageError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.salvage import rebuild
 from dynakv.storage.snapshot.restore import restore
 from dynakv.storage.snapshot.service import SnapshotService
@@ -279,7 +280,7 @@ def test_a_snapshot_of_another_node_is_rejected(tmp_path: Path) -> None:
 
 def test_a_snapshot_of_a_newer_format_is_rejected(tmp_path: Path) -> None:
     source = create_snapshot(tmp_path / "d")
-    connection = pages.connect(source, "create")
+    connection = pages.connect(source, "create", PUBLIC_KEY)
     connection.execute("PRAGMA user_version = 99")
     connection.close()
     with pytest.raises(UsageError, match="has format 99, and this version of DynaKV reads only"):
@@ -295,7 +296,7 @@ def test_a_snapshot_of_an_older_format_is_rejected(tmp_path: Path) -> None:
 
 def test_a_restore_leaves_out_a_damaged_record_and_reports_its_group(tmp_path: Path) -> None:
     source = create_snapshot(tmp_path / "d", value=b"large" * 20_000)
-    connection = pages.connect(source, "write")
+    connection = pages.connect(source, "write", PUBLIC_KEY)
     connection.execute("UPDATE records SET keyspace = ?", (schema.signed(KEYSPACE),))
     connection.close()
     result = restore(tmp_path / "intact", source)

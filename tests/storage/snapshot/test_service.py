@@ -10,6 +10,7 @@ from dynakv import limits
 from dynakv.core.store.operations import PutMetadata
 from dynakv.errors import RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotState, SnapshotStatus
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
@@ -26,7 +27,7 @@ async def wait_for_snapshot(snapshots: SnapshotService) -> SnapshotStatus:
 
 def verify_snapshot(path: Path) -> int:
     """Verify a snapshot and return its number of records."""
-    connection = reader.open_snapshot(path)
+    connection = reader.open_snapshot(path, PUBLIC_KEY)
     try:
         return reader.verify(connection, path)
     finally:
@@ -49,7 +50,7 @@ class Mount(type(Path())):  # type: ignore[misc]
 
 def read_contents(path: Path) -> tuple[list[bytes], int, dict[str, bytes]]:
     """Return the keys, the commit sequence number and the metadata of a snapshot."""
-    connection = pages.connect(path, "immutable")
+    connection = pages.connect(path, "immutable", PUBLIC_KEY)
     try:
         keys = [key for (key,) in connection.execute("SELECT key FROM records ORDER BY key")]
         sequence = connection.execute("SELECT commit_sequence FROM node_state").get

@@ -11,6 +11,7 @@ import pytest
 from dynakv.core.topology.layout import encode
 from dynakv.errors import StorageError
 from dynakv.node.status import SnapshotState
+from dynakv.security.encryption import PUBLIC_KEY, MasterKeys
 from dynakv.storage import node_metadata
 from dynakv.storage.snapshot.detached import run_detached
 from dynakv.storage.snapshot.service import SnapshotService
@@ -27,6 +28,7 @@ class HangingSource:
 
     def __init__(self, store: Store) -> None:
         self.database = store.database
+        self.key, self.master_keys = store.key, store.master_keys
         self.set_long_read = store.set_long_read
         self.paused = asyncio.Event()
         self._loop = asyncio.get_running_loop()
@@ -53,8 +55,10 @@ class EndlessSource:
 
     def __init__(self, directory: Path) -> None:
         self.database = directory / "endless.db"
-        schema.create_database(self.database, "n1", 1, encode(layout_of()))
-        connection = pages.connect(self.database, "create")
+        self.key = PUBLIC_KEY
+        self.master_keys: MasterKeys | None = None
+        schema.create_database(self.database, "n1", 1, encode(layout_of()), PUBLIC_KEY)
+        connection = pages.connect(self.database, "create", PUBLIC_KEY)
         connection.execute("DROP TABLE records")
         connection.execute(
             "CREATE VIEW records AS WITH RECURSIVE n (id) AS (SELECT 1 UNION ALL SELECT id FROM n) "
@@ -80,7 +84,7 @@ class EndlessSource:
 def is_being_verified(path: Path) -> bool:
     """Return True once a snapshot is marked as self-contained, which precedes verification."""
     try:
-        connection = pages.connect(path, "immutable")
+        connection = pages.connect(path, "immutable", PUBLIC_KEY)
         try:
             return bool(connection.execute("SELECT in_use FROM commit_log").fetchone() == (0,))
         finally:

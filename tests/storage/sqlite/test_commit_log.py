@@ -11,6 +11,7 @@ from dynakv import limits
 from dynakv.core.record import make_expiry_record, make_record
 from dynakv.core.store import metadata
 from dynakv.errors import CorruptionError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import commit_log, pages
 from dynakv.storage.sqlite.commit_log import Batch, CommitLog, LogContents, LogIdentity, read_log
 
@@ -37,7 +38,7 @@ BATCHES = [
 
 def write_log(directory: Path, batches: list[Batch]) -> None:
     """Write a log, and leave it as a killed process would."""
-    log = CommitLog(directory, IDENTITY, BASE, TRIM_BYTES)
+    log = CommitLog(directory, IDENTITY, BASE, TRIM_BYTES, PUBLIC_KEY)
     for batch in batches:
         log.append(batch, 0)
     log.close(clean=False)
@@ -50,19 +51,19 @@ def sized_batch(sequence: int, size: int) -> Batch:
 
 def test_batches_round_trip(tmp_path: Path) -> None:
     write_log(tmp_path, BATCHES)
-    assert read_log(tmp_path) == LogContents(IDENTITY, BASE, BATCHES)
-    assert read_log(tmp_path).last == BATCHES[-1]
+    assert read_log(tmp_path, PUBLIC_KEY) == LogContents(IDENTITY, BASE, BATCHES)
+    assert read_log(tmp_path, PUBLIC_KEY).last == BATCHES[-1]
 
 
 def test_a_new_log_replaces_the_old_one(tmp_path: Path) -> None:
     write_log(tmp_path, BATCHES)
     write_log(tmp_path, [])
-    assert read_log(tmp_path) == LogContents(IDENTITY, BASE, [])
-    assert read_log(tmp_path).last == BASE
+    assert read_log(tmp_path, PUBLIC_KEY) == LogContents(IDENTITY, BASE, [])
+    assert read_log(tmp_path, PUBLIC_KEY).last == BASE
 
 
 def test_an_append_is_synced_to_the_wal(tmp_path: Path) -> None:
-    log = CommitLog(tmp_path, IDENTITY, BASE, TRIM_BYTES)
+    log = CommitLog(tmp_path, IDENTITY, BASE, TRIM_BYTES, PUBLIC_KEY)
     assert log._connection.pragma("journal_mode") == "wal"
     assert log._connection.pragma("synchronous") == 2  # FULL
     log.close(clean=True)
@@ -72,27 +73,29 @@ def test_reading_changes_neither_the_database_nor_the_wal(tmp_path: Path) -> Non
     write_log(tmp_path, BATCHES)
     files = [tmp_path / "commitlog.db", tmp_path / "commitlog.db-wal"]
     before = [file.read_bytes() for file in files]
-    read_log(tmp_path)
+    read_log(tmp_path, PUBLIC_KEY)
     assert [file.read_bytes() for file in files] == before
 
 
 def test_the_identity_keeps_the_newest_layout_after_a_clean_close(tmp_path: Path) -> None:
-    log = CommitLog(tmp_path, IDENTITY, BASE, TRIM_BYTES)
+    log = CommitLog(tmp_path, IDENTITY, BASE, TRIM_BYTES, PUBLIC_KEY)
     log.append(Batch(1, 5, 0, {}, {metadata.LAYOUT: b"newer"}), 0)
     log.append(BATCHES[1], 0)
     log.close(clean=True)
     assert [path.name for path in tmp_path.iterdir()] == ["commitlog.db"]
-    assert read_log(tmp_path) == LogContents(replace(IDENTITY, layout=b"newer"), BATCHES[1], [])
+    assert read_log(tmp_path, PUBLIC_KEY) == LogContents(
+        replace(IDENTITY, layout=b"newer"), BATCHES[1], []
+    )
 
 
 def test_only_flushed_batches_are_trimmed_and_the_files_stay_small(tmp_path: Path) -> None:
-    log = CommitLog(tmp_path, IDENTITY, BASE, TRIM_BYTES)
+    log = CommitLog(tmp_path, IDENTITY, BASE, TRIM_BYTES, PUBLIC_KEY)
     count = 4 * limits.storage.COMMIT_LOG_CHECKPOINT_BYTES // 100_000
     batches = [sized_batch(n, 20_000 if n <= 20 else 100_000) for n in range(1, count + 1)]
     for batch in batches:
         log.append(batch, max(0, batch.sequence - 6))
     log.close(clean=False)
-    assert read_log(tmp_path) == LogContents(IDENTITY, batches[-7], batches[-6:])
+    assert read_log(tmp_path, PUBLIC_KEY) == LogContents(IDENTITY, batches[-7], batches[-6:])
     assert (tmp_path / "commitlog.db").stat().st_size < 1_000_000
     wal_bytes = (tmp_path / "commitlog.db-wal").stat().st_size
     assert wal_bytes < 1.5 * limits.storage.COMMIT_LOG_CHECKPOINT_BYTES
@@ -104,7 +107,7 @@ def test_a_missing_or_emptied_file_is_corruption(tmp_path: Path, name: str) -> N
         write_log(tmp_path, BATCHES)
         damage(tmp_path / name)
         with pytest.raises(CorruptionError):
-            read_log(tmp_path)
+            read_log(tmp_path, PUBLIC_KEY)
 
 
 def test_no_flipped_bit_changes_the_contents_unnoticed(tmp_path: Path) -> None:
@@ -119,7 +122,7 @@ def test_no_flipped_bit_changes_the_contents_unnoticed(tmp_path: Path) -> None:
             content[offset] ^= 1 << offset % 8
             (damaged / name).write_bytes(content)
             try:
-                assert read_log(damaged) == LogContents(IDENTITY, BASE, BATCHES)
+                assert read_log(damaged, PUBLIC_KEY) == LogContents(IDENTITY, BASE, BATCHES)
             except CorruptionError:
                 detected += 1
     assert detected > 20
@@ -140,10 +143,10 @@ def test_wrong_rows_in_intact_pages_are_corruption(
     tmp_path: Path, statement: str, reason: str
 ) -> None:
     write_log(tmp_path, BATCHES)
-    with closing(pages.connect(tmp_path / "commitlog.db", "write")) as connection:
+    with closing(pages.connect(tmp_path / "commitlog.db", "write", PUBLIC_KEY)) as connection:
         connection.execute(statement)
     with pytest.raises(CorruptionError, match=reason):
-        read_log(tmp_path)
+        read_log(tmp_path, PUBLIC_KEY)
 
 
 def test_merging_batches_keeps_the_newest_rows_and_metadata() -> None:

@@ -32,6 +32,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import CorruptionError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import commit_log, pages
 from dynakv.storage.sqlite.store import Store
 from dynakv.storage.sqlite.wal_check import FRAME_BYTES
@@ -172,7 +173,7 @@ def test_acknowledged_commits_are_recovered_from_the_log(tmp_path: Path) -> None
         assert store.stats().rows_written == 2
 
     with_store(tmp_path / "node", scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
-    connection = pages.connect(tmp_path / "crashed" / "dynakv.db", "create")
+    connection = pages.connect(tmp_path / "crashed" / "dynakv.db", "create", PUBLIC_KEY)
     assert connection.execute("SELECT count(*) FROM records").fetchone() == (0,)
     connection.close()
     with_store(tmp_path / "crashed", after)
@@ -231,13 +232,15 @@ def test_the_log_is_trimmed_and_keeps_the_identity_after_a_clean_shutdown(tmp_pa
         for i in range(40):
             await store.commit([put(b"%d" % i, i + 1, bytes(1000))])
         await store.flush()
-        log = commit_log.read_log(copy_as_crashed(tmp_path / "node", tmp_path / "crashed"))
+        log = commit_log.read_log(
+            copy_as_crashed(tmp_path / "node", tmp_path / "crashed"), PUBLIC_KEY
+        )
         assert log.last.sequence == 40
         assert len(log.batches) <= 9
 
     with_store(tmp_path / "node", scenario)
     assert {path.name for path in (tmp_path / "node").iterdir()} == {*DATABASES, "lock"}
-    log = commit_log.read_log(tmp_path / "node")
+    log = commit_log.read_log(tmp_path / "node", PUBLIC_KEY)
     assert (log.base.sequence, log.batches) == (40, [])
     assert (log.identity.node_id, log.identity.starts, log.identity.layout) == ("n1", 1, LAYOUT)
 

@@ -15,6 +15,7 @@ from dynakv.core.record import Record, Row, make_record
 from dynakv.core.store.operations import MergeRecords, ReadRecords, ScanRecords
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.store import Store
 
@@ -91,7 +92,7 @@ def test_the_wal_is_reused_after_checkpoints_and_stays_small(tmp_path: Path) -> 
 def test_a_wal_that_grew_during_a_long_read_is_truncated_afterwards(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([put(b"k", b"v")])
-        long_reader = pages.connect(tmp_path / "dynakv.db", "create")
+        long_reader = pages.connect(tmp_path / "dynakv.db", "create", PUBLIC_KEY)
         long_reader.execute("BEGIN")
         long_reader.execute("SELECT * FROM records").fetchall()
         i = 0

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from dynakv.errors import StorageError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import directory as directories
 from dynakv.storage.sqlite import schema
 
@@ -16,7 +17,7 @@ from dynakv.storage.sqlite import schema
 def create_directory(path: Path) -> Path:
     """Create a complete data directory and return the path of its database."""
     directory = directories.lock(path, create=True)
-    schema.create_database(directory.unfinished, "n1", 7, b"")
+    schema.create_database(directory.unfinished, "n1", 7, b"", PUBLIC_KEY)
     directory.install_database()
     directory.release()
     return directory.database

@@ -13,6 +13,7 @@ from dynakv import limits
 from dynakv.core.record import RowKey, make_record
 from dynakv.core.topology.layout import encode
 from dynakv.errors import CorruptionError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import commit_log, flush, pages, rows, schema
 from dynakv.storage.sqlite.commit_log import Batch, CommitLog, LogIdentity
@@ -40,13 +41,15 @@ def batches() -> list[Batch]:
 def create_directory(tmp_path: Path) -> Path:
     directory = tmp_path / "node"
     directory.mkdir()
-    schema.create_database(directory / "dynakv.db", "n1", 7, encode(layout_of()))
+    schema.create_database(directory / "dynakv.db", "n1", 7, encode(layout_of()), PUBLIC_KEY)
     write_log(directory, batches())
     return directory
 
 
 def write_log(directory: Path, logged: list[Batch], base: int = 0, incarnation: int = 7) -> None:
-    log = CommitLog(directory, LogIdentity("n1", incarnation, 1, b""), Batch(base, 0, 0, {}, {}), 1)
+    log = CommitLog(
+        directory, LogIdentity("n1", incarnation, 1, b""), Batch(base, 0, 0, {}, {}), 1, PUBLIC_KEY
+    )
     for batch in logged:
         log.append(batch, 0)
     log.close(clean=False)
@@ -54,7 +57,7 @@ def write_log(directory: Path, logged: list[Batch], base: int = 0, incarnation: 
 
 @contextmanager
 def connect(directory: Path) -> Iterator[apsw.Connection]:
-    connection = pages.connect(directory / "dynakv.db", "create")
+    connection = pages.connect(directory / "dynakv.db", "create", PUBLIC_KEY)
     try:
         yield connection
     finally:
@@ -96,18 +99,18 @@ def test_replay_recovers_from_a_crash_between_any_two_transactions(
         )
         assert len(list(islice(steps, transactions))) == transactions
     with connect(directory) as connection:  # after the restart
-        flush.replay(connection, directory)
+        flush.replay(connection, directory, PUBLIC_KEY)
         assert_everything_is_there(connection)
-        flush.replay(connection, directory)
+        flush.replay(connection, directory, PUBLIC_KEY)
         assert_everything_is_there(connection)
 
 
 def test_batches_that_were_already_flushed_are_not_replayed(tmp_path: Path) -> None:
     directory = create_directory(tmp_path)
     with connect(directory) as connection:
-        flush.replay(connection, directory)
+        flush.replay(connection, directory, PUBLIC_KEY)
         connection.execute("DELETE FROM records")  # makes any replayed row visible
-        flush.replay(connection, directory)
+        flush.replay(connection, directory, PUBLIC_KEY)
         assert connection.execute("SELECT count(*) FROM records").fetchone() == (0,)
 
 
@@ -128,7 +131,7 @@ def test_a_replay_keeps_the_wal_short(tmp_path: Path) -> None:
         connection.execute("PRAGMA wal_autocheckpoint = 0")
         wal = directory / "dynakv.db-wal"
         connection.trace_v2(apsw.SQLITE_TRACE_STMT, lambda _: sizes.append(wal.stat().st_size))
-        flush.replay(connection, directory)
+        flush.replay(connection, directory, PUBLIC_KEY)
     assert 0 < max(sizes) < unchecked_wal_bytes * 2 // 3
 
 
@@ -142,9 +145,9 @@ def test_a_missing_or_corrupt_log_matters_only_while_it_is_in_use(
     with connect(directory) as connection:
         node_metadata.set_log_in_use(connection, in_use=True)
         with pytest.raises(CorruptionError, match=r"commitlog\.db"):
-            flush.replay(connection, directory)
+            flush.replay(connection, directory, PUBLIC_KEY)
         node_metadata.set_log_in_use(connection, in_use=False)
-        flush.replay(connection, directory)
+        flush.replay(connection, directory, PUBLIC_KEY)
 
 
 @pytest.mark.parametrize(
@@ -160,11 +163,11 @@ def test_a_log_that_does_not_match_the_database_is_corruption(
 ) -> None:
     directory = create_directory(tmp_path)
     with connect(directory) as connection:
-        flush.replay(connection, directory)
+        flush.replay(connection, directory, PUBLIC_KEY)
         node_metadata.set_log_in_use(connection, in_use=True)
         write_log(directory, [], base, incarnation)
         with pytest.raises(CorruptionError, match=reason):
-            flush.replay(connection, directory)
+            flush.replay(connection, directory, PUBLIC_KEY)
 
 
 def test_a_replay_checkpoints_the_wal_even_if_every_batch_was_flushed(tmp_path: Path) -> None:
@@ -179,7 +182,7 @@ def test_a_replay_checkpoints_the_wal_even_if_every_batch_was_flushed(tmp_path: 
         crashed = tmp_path / "crashed"  # the state before the log is deleted
         shutil.copytree(directory, crashed)
     with connect(crashed) as connection:
-        flush.replay(connection, crashed)
+        flush.replay(connection, crashed, PUBLIC_KEY)
         alone = tmp_path / "alone"
         alone.mkdir()
         shutil.copy(crashed / "dynakv.db", alone)

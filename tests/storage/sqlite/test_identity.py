@@ -20,6 +20,7 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import StorageError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.identity import find_mismatch
@@ -82,7 +83,7 @@ def test_a_member_list_with_an_unknown_node_is_rejected(tmp_path: Path) -> None:
 def test_the_directory_of_a_node_that_left_is_rejected(tmp_path: Path) -> None:
     open_and_close(tmp_path, layout_of())
     left = replace(layout_of(["n2", "n3"]), epoch=7)
-    connection = pages.connect(tmp_path / "dynakv.db", "create")
+    connection = pages.connect(tmp_path / "dynakv.db", "create", PUBLIC_KEY)
     identity = node_metadata.read_identity(connection)
     node_metadata.write_identity(connection, replace(identity, layout=encode(left)))
     connection.close()
@@ -144,7 +145,7 @@ def test_a_directory_of_a_cluster_with_another_name_is_rejected() -> None:
 
 
 def execute_sql(path: Path, statement: str) -> None:
-    connection = pages.connect(path / "dynakv.db", "create")
+    connection = pages.connect(path / "dynakv.db", "create", PUBLIC_KEY)
     connection.execute(statement)
     connection.close()
 

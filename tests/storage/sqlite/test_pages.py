@@ -7,6 +7,7 @@ from random import Random
 import apsw
 import pytest
 
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.pages import PAGE_BYTES
 
@@ -14,7 +15,7 @@ from dynakv.storage.sqlite.pages import PAGE_BYTES
 @pytest.fixture
 def database(tmp_path: Path) -> Path:
     path = tmp_path / "d.db"
-    with closing(pages.connect(path, "create")) as connection, connection:
+    with closing(pages.connect(path, "create", PUBLIC_KEY)) as connection, connection:
         connection.execute("CREATE TABLE t (key BLOB UNIQUE, value BLOB)")
         rows = [(b"key-%020d" % number, bytes(number * 20)) for number in range(300)]
         connection.executemany("INSERT INTO t VALUES (?, ?)", rows)
@@ -22,7 +23,7 @@ def database(tmp_path: Path) -> Path:
 
 
 def read_everything(path: Path) -> None:
-    with closing(pages.connect(path, "read")) as connection:
+    with closing(pages.connect(path, "read", PUBLIC_KEY)) as connection:
         connection.execute("SELECT value FROM t ORDER BY key").fetchall()
 
 
@@ -52,6 +53,6 @@ def test_zeroed_misplaced_and_missing_pages_are_detected(database: Path) -> None
 
 def test_a_missing_file_is_neither_created_nor_reported_as_corrupt(tmp_path: Path) -> None:
     with pytest.raises(apsw.CantOpenError) as caught:
-        pages.connect(tmp_path / "missing.db", "write")
+        pages.connect(tmp_path / "missing.db", "write", PUBLIC_KEY)
     assert not pages.is_corruption(caught.value)
     assert not list(tmp_path.iterdir())

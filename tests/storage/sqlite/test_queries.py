@@ -27,6 +27,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages, queries, rows, schema
 from dynakv.storage.sqlite.store import Store
 from tests.storage.sqlite.test_store import with_store
@@ -39,8 +40,8 @@ NOW_MS = 1_000
 
 @pytest.fixture
 def connection(tmp_path: Path) -> Iterator[apsw.Connection]:
-    schema.create_database(tmp_path / "new.db", "n1", 7, b"")
-    opened = pages.connect(tmp_path / "new.db", "create")
+    schema.create_database(tmp_path / "new.db", "n1", 7, b"", PUBLIC_KEY)
+    opened = pages.connect(tmp_path / "new.db", "create", PUBLIC_KEY)
     yield opened
     opened.close()
 

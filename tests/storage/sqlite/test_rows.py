@@ -16,6 +16,7 @@ from dynakv.core.record import (
     make_value_record,
 )
 from dynakv.errors import CorruptionError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages, rows, schema
 
 KEYSPACE = (1 << 64) - 2  # does not fit into a signed 64-bit integer
@@ -24,8 +25,8 @@ TIME = 5 << 16
 
 @pytest.fixture
 def connection(tmp_path: Path) -> Iterator[apsw.Connection]:
-    schema.create_database(tmp_path / "new.db", "n1", 7, b"")
-    opened = pages.connect(tmp_path / "new.db", "create")
+    schema.create_database(tmp_path / "new.db", "n1", 7, b"", PUBLIC_KEY)
+    opened = pages.connect(tmp_path / "new.db", "create", PUBLIC_KEY)
     yield opened
     opened.close()
 

@@ -7,6 +7,7 @@ import apsw
 import pytest
 
 from dynakv.errors import CorruptionError, StorageError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages, schema
 
 EDGES = [0, 1, (1 << 63) - 1, 1 << 63, (1 << 63) + 1, (1 << 64) - 1]
@@ -14,7 +15,7 @@ EDGES = [0, 1, (1 << 63) - 1, 1 << 63, (1 << 63) + 1, (1 << 64) - 1]
 
 def set_format(path: Path, number: int) -> None:
     """Overwrite the format number of a database."""
-    connection = pages.connect(path, "create")
+    connection = pages.connect(path, "create", PUBLIC_KEY)
     connection.execute(f"PRAGMA user_version = {number}")
     connection.close()
 
@@ -35,9 +36,9 @@ def test_signed_keeps_the_64_bits() -> None:
 
 def test_a_new_database_has_the_settings_that_cannot_be_changed_later(tmp_path: Path) -> None:
     path = tmp_path / "new.db"
-    schema.create_database(path, "n1", 7, b"layout")
+    schema.create_database(path, "n1", 7, b"layout", PUBLIC_KEY)
     assert [entry.name for entry in tmp_path.iterdir()] == ["new.db"]  # no WAL is left behind
-    connection = pages.connect(path, "create")
+    connection = pages.connect(path, "create", PUBLIC_KEY)
     found = {
         name: connection.execute(f"PRAGMA {name}").get
         for name in ("page_size", "auto_vacuum", "journal_mode", "user_version")
@@ -53,16 +54,16 @@ def test_a_new_database_has_the_settings_that_cannot_be_changed_later(tmp_path: 
 
 
 def test_value_is_the_last_column_of_records(tmp_path: Path) -> None:
-    schema.create_database(tmp_path / "new.db", "n1", 7, b"layout")
-    connection = pages.connect(tmp_path / "new.db", "create")
+    schema.create_database(tmp_path / "new.db", "n1", 7, b"layout", PUBLIC_KEY)
+    connection = pages.connect(tmp_path / "new.db", "create", PUBLIC_KEY)
     columns = [row[1] for row in connection.execute("PRAGMA table_info(records)")]
     connection.close()
     assert columns[-1] == "value"
 
 
 def test_a_missing_table_is_reported_by_name(tmp_path: Path) -> None:
-    schema.create_database(tmp_path / "new.db", "n1", 7, b"layout")
-    connection = pages.connect(tmp_path / "new.db", "create")
+    schema.create_database(tmp_path / "new.db", "n1", 7, b"layout", PUBLIC_KEY)
+    connection = pages.connect(tmp_path / "new.db", "create", PUBLIC_KEY)
     connection.execute("DROP TABLE records")
     with pytest.raises(CorruptionError, match="its schema is missing records, records_by_key"):
         schema.verify(connection, "database")
@@ -70,8 +71,8 @@ def test_a_missing_table_is_reported_by_name(tmp_path: Path) -> None:
 
 
 def test_a_database_of_a_newer_format_is_rejected(tmp_path: Path) -> None:
-    schema.create_database(tmp_path / "new.db", "n1", 7, b"layout")
-    connection = pages.connect(tmp_path / "new.db", "create")
+    schema.create_database(tmp_path / "new.db", "n1", 7, b"layout", PUBLIC_KEY)
+    connection = pages.connect(tmp_path / "new.db", "create", PUBLIC_KEY)
     connection.execute(f"PRAGMA user_version = {schema.FORMAT + 1}")
     with pytest.raises(StorageError, match=f"has format {schema.FORMAT + 1}, and") as caught:
         schema.verify(connection, "database")
@@ -82,9 +83,9 @@ def test_a_database_of_a_newer_format_is_rejected(tmp_path: Path) -> None:
 def test_a_failed_checkpoint_raises_an_error(tmp_path: Path) -> None:
     """The implicit checkpoint on close reports no errors, so data could be lost with the WAL."""
     path = tmp_path / "d.db"
-    schema.create_database(path, "n1", 1, b"")
-    connection = pages.connect(path, "create")
-    other = pages.connect(path, "create")
+    schema.create_database(path, "n1", 1, b"", PUBLIC_KEY)
+    connection = pages.connect(path, "create", PUBLIC_KEY)
+    other = pages.connect(path, "create", PUBLIC_KEY)
     connection.execute("PRAGMA busy_timeout = 0")
     other.execute("BEGIN")
     other.execute("SELECT * FROM metadata").fetchall()

@@ -35,6 +35,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import CorruptionError, StorageError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.server.disk_queue import DiskQueue
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.store import Store
@@ -369,7 +370,7 @@ def test_an_almost_full_disk_triggers_a_flush_before_the_log_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def flushed_sequence() -> int:
-        with closing(pages.connect(tmp_path / "dynakv.db", "create")) as connection:
+        with closing(pages.connect(tmp_path / "dynakv.db", "create", PUBLIC_KEY)) as connection:
             sequence = connection.execute("SELECT commit_sequence FROM node_state").get
         return int(sequence)
 

@@ -12,6 +12,7 @@ from dynakv.core.store.operations import (
     RemoveRows,
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import vacuum
 from dynakv.storage.sqlite.pages import PAGE_BYTES, connect
 from dynakv.storage.sqlite.store import Store
@@ -22,7 +23,7 @@ TIMEOUT_S = 20
 
 
 def database(path: Path, pages: int) -> apsw.Connection:
-    connection = connect(path, "create")
+    connection = connect(path, "create", PUBLIC_KEY)
     connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
     connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
     connection.execute("PRAGMA journal_mode = WAL")

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from dynakv.errors import CorruptionError
+from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.wal_check import FRAME_BYTES, check_wal, restart_wal
 
@@ -20,7 +21,7 @@ class Database:
 
     def __init__(self, directory: Path) -> None:
         self._path, self._copy = directory / "live.db", directory / "copy.db"
-        self.connection = pages.connect(self._path, "create")
+        self.connection = pages.connect(self._path, "create", PUBLIC_KEY)
         self.connection.pragma("journal_mode", "WAL")
         self.connection.pragma("synchronous", "OFF")  # the tests decide which writes are lost
         self.connection.execute("CREATE TABLE t (value BLOB)")
@@ -159,7 +160,7 @@ def test_restarting_a_wal_leaves_one_frame_with_new_salts(database: Database) ->
 
 
 def test_a_wal_is_not_restarted_under_a_reader(database: Database, tmp_path: Path) -> None:
-    reader = pages.connect(tmp_path / "live.db", "read")
+    reader = pages.connect(tmp_path / "live.db", "read", PUBLIC_KEY)
     reader.execute("BEGIN; SELECT count(*) FROM t").fetchall()
     wal = database.commit()
     database.connection.set_busy_timeout(0)
