@@ -38,7 +38,7 @@ def make_access(
 
 def read_audit(file: Path) -> list[dict[str, Any]]:
     """Return the records of an audit file."""
-    return [orjson.loads(line) for line in file.read_bytes().splitlines()]
+    return [orjson.loads(line) for line in file.read_bytes().splitlines() if line]
 
 
 class AccessRig:

@@ -17,7 +17,7 @@ from pydantic_core import ErrorDetails
 
 VALUE_CHARACTERS_MAX = 80  # Longer values are truncated in error messages.
 
-# Errors omit the value of an unknown key with such a name, because it may be a misspelled secret.
+# An unknown key with such a name may be a misplaced secret, so errors omit its value or its table.
 _MAYBE_SECRET = re.compile(r"^(auth|tls|encryption)|pass|secret|token|key$", re.IGNORECASE)
 # The settings that hold a secret, and their tables.
 _SECRET_SETTINGS = ("auth", "auth.admin_password")
@@ -88,7 +88,8 @@ def _format_pydantic_error(
     context = details.get("ctx", {})
     value: object = details["input"]
     message = _MESSAGES.get(kind, details["msg"][:1].lower() + details["msg"][1:])
-    if name in _SECRET_SETTINGS or (kind == "extra_forbidden" and _MAYBE_SECRET.search(name)):
+    is_suspect = any(map(_MAYBE_SECRET.search, [name, *(value if isinstance(value, dict) else ())]))
+    if name in _SECRET_SETTINGS or (kind == "extra_forbidden" and is_suspect):
         value = None
     if kind == "extra_forbidden":
         message = f"unknown key{_suggest_key(details['loc'], model)}"
