@@ -36,6 +36,29 @@ def test_huge_integers_and_invalid_unicode_can_be_logged() -> None:
     assert json.loads(done.stderr.splitlines()[0])["odd"] == [1 << 64, "\udc80"]
 
 
+TERMINAL_SCRIPT = """
+import sys, structlog
+from dynakv.observability.logging import configure_logs
+sys.stderr.isatty = lambda: True
+configure_logs()
+def log_in(password):
+    raise ValueError("a bug")
+try:
+    log_in("SECRET".lower())
+except ValueError:
+    structlog.get_logger().exception("internal_error")
+"""
+
+
+@pytest.mark.slow
+def test_a_traceback_on_a_terminal_shows_no_local_variables() -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", TERMINAL_SCRIPT], capture_output=True, timeout=30, check=True
+    )
+    assert b"log_in" in done.stderr
+    assert b"secret" not in done.stderr
+
+
 UNWRITABLE_SCRIPT = """
 import logging, structlog
 from dynakv.observability.logging import configure_logs, dropped_log_lines, flush_logs

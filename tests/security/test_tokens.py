@@ -3,10 +3,8 @@
 import asyncio
 import base64
 import hmac
-import threading
 import time
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +22,7 @@ from dynakv.security import access
 from dynakv.security.credentials import CertificateCredentials, IssuedToken, TokenCredentials
 from dynakv.security.tokens import ExternalIssuer
 from tests.support.access import TOKEN_KEY, AccessRig, caller_at
+from tests.support.issuer import Issuer, running_issuer
 from tests.support.processes import async_test, wait_until
 
 REJECTED = ErrorKind.UNAUTHENTICATED
@@ -31,42 +30,15 @@ ISSUER = "https://idp.example"
 KEY, OTHER_KEY = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
 
 
-class Issuer(HTTPServer):
-    """A server of a JWK Set. It sends `body` instead if that is set."""
-
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), KeySetHandler)
-        self.keys = {"e1": KEY}
-        self.body: bytes | None = None
-        self.fetches = 0
-
-
-class KeySetHandler(BaseHTTPRequestHandler):
-    server: Issuer
-
-    def do_GET(self) -> None:
-        self.server.fetches += 1
-        keys = [
-            {**ECAlgorithm.to_jwk(key.public_key(), as_dict=True), "kid": key_id}
-            for key_id, key in self.server.keys.items()
-        ]
-        self.send_response(200)
-        self.end_headers()
-        self.wfile.write(self.server.body or orjson.dumps({"keys": keys}))
-
-
 @pytest.fixture
 def issuer() -> Iterator[Issuer]:
-    with Issuer() as server:
-        threading.Thread(target=server.serve_forever, args=(0.002,)).start()
+    with running_issuer({"e1": KEY}) as server:
         yield server
-        server.shutdown()
 
 
 @pytest.fixture
 def rig(tmp_path: Path, issuer: Issuer) -> Iterator[AccessRig]:
-    url = f"http://127.0.0.1:{issuer.server_port}/keys"
-    rig = AccessRig(tmp_path, external_issuer=ExternalIssuer(url, ISSUER, "kv", "ES256"))
+    rig = AccessRig(tmp_path, external_issuer=ExternalIssuer(issuer.url, ISSUER, "kv", "ES256"))
     yield rig
     rig.access.close()
 
