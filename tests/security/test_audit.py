@@ -73,7 +73,10 @@ async def test_text_from_a_client_cannot_forge_or_prevent_a_record(tmp_path: Pat
         rig.access.authorize(ANN, forged, Permission.READ, keyspace)
     rig.access.audit_change(ANN, "alter", {"size": 1 << 70})
     records = rig.records()
-    assert [(r["event"], r["user"]) for r in records] == [*[("denied", "ann")] * 3, ("change", "ann")]
+    assert [(r["event"], r["user"]) for r in records] == [
+        *[("denied", "ann")] * 3,
+        ("change", "ann"),
+    ]
     assert records[0]["keyspace"] == forged
     assert rig.audit_file.stat().st_size < 3_000
 

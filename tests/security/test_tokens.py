@@ -1,4 +1,4 @@
-"""The cluster's tokens, and those of an external issuer whose keys a local HTTP server publishes."""
+"""The tokens of the cluster and of an external issuer."""
 
 import asyncio
 import base64
@@ -49,7 +49,9 @@ def claims_of(signer: str, /, **changes: Any) -> dict[str, Any]:
     if signer == "cluster":
         claims |= {"iss": "dynakv", "aud": "dynakv", "credentials_version": 2}
     return {
-        name: value + int(time.time()) if name in ("iat", "exp", "nbf") and type(value) is int else value
+        name: value + int(time.time())
+        if name in ("iat", "exp", "nbf") and type(value) is int
+        else value
         for name, value in (claims | changes).items()
         if value is not None
     }
@@ -85,12 +87,15 @@ async def issue(rig: AccessRig, credentials: Any = None, lifetime_ms: int = 0) -
 
 @pytest.mark.parametrize("signer", ["cluster", "external"])
 @async_test
-async def test_tokens_with_missing_or_wrong_claims_are_rejected(rig: AccessRig, signer: str) -> None:
+async def test_tokens_with_missing_or_wrong_claims_are_rejected(
+    rig: AccessRig, signer: str
+) -> None:
     assert await rig.outcome(sign(signer)) == "ann"
     wrong_key = b"x" * 64 if signer == "cluster" else OTHER_KEY
+    wrong_values: list[object] = ["x", [], {}]
     cases: list[dict[str, Any]] = [
         *({name: None} for name in ("exp", "iat", "aud", "iss", "sub")),
-        *({name: value} for name in ("exp", "iat", "aud", "iss", "sub") for value in ("x", [], {})),
+        *({name: value} for name in ("exp", "iat", "aud", "iss", "sub") for value in wrong_values),
         {"exp": -1},  # This is within the allowed clock skew, which does not apply to the expiry.
         {"iat": -4_000, "exp": -3_600},
         {"iat": 300},
@@ -108,7 +113,9 @@ async def test_tokens_with_missing_or_wrong_claims_are_rejected(rig: AccessRig, 
 @async_test
 async def test_a_token_cannot_choose_its_algorithm_or_key(rig: AccessRig) -> None:
     cluster, external = claims_of("cluster"), claims_of("external")
-    assert await rig.outcome(forge({"alg": "HS256", "kid": "k1"}, cluster, TOKEN_KEY.secret)) == "ann"
+    assert (
+        await rig.outcome(forge({"alg": "HS256", "kid": "k1"}, cluster, TOKEN_KEY.secret)) == "ann"
+    )
     public = KEY.public_key().public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
     )

@@ -8,7 +8,7 @@ from dynakv.errors import UsageError
 from dynakv.server.config import report
 from dynakv.server.config.load import load
 
-SECRET = "1234567890"  # noqa: S105 - it must not be converted to a number
+SECRET = "1234567890"  # It must not be converted to a number
 ISSUER = {"auth.enabled": True, "auth.jwt_issuer": "idp", "auth.jwt_audience": "kv"}
 
 
