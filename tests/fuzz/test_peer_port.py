@@ -15,9 +15,9 @@ import grpc
 import msgspec
 import pytest
 from hypothesis import strategies as st
-from xxhash import xxh3_64_digest
 
 from dynakv.core.topology import layout as topology_layout
+from dynakv.core.topology.layout import compute_digest
 from dynakv.core.topology.validation import find_layout_defect
 from dynakv.node.messages.peer import PROTOCOL_VERSION
 from dynakv.v1 import node_internal_pb2 as pb
@@ -89,7 +89,7 @@ def sequences(draw: st.DrawFn, layout: bytes) -> list[pb.Frame]:
         if chance(random, 20):
             pushed = DEEPLY_NESTED if chance(random, 20) else mutate(random, pushed)
         # Most layouts get a valid digest, so that they reach the structural checks.
-        pushed = (xxh3_64_digest(pushed) if chance(random, 95) else bytes(8)) + pushed
+        pushed = (compute_digest(pushed) if chance(random, 95) else bytes(8)) + pushed
         if not is_acceptable(pushed, layout):
             push = pb.PeerRequest(push_layout=pb.PushLayoutRequest(layout=pushed))
             frames.append(pb.Frame(header=header, requests=[push]))

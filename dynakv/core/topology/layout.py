@@ -19,11 +19,12 @@ computes the digest, and `decode` verifies it wherever the layout is loaded or r
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from enum import Enum
+from hashlib import blake2b
 from typing import NewType
 
 from msgspec import UNSET, DecodeError, Struct, UnsetType, msgpack
 from msgspec.structs import replace
-from xxhash import xxh3_64_digest, xxh3_64_intdigest
+from xxhash import xxh3_64_intdigest
 
 from dynakv import limits
 from dynakv.core.auth.model import AuthState
@@ -275,7 +276,13 @@ class Layout(Struct, frozen=True):
 
     def digest(self) -> int:
         """Return a 64-bit hash of the layout, which nodes compare to detect conflicting layouts."""
-        return xxh3_64_intdigest(msgpack.encode(self))
+        return int.from_bytes(compute_digest(msgpack.encode(self)))
+
+
+def compute_digest(content: bytes) -> bytes:
+    """Return the digest of a layout in its MessagePack form."""
+    # The hash is cryptographic, because the status shows the digest and the content has secrets.
+    return blake2b(content, digest_size=_DIGEST_BYTES).digest()
 
 
 def first_layout(
@@ -405,7 +412,7 @@ def quorums_of(n: int) -> tuple[int, int]:
 def encode(layout: Layout) -> bytes:
     """Serialise a layout as its digest and MessagePack. Equal layouts produce equal bytes."""
     content = msgpack.encode(layout)
-    return xxh3_64_digest(content) + content
+    return compute_digest(content) + content
 
 
 def decode(raw: bytes) -> Layout:
@@ -415,7 +422,7 @@ def decode(raw: bytes) -> Layout:
         msgspec.DecodeError: `raw` does not match its digest, or is not an encoded layout.
     """
     content = raw[_DIGEST_BYTES:]
-    if raw[:_DIGEST_BYTES] != xxh3_64_digest(content):
+    if raw[:_DIGEST_BYTES] != compute_digest(content):
         raise DecodeError("the content does not match its digest")
     try:
         return msgpack.decode(content, type=Layout)

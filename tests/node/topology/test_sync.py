@@ -1,12 +1,19 @@
 """Tests for fetching and applying layouts, and for the behaviour of restored nodes."""
 
 from msgspec.structs import replace
-from xxhash import xxh3_64_digest
 
 from dynakv import limits
 from dynakv.core.store import metadata
 from dynakv.core.topology.changes import ChangeRing
-from dynakv.core.topology.layout import Join, Member, NodeId, Replace, decode, encode
+from dynakv.core.topology.layout import (
+    Join,
+    Member,
+    NodeId,
+    Replace,
+    compute_digest,
+    decode,
+    encode,
+)
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import GetRequest, PutRequest
 from dynakv.node.messages.effects import LogEvent, SendResponse
@@ -45,7 +52,7 @@ def test_an_invalid_layout_is_rejected_and_not_stored() -> None:
     without_members = encode(replace(node.layout, epoch=2, members=()))
     nested = b"\x81\xa1x" + b"\x91" * 100_000
     wrong_digest = bytes(8) + encode(replace(node.layout, epoch=2))[8:]
-    for raw in (without_members, xxh3_64_digest(nested) + nested, wrong_digest):
+    for raw in (without_members, compute_digest(nested) + nested, wrong_digest):
         node.handle_request(1, PushLayoutRequest(raw), node.context.runtime.now, "n9")
         event, response = node.take_effects()
         assert isinstance(event, LogEvent)
