@@ -113,6 +113,7 @@ class SimParams:
     merkle_checkpoint_delay_ms: int
     scrub_interval_ms: int
     keyspace_changes_per_s: float  # keyspaces created, altered or dropped per second
+    user_changes_per_s: float = 0.0  # users created or dropped per second
     # --- Raft keyspaces (`draw_raft`)
     raft_tick_ms: int = 100
     raft_request_timeout_ms: int = 1_000
@@ -283,6 +284,7 @@ def draw(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
         merkle_checkpoint_delay_ms=choose(seed, "merkle_checkpoint_delay_ms", (100, 500, 3_000)),
         scrub_interval_ms=choose(seed, "scrub_interval_ms", (5_000, 8_000)),
         keyspace_changes_per_s=choose(seed, "keyspace_changes_per_s", (0.0, 0.5, 1.0, 2.0)),
+        user_changes_per_s=choose(seed, "user_changes_per_s", (0.0, 0.0, 0.5, 2.0)),
         repair_page_rows=choose(seed, "repair_page_rows", (8, 1_024, 1_024)),
         repair_duty_cycle_percent=choose(seed, "repair_duty_cycle_percent", (10, 10, 10, 100)),
         repair_recheck_ms=choose(seed, "repair_recheck_ms", (0, 100, 1_000)),

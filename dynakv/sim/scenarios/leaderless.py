@@ -34,6 +34,7 @@ from dynakv.sim.workloads.calls import Call
 from dynakv.sim.workloads.keyspaces import KEY_PREFIX, LAYOUT_SYNC_S_MAX, KeyspaceWorkload
 from dynakv.sim.workloads.leaderless import LeaderlessWorkload
 from dynakv.sim.workloads.topology import RingOperator
+from dynakv.sim.workloads.users import UserWorkload
 
 DRAIN_S = 8  # time after healing in which the requests in flight finish
 RECOVERY_S_MAX = 30  # time limit for each recovery step after healing
@@ -61,6 +62,7 @@ class LeaderlessSimulation(Simulation):
         self.keyspaces = KeyspaceWorkload(
             self.events, self.trace, self.workload, self.members, params.seed
         )
+        self.users = UserWorkload(self.keyspaces, params.seed)
         self._unread: dict[bytes, None] = {}
         self.workload.is_below_gc_watermark = self.is_below_gc_watermark
         for process in self.machines:
@@ -105,6 +107,7 @@ class LeaderlessSimulation(Simulation):
         self._compare_rows()
         self._check_trees()
         self.keyspaces.check_final_state()
+        self.users.check_final_state()
         self._require_load(self.workload.counts, OK_PER_S_MIN)
 
     def _run_with_faults(self) -> None:
@@ -115,8 +118,9 @@ class LeaderlessSimulation(Simulation):
         self.events.run_until(end_us)
 
     def _start_operators(self, end_us: int) -> None:
-        """Start the simulated administrators, who change keyspaces or the ring until `end_us`."""
+        """Start the simulated administrators, who change the layout until `end_us`."""
         self.keyspaces.run(end_us)
+        self.users.run(end_us)
 
     def _wait_for_changes(self) -> None:
         """Wait for ring changes to finish. A simulation with a fixed ring has none."""

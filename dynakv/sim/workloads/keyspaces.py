@@ -141,7 +141,8 @@ class KeyspaceWorkload:
     def _pause_us(self, per_s: float) -> int:
         return int(self.random.expovariate(per_s / SECOND))
 
-    def _send(self, message: ClientRequest, on_response: Callable[[object], None]) -> None:
+    def send(self, message: ClientRequest, on_response: Callable[[object], None]) -> None:
+        """Send a request to a random node. `on_response` gets None if no response arrives."""
         call = _Call(self, message, on_response)
         process = self.random.choice(self._processes)
         self.events.after(self.workload.client_delay_us(), call.arrive, process)
@@ -241,7 +242,7 @@ class KeyspaceWorkload:
                 on_applied()
 
         self._trace.add(f"operator requests {kind} {name.name}")
-        self._send(change, on_response)
+        self.send(change, on_response)
 
     def _epoch(self) -> int:
         return self._layout_of(self._processes[0]).epoch
@@ -271,7 +272,7 @@ class KeyspaceWorkload:
                 name.written[key] = (requested_us, self.events.now_us, drops)
                 self.workload.count("churn puts ok")
 
-        self._send(PutRequest(name.name, [key], [key], timeout_ms=_TIMEOUT_MS), on_response)
+        self.send(PutRequest(name.name, [key], [key], timeout_ms=_TIMEOUT_MS), on_response)
 
     def _get(self, name: _KeyspaceState, key: bytes) -> None:
         requested_us = self.events.now_us
@@ -311,7 +312,7 @@ class KeyspaceWorkload:
                     f" returned {value!r}",
                 )
 
-        self._send(GetRequest(name.name, [key], timeout_ms=_TIMEOUT_MS), on_response)
+        self.send(GetRequest(name.name, [key], timeout_ms=_TIMEOUT_MS), on_response)
 
     # --- checks of the disks -----------------------------------------------------------------
 
@@ -352,6 +353,10 @@ class KeyspaceWorkload:
             process.node is not None and layout.encode(process.node.layout) == process.disk.layout
             for process in self._processes
         )
+
+    def stored_layouts(self) -> list[Layout]:
+        """Return the layouts that were seen on any disk, in the order of their epochs."""
+        return [self._decoded[raw] for _, raw in sorted(self._layouts.items())]
 
     def epochs(self) -> dict[str, int]:
         """Return the version (epoch) of the cluster metadata on each disk, by node name."""
