@@ -14,6 +14,7 @@ Start with `frame.py`, which is the only module that the transport and the simul
     raft.py           Raft messages, joining a group, snapshot chunks, and the repair of groups
     forwarding.py     commands and reads that are forwarded to a Raft leader
     layout.py         keyspaces, members and their changes, which the public API also uses
+    auth.py           users, roles and grants, for the public API
 
 A `fill_*` function writes into an existing protobuf message, which avoids a copy. An `encode_*`
 function returns a new value, and a `decode_*` function converts back.

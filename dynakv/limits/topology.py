@@ -34,6 +34,9 @@ ROLES_BYTES_MAX: Final = 512 << 10  # All roles with their grants, encoded.
 # The key that signs the cluster's tokens, and the previous keys that still verify them.
 TOKEN_KEYS_MAX: Final = 4
 
+# A node repeats its proposal of the first admin, or of an admin reset, after this pause.
+ADMIN_PROPOSAL_RETRY_MS: Final = 250
+
 # The highest weight of a node.
 WEIGHT_MAX: Final = 64
 

@@ -6,6 +6,7 @@ that passes events to the node and executes the effects (I/O actions) that the n
 * Request queues: `inbox.py`, with `admission.py` and `batching.py`, and `disk_queue.py`.
 * Authorization and auditing of client requests: `guard.py`.
 * Cluster membership of the process: `join.py` and `membership.py`.
+* The first user of a cluster, and the reset of its password: `first_admin.py`.
 * The restart and salvage after corruption: `salvage.py`.
 * Operations: `config/`, `admin.py`, `memory.py`, `ports.py` and `systemd.py`.
 

@@ -54,6 +54,7 @@ from dynakv.server.admin import AdminService
 from dynakv.server.config.load import resume_at_stored_address
 from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver, read_clocks
+from dynakv.server.first_admin import AdminSetup
 from dynakv.server.membership import LayoutWatcher, check_no_duplicate, peer_addresses
 from dynakv.server.memory import release_memory_periodically
 from dynakv.storage.engine import StorageEngine
@@ -348,6 +349,7 @@ def _start_access_control(config: ServerConfig, driver: Driver, cleanup: AsyncEx
     options = AccessOptions(auth.password_cost, auth.token_lifetime_ms, issuer, audit_options)
     driver.access = access = AccessService(config.node_id, lambda: driver.layout().auth, options)
     cleanup.callback(access.close)
+    cleanup.callback(start_task(AdminSetup(config, driver, access).run()).cancel)
 
 
 async def _wait_for_stop(stop: asyncio.Event, driver: Driver) -> None:

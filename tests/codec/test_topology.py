@@ -3,6 +3,8 @@
 import pytest
 
 from dynakv.codec import frame
+from dynakv.core.auth import changes
+from dynakv.core.auth.model import Grant, Permission, TokenKey
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Mode
@@ -53,6 +55,9 @@ EVERYTHING = KeyspaceSettings(
         ProposeLayoutRequest(AlterKeyspace("k", redis_db=0)),
         ProposeLayoutRequest(DropKeyspace("k", 4, 5)),
         ProposeLayoutRequest(DropKeyspace("k", force=True)),
+        ProposeLayoutRequest(changes.InitializeAuth("hash", TokenKey("k", b"\xff"), timeout_ms=5)),
+        ProposeLayoutRequest(changes.AlterUser("bob", ("a",), password_hash="")),
+        ProposeLayoutRequest(changes.AlterRole("r", (Grant(Permission.READ, "k", b"\xff"),))),
         PushLayoutRequest(b"layout"),
         FetchLayoutRequest(),
         RebalanceStatusRequest(),

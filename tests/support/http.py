@@ -3,7 +3,7 @@
 import asyncio
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 import httpx
@@ -20,11 +20,14 @@ DEFAULT_TTL_MS = 3_600_000
 
 
 @contextmanager
-def http_node() -> Iterator[httpx.Client]:
+def http_node(
+    settings: Mapping[str, object] | None = None, authorization: str = ""
+) -> Iterator[httpx.Client]:
     """Run the node n1, and yield a client for it as soon as it accepts writes.
 
     The node has the leaderless keyspace `default` and the Raft keyspaces `raft` (with hash tags)
-    and `expiring` (with a default TTL).
+    and `expiring` (with a default TTL). `settings` override its configuration, and the client sends
+    `authorization` with every request.
     """
     client, peer, http = (f"{HOST}:{port}" for port in free_ports(3))
     keyspaces = [
@@ -33,7 +36,7 @@ def http_node() -> Iterator[httpx.Client]:
     ]
     flags = {"node.id": "n1", "storage.engine": "memory", "keyspaces": keyspaces}
     addresses = {"listen.client": client, "listen.peer": peer, "listen.http": http}
-    config = load(None, {**flags, **addresses}).config
+    config = load(None, {**flags, **addresses, **(settings or {})}).config
     stop = asyncio.Event()
 
     async def serve() -> None:
@@ -47,6 +50,8 @@ def http_node() -> Iterator[httpx.Client]:
     thread.start()
     try:
         with httpx.Client(base_url=f"http://{http}", timeout=60, trust_env=False) as session:
+            if authorization:
+                session.headers["authorization"] = authorization
             for keyspace in ("default", "raft", "expiring"):
                 wait_writable(session, keyspace)
             yield session

@@ -17,6 +17,12 @@ from tests.support.processes import CHANNEL_OPTIONS, Clients, Cluster, NodeProce
 
 ADMIN: Final = "admin"
 ADMIN_PASSWORD: Final = "admin-password-for-tests"
+# The settings of a node in the test process that has authentication but no TLS.
+AUTH_SETTINGS: Final = {
+    "auth.enabled": True,
+    "auth.admin_password": ADMIN_PASSWORD,
+    "auth.password_memory_kib": 8,
+}
 HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 
 

@@ -3,12 +3,13 @@
 from types import SimpleNamespace
 from typing import Any
 
-from dynakv.v1 import cluster_pb2_grpc, kvstore_pb2_grpc, maintenance_pb2_grpc
+from dynakv.v1 import auth_pb2_grpc, cluster_pb2_grpc, kvstore_pb2_grpc, maintenance_pb2_grpc
 
 _STUBS: tuple[Any, ...] = (
     kvstore_pb2_grpc.KVStoreStub,
     cluster_pb2_grpc.ClusterStub,
     maintenance_pb2_grpc.MaintenanceStub,
+    auth_pb2_grpc.AuthStub,
 )
 _REGISTRATIONS: tuple[Any, ...] = (
     kvstore_pb2_grpc.add_KVStoreServicer_to_server,
@@ -26,7 +27,7 @@ class ClientPortServicer(
 
 
 def client_port_stub(channel: Any) -> Any:
-    """Return one object with the methods of KVStore, Cluster and Maintenance."""
+    """Return one object with the methods of KVStore, Cluster, Maintenance and Auth."""
     methods = {name: method for stub in _STUBS for name, method in vars(stub(channel)).items()}
     return SimpleNamespace(**methods)
 

@@ -1,8 +1,8 @@
 """The gRPC API of a node.
 
-The client port serves KVStore, Cluster and Maintenance, and the peer port serves NodeInternal and
-Maintenance. The services are defined in `proto/dynakv/v1`. They only translate between protobuf and
-the node's messages, so that the node applies the same rules to gRPC and Redis requests.
+The client port serves KVStore, Cluster, Maintenance and Auth, and the peer port serves NodeInternal
+and Maintenance. The services are defined in `proto/dynakv/v1`. They only translate between protobuf
+and the node's messages, so that the node applies the same rules to gRPC and Redis requests.
 
 Start with `server.py`, then read `kv.py`.
 
@@ -12,7 +12,7 @@ Start with `server.py`, then read `kv.py`.
 * `kv.py` is the KVStore service. It uses `batching.py` for Put, Get and Delete, `atomic.py` for the
   methods of Raft keyspaces, and `convert.py` for shared fields.
 * `pipeline.py` runs the Pipeline method, with the help of `steps.py` and `overflow.py`.
-* `cluster.py`, `maintenance.py` and `node_internal.py` are the other three services.
+* `cluster.py`, `maintenance.py` and `node_internal.py` are three more services.
 * `exchange.py` serves the stream on which other nodes send their requests.
 * `ring_state.py` serves GetRingState and `join.py` serves AddNode.
 

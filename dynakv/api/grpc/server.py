@@ -19,6 +19,7 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from dynakv import limits
 from dynakv.api.grpc import cluster, kv, maintenance, node_internal
+from dynakv.api.grpc.access import service as auth
 from dynakv.api.grpc.access.gate import CallGate
 from dynakv.api.grpc.engine.call import StreamRequestMethod
 from dynakv.api.grpc.engine.server import Nghttp2Server
@@ -33,7 +34,9 @@ from dynakv.v1.ring_changes_pb2 import ChangeRingRequest
 
 Engine = Literal["nghttp2", "grpcio"]
 
-_CLIENT_SERVICES: Final = tuple(module.SERVICE.full_name for module in (kv, cluster, maintenance))
+_CLIENT_SERVICES: Final = tuple(
+    module.SERVICE.full_name for module in (kv, cluster, maintenance, auth)
+)
 
 _GRPCIO_OPTIONS: Final = (
     # With SO_REUSEPORT, a second node could bind the same port and would share its connections.
@@ -150,7 +153,7 @@ async def serve_clients(
 ) -> Server:
     """Start the server for clients, with health checking and reflection.
 
-    It serves KVStore, Cluster and Maintenance, and initially reports its health as SERVING.
+    It serves KVStore, Cluster, Maintenance and Auth, and initially reports its health as SERVING.
 
     Args:
         node: The node that handles the requests.
@@ -179,6 +182,7 @@ async def serve_clients(
         maintenance.SERVICE.full_name,
         maintenance.handlers(node, admin, wall_ms, snapshots, node.access),
     )
+    _add_service(server, auth.SERVICE.full_name, auth.handlers(node))
     health_servicer = _Health()
     _add_service(server, health.SERVICE_NAME, health_servicer.handlers())
     _add_reflection(server, *_CLIENT_SERVICES, health.SERVICE_NAME)

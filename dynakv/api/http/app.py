@@ -3,7 +3,7 @@
 from fastapi import FastAPI
 
 from dynakv.api.http import api_docs, metrics
-from dynakv.api.http.cluster import keyspaces, login, maintenance, probes, ring, status
+from dynakv.api.http.cluster import accounts, keyspaces, login, maintenance, probes, ring, status
 from dynakv.api.http.dashboard import files as dashboard_files
 from dynakv.api.http.data.endpoint import build_routes
 from dynakv.api.http.data.resources import ResourceApi
@@ -28,7 +28,7 @@ def create_app(services: Services) -> FastAPI:
         telemetry={"tracing": False, "metrics": False, "logs": False, "auto_configure": False},
     )
     app.state.services = services
-    for module in (status, ring, keyspaces, maintenance, login, probes):
+    for module in (status, ring, keyspaces, accounts, maintenance, login, probes):
         app.include_router(module.router(services))
     add_exception_handlers(app)
     store = KeyStore(services.node)

@@ -42,6 +42,8 @@ _ROUTES: Final = {
     ),
     Requirement.LOGIN: (
         f"POST {_CLUSTER}/login",
+        f"GET {_CLUSTER}/whoami",
+        f"PUT {_CLUSTER}/password",
         f"GET {_CLUSTER}/keyspaces",
         f"GET {_CLUSTER}/keyspaces/{{keyspace}}",
     ),
@@ -90,6 +92,15 @@ _ROUTES: Final = {
         f"POST {_CLUSTER}/raft/rebalance",
         f"POST {_CLUSTER}/snapshots",
         f"DELETE {_CLUSTER}/snapshots/{{name}}",
+        f"GET {_CLUSTER}/users",
+        f"POST {_CLUSTER}/users",
+        f"PATCH {_CLUSTER}/users/{{name}}",
+        f"DELETE {_CLUSTER}/users/{{name}}",
+        f"GET {_CLUSTER}/roles",
+        f"POST {_CLUSTER}/roles",
+        f"PATCH {_CLUSTER}/roles/{{name}}",
+        f"DELETE {_CLUSTER}/roles/{{name}}",
+        f"POST {_CLUSTER}/token-keys",
     ),
 }
 

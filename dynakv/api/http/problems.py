@@ -38,6 +38,8 @@ STATUSES: Final[dict[ErrorKind, HTTPStatus]] = {
     ErrorKind.DENIED: HTTPStatus.FORBIDDEN,
 }
 
+# A validation error for these paths does not quote the invalid value, which may be the whole body.
+_PATHS_WITH_PASSWORDS: Final = ("/v1/cluster/users", "/v1/cluster/password")
 _KINDS: Final[dict[type[Exception], ErrorKind]] = {
     UsageError: ErrorKind.INVALID,
     RefusedError: ErrorKind.UNAVAILABLE,
@@ -144,7 +146,7 @@ async def handle_exception(request: Request, error: Exception) -> Response:
             headers = {"Allow": ", ".join(_allowed_methods(request))}
         return problem_response(failure, status, headers, request_id)
     if isinstance(error, RequestValidationError):
-        failure = Failure(ErrorKind.INVALID, _describe_validation_error(error))
+        failure = Failure(ErrorKind.INVALID, _describe_validation_error(request, error))
     else:
         kind = next(kind for type_, kind in _KINDS.items() if isinstance(error, type_))
         failure = Failure(kind, str(error))
@@ -175,7 +177,7 @@ def _describe_http_error(request: Request, error: HTTPException) -> str:
     return error.detail
 
 
-def _describe_validation_error(error: RequestValidationError) -> str:
+def _describe_validation_error(request: Request, error: RequestValidationError) -> str:
     first = error.errors()[0]
     source, *path = first["loc"]
     field = ".".join(map(str, path)) or source
@@ -183,4 +185,6 @@ def _describe_validation_error(error: RequestValidationError) -> str:
         return f"{field} is missing from the request"
     if first["type"] == "json_invalid":
         return f"the body is not valid JSON (position {field})"
+    if request.scope["path"].startswith(_PATHS_WITH_PASSWORDS):
+        return f"{field} is invalid: {first['msg']}"
     return f"{field} is {quote(first.get('input'))}: {first['msg']}"

@@ -309,6 +309,30 @@ def salvage(
 
 
 @app.command()
+def reset_admin(
+    *,
+    data_dir: Annotated[
+        Path, typer.Option("--data-dir", metavar="DIR", help="Data directory of a stopped node.")
+    ],
+    password_file: Annotated[
+        Path, typer.Option("--password-file", metavar="FILE", help="File with the new password.")
+    ],
+) -> None:
+    """Give the user `admin` a new password and the role `admin`, and create the user if needed.
+
+    Run this on any one member while it is stopped. The node commits the change for the whole
+    cluster after its next start. All other users and roles are kept.
+    """
+    from dynakv.security.passwords import hash_password, read_secret_file
+    from dynakv.server.first_admin import request_admin_reset
+
+    request_admin_reset(data_dir, hash_password(read_secret_file(password_file)))
+    terminal.print_stderr(
+        "Now start the node. The new password is valid once the node logs `admin_reset`."
+    )
+
+
+@app.command()
 def unsafe_recover(
     *,
     data_dir: Annotated[

@@ -6,7 +6,7 @@ never contains a password, and applying it is deterministic.
 """
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from msgspec import Struct, msgpack
@@ -146,15 +146,15 @@ def apply_auth_change(
 
 
 def describe_auth_change(change: AuthChange) -> str:
-    """Return one line that says what a change does. It contains no secret, so it may be logged."""
-    details: dict[str, object] = {}
+    """Return a text that says what a change does. It contains no secret, so it may be logged."""
+    details: dict[str, Sequence[str]] = {}
     match change:
         case CreateUser():
-            details = {"roles": change.roles, "password": change.password_hash and "set"}
+            details = {"roles": change.roles, "password": ["set"] if change.password_hash else []}
         case AlterUser():
             details = {"add roles": change.add_roles, "remove roles": change.remove_roles}
             if change.password_hash is not None:
-                details["password"] = "set" if change.password_hash else "removed"
+                details["password"] = ["set" if change.password_hash else "removed"]
         case CreateRole():
             details = {"grants": tuple(map(describe_grant, change.grants))}
         case AlterRole():
@@ -163,8 +163,10 @@ def describe_auth_change(change: AuthChange) -> str:
                 "remove grants": tuple(map(describe_grant, change.remove_grants)),
             }
         case RotateTokenKey():
-            details = {"key ID": change.token_key.key_id, "revoke": change.revoke}
-    listed = "".join(f", {name}: {value}" for name, value in details.items() if value)
+            details = {"previous keys": ["revoked" if change.revoke else "kept"]}
+        case _:
+            pass
+    listed = "".join(f", {name}: {'; '.join(items)}" for name, items in details.items() if items)
     return f"{type(change).__name__} {describe_auth_subject(change)}{listed}"
 
 

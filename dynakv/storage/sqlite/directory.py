@@ -12,6 +12,7 @@
     corruption-report written by a node that halts on corruption (`storage/salvage/report.py`)
     damaged-*/        the files that a salvage has replaced, until the node has recovered
     last-salvage      the reason for the last salvage; its modification time limits the next one
+    admin-reset       a new password hash for `admin`, until the node has committed it
 
 A new database is written under a temporary name and renamed once it is complete and durable. A
 `dynakv.db` that is empty or has no tables is therefore corrupt; it cannot result from an
@@ -47,6 +48,7 @@ RECOVERY_PREFIX: Final = "recovery-"
 REPLACED_PREFIX: Final = "dynakv.db.replaced-"
 CORRUPTION_REPORT: Final = "corruption-report"
 LAST_SALVAGE: Final = "last-salvage"
+ADMIN_RESET: Final = "admin-reset"
 DAMAGED_PREFIX: Final = "damaged-"
 _SALVAGED: Final = "dynakv.db.salvaged"
 _NODE_FILES: Final = (DATABASE, COMMIT_LOG, CORRUPTION_REPORT, _SALVAGED)
