@@ -76,6 +76,10 @@ STALL_MS_MAX: Final = 2 * DEADLINE_MS_MAX
 # this bounds the memory that a connection keeps in each direction.
 TLS_STEP_BYTES: Final = 16 << 10
 
+# TLS handshakes in progress in one pool. Beyond this, the oldest one is aborted. A few bytes from
+# a caller can make OpenSSL allocate 128 KiB for a handshake, outside the memory budget.
+TLS_HANDSHAKES_MAX: Final = 1_024
+
 # A connection is closed if TLS itself must send a message while this much output is unread.
 TLS_UNREAD_BYTES_MAX: Final = 256 << 10
 

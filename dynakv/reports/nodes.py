@@ -20,9 +20,11 @@ from dynakv.reports.text import format_duration, format_size
 from dynakv.v1 import ring_pb2
 from dynakv.v1.node_status_pb2 import (
     ConnectionStatus,
+    ExchangeStatus,
     GetNodeStatusResponse,
     MemoryStatus,
     RequestLoad,
+    TlsStatus,
 )
 
 
@@ -73,6 +75,7 @@ class NodeReport(Struct, frozen=True):
     # The use of the connection limits and memory budgets, with the fields of `ConnectionStatus`.
     client_connections: dict[str, int] = {}
     peer_connections: dict[str, int] = {}
+    tls: dict[str, int] | None = None  # The fields of `TlsStatus`. Also None without TLS.
     cache_hit_share: float | None = None  # Also None before the first lookup.
     memory: dict[str, int] = {}  # The RSS and its parts, with the fields of `MemoryStatus`.
     uptime_ms: int | None = None
@@ -241,6 +244,7 @@ def _add_statistics(
         load=_fields_by_name(status.load.requests),
         client_connections=_fields_by_name(status.load.clients),
         peer_connections=_fields_by_name(status.load.peers),
+        tls=_fields_by_name(status.tls) if status.HasField("tls") else None,
         cache_hit_share=round(status.cache.hits / lookups, 4) if lookups else None,
         memory=_fields_by_name(status.memory),
         uptime_ms=status.uptime_ms,
@@ -256,9 +260,7 @@ def _add_statistics(
             PendingHints(h.node_id, h.rows, h.bytes, h.age_ms if h.HasField("age_ms") else None)
             for h in status.hints
         ],
-        exchanges=[
-            RepairExchange(r.keyspace, r.node_id, r.age_ms, r.duration_ms) for r in status.exchanges
-        ],
+        exchanges=list(map(_decode_exchange, status.exchanges)),
         tree_drifts=status.tree_drifts,
         downtime_ms_max=status.downtime_ms_max or None,
         tombstones_waiting=dict(sorted(status.gc.tombstones_waiting.items())),
@@ -270,6 +272,10 @@ def _add_statistics(
             if blocker not in replies or _has_full_disk(replies[blocker])
         },
     )
+
+
+def _decode_exchange(status: ExchangeStatus) -> RepairExchange:
+    return RepairExchange(status.keyspace, status.node_id, status.age_ms, status.duration_ms)
 
 
 def _has_full_disk(reply: NodeReply) -> bool:
@@ -377,7 +383,9 @@ def _is_down(name: str, reply: NodeReply) -> bool:
     return any(m.node_id == name and m.state == down for m in reply.state.members)
 
 
-def _fields_by_name(status: ConnectionStatus | MemoryStatus | RequestLoad) -> dict[str, Any]:
+def _fields_by_name(
+    status: ConnectionStatus | MemoryStatus | RequestLoad | TlsStatus,
+) -> dict[str, Any]:
     return {field.name: getattr(status, field.name) for field in status.DESCRIPTOR.fields}
 
 

@@ -59,6 +59,7 @@ class ConnectionPool:
         self.handshaking: dict[ConnectionSlot, None] = {}  # oldest first
         # Connections without a handshake that are never replaced, because pools open them early.
         self.unused: set[ConnectionSlot] = set()
+        self.tls_handshakes: dict[ConnectionSlot, None] = {}  # oldest first
 
     def take_slot(self, handshake_timeout_ms: int | None = None) -> "ConnectionSlot | None":
         """Return a slot for a new connection, or None if the limit has been reached.
@@ -77,6 +78,13 @@ class ConnectionPool:
         if handshake_timeout_ms is None:
             slot.remove_handshake_timeout()
         return slot
+
+    def add_tls_handshake(self, slot: "ConnectionSlot") -> None:
+        """Count a TLS handshake. At the limit, close the connection with the oldest one."""
+        if len(self.tls_handshakes) >= limits.listeners.TLS_HANDSHAKES_MAX:
+            self._abort_handshake(next(iter(self.tls_handshakes)))
+        if not slot.released:
+            self.tls_handshakes[slot] = None
 
     def abort_stalled(self, elapsed_ms: int) -> None:
         """Close the connections whose handshake is overdue or that hold memory without progress."""
@@ -146,6 +154,7 @@ class ConnectionSlot:
             self.released = True
             self.transport = None
             self.finish_handshake()
+            self._pool.tls_handshakes.pop(self, None)
             self.memory.close()
             self._pool.connections -= 1
 
@@ -339,7 +348,9 @@ async def listen(
     pool = resources.peers if purpose is Purpose.PEERS else resources.clients
     if resources.tls is not None:
         may_idle = handshake_timeout_ms is None
-        protocol_factory = partial(_start_tls, resources.tls, purpose, protocol_factory, may_idle)
+        protocol_factory = partial(
+            _start_tls, resources.tls, pool, purpose, protocol_factory, may_idle
+        )
         handshake_timeout_ms = handshake_timeout_ms or limits.listeners.HANDSHAKE_TIMEOUT_MS
         rejection = b""
     take_slot = partial(pool.take_slot, handshake_timeout_ms)
@@ -349,6 +360,7 @@ async def listen(
 
 def _start_tls(
     tls: NodeTls,
+    pool: ConnectionPool,
     purpose: Purpose,
     protocol_factory: ProtocolFactory,
     may_idle: bool,
@@ -359,6 +371,7 @@ def _start_tls(
     def accept(identity: CertificateIdentity | None) -> asyncio.Protocol:
         if slot.released:
             raise HandshakeError("the handshake took too long")
+        del pool.tls_handshakes[slot]
         identity = identity or CertificateIdentity()
         if purpose is not Purpose.PEERS:
             slot.certificate = identity.credentials
@@ -375,6 +388,7 @@ def _start_tls(
         if reason:  # A TCP health check closes its connection without a handshake.
             tls.report_failure(f"from {purpose.value[0]}", address, reason)
 
+    pool.add_tls_handshake(slot)
     if purpose is Purpose.PEERS:
         return TlsTransport(tls.current.peer_listener, accept, fail)
     return TlsTransport(tls.current.client_listeners[_ALPN_PROTOCOLS[purpose]], accept, fail)

@@ -14,9 +14,10 @@ from dynakv.v1 import kvstore_pb2
 from tests.support.processes import (
     NodeProcess,
     async_test_with_timeout,
+    wait_for_status,
     wait_until,
 )
-from tests.support.security import Certificates, running_secure_cluster
+from tests.support.security import ADMIN, Certificates, running_secure_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -64,6 +65,9 @@ async def test_the_ca_is_replaced_under_load_and_nodes_then_join_and_move(tmp_pa
             metrics = (await http.get(f"https://{cluster[1].http}/metrics", timeout=30)).text
         (line,) = re.findall(r"^dynakv_certificate_expiry.*\"node\".* (.*)$", metrics, re.MULTILINE)
         assert 29 < (float(line) - time.time()) / 86_400 < 31
+
+        old.client(ADMIN)
+        await wait_for_status(cluster, "first certificate expiry 20")
 
         joining = cluster.add_joining_node("n3", "--auto")
         await joining.start().wait_ready()

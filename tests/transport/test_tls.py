@@ -7,7 +7,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import grpc.aio
 import pytest
@@ -62,8 +62,17 @@ async def until(condition: Callable[[], object]) -> None:
 class Echo(asyncio.Protocol):
     """Sends the certificate's owner in one line, and then repeats what it receives."""
 
+    by_slot: ClassVar[dict[ConnectionSlot, "Echo"]] = {}
+
     def __init__(self, slot: ConnectionSlot) -> None:
-        self.slot = slot
+        self.slot, self.paused = slot, False
+        self.by_slot[slot] = self
+
+    def pause_writing(self) -> None:
+        self.paused = True
+
+    def resume_writing(self) -> None:
+        self.paused = False
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
@@ -76,7 +85,7 @@ class Echo(asyncio.Protocol):
             self.transport.write_eof()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.slot.release()
+        self.by_slot.pop(self.slot).slot.release()
 
 
 @contextlib.asynccontextmanager
@@ -169,6 +178,43 @@ def test_the_tls_handshake_has_a_timeout_even_if_the_protocol_has_none(
             assert (pool.connections, pool.unfinished_handshakes) == (1, 1)
             idle.close()
             stalled.close()
+
+    run(scenario())
+
+
+def test_a_handshake_beyond_the_limit_replaces_the_oldest(
+    certificates: Certificates, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits.listeners, "TLS_HANDSHAKES_MAX", 1)
+
+    async def scenario() -> None:
+        async with echoing(node_tls(certificates, "n1"), Purpose.HTTP) as (port, resources):
+            reader, stalled = await asyncio.open_connection("127.0.0.1", port)
+            await until(lambda: resources.clients.tls_handshakes)
+            assert await greeting(port, certificates.ssl_context()) == "None None"
+            assert resources.clients.unfinished_handshakes == 1
+            assert await reader.read() == b""
+            stalled.close()
+
+    run(scenario())
+
+
+def test_a_client_that_does_not_read_pauses_the_protocol(
+    certificates: Certificates, run: Run
+) -> None:
+    async def scenario() -> None:
+        async with echoing(node_tls(certificates, "n1"), Purpose.HTTP) as (port, resources):
+            context = certificates.ssl_context()
+            reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
+            await reader.readline()
+            (slot,) = resources.clients.handshaking
+            echo, data = Echo.by_slot[slot], bytes(16 << 20)
+            echo.transport.write(data)
+            assert echo.paused
+            assert echo.transport.get_write_buffer_size() > 0
+            await reader.readexactly(len(data))
+            assert not echo.paused
+            writer.close()
 
     run(scenario())
 

@@ -123,6 +123,17 @@ def test_recovery_is_rejected_while_a_member_is_running(
         run_unsafe_recovery(first, "n3,n4,n5", None, accept_loss=True)
 
 
+def test_recovery_is_rejected_while_a_member_with_tls_is_running(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def probe(address: str, within_s: float) -> str:
+        return "n4" if address == MEMBERS[3].address else "not-a-member"
+
+    monkeypatch.setattr("dynakv.cli.server.unsafe_recovery.probe_node_id", probe)
+    with pytest.raises(UsageError, match=r"these nodes are still running: n4\."):
+        run_unsafe_recovery(node(tmp_path, "n1"), "n3,n4,n5", None, accept_loss=True)
+
+
 def test_invalid_arguments_are_rejected_with_an_explanation(tmp_path: Path) -> None:
     first = node(tmp_path, "n1")
     for lost, file, message in (

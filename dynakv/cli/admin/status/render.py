@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from typing import Final
 
 import msgspec
@@ -39,6 +40,7 @@ def format_table(status: ClusterStatus, *, color: bool) -> str:
     lines = [f"{colorize(health, _COLORS[status.health] if color else None)} {rest}"]
     if status.layout_agreement:
         lines.append(f"{status.layout_agreement}; cluster ID {status.cluster_id}")
+    lines += _expiry_lines(status.nodes)
     if status.nodes:
         lines += ["", *_node_lines(status.nodes, color=color)]
     repair_table = format_repair_table(status.repairs)
@@ -49,6 +51,19 @@ def format_table(status: ClusterStatus, *, color: bool) -> str:
     if remarks:
         lines += ["", *remarks]
     return "\n".join(lines)
+
+
+def _expiry_lines(nodes: list[NodeReport]) -> Iterator[str]:
+    """Yield one line with the first certificate and the first CA to expire, if TLS is on."""
+    tls = {node.node: node.tls for node in nodes if node.tls}
+    if tls:
+        node_ms, node_id = min((t["certificate_expires_ms"], name) for name, t in tls.items())
+        ca_ms = min(t["ca_expires_ms"] for t in tls.values())
+        node_time, ca_time = (
+            datetime.fromtimestamp(unix_ms // 1000, UTC).strftime("%Y-%m-%d %H:%M UTC")
+            for unix_ms in (node_ms, ca_ms)
+        )
+        yield f"first certificate expiry {node_time} ({node_id}); CA expiry {ca_time}"
 
 
 def _node_lines(nodes: list[NodeReport], *, color: bool) -> Iterator[str]:
