@@ -105,7 +105,7 @@ def merge_callers(callers: Sequence[Caller]) -> Caller:
     api, identity = callers[0].api, callers[0].identity
     if identity is None:
         return Caller(api, listed, is_combined=True)
-    if any(caller.identity != identity for caller in callers):
+    if [caller.identity for caller in callers].count(identity) != len(callers):
         raise ValueError("the calls of different users must not be combined")
     sources = list({caller.source: None for caller in callers})[: limits.api.BATCH_REQUEST_IDS_MAX]
     return Caller(api, listed, identity=identity, source=",".join(sources), is_combined=True)

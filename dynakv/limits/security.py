@@ -8,6 +8,10 @@ AUTHORIZATION_BYTES_MAX: Final = 8 << 10
 # The request of a gRPC method that needs no credentials, with its large headers.
 PUBLIC_CALL_BYTES_MAX: Final = 32 << 10
 
+# For this long, the gRPC calls of a connection reuse a login if their credentials and the cluster's
+# users are the same. That saves about 5 us per call.
+LOGIN_REUSE_MS: Final = 1_000
+
 # The length of a new password. The minimum follows NIST SP 800-63B.
 PASSWORD_BYTES_MIN: Final = 8
 PASSWORD_BYTES_MAX: Final = 1_024

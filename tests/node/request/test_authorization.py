@@ -3,7 +3,7 @@
 from typing import get_args
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dynakv.core.auth.changes import ChangePassword, DropUser, InitializeAuth, ResetAdmin
@@ -141,6 +141,7 @@ def serve_range(rights: Rights, request: ListRequest | CountRequest, stored: lis
 SHORT_KEYS = st.lists(st.sampled_from(b"\x00ab\xff"), min_size=1, max_size=3).map(bytes)
 
 
+@example([b"a", b"b"], [b"a", b"b"], b"", None)  # The end of one range is a key of the next.
 @given(
     st.sets(SHORT_KEYS, max_size=40).map(sorted),
     st.lists(SHORT_KEYS, min_size=1, max_size=4),

@@ -7,7 +7,8 @@ client certificate. A call that passes reaches its method with the user's identi
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final
+from hmac import compare_digest
+from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
 import grpc
@@ -18,8 +19,8 @@ from dynakv.api.grpc.access.permissions import PERMISSIONS, Requirement
 from dynakv.api.grpc.engine.call import Call, EngineMethod
 from dynakv.api.grpc.handler import Context, Method, caller_of
 from dynakv.api.grpc.status import status_of
-from dynakv.core.auth.model import Identity, Permission
-from dynakv.core.caller import Api, Caller
+from dynakv.core.auth.model import AuthState, Identity, Permission
+from dynakv.core.caller import GRPC_CALLER, Api, Caller
 from dynakv.errors import ErrorKind, Failure
 from dynakv.faults import isolate
 from dynakv.interfaces import AccessControl, ClientHandler
@@ -27,6 +28,7 @@ from dynakv.security.credentials import AUTHORIZATION_HEADER, LoginResult
 from dynakv.security.tls import certificate_of_grpc_call
 
 _AUTHORIZATION: Final = AUTHORIZATION_HEADER.encode()
+_NO_HEADER: Final = b"\0"  # HTTP/2 does not allow this value.
 _CLUSTER_PERMISSIONS: Final = {
     Requirement.MONITOR: Permission.MONITOR,
     Requirement.ADMIN: Permission.ADMIN,
@@ -35,6 +37,18 @@ _UNDECLARED: Final = Failure(ErrorKind.DENIED, "this method has no declared perm
 
 # A method's name in the audit log, such as "KVStore/Put", and its requirement, if it has one.
 _Rule = tuple[str, Requirement | None]
+
+
+class _RecentLogin(NamedTuple):
+    """The latest login on a connection, which later calls with the same credentials reuse.
+
+    Only methods whose requests are authorized later reuse it, and that step checks its expiry.
+    """
+
+    header: bytes
+    caller: Caller  # It has no request ID and no trace context.
+    users: AuthState | None  # The login is not reused once these have changed.
+    until_s: float
 
 
 class CallGate(grpc.aio.ServerInterceptor):
@@ -84,7 +98,21 @@ class CallGate(grpc.aio.ServerInterceptor):
         """Accept or fail a call whose headers have arrived, now or when its login has finished."""
         headers, connection = call.headers, call.connection
         rule = self._find_rule(headers[b":path"])
-        caller = call.caller
+        caller, recent = call.caller, connection.gate_state
+        if (
+            type(recent) is _RecentLogin
+            and rule[1] is Requirement.REQUEST
+            and compare_digest(headers.get(_AUTHORIZATION, _NO_HEADER), recent.header)
+            and recent.users is self._node.layout().auth
+            and connection.now_s() < recent.until_s
+        ):
+            call.caller = (
+                recent.caller
+                if caller is GRPC_CALLER
+                else replace(caller, identity=recent.caller.identity, source=connection.source)
+            )
+            call.accept(method)
+            return
         caller = call.caller = Caller(
             Api.GRPC, caller.request_id, caller.traceparent, None, connection.source
         )
@@ -99,8 +127,15 @@ class CallGate(grpc.aio.ServerInterceptor):
             call.pause()
             finish = partial(self._resume, call, method, rule)
             login.add_done_callback(isolate("admitting a gRPC call", finish, call.close))
-        else:
-            self._accept_or_fail(call, method, rule, login)
+            return
+        if isinstance(login, Identity):
+            connection.gate_state = _RecentLogin(
+                headers.get(_AUTHORIZATION, _NO_HEADER),
+                Caller(Api.GRPC, identity=login, source=connection.source),
+                self._node.layout().auth,
+                connection.now_s() + limits.security.LOGIN_REUSE_MS / 1000,
+            )
+        self._accept_or_fail(call, method, rule, login)
 
     def _resume(
         self, call: Call, method: EngineMethod, rule: _Rule, login: asyncio.Future[LoginResult]

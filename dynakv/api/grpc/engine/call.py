@@ -94,6 +94,7 @@ class CallConnection(Protocol):
     inflating: asyncio.Lock  # Held by the call that is decompressing a large message.
     now_s: Callable[[], float]  # Reads the clock to which deadlines refer.
     source: str  # The client's host:port.
+    gate_state: object  # The server's `Gate` may keep a value here. It is None at first.
     certificate: CertificateCredentials | None  # The client's verified certificate.
 
     def schedule_flush(self) -> None:

@@ -56,6 +56,7 @@ class ServerConnection(http2.Http2Protocol):
         self._slot = slot
         self.account = slot.memory
         self.source = ""
+        self.gate_state: object = None
         self.certificate = slot.certificate
         self.certificate_node = slot.certificate_node
         self.now_s = self.loop.time

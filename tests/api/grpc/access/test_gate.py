@@ -26,6 +26,8 @@ from tests.support.access_matrix import (
     NO_CREDENTIALS,
     OTHER_KEY,
     OTHER_VALUE,
+    PASSWORD,
+    WRONG_PASSWORD,
 )
 from tests.support.grpc_access import Users, grpc_users
 from tests.support.rpc import Run, run_bounded
@@ -58,10 +60,25 @@ def test_changes_of_users_reach_an_open_connection(run: Run) -> None:
         async with grpc_users() as users:
             codes = []
             for user, change in changes.items():
-                assert await users.code(user, "Get", key=APP_KEY) is StatusCode.OK
+                for _ in range(2):  # The second call leaves a login that the next one could reuse.
+                    assert await users.code(user, "Get", key=APP_KEY) is StatusCode.OK
                 await users.node.request(change)
                 codes.append(await users.code(user, "Get", key=APP_KEY))
             assert codes == [StatusCode.PERMISSION_DENIED, *[StatusCode.UNAUTHENTICATED] * 2]
+
+    run(scenario())
+
+
+def test_a_login_does_not_carry_over_to_other_calls_of_its_connection(run: Run) -> None:
+    async def scenario() -> None:
+        async with grpc_users() as users:
+            for user in (NO_CREDENTIALS, WRONG_PASSWORD):
+                for _ in range(3):
+                    assert await users.code("admin", "Get", key=APP_KEY) is StatusCode.OK
+                assert await users.code(user, "Get", key=APP_KEY) is StatusCode.UNAUTHENTICATED
+            # The new hash invalidates earlier logins, but the password is still correct.
+            await users.node.request(AlterUser("admin", password_hash=cheap_hash(PASSWORD.encode())))
+            assert await users.code("admin", "Get", key=APP_KEY) is StatusCode.OK
 
     run(scenario())
 
