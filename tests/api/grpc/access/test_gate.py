@@ -77,7 +77,9 @@ def test_a_login_does_not_carry_over_to_other_calls_of_its_connection(run: Run) 
                     assert await users.code("admin", "Get", key=APP_KEY) is StatusCode.OK
                 assert await users.code(user, "Get", key=APP_KEY) is StatusCode.UNAUTHENTICATED
             # The new hash invalidates earlier logins, but the password is still correct.
-            await users.node.request(AlterUser("admin", password_hash=cheap_hash(PASSWORD.encode())))
+            await users.node.request(
+                AlterUser("admin", password_hash=cheap_hash(PASSWORD.encode()))
+            )
             assert await users.code("admin", "Get", key=APP_KEY) is StatusCode.OK
 
     run(scenario())
