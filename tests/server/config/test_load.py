@@ -409,6 +409,12 @@ def test_the_certificate_directory_supplies_the_files_that_are_not_set(config_fi
     assert tls.ca_file == Path("other.pem")
 
 
+@pytest.mark.parametrize("setting", ["ca_file = 'ca.crt'", "require_client_certificate = true"])
+def test_incomplete_tls_settings_do_not_leave_tls_off(config_file: Path, setting: str) -> None:
+    errors = load_errors(config_file, f"[tls]\n{setting}\n")
+    assert any(error.startswith("tls.cert_file") for error in errors)
+
+
 def test_a_listed_non_loopback_address_requires_insecure(
     config_file: Path,
 ) -> None:
