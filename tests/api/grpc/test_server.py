@@ -15,7 +15,9 @@ from dynakv.errors import UsageError
 from dynakv.v1 import kvstore_pb2_grpc, node_internal_pb2_grpc, ring_pb2
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
-CLIENT_SERVICES = ("dynakv.v1.KVStore", "dynakv.v1.Cluster", "dynakv.v1.Maintenance")
+CLIENT_SERVICES = tuple(
+    f"dynakv.v1.{name}" for name in ("KVStore", "Cluster", "Maintenance", "Auth")
+)
 RING = ring_pb2.GetRingStateRequest()
 
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 import httpx
 import pytest
 
+from dynakv.api.http.permissions import ROUTE_PERMISSIONS
 from tests.support.http import assert_problem, http_node
 from tests.support.security import AUTH_SETTINGS, basic
 
@@ -44,7 +45,7 @@ def test_a_user_and_its_role_are_created_changed_and_dropped(admin: httpx.Client
     assert admin.get(WHOAMI, auth=new).status_code == 401
     admin.delete(f"{USERS}/bob").raise_for_status()
     assert [user["name"] for user in admin.get(USERS).json()["users"]] == ["admin"]
-    assert_problem(admin.delete(f"{USERS}/admin"), 409, "precondition", "no user would have")
+    assert_problem(admin.delete(f"{USERS}/admin"), 409, "PRECONDITION", "no user would have")
 
 
 def test_a_rotation_that_revokes_invalidates_tokens(admin: httpx.Client) -> None:
@@ -66,11 +67,21 @@ def test_a_rotation_that_revokes_invalidates_tokens(admin: httpx.Client) -> None
 )
 def test_an_error_does_not_repeat_a_password(admin: httpx.Client, body: bytes) -> None:
     response = admin.post(USERS, content=body, headers={"content-type": "application/json"})
-    assert_problem(response, 400, "invalid")
+    assert_problem(response, 400, "INVALID")
     assert "hunter2" not in response.text
 
 
 @pytest.mark.parametrize("fields", [{"prefix_base64": "?"}, {"prefix": ""}])
 def test_an_invalid_prefix_is_rejected(admin: httpx.Client, fields: dict[str, str]) -> None:
     response = admin.post(ROLES, json={"name": "bad", "grants": [BINARY | fields]})
-    assert_problem(response, 400, "invalid", "prefix_base64")
+    assert_problem(response, 400, "INVALID", "prefix_base64")
+
+
+def test_no_route_shows_a_password_hash_or_reads_the_meta_group(admin: httpx.Client) -> None:
+    paths = [name.removeprefix("GET ") for name in ROUTE_PERMISSIONS if name.startswith("GET ")]
+    for path in paths:
+        url = path.format(keyspace="(meta)", key="layout")
+        for query in ("", "?keyspace=(meta)", "?keyspace=(meta)&key=layout"):
+            assert "$argon2" not in admin.get(url + query).text
+    assert admin.get("/v1/keyspaces/(meta)/keys/layout").is_client_error
+    assert admin.get("/v1/cluster/replicas?keyspace=(meta)&key=layout").is_client_error
