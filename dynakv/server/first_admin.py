@@ -22,6 +22,7 @@ from dynakv.core.auth.changes import ADMIN_USER, InitializeAuth, NodeOnlyChange,
 from dynakv.core.caller import INTERNAL_CALLER
 from dynakv.errors import Failure, StorageError, UsageError
 from dynakv.interfaces import AccessControl, ClientHandler
+from dynakv.security.encryption import MasterKeys
 from dynakv.server.config.schema import ServerConfig
 from dynakv.storage.sqlite import directory
 
@@ -32,13 +33,14 @@ _HASH_PREFIX: Final = "$argon2id$"
 log = structlog.get_logger()
 
 
-def request_admin_reset(data_dir: Path, password_hash: str) -> None:
+def request_admin_reset(data_dir: Path, password_hash: str, master_keys: MasterKeys | None) -> None:
     """Make a stopped node give `admin` this password hash at its next start.
 
     Raises:
-        StorageError: The node is running, or the data directory is missing or cannot be written.
+        StorageError: The node is running, or the data directory is missing, cannot be written, or
+            is encrypted and needs other `master_keys`.
     """
-    locked = directory.lock(data_dir, create=False)
+    locked = directory.lock(data_dir, create=False, master_keys=master_keys)
     path = locked.path / directory.ADMIN_RESET
     unfinished = path.with_suffix(".unfinished")
     try:

@@ -317,6 +317,7 @@ def reset_admin(
     password_file: Annotated[
         Path, typer.Option("--password-file", metavar="FILE", help="File with the new password.")
     ],
+    master_key_file: MasterKeyFile = None,
 ) -> None:
     """Give the user `admin` a new password and the role `admin`, and create the user if needed.
 
@@ -326,7 +327,8 @@ def reset_admin(
     from dynakv.security.passwords import hash_password, read_secret_file
     from dynakv.server.first_admin import request_admin_reset
 
-    request_admin_reset(data_dir, hash_password(read_secret_file(password_file)))
+    password_hash = hash_password(read_secret_file(password_file))
+    request_admin_reset(data_dir, password_hash, load_master_keys(master_key_file))
     terminal.print_stderr(
         "Now start the node. The new password is valid once the node logs `admin_reset`."
     )
