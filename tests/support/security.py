@@ -80,7 +80,7 @@ def write_secret(path: Path, text: str) -> Path:
     return path
 
 
-class _AdminPassword(grpc.aio.UnaryUnaryClientInterceptor):  # type: ignore[type-arg]
+class _AdminPassword(grpc.aio.UnaryUnaryClientInterceptor):
     """Adds the admin's password to unary calls that have no metadata."""
 
     async def intercept_unary_unary(self, continuation: Any, details: Any, request: Any) -> Any:

@@ -72,6 +72,7 @@ class DemoPlan(Struct, frozen=True):
     base_port: int  # As requested, so 0 if free ports were selected.
     nodes: list[DemoNode]
     spares: list[DemoNode]  # Nodes that can be added later.
+    secure: bool = False  # The nodes use TLS, authentication and encryption at rest.
 
     @property
     def name(self) -> str:
@@ -93,13 +94,16 @@ class DemoPlan(Struct, frozen=True):
         return ",".join(f"{node.node_id}={node.peer}" for node in self.nodes)
 
 
-def make_plan(nodes: int | None, base_port: int | None, persist: Path | None) -> DemoPlan:
+def make_plan(
+    nodes: int | None, base_port: int | None, persist: Path | None, *, secure: bool = False
+) -> DemoPlan:
     """Assign the demo's node IDs and ports, or load them from `persist` if they are stored there.
 
     Args:
         nodes: Number of nodes, or None for the default.
         base_port: The base port, 0 for free ports, or None for the default.
         persist: Directory of a persistent demo, or None for a temporary demo.
+        secure: Make a new demo secure. A stored demo that is secure stays so in any case.
 
     Raises:
         UsageError: A flag is out of range or contradicts the stored plan.
@@ -114,6 +118,11 @@ def make_plan(nodes: int | None, base_port: int | None, persist: Path | None) ->
     if stored is not None:
         assert persist is not None
         _check_flags_match(stored, nodes, base_port, persist)
+        if secure and not stored.secure:
+            raise UsageError(
+                f"--secure: the demo in {persist} was created without it; "
+                "omit the flag or choose another directory"
+            )
         return stored
     count = DEFAULT_NODES if nodes is None else nodes
     base = BASE_PORT if base_port is None else base_port
@@ -128,7 +137,7 @@ def make_plan(nodes: int | None, base_port: int | None, persist: Path | None) ->
             DemoNode(f"n{i}", base + i, base + PEER_PORT_OFFSET + i, redis + i, http + i)
             for i in range(1, slots + 1)
         ]
-    return DemoPlan(base, all_nodes[:count], all_nodes[count:])
+    return DemoPlan(base, all_nodes[:count], all_nodes[count:], secure)
 
 
 def save_plan(plan: DemoPlan, persist: Path) -> None:

@@ -25,6 +25,7 @@ import grpc.aio
 from msgspec import Struct, field
 
 from dynakv.cli.demo.status_line import StatusLine
+from dynakv.client.security.loader import CredentialLoader
 from dynakv.errors import UsageError
 from dynakv.v1 import kvstore_pb2, kvstore_pb2_grpc
 
@@ -190,7 +191,7 @@ class _Target:
     def __init__(self, node: str, endpoint: str) -> None:
         self.node = node
         self.avoid_until = 0.0  # Monotonic time in seconds.
-        self.channel = grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
+        self.channel = CredentialLoader(None).open_channel(endpoint, _OPTIONS)
         self.stub: Any = kvstore_pb2_grpc.KVStoreStub(self.channel)
 
 

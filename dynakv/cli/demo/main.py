@@ -7,6 +7,7 @@ until it receives a signal.
 
 import asyncio
 import contextlib
+import shlex
 import shutil
 import signal
 import tempfile
@@ -29,6 +30,7 @@ from dynakv.cli.demo.control import DemoController, Reply
 from dynakv.cli.demo.membership import DemoMembership, discard_departed_nodes
 from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.cli.demo.process import NodeExitedError, NodeProcess
+from dynakv.cli.demo.security import DemoSecrets, prepare_credentials
 from dynakv.cli.demo.status import replicas_of
 from dynakv.cli.demo.status_line import StatusLine
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
@@ -55,6 +57,7 @@ class DemoOptions(Struct, frozen=True):
     load: demo_load.Distribution | None = None
     load_rate: int | None = None  # Operations per second.
     in_memory: bool = False  # Run the nodes with the `memory` storage engine.
+    secure: bool = False
 
 
 def run_demo(options: DemoOptions) -> int:
@@ -74,7 +77,9 @@ def run_demo(options: DemoOptions) -> int:
         raise UsageError("--once cannot be used with --prompt, --links or --with-load")
     if options.in_memory and options.persist is not None:
         raise UsageError("--in-memory cannot be used with --persist, because it keeps no data")
-    plan = cluster.make_plan(options.nodes, options.base_port, options.persist)
+    plan = cluster.make_plan(
+        options.nodes, options.base_port, options.persist, secure=options.secure
+    )
     cluster.check_ports(plan)
     with _directory(plan, options.persist) as directory, repl.restored_terminal():
         return asyncio.run(_run(options, plan, directory))
@@ -282,9 +287,7 @@ class _Demo:
                 f"  {node.node_id}  clients {node.client}  peers {node.peer}  redis {node.redis}"
                 f"  http {node.http}"
             )
-        print(f"\nDashboard: http://{first.http}/")
-        print("\nTo connect with dynakv-cli or dynakv-admin, first run this in another terminal:")
-        print(f"export DYNAKV_ENDPOINTS={self._plan.endpoints()}")
+        self._print_how_to_connect()
         key, value = _SAMPLE_KEY.decode(), _SAMPLE_VALUE.decode()
         print("\nWriting a sample key and reading it back:")
         print(f"put {key} {value} via {first.node_id}: OK in {put_ms:.0f} ms")
@@ -302,17 +305,36 @@ class _Demo:
         else:
             terminal.print_stderr("\nCtrl-C stops the cluster.")
 
+    def _print_how_to_connect(self) -> None:
+        http = self._plan.nodes[0].http
+        variables = {"DYNAKV_ENDPOINTS": self._plan.endpoints()}
+        if self._plan.secure:
+            secrets = DemoSecrets(self._directory)
+            variables |= secrets.user_variables()
+            encryption = "" if self._options.in_memory else " The data files are encrypted."
+            print(f"TLS, authentication and the audit log are on.{encryption}")
+            print(f"\nDashboard: https://{http}/")
+            print("The browser does not know the demo's CA and will show a warning.")
+            print(f"Log in as admin, with the password in {secrets.password_file}")
+        else:
+            print(f"\nDashboard: http://{http}/")
+        print("\nTo connect with dynakv-cli or dynakv-admin, first run this in another terminal:")
+        for name, value in variables.items():
+            print(f"export {name}={shlex.quote(value)}")
+
 
 @contextlib.contextmanager
 def _directory(plan: DemoPlan, persist: Path | None) -> Iterator[Path]:
-    """Yield the directory for data and logs. It is deleted afterwards unless it is `persist`."""
+    """Yield the directory for data, logs and secrets. Delete it afterwards unless it persists."""
     if persist is not None:
         cluster.save_plan(plan, persist)
+        prepare_credentials(plan, persist.resolve())
         discard_departed_nodes(plan, persist)
         yield persist.resolve()
         return
     directory = Path(tempfile.mkdtemp(prefix="dynakv-demo-"))
     try:
+        prepare_credentials(plan, directory)
         yield directory
     finally:
         shutil.rmtree(directory, ignore_errors=True)

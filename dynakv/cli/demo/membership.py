@@ -23,6 +23,7 @@ from dynakv.cli.common import terminal
 from dynakv.cli.demo.cluster import PLAN_FILE, DemoNode, DemoPlan, check_ports, save_plan
 from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.cli.demo.process import NodeExitedError, NodeProcess, ProcessState
+from dynakv.cli.demo.security import DemoSecrets
 from dynakv.core.topology.layout import Leave, NodeId
 from dynakv.errors import StorageError, UnreachableError, UsageError
 
@@ -154,13 +155,15 @@ def discard_departed_nodes(plan: DemoPlan, directory: Path) -> None:
     The member list is taken from the newest cluster metadata in the demo's data directories.
     """
     # Imported here because it takes longer to import than the rest of the demo.
+    from dynakv.security.encryption import MasterKeys
     from dynakv.storage.unsafe_recovery import read_state
 
+    master_keys = MasterKeys.load(DemoSecrets(directory).master_key_file) if plan.secure else None
     layouts = []
     for node in plan.nodes:
         # The node has no data yet, or will report the error itself when it starts.
         with suppress(StorageError):
-            layouts.append(read_state(directory / node.node_id).layout)
+            layouts.append(read_state(directory / node.node_id, master_keys).layout)
     newest = max(layouts, key=lambda layout: layout.epoch, default=None)
     members = [] if newest is None else [member.node_id for member in newest.members]
     departed = [node for node in plan.nodes if node.node_id not in members]

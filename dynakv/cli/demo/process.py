@@ -22,6 +22,7 @@ from typing import Final
 
 from dynakv.cli.demo.cluster import DemoNode, DemoPlan
 from dynakv.cli.demo.network import ProxyNetwork
+from dynakv.cli.demo.security import DemoSecrets
 from dynakv.errors import DynaKVError
 
 STOP_TIMEOUT_MS: Final = 10_000  # Time allowed for a graceful shutdown before the child is killed.
@@ -93,7 +94,10 @@ class NodeProcess:
     async def start(self) -> None:
         """Start the process, with the same ports and data directory as before."""
         assert self.state in (ProcessState.KILLED, ProcessState.DIED)
-        engine = "memory" if self.in_memory else "sqlite"
+        settings = {"DYNAKV__STORAGE__ENGINE": "memory" if self.in_memory else "sqlite"}
+        if self._plan.secure:
+            secrets = DemoSecrets(self._directory)
+            settings |= secrets.node_variables(self.node.node_id, in_memory=self.in_memory)
         with self._log_path().open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-m", "dynakv", "start", "--until-stdin-closes"),
@@ -102,7 +106,7 @@ class NodeProcess:
                 stdout=log,
                 stderr=STDOUT,
                 process_group=0,
-                env={**os.environ, "DYNAKV__STORAGE__ENGINE": engine},
+                env={**os.environ, **settings},
             )
         self.state = ProcessState.RUNNING
         self._watch = asyncio.create_task(self._watch_for_exit(self._process))

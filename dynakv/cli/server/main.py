@@ -184,6 +184,12 @@ Insecure = Annotated[
     ),
 ]
 
+Secure = Annotated[
+    bool,
+    typer.Option(
+        "--secure", help="Turn on TLS, authentication, the audit log and encryption at rest."
+    ),
+]
 WithLoad = Annotated[
     KeyDistribution | None,
     typer.Option(
@@ -416,6 +422,7 @@ def demo(
             ),
         ),
     ] = None,
+    secure: Secure = False,
     with_load: WithLoad = None,
     load_rate: LoadRate = None,
     prompt: Prompt = None,
@@ -432,7 +439,7 @@ def demo(
     """
     if ctx.invoked_subcommand is not None:
         # An omitted flag is None, except for the switches, which are False.
-        switches = ("once", "in_memory")
+        switches = ("once", "in_memory", "secure")
         given = [p for p in ctx.params if ctx.params[p] is not (False if p in switches else None)]
         if given:
             flag = "--" + given[0].replace("_", "-")
@@ -445,7 +452,7 @@ def demo(
 
     load = None if with_load is None else Distribution(with_load.value)
     options = DemoOptions(
-        nodes, persist, base_port, once, prompt, links, load, load_rate, in_memory
+        nodes, persist, base_port, once, prompt, links, load, load_rate, in_memory, secure
     )
     raise typer.Exit(run_demo(options))
 
