@@ -3,7 +3,8 @@
 #     docker build -f deploy/Dockerfile -t dynakv .
 #
 # By default the node forms a single-node cluster. It listens only on the container's loopback
-# interface, because DynaKV has no authentication yet. See compose.yaml for a three-node cluster.
+# interface, because other addresses need certificates and a password. See compose.yaml for a secured
+# three-node cluster.
 
 FROM python:3.12-slim AS build
 WORKDIR /src
@@ -16,9 +17,10 @@ FROM python:3.12-slim
 RUN groupadd --gid 10001 dynakv \
     && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /var/lib/dynakv \
         --shell /usr/sbin/nologin dynakv \
-    && install --directory --owner=dynakv --group=dynakv --mode=0700 /var/lib/dynakv
+    && install --directory --owner=dynakv --group=dynakv --mode=0700 /var/lib/dynakv /var/log/dynakv
 COPY --from=build /opt/dynakv /opt/dynakv
 COPY deploy/healthcheck.py /opt/dynakv/healthcheck.py
+COPY deploy/create-secrets.sh /opt/dynakv/create-secrets.sh
 ENV PATH=/opt/dynakv/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
     DYNAKV__NODE__DATA_DIR=/var/lib/dynakv

@@ -1,8 +1,11 @@
-# A three-node cluster on one machine, for trying out DynaKV in containers:
+# A three-node cluster on one machine, with TLS, authentication, audit logs and encryption at rest:
 #
 #     docker compose -f deploy/compose.yaml up --build --wait
 #     export DYNAKV_ENDPOINTS=127.0.0.1:50051,127.0.0.1:50052,127.0.0.1:50053
-#     curl localhost:8081/health
+#     docker compose -f deploy/compose.yaml cp n1:/run/dynakv/ca.crt .
+#     docker compose -f deploy/compose.yaml cp n1:/run/dynakv/admin.password .
+#     export DYNAKV_CA_FILE=ca.crt DYNAKV_USER=admin DYNAKV_PASSWORD_FILE=admin.password
+#     curl --cacert ca.crt https://localhost:8081/health
 #
 # The member list is used only for the first start, and must be the same on all nodes. To add nodes
 # later, see deploy/README.md.
@@ -15,18 +18,18 @@ name: dynakv
 
 x-environment: &environment
   DYNAKV__CLUSTER__MEMBERS: n1=n1:50151,n2=n2:50151,n3=n3:50151
-  # Allow listening on all interfaces without authentication. This is safe here, because the
-  # container network is private and the ports are published on loopback only.
-  DYNAKV__INSECURE: "true"
+  DYNAKV__TLS__CERTS_DIR: /run/dynakv
+  DYNAKV__AUTH__ENABLED: "true"
+  DYNAKV__AUTH__ADMIN_PASSWORD_FILE: /run/dynakv/admin.password
+  DYNAKV__AUDIT__FILE: /var/log/dynakv/audit.jsonl
+  # The key has another volume than the data. Keep a copy, because the data is lost without it.
+  DYNAKV__ENCRYPTION__MASTER_KEY_FILE: /run/dynakv/master.key
 
-x-node: &node
+x-image: &image
   image: dynakv:latest
   build:
     context: ..
     dockerfile: deploy/Dockerfile
-  # Nodes exit with code 0 when the host shuts down, so "on-failure" would not restart them at boot.
-  restart: unless-stopped
-  stop_grace_period: 20s
   read_only: true
   tmpfs:
     - /tmp
@@ -34,6 +37,15 @@ x-node: &node
     - ALL
   security_opt:
     - no-new-privileges:true
+
+x-node: &node
+  <<: *image
+  depends_on:
+    setup:
+      condition: service_completed_successfully
+  # Nodes exit with code 0 when the host shuts down, so "on-failure" would not restart them at boot.
+  restart: unless-stopped
+  stop_grace_period: 20s
   ulimits:
     nofile: 65536
   healthcheck:
@@ -44,6 +56,23 @@ x-node: &node
     retries: 3
 
 services:
+  # This service creates the certificates and secrets, and exits. No node can read the CA's key or
+  # the key of another node.
+  setup:
+    <<: *image
+    entrypoint: ["sh", "/opt/dynakv/create-secrets.sh"]
+    command: ["/secrets", "10001", "n1", "n2", "n3"]
+    # New volumes belong to root, which hands the files over to the nodes' user.
+    user: "0:0"
+    cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
+    network_mode: none
+    healthcheck:
+      disable: true
+    volumes:
+      - ca:/secrets/ca
+      - n1-secrets:/secrets/n1
+      - n2-secrets:/secrets/n2
+      - n3-secrets:/secrets/n3
   n1:
     <<: *node
     hostname: n1
@@ -57,6 +86,8 @@ services:
       - 127.0.0.1:8081:8081
     volumes:
       - n1:/var/lib/dynakv
+      - n1-audit:/var/log/dynakv
+      - n1-secrets:/run/dynakv:ro
   n2:
     <<: *node
     hostname: n2
@@ -70,6 +101,8 @@ services:
       - 127.0.0.1:8082:8082
     volumes:
       - n2:/var/lib/dynakv
+      - n2-audit:/var/log/dynakv
+      - n2-secrets:/run/dynakv:ro
   n3:
     <<: *node
     hostname: n3
@@ -83,8 +116,17 @@ services:
       - 127.0.0.1:8083:8083
     volumes:
       - n3:/var/lib/dynakv
+      - n3-audit:/var/log/dynakv
+      - n3-secrets:/run/dynakv:ro
 
 volumes:
+  ca:
   n1:
+  n1-audit:
+  n1-secrets:
   n2:
+  n2-audit:
+  n2-secrets:
   n3:
+  n3-audit:
+  n3-secrets:

@@ -7,6 +7,8 @@ from typing import Any
 
 import yaml
 
+from dynakv.server.config.schema import ServerConfig
+
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
 Instruction = tuple[str, str]  # the upper-case keyword, and its arguments
@@ -32,6 +34,15 @@ def compose() -> dict[str, Any]:
     loaded = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
     assert isinstance(loaded, dict)
     return loaded
+
+
+def assert_secure(config: ServerConfig) -> None:
+    """Assert that TLS, authentication, the audit log and encryption at rest are all on."""
+    assert not config.insecure
+    assert config.tls.cert_file is not None
+    assert config.auth.enabled
+    assert config.audit.file is not None
+    assert config.encryption.master_key_file is not None
 
 
 def unit() -> dict[str, dict[str, list[str]]]:

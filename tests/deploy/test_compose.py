@@ -17,9 +17,10 @@ from dynakv.cli.demo import cluster
 from dynakv.server import process
 from dynakv.server.config.load import load
 from dynakv.server.config.schema import ServerConfig
-from tests.deploy.files import DEPLOY, compose, image_environment, instructions
+from tests.deploy.files import DEPLOY, assert_secure, compose, image_environment, instructions
 
 SERVICES = ("n1", "n2", "n3")
+SECRETS = "/run/dynakv"
 
 
 def environment(service: str) -> dict[str, str]:
@@ -35,7 +36,7 @@ def config(service: str, monkeypatch: pytest.MonkeyPatch) -> ServerConfig:
 
 
 def test_every_service_is_in_the_shared_member_list() -> None:
-    assert tuple(compose()["services"]) == SERVICES
+    assert tuple(compose()["services"]) == ("setup", *SERVICES)
     lists = {environment(service)["DYNAKV__CLUSTER__MEMBERS"] for service in SERVICES}
     assert len(lists) == 1
     assert re.findall(r"(\w+)=(\w+):50151", lists.pop()) == [(s, s) for s in SERVICES]
@@ -81,10 +82,26 @@ def test_restart_policy_starts_the_node_after_a_reboot(service: str) -> None:
 
 
 def test_every_node_has_its_own_data_volume() -> None:
-    volumes = [compose()["services"][service]["volumes"] for service in SERVICES]
     data_dir = image_environment()["DYNAKV__NODE__DATA_DIR"]
-    assert volumes == [[f"{service}:{data_dir}"] for service in SERVICES]
-    assert set(compose()["volumes"]) == set(SERVICES)
+    names = ["ca"]  # No node may mount the volume with the CA's key.
+    for service in SERVICES:
+        volumes = compose()["services"][service]["volumes"]
+        assert f"{service}:{data_dir}" in volumes
+        names += [volume.split(":")[0] for volume in volumes]
+    assert sorted(compose()["volumes"]) == sorted(names)
+
+
+@pytest.mark.parametrize("service", SERVICES)
+def test_every_service_is_secure_with_the_files_from_the_setup(
+    service: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert_secure(config(service, monkeypatch))
+    services = compose()["services"]
+    assert f"{service}-secrets:{SECRETS}:ro" in services[service]["volumes"]
+    assert f"{service}-secrets:/secrets/{service}" in services["setup"]["volumes"]
+    assert services[service]["depends_on"]["setup"]["condition"] == "service_completed_successfully"
+    (user,) = [rest for word, rest in instructions() if word == "USER"]
+    assert services["setup"]["command"] == ["/secrets", user.split(":")[0], *SERVICES]
 
 
 @pytest.mark.parametrize("service", SERVICES)
@@ -122,14 +139,28 @@ def test_entry_point_starts_a_healthy_cluster_with_the_services_settings(tmp_pat
     entry = json.loads(next(rest for word, rest in instructions() if word == "ENTRYPOINT"))
     command = json.loads(next(rest for word, rest in instructions() if word == "CMD"))
     assert entry == ["dynakv"]
+    subprocess.run(
+        ["sh", DEPLOY / "create-secrets.sh", tmp_path / "secrets", str(os.getuid()), *SERVICES],
+        env={**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"},
+        check=True,
+        timeout=60,
+    )
     running = []
     variables = []
     try:
         for service, node in zip(SERVICES, plan.nodes, strict=True):
+            secrets = tmp_path / "secrets" / service
+            assert {key.name for key in secrets.glob("*.key")} == {
+                f"node.{service}.key",
+                "master.key",
+            }
             # Use free local ports instead of the host names of the container network.
             variables.append(
                 {
-                    **environment(service),
+                    **{
+                        k: v.replace(SECRETS, str(secrets)) for k, v in environment(service).items()
+                    },
+                    "DYNAKV__AUDIT__FILE": str(tmp_path / f"{service}.audit.jsonl"),
                     "DYNAKV__CLUSTER__MEMBERS": plan.members(),
                     "DYNAKV__LISTEN__CLIENT": f"0.0.0.0:{node.client_port}",
                     "DYNAKV__LISTEN__HTTP": f"127.0.0.1:{node.http_port}",

@@ -16,6 +16,7 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from dynakv.api.grpc.kv import SERVICE
 from dynakv.cli.demo import cluster
 from tests.deploy.files import DEPLOY
+from tests.support.security import Certificates
 
 States = health_pb2.HealthCheckResponse
 
@@ -89,6 +90,29 @@ def test_address_comes_from_config_file_unless_the_variable_is_set(
             assert run_healthcheck(monkeypatch) == 1
         finally:
             running.kill()
+
+
+@pytest.mark.parametrize("host", ["db1.example.com", "10.0.0.1"])
+def test_tls_works_if_client_certificates_are_required_and_loopback_is_not_listed(
+    host: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    certificates = Certificates(tmp_path)
+    files = certificates.node("n7", hosts=[host])
+    pair = (files.key_file.read_bytes(), files.cert_file.read_bytes())
+    credentials = grpc.ssl_server_credentials([pair], certificates.ca_file.read_bytes(), True)
+    server = grpc.server(ThreadPoolExecutor(2))
+    servicer = health.HealthServicer()
+    servicer.set(SERVICE.full_name, States.SERVING)
+    health_pb2_grpc.add_HealthServicer_to_server(servicer, server)
+    address = f"127.0.0.1:{server.add_secure_port('127.0.0.1:0', credentials)}"
+    server.start()
+    try:
+        assert run_healthcheck(monkeypatch, address) == 1
+        monkeypatch.setenv("DYNAKV__TLS__CERTS_DIR", str(tmp_path))
+        monkeypatch.setenv("DYNAKV__NODE__ID", "n7")
+        assert run_healthcheck(monkeypatch, address) == 0
+    finally:
+        server.stop(None).wait()
 
 
 def test_unreachable_node_is_unhealthy(

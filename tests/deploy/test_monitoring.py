@@ -4,9 +4,11 @@ import json
 import math
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -22,7 +24,7 @@ from dynakv.cli.demo.cluster import load_plan, make_plan
 from dynakv.server.ports import HOST, free_ports
 from tests.cli.demo.test_end_to_end import pids
 from tests.deploy.files import DEPLOY, ROOT
-from tests.support.demo import running_demo
+from tests.support.demo import Prompt, running_demo
 
 MONITORING = DEPLOY / "monitoring"
 RUNBOOK = ROOT / "docs/runbook.md"
@@ -30,8 +32,8 @@ WITHIN_S = 90
 GRAFANA_VARIABLES = {"$job": "dynakv", "$instance": ".*", "$__rate_interval": "1m"}
 
 needs_prometheus = pytest.mark.skipif(
-    not (shutil.which("prometheus") and shutil.which("promtool")),
-    reason="prometheus and promtool are not installed",
+    not (all(map(shutil.which, ("prometheus", "promtool", "openssl")))),
+    reason="prometheus, promtool or openssl is not installed",
 )
 
 
@@ -152,6 +154,16 @@ def running_prometheus(directory: Path, targets: list[str]) -> Iterator[Promethe
             process.kill()
 
 
+def create_prometheus_user(demo: Prompt, directory: Path) -> None:
+    """Run the demo's `export` lines and the commands in `deploy/README.md` that make the user."""
+    text = (DEPLOY / "README.md").read_text()
+    start, end = text.index('cp "$DYNAKV_CA_FILE"'), text.index("prometheus --config.file")
+    exports = [line for line in demo.output if line.startswith("export ")]
+    path = f"PATH={shlex.quote(str(Path(sys.executable).parent))}:$PATH"
+    script = "\n".join([path, *exports, text[start:end]])
+    subprocess.run(["sh", "-ec", script], cwd=directory, check=True, timeout=WITHIN_S)
+
+
 def selectors_in_rules_and_runbook() -> set[str]:
     """Return each metric that these files name, with its label matchers."""
     texts = [rule["expr"] for rule in rules_of(load_yaml("alerts.yml"))] + [RUNBOOK.read_text()]
@@ -169,11 +181,14 @@ def selectors_in_rules_and_runbook() -> set[str]:
 def test_prometheus_scrapes_the_demo_and_alerts_when_nodes_are_killed(tmp_path: Path) -> None:
     with (
         tempfile.TemporaryDirectory(dir="/tmp") as short_path,  # For the demo's Unix socket.
-        running_demo(short_path, "--no-links", "--persist", str(tmp_path / "demo")) as demo,
+        running_demo(
+            short_path, "--secure", "--no-links", "--persist", str(tmp_path / "demo")
+        ) as demo,
     ):
         plan = load_plan(tmp_path / "demo")
         assert plan is not None
         nodes = pids(demo.run("status"))
+        create_prometheus_user(demo, tmp_path)
         with running_prometheus(tmp_path, [node.http for node in plan.nodes]) as prometheus:
             wait_for(lambda: len(prometheus.query("up == 1")), 3)
             queries = [*dashboard_queries(), *sorted(selectors_in_rules_and_runbook())]

@@ -13,7 +13,7 @@ from dynakv import limits
 from dynakv.cli.common.terminal import EXIT_USAGE
 from dynakv.errors import EXIT_SOFTWARE
 from dynakv.server.config.load import load
-from tests.deploy.files import DEPLOY, unit
+from tests.deploy.files import DEPLOY, assert_secure, unit
 
 ANALYZE = shutil.which("systemd-analyze")
 needs_systemd = pytest.mark.skipif(ANALYZE is None, reason="systemd-analyze is not installed")
@@ -39,6 +39,10 @@ def test_start_command_works_with_the_example_configuration() -> None:
     assert config.node_id == "n1"
     assert str(config.node.data_dir) == "/var/lib/dynakv/n1"
     assert "dynakv/%i" in service("StateDirectory").split()
+    assert_secure(config)
+    assert str(config.audit.file).startswith(
+        f"/var/log/{service('LogsDirectory')}/".replace("%i", "n1")
+    )
 
 
 def test_unit_waits_for_the_readiness_notification() -> None:
@@ -99,7 +103,7 @@ def test_commented_values_in_the_example_are_the_defaults(tmp_path: Path) -> Non
     copy = tmp_path / "dynakv.toml"
     copy.write_text(text)
     plain, uncommented = load(example).config, load(copy).config
-    for section in ("storage", "limits", "timing"):
+    for section in ("storage", "limits", "timing", "tls", "audit"):
         assert getattr(uncommented, section) == getattr(plain, section)
     (keyspace,) = uncommented.keyspaces
     assert keyspace.replicas == 3
