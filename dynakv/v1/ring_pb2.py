@@ -24,43 +24,43 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14\x64ynakv/v1/ring.proto\x12\tdynakv.v1\")\n\x13GetRingStateRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x06\"\xc4\x02\n\x14GetRingStateResponse\x12\x13\n\x0b\x61nswered_by\x18\x01 \x01(\t\x12\x0b\n\x03hlc\x18\x02 \x01(\x06\x12\x12\n\ncluster_id\x18\x03 \x01(\x06\x12\r\n\x05\x65poch\x18\x04 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x05 \x01(\x06\x12\"\n\x07members\x18\x06 \x03(\x0b\x32\x11.dynakv.v1.Member\x12&\n\tkeyspaces\x18\x07 \x03(\x0b\x32\x13.dynakv.v1.Keyspace\x12%\n\x06\x63hange\x18\x08 \x01(\x0b\x32\x15.dynakv.v1.RingChange\x12\'\n\x06staged\x18\t \x03(\x0b\x32\x17.dynakv.v1.MemberChange\x12(\n\rjoin_requests\x18\n \x03(\x0b\x32\x11.dynakv.v1.Member\x12\x11\n\tin_memory\x18\x0b \x01(\x08\"\x91\x01\n\nRingChange\x12\x13\n\x0bstart_epoch\x18\x01 \x01(\x04\x12\x11\n\treverting\x18\x02 \x01(\x08\x12\x0e\n\x06\x66orced\x18\x03 \x01(\x08\x12\x0f\n\x07leaving\x18\x04 \x03(\t\x12\x12\n\nelapsed_ms\x18\x05 \x01(\x04\x12\x0e\n\x06groups\x18\x06 \x01(\r\x12\x16\n\x0egroups_arrived\x18\x07 \x01(\r\"\xef\x01\n\x0cMemberChange\x12!\n\x04join\x18\x01 \x01(\x0b\x32\x11.dynakv.v1.MemberH\x00\x12\x0f\n\x05leave\x18\x02 \x01(\tH\x00\x12+\n\x07replace\x18\x03 \x01(\x0b\x32\x18.dynakv.v1.ReplaceMemberH\x00\x12&\n\x06weight\x18\x04 \x01(\x0b\x32\x14.dynakv.v1.SetWeightH\x00\x12\"\n\x04zone\x18\x05 \x01(\x0b\x32\x12.dynakv.v1.SetZoneH\x00\x12(\n\x07\x61\x64\x64ress\x18\x06 \x01(\x0b\x32\x15.dynakv.v1.SetAddressH\x00\x42\x08\n\x06\x63hange\"C\n\rReplaceMember\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12!\n\x06member\x18\x02 \x01(\x0b\x32\x11.dynakv.v1.Member\",\n\tSetWeight\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\r\"(\n\x07SetZone\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\".\n\nSetAddress\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\xe6\x01\n\x06Member\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04zone\x18\x03 \x01(\t\x12\x0e\n\x06region\x18\x04 \x01(\t\x12\x0e\n\x06weight\x18\x05 \x01(\r\x12%\n\x05state\x18\x06 \x01(\x0e\x32\x16.dynakv.v1.MemberState\x12\x16\n\x0e\x63lient_address\x18\x07 \x01(\t\x12&\n\x06gossip\x18\x08 \x01(\x0e\x32\x16.dynakv.v1.GossipState\x12%\n\x05stats\x18\t \x01(\x0b\x32\x16.dynakv.v1.MemberStats\"\x90\x01\n\x0bMemberStats\x12\x0e\n\x06\x61ge_ms\x18\x01 \x01(\x04\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x16\n\x0erequests_per_s\x18\x03 \x01(\x04\x12\x17\n\x0f\x64isk_used_bytes\x18\x04 \x01(\x04\x12\x17\n\x0f\x64isk_free_bytes\x18\x05 \x01(\x04\x12\x18\n\x10\x64isk_total_bytes\x18\x06 \x01(\x04\"\xb4\x03\n\x08Keyspace\x12\x13\n\x0bkeyspace_id\x18\x01 \x01(\x06\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x1d\n\x04mode\x18\x03 \x01(\x0e\x32\x0f.dynakv.v1.Mode\x12\x17\n\x0freplicas_wanted\x18\x04 \x01(\r\x12\t\n\x01n\x18\x05 \x01(\r\x12\x13\n\x0bread_quorum\x18\x06 \x01(\r\x12\x14\n\x0cwrite_quorum\x18\x07 \x01(\r\x12\x11\n\thash_tags\x18\x08 \x01(\x08\x12\x32\n\rdefault_level\x18\t \x01(\x0e\x32\x1b.dynakv.v1.ConsistencyLevel\x12\x16\n\x0e\x64\x65\x66\x61ult_ttl_ms\x18\n \x01(\x04\x12%\n\x06groups\x18\x0b \x03(\x0b\x32\x15.dynakv.v1.ShardGroup\x12\x13\n\x0bgroup_count\x18\x0c \x01(\r\x12\r\n\x05\x65poch\x18\r \x01(\x04\x12\x15\n\x08redis_db\x18\x0e \x01(\rH\x00\x88\x01\x01\x12\x1c\n\x14groups_in_transition\x18\x0f \x03(\r\x12+\n\x0c\x64\x65stinations\x18\x10 \x03(\x0b\x32\x15.dynakv.v1.ShardGroupB\x0b\n\t_redis_db\"\x1e\n\nShardGroup\x12\x10\n\x08replicas\x18\x01 \x03(\r*e\n\x10\x43onsistencyLevel\x12\x15\n\x11LEVEL_UNSPECIFIED\x10\x00\x12\r\n\tLEVEL_ONE\x10\x01\x12\x10\n\x0cLEVEL_QUORUM\x10\x02\x12\r\n\tLEVEL_ALL\x10\x03\"\x04\x08\x04\x10\x04\"\x04\x08\x05\x10\x05*R\n\x04Mode\x12\x14\n\x10MODE_UNSPECIFIED\x10\x00\x12\x13\n\x0fMODE_LEADERLESS\x10\x01\x12\x10\n\x0cMODE_ORDERED\x10\x02\x12\r\n\tMODE_RAFT\x10\x03*W\n\x0bMemberState\x12\x1c\n\x18MEMBER_STATE_UNSPECIFIED\x10\x00\x12\x13\n\x0fMEMBER_STATE_UP\x10\x01\x12\x15\n\x11MEMBER_STATE_DOWN\x10\x02*\x8b\x01\n\x0bGossipState\x12\x1c\n\x18GOSSIP_STATE_UNSPECIFIED\x10\x00\x12\x16\n\x12GOSSIP_STATE_ALIVE\x10\x01\x12\x18\n\x14GOSSIP_STATE_SUSPECT\x10\x02\x12\x15\n\x11GOSSIP_STATE_DEAD\x10\x03\x12\x15\n\x11GOSSIP_STATE_LEFT\x10\x04\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14\x64ynakv/v1/ring.proto\x12\tdynakv.v1\")\n\x13GetRingStateRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x06\"\xda\x02\n\x14GetRingStateResponse\x12\x13\n\x0b\x61nswered_by\x18\x01 \x01(\t\x12\x0b\n\x03hlc\x18\x02 \x01(\x06\x12\x12\n\ncluster_id\x18\x03 \x01(\x06\x12\r\n\x05\x65poch\x18\x04 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x05 \x01(\x06\x12\"\n\x07members\x18\x06 \x03(\x0b\x32\x11.dynakv.v1.Member\x12&\n\tkeyspaces\x18\x07 \x03(\x0b\x32\x13.dynakv.v1.Keyspace\x12%\n\x06\x63hange\x18\x08 \x01(\x0b\x32\x15.dynakv.v1.RingChange\x12\'\n\x06staged\x18\t \x03(\x0b\x32\x17.dynakv.v1.MemberChange\x12(\n\rjoin_requests\x18\n \x03(\x0b\x32\x11.dynakv.v1.Member\x12\x11\n\tin_memory\x18\x0b \x01(\x08\x12\x14\n\x0crouting_only\x18\x0c \x01(\x08\"\x91\x01\n\nRingChange\x12\x13\n\x0bstart_epoch\x18\x01 \x01(\x04\x12\x11\n\treverting\x18\x02 \x01(\x08\x12\x0e\n\x06\x66orced\x18\x03 \x01(\x08\x12\x0f\n\x07leaving\x18\x04 \x03(\t\x12\x12\n\nelapsed_ms\x18\x05 \x01(\x04\x12\x0e\n\x06groups\x18\x06 \x01(\r\x12\x16\n\x0egroups_arrived\x18\x07 \x01(\r\"\xef\x01\n\x0cMemberChange\x12!\n\x04join\x18\x01 \x01(\x0b\x32\x11.dynakv.v1.MemberH\x00\x12\x0f\n\x05leave\x18\x02 \x01(\tH\x00\x12+\n\x07replace\x18\x03 \x01(\x0b\x32\x18.dynakv.v1.ReplaceMemberH\x00\x12&\n\x06weight\x18\x04 \x01(\x0b\x32\x14.dynakv.v1.SetWeightH\x00\x12\"\n\x04zone\x18\x05 \x01(\x0b\x32\x12.dynakv.v1.SetZoneH\x00\x12(\n\x07\x61\x64\x64ress\x18\x06 \x01(\x0b\x32\x15.dynakv.v1.SetAddressH\x00\x42\x08\n\x06\x63hange\"C\n\rReplaceMember\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12!\n\x06member\x18\x02 \x01(\x0b\x32\x11.dynakv.v1.Member\",\n\tSetWeight\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\r\"(\n\x07SetZone\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\".\n\nSetAddress\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\xe6\x01\n\x06Member\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04zone\x18\x03 \x01(\t\x12\x0e\n\x06region\x18\x04 \x01(\t\x12\x0e\n\x06weight\x18\x05 \x01(\r\x12%\n\x05state\x18\x06 \x01(\x0e\x32\x16.dynakv.v1.MemberState\x12\x16\n\x0e\x63lient_address\x18\x07 \x01(\t\x12&\n\x06gossip\x18\x08 \x01(\x0e\x32\x16.dynakv.v1.GossipState\x12%\n\x05stats\x18\t \x01(\x0b\x32\x16.dynakv.v1.MemberStats\"\x90\x01\n\x0bMemberStats\x12\x0e\n\x06\x61ge_ms\x18\x01 \x01(\x04\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x16\n\x0erequests_per_s\x18\x03 \x01(\x04\x12\x17\n\x0f\x64isk_used_bytes\x18\x04 \x01(\x04\x12\x17\n\x0f\x64isk_free_bytes\x18\x05 \x01(\x04\x12\x18\n\x10\x64isk_total_bytes\x18\x06 \x01(\x04\"\xb4\x03\n\x08Keyspace\x12\x13\n\x0bkeyspace_id\x18\x01 \x01(\x06\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x1d\n\x04mode\x18\x03 \x01(\x0e\x32\x0f.dynakv.v1.Mode\x12\x17\n\x0freplicas_wanted\x18\x04 \x01(\r\x12\t\n\x01n\x18\x05 \x01(\r\x12\x13\n\x0bread_quorum\x18\x06 \x01(\r\x12\x14\n\x0cwrite_quorum\x18\x07 \x01(\r\x12\x11\n\thash_tags\x18\x08 \x01(\x08\x12\x32\n\rdefault_level\x18\t \x01(\x0e\x32\x1b.dynakv.v1.ConsistencyLevel\x12\x16\n\x0e\x64\x65\x66\x61ult_ttl_ms\x18\n \x01(\x04\x12%\n\x06groups\x18\x0b \x03(\x0b\x32\x15.dynakv.v1.ShardGroup\x12\x13\n\x0bgroup_count\x18\x0c \x01(\r\x12\r\n\x05\x65poch\x18\r \x01(\x04\x12\x15\n\x08redis_db\x18\x0e \x01(\rH\x00\x88\x01\x01\x12\x1c\n\x14groups_in_transition\x18\x0f \x03(\r\x12+\n\x0c\x64\x65stinations\x18\x10 \x03(\x0b\x32\x15.dynakv.v1.ShardGroupB\x0b\n\t_redis_db\"\x1e\n\nShardGroup\x12\x10\n\x08replicas\x18\x01 \x03(\r*e\n\x10\x43onsistencyLevel\x12\x15\n\x11LEVEL_UNSPECIFIED\x10\x00\x12\r\n\tLEVEL_ONE\x10\x01\x12\x10\n\x0cLEVEL_QUORUM\x10\x02\x12\r\n\tLEVEL_ALL\x10\x03\"\x04\x08\x04\x10\x04\"\x04\x08\x05\x10\x05*R\n\x04Mode\x12\x14\n\x10MODE_UNSPECIFIED\x10\x00\x12\x13\n\x0fMODE_LEADERLESS\x10\x01\x12\x10\n\x0cMODE_ORDERED\x10\x02\x12\r\n\tMODE_RAFT\x10\x03*W\n\x0bMemberState\x12\x1c\n\x18MEMBER_STATE_UNSPECIFIED\x10\x00\x12\x13\n\x0fMEMBER_STATE_UP\x10\x01\x12\x15\n\x11MEMBER_STATE_DOWN\x10\x02*\x8b\x01\n\x0bGossipState\x12\x1c\n\x18GOSSIP_STATE_UNSPECIFIED\x10\x00\x12\x16\n\x12GOSSIP_STATE_ALIVE\x10\x01\x12\x18\n\x14GOSSIP_STATE_SUSPECT\x10\x02\x12\x15\n\x11GOSSIP_STATE_DEAD\x10\x03\x12\x15\n\x11GOSSIP_STATE_LEFT\x10\x04\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynakv.v1.ring_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_CONSISTENCYLEVEL']._serialized_start=1851
-  _globals['_CONSISTENCYLEVEL']._serialized_end=1952
-  _globals['_MODE']._serialized_start=1954
-  _globals['_MODE']._serialized_end=2036
-  _globals['_MEMBERSTATE']._serialized_start=2038
-  _globals['_MEMBERSTATE']._serialized_end=2125
-  _globals['_GOSSIPSTATE']._serialized_start=2128
-  _globals['_GOSSIPSTATE']._serialized_end=2267
+  _globals['_CONSISTENCYLEVEL']._serialized_start=1873
+  _globals['_CONSISTENCYLEVEL']._serialized_end=1974
+  _globals['_MODE']._serialized_start=1976
+  _globals['_MODE']._serialized_end=2058
+  _globals['_MEMBERSTATE']._serialized_start=2060
+  _globals['_MEMBERSTATE']._serialized_end=2147
+  _globals['_GOSSIPSTATE']._serialized_start=2150
+  _globals['_GOSSIPSTATE']._serialized_end=2289
   _globals['_GETRINGSTATEREQUEST']._serialized_start=35
   _globals['_GETRINGSTATEREQUEST']._serialized_end=76
   _globals['_GETRINGSTATERESPONSE']._serialized_start=79
-  _globals['_GETRINGSTATERESPONSE']._serialized_end=403
-  _globals['_RINGCHANGE']._serialized_start=406
-  _globals['_RINGCHANGE']._serialized_end=551
-  _globals['_MEMBERCHANGE']._serialized_start=554
-  _globals['_MEMBERCHANGE']._serialized_end=793
-  _globals['_REPLACEMEMBER']._serialized_start=795
-  _globals['_REPLACEMEMBER']._serialized_end=862
-  _globals['_SETWEIGHT']._serialized_start=864
-  _globals['_SETWEIGHT']._serialized_end=908
-  _globals['_SETZONE']._serialized_start=910
-  _globals['_SETZONE']._serialized_end=950
-  _globals['_SETADDRESS']._serialized_start=952
-  _globals['_SETADDRESS']._serialized_end=998
-  _globals['_MEMBER']._serialized_start=1001
-  _globals['_MEMBER']._serialized_end=1231
-  _globals['_MEMBERSTATS']._serialized_start=1234
-  _globals['_MEMBERSTATS']._serialized_end=1378
-  _globals['_KEYSPACE']._serialized_start=1381
-  _globals['_KEYSPACE']._serialized_end=1817
-  _globals['_SHARDGROUP']._serialized_start=1819
-  _globals['_SHARDGROUP']._serialized_end=1849
+  _globals['_GETRINGSTATERESPONSE']._serialized_end=425
+  _globals['_RINGCHANGE']._serialized_start=428
+  _globals['_RINGCHANGE']._serialized_end=573
+  _globals['_MEMBERCHANGE']._serialized_start=576
+  _globals['_MEMBERCHANGE']._serialized_end=815
+  _globals['_REPLACEMEMBER']._serialized_start=817
+  _globals['_REPLACEMEMBER']._serialized_end=884
+  _globals['_SETWEIGHT']._serialized_start=886
+  _globals['_SETWEIGHT']._serialized_end=930
+  _globals['_SETZONE']._serialized_start=932
+  _globals['_SETZONE']._serialized_end=972
+  _globals['_SETADDRESS']._serialized_start=974
+  _globals['_SETADDRESS']._serialized_end=1020
+  _globals['_MEMBER']._serialized_start=1023
+  _globals['_MEMBER']._serialized_end=1253
+  _globals['_MEMBERSTATS']._serialized_start=1256
+  _globals['_MEMBERSTATS']._serialized_end=1400
+  _globals['_KEYSPACE']._serialized_start=1403
+  _globals['_KEYSPACE']._serialized_end=1839
+  _globals['_SHARDGROUP']._serialized_start=1841
+  _globals['_SHARDGROUP']._serialized_end=1871
 # @@protoc_insertion_point(module_scope)

@@ -58,7 +58,7 @@ class GetRingStateRequest(_message.Message):
     def __init__(self, cluster_id: _Optional[int] = ...) -> None: ...
 
 class GetRingStateResponse(_message.Message):
-    __slots__ = ("answered_by", "hlc", "cluster_id", "epoch", "digest", "members", "keyspaces", "change", "staged", "join_requests", "in_memory")
+    __slots__ = ("answered_by", "hlc", "cluster_id", "epoch", "digest", "members", "keyspaces", "change", "staged", "join_requests", "in_memory", "routing_only")
     ANSWERED_BY_FIELD_NUMBER: _ClassVar[int]
     HLC_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -70,6 +70,7 @@ class GetRingStateResponse(_message.Message):
     STAGED_FIELD_NUMBER: _ClassVar[int]
     JOIN_REQUESTS_FIELD_NUMBER: _ClassVar[int]
     IN_MEMORY_FIELD_NUMBER: _ClassVar[int]
+    ROUTING_ONLY_FIELD_NUMBER: _ClassVar[int]
     answered_by: str
     hlc: int
     cluster_id: int
@@ -81,7 +82,8 @@ class GetRingStateResponse(_message.Message):
     staged: _containers.RepeatedCompositeFieldContainer[MemberChange]
     join_requests: _containers.RepeatedCompositeFieldContainer[Member]
     in_memory: bool
-    def __init__(self, answered_by: _Optional[str] = ..., hlc: _Optional[int] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., digest: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[Keyspace, _Mapping]]] = ..., change: _Optional[_Union[RingChange, _Mapping]] = ..., staged: _Optional[_Iterable[_Union[MemberChange, _Mapping]]] = ..., join_requests: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., in_memory: bool = ...) -> None: ...
+    routing_only: bool
+    def __init__(self, answered_by: _Optional[str] = ..., hlc: _Optional[int] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., digest: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[Keyspace, _Mapping]]] = ..., change: _Optional[_Union[RingChange, _Mapping]] = ..., staged: _Optional[_Iterable[_Union[MemberChange, _Mapping]]] = ..., join_requests: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., in_memory: bool = ..., routing_only: bool = ...) -> None: ...
 
 class RingChange(_message.Message):
     __slots__ = ("start_epoch", "reverting", "forced", "leaving", "elapsed_ms", "groups", "groups_arrived")

@@ -21,7 +21,8 @@ SERVICE_OF: Final = {method: service for service, table in PERMISSIONS.items() f
 class Users:
     """One connection, on which each call carries the password of some user."""
 
-    def __init__(self, node: SecuredNode, channel: grpc.aio.Channel) -> None:
+    def __init__(self, node: SecuredNode, channel: grpc.aio.Channel, endpoint: str) -> None:
+        self.endpoint = endpoint
         self.node = node
         self.channel = channel
 
@@ -63,9 +64,10 @@ async def grpc_users(
         server = await serve_clients(
             node.driver, node.admin, "127.0.0.1:0", snapshots=node.snapshots
         )
+        endpoint = f"127.0.0.1:{server.port}"
         options = [("grpc.max_receive_message_length", -1)]
         try:
-            async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", options) as channel:
-                yield Users(node, channel)
+            async with grpc.aio.insecure_channel(endpoint, options) as channel:
+                yield Users(node, channel, endpoint)
         finally:
             await server.stop()

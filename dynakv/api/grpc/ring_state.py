@@ -81,6 +81,7 @@ def routing_state(
                 node_id=member.node_id,
                 zone=member.zone,
                 region=member.region,
+                weight=member.weight,
                 state=member.state,
                 client_address=member.client_address,
                 gossip=member.gossip,
@@ -89,6 +90,7 @@ def routing_state(
         ],
         keyspaces=[keyspace for keyspace in state.keyspaces if rights.can_see(keyspace.name)],
         in_memory=state.in_memory,
+        routing_only=True,
     )
 
 

@@ -91,6 +91,13 @@ def _may_be_busy(pending: Container[str], replies: dict[str, NodeReply]) -> bool
     )
 
 
+def require_complete(state: GetRingStateResponse) -> GetRingStateResponse:
+    """Return a ring state, or raise PermissionDeniedError if the user may see only a part of it."""
+    if state.routing_only:
+        raise PermissionDeniedError("this command needs the monitor permission on the cluster")
+    return state
+
+
 async def first_ring_state(
     endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> GetRingStateResponse:

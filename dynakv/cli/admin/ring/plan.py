@@ -43,7 +43,7 @@ class ChangeOptions(Struct, frozen=True):
 
 async def show(endpoints: list[str], options: ChangeOptions, *, json_output: bool) -> int:
     """Print how much data the membership changes of `what-if` would move, and return 0."""
-    state = await fanout.first_ring_state(endpoints)
+    state = fanout.require_complete(await fanout.first_ring_state(endpoints))
     plan = build_plan(state, parse_changes(options, state))
     print(format_json(plan) if json_output else format_table(plan))
     return 0

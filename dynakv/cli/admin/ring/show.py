@@ -7,6 +7,7 @@ from msgspec import Struct
 from dynakv.cli.admin.ring.report import format_json, format_table
 from dynakv.cli.admin.ring.svg import format_svg
 from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.fanout import require_complete
 from dynakv.cli.common.tables import CLEAR, run_repeatedly, use_color
 from dynakv.reports.ring import build_report
 
@@ -28,7 +29,7 @@ async def show(
 
     async def print_ring() -> int:
         async with AdminConnection(endpoints) as connection:
-            state = await connection.ring_state()
+            state = require_complete(await connection.ring_state())
         report = build_report(
             state, options.keyspace, groups=options.groups or is_svg, vnodes=options.vnodes
         )

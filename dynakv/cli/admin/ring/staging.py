@@ -122,7 +122,7 @@ def stage(
 
     async def send() -> tuple[MemberChange, int, list[MemberChange]]:
         async with AdminConnection(endpoints) as connection:
-            change = build_change(await connection.ring_state())
+            change = build_change(fanout.require_complete(await connection.ring_state()))
             request = pb.ChangeRingRequest(changes=encode_member_changes([change]))
             epoch = await _send_with_retries(connection, "ChangeRing", request)
             staged = decode_member_changes((await connection.ring_state()).staged)
@@ -222,7 +222,7 @@ async def _fetch_plan(
     states = [reply.state for reply in cluster.replies.values() if reply.state is not None]
     if not states:
         raise UnreachableError(f"no endpoint answered; tried {', '.join(endpoints)}")
-    state = max(states, key=lambda candidate: candidate.epoch)
+    state = fanout.require_complete(max(states, key=lambda candidate: candidate.epoch))
     staged = decode_member_changes(state.staged)
     if not staged:
         return (), None
@@ -277,7 +277,7 @@ def _wait_for_running_change(
         raise UsageError(
             "nothing is staged: first run join, leave, replace, remove, set-weight or set-zone"
         )
-    state = asyncio.run(fanout.newest_ring_state(endpoints))
+    state = fanout.require_complete(asyncio.run(fanout.newest_ring_state(endpoints)))
     if json_output:
         print(json.dumps({"epoch": state.epoch, "applied": []}, indent=2))
     if not state.HasField("change"):

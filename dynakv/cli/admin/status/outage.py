@@ -53,7 +53,7 @@ class OutageReport(Struct, frozen=True):
 
 async def show(endpoints: list[str], down: str, *, json_output: bool) -> int:
     """Print the effect of an outage of the nodes in `--down`, and return the exit code."""
-    state = await fanout.first_ring_state(endpoints)
+    state = fanout.require_complete(await fanout.first_ring_state(endpoints))
     report = build_report(state, parse_down_nodes(down, state))
     print(format_json(report) if json_output else format_table(report))
     return EXIT_QUORUM_LOST if report.loses_a_quorum else 0
