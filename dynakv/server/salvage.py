@@ -22,7 +22,7 @@ from msgspec.structs import asdict
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
 from dynakv.core.topology.layout import encode as encode_layout
-from dynakv.errors import CorruptionError, OperatorNeededError
+from dynakv.errors import CorruptionError, EncryptionKeyError, OperatorNeededError
 from dynakv.node.node import Node
 from dynakv.observability.logging import flush_logs
 from dynakv.security.encryption import MasterKeys
@@ -164,7 +164,7 @@ async def report_corruption(store: Store, node: Node) -> bool:
     try:
         async with asyncio.timeout(limits.storage.CORRUPTION_REPORT_WRITE_MS_MAX / 1000):
             await asyncio.wrap_future(write)
-    except OSError as error:  # includes the timeout
+    except (EncryptionKeyError, OSError) as error:  # includes the timeout
         reason = f"the corruption report was not written to {path}: {error!r}"
         log.warning("file_operation_failed", reason=reason)
         return False

@@ -1,7 +1,8 @@
 """Store the wrapped data key of a node, and find the key that a directory or a snapshot needs.
 
 A data directory has the wrapped key in two files, so that one damaged sector cannot make all of its
-data unreadable. A snapshot has it in an additional last page, which SQLite ignores.
+data unreadable. In both files, the data key's own header follows the wrapped key. A snapshot has
+the wrapped key in an additional last page, which SQLite ignores.
 
 A wrong key must never be mistaken for corruption, because the node would then discard its data and
 rebuild it. The key is therefore chosen by the headers of the files (`security/encryption.py`),
@@ -98,14 +99,26 @@ def load_key(directory: Path, master_keys: MasterKeys | None) -> EncryptionKey |
 
 
 def store_key(directory: Path, key: EncryptionKey, master_keys: MasterKeys) -> None:
-    """Make both key files hold `key`, wrapped with the current master key. Raises OSError.
+    """Make both key files hold `key`, wrapped with the current master key.
 
     A file that is already correct is not written.
+
+    Raises:
+        EncryptionKeyError: A file holds another data key, for example because the directory of a
+            running node was replaced. Overwriting it would make that key's data unreadable.
+        OSError: The disk failed.
     """
-    master_key = master_keys.current
-    for name in KEY_FILES:
-        if master_key.decrypt(_read_start(directory / name, WRAPPED_KEY_BYTES)) != key.secret:
-            replace_file(directory / name, master_key.encrypt(key.secret))
+    master_key, size = master_keys.current, WRAPPED_KEY_BYTES + HEADER_BYTES
+    contents = {directory / name: _read_start(directory / name, size) for name in KEY_FILES}
+    for path, content in contents.items():
+        if (key_id := parse_key_id(content[WRAPPED_KEY_BYTES:])) not in (None, key.key_id):
+            raise EncryptionKeyError(
+                f"{path} contains data key {key_id}, but the node uses {key.key_id}"
+            )
+    for path, content in contents.items():
+        wrapped, header = content[:WRAPPED_KEY_BYTES], content[WRAPPED_KEY_BYTES:]
+        if master_key.decrypt(wrapped) != key.secret or header != key.header:
+            replace_file(path, master_key.encrypt(key.secret) + key.header)
 
 
 def provide_key(directory: Path, master_keys: MasterKeys | None) -> EncryptionKey:

@@ -143,6 +143,13 @@ def test_files_with_different_keys_are_rejected(node: Path, unencrypted: Path) -
     assert_rejected(node, OLD_ONLY, "different data keys")
 
 
+def test_the_key_files_of_another_data_key_are_never_overwritten(node: Path) -> None:
+    before = read_files(node)
+    with pytest.raises(EncryptionKeyError, match="contains data key"):
+        data_key.store_key(node, EncryptionKey.generate(), NEW_ONLY)
+    assert read_files(node) == before
+
+
 @pytest.mark.parametrize("name", data_key.KEY_FILES)
 def test_a_start_repairs_one_damaged_key_file(node: Path, name: str) -> None:
     flip_bit(node / name, 2)

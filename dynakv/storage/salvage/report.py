@@ -57,7 +57,7 @@ def read_report(directory: Path, key: EncryptionKey) -> CorruptionReport | None:
 def write_report(
     directory: Path, report: CorruptionReport, key: EncryptionKey, master_keys: MasterKeys | None
 ) -> None:
-    """Durably write the report of a data directory. Raises OSError.
+    """Durably write the report of a data directory. Raises EncryptionKeyError or OSError.
 
     A directory that has been removed is created again, but its parent is not.
     """

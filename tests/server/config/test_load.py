@@ -380,6 +380,12 @@ def test_an_error_names_the_field_value_origin_and_limit(
     assert load_errors(config_file, text) == [expected]
 
 
+@pytest.mark.parametrize("setting", ["node.data_dir", "storage.snapshot_dir"])
+def test_the_master_key_must_not_be_stored_with_the_data(config_file: Path, setting: str) -> None:
+    text = f"{setting} = '/data'\nencryption.master_key_file = '/keys/../data/master.key'\n"
+    assert "must be outside /data" in load_errors(config_file, text)[0]
+
+
 def test_all_errors_are_reported_together(config_file: Path) -> None:
     text = "[limits]\nvalue_bytes_max = 0\n[timing]\nhedge_delay_ms = 0\nx = 1\n"
     assert len(load_errors(config_file, text)) == 3
