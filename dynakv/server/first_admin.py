@@ -22,7 +22,8 @@ from dynakv.core.auth.changes import ADMIN_USER, InitializeAuth, NodeOnlyChange,
 from dynakv.core.caller import INTERNAL_CALLER
 from dynakv.errors import Failure, StorageError, UsageError
 from dynakv.interfaces import AccessControl, ClientHandler
-from dynakv.security.encryption import MasterKeys
+from dynakv.security.durable_files import sync
+from dynakv.security.encryption import EncryptionKey, MasterKeys
 from dynakv.server.config.schema import ServerConfig
 from dynakv.storage.sqlite import directory
 
@@ -46,16 +47,16 @@ def request_admin_reset(data_dir: Path, password_hash: str, master_keys: MasterK
     try:
         # The node's user owns this directory, so a command that runs as root follows no link in it.
         unfinished.unlink(missing_ok=True)
-        with unfinished.open("x") as file:
+        with unfinished.open("xb") as file:
             os.fchmod(file.fileno(), 0o600)
             if os.geteuid() == 0:
                 owner = locked.path.stat()
                 os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
-            file.write(password_hash)
+            file.write(locked.key.encrypt(password_hash.encode()))
             file.flush()
             os.fsync(file.fileno())
         unfinished.rename(path)
-        directory.sync(locked.path)
+        sync(locked.path)
     except OSError as error:
         raise StorageError(f"{path} cannot be written: {error.strerror}") from None
     finally:
@@ -65,8 +66,11 @@ def request_admin_reset(data_dir: Path, password_hash: str, master_keys: MasterK
 class AdminSetup:
     """Proposes the first user while the cluster has none, and then any requested admin reset."""
 
-    def __init__(self, config: ServerConfig, node: ClientHandler, access: AccessControl) -> None:
-        """Prepare the task. Nothing happens before `run`."""
+    def __init__(
+        self, config: ServerConfig, node: ClientHandler, access: AccessControl, key: EncryptionKey
+    ) -> None:
+        """Prepare the task. Nothing happens before `run`. `key` is the node's data key."""
+        self._key = key
         self._config = config
         self._node = node
         self._access = access
@@ -103,15 +107,18 @@ class AdminSetup:
 
     async def _reset_admin(self, path: Path) -> None:
         try:
-            password_hash = await asyncio.to_thread(path.read_text, "ascii")
+            stored = await asyncio.to_thread(path.read_bytes)
         except FileNotFoundError:
             return
+        password_hash = (self._key.decrypt(stored) or b"").decode("ascii")
         if not password_hash.startswith(_HASH_PREFIX):
-            raise ValueError("the file is damaged. Run `dynakv reset-admin` again")
+            raise ValueError(
+                "the file is damaged or has another key. Run `dynakv reset-admin` again"
+            )
         await self._commit(ResetAdmin(password_hash, timeout_ms=_TIMEOUT_MS))
         # If the file came back after a power failure, it would undo a later password change.
         await asyncio.to_thread(path.unlink)
-        await asyncio.to_thread(directory.sync, path.parent)
+        await asyncio.to_thread(sync, path.parent)
 
     async def _commit(self, change: NodeOnlyChange) -> None:
         """Propose a change until it is in this node's layout, or another node has created users."""

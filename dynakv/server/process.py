@@ -47,7 +47,7 @@ from dynakv.node.messages.topology import PushLayoutRequest
 from dynakv.node.node import Node, NodeConfig
 from dynakv.observability.logging import configure_logs, flush_logs
 from dynakv.observability.loop_lag import measure_loop_lag
-from dynakv.security.encryption import MasterKeys
+from dynakv.security.encryption import PUBLIC_KEY, MasterKeys
 from dynakv.security.tls import NodeTls
 from dynakv.server import encryption, join, salvage, systemd
 from dynakv.server.admin import AdminService
@@ -268,7 +268,7 @@ async def _serve_with(
         peers = PeerTransport(driver, peer_addresses(config, driver.layout()), tls=tls)
         cleanup.push_async_callback(peers.close)
         _start_tracing(config, driver, cleanup)
-        _start_access_control(config, driver, cleanup)
+        _start_access_control(config, store, driver, cleanup)
         driver.start(peers)
         _push_newer_layout(config, driver, newer)
         watcher = LayoutWatcher(config, node, driver, stop.set, tls)
@@ -330,7 +330,9 @@ def _start_tracing(config: ServerConfig, driver: Driver, cleanup: AsyncExitStack
         driver.tracer = RequestTracer(export.tracer, config.tracing.sample_ratio, driver.layout)
 
 
-def _start_access_control(config: ServerConfig, driver: Driver, cleanup: AsyncExitStack) -> None:
+def _start_access_control(
+    config: ServerConfig, store: StorageEngine, driver: Driver, cleanup: AsyncExitStack
+) -> None:
     auth, audit = config.auth, config.audit
     if not auth.enabled:
         return
@@ -349,7 +351,8 @@ def _start_access_control(config: ServerConfig, driver: Driver, cleanup: AsyncEx
     options = AccessOptions(auth.password_cost, auth.token_lifetime_ms, issuer, audit_options)
     driver.access = access = AccessService(config.node_id, lambda: driver.layout().auth, options)
     cleanup.callback(access.close)
-    cleanup.callback(start_task(AdminSetup(config, driver, access).run()).cancel)
+    key = store.key if isinstance(store, Store) else PUBLIC_KEY
+    cleanup.callback(start_task(AdminSetup(config, driver, access, key).run()).cancel)
 
 
 async def _wait_for_stop(stop: asyncio.Event, driver: Driver) -> None:

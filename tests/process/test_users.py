@@ -93,6 +93,7 @@ async def test_first_admin_loss_of_the_meta_quorum_and_admin_reset(tmp_path: Pat
             cluster[0].kill()
             assert (await run_reset(cluster[0], password_file))[0] == 0
             assert (cluster[0].data_dir / "admin-reset").stat().st_mode & 0o777 == 0o600
+            assert b"argon2" not in (cluster[0].data_dir / "admin-reset").read_bytes()
             cluster[0].start()
             await check_without_quorum(clients[0], token)
 

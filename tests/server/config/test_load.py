@@ -380,9 +380,9 @@ def test_an_error_names_the_field_value_origin_and_limit(
     assert load_errors(config_file, text) == [expected]
 
 
-@pytest.mark.parametrize("setting", ["node.data_dir", "storage.snapshot_dir"])
+@pytest.mark.parametrize("setting", ["node.data_dir", "storage.snapshots_dir"])
 def test_the_master_key_must_not_be_stored_with_the_data(config_file: Path, setting: str) -> None:
-    text = f"{setting} = '/data'\nencryption.master_key_file = '/keys/../data/master.key'\n"
+    text = f"{setting} = '/data'\nencryption.master_key_file = '/x/../data/n1/snapshots/key'\n"
     assert "must be outside /data" in load_errors(config_file, text)[0]
 
 
