@@ -61,7 +61,7 @@ def find_conflicts(config: ServerConfig) -> Iterator[Problem]:
         yield "cluster.members", None, "must have a member whose weight is not 0"
     yield from _check_peers_via(completed)
     yield from _check_redis_dbs(config)
-    yield from _check_master_key_file(config)
+    yield from _check_master_key_file(completed)
     yield from check_listen_addresses(completed)
 
 
