@@ -147,6 +147,14 @@ groups:
           summary: "{{ $labels.instance }} has not completed a repair with node {{ $labels.peer }} for {{ $value | humanizeDuration }}."
           runbook_url: docs/runbook.md#dynakvrepairoverdue
 
+      - alert: DynaKVAuditLogFailing
+        expr: increase(dynakv_audit_records_dropped_total{reason="failed"}[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its audit log and is losing records."
+          runbook_url: docs/runbook.md#dynakvauditlogfailing
+
       - alert: DynaKVReplicasDiverge
         expr: dynakv_problem{kind="replicas_diverge"} == 1
         for: 5m

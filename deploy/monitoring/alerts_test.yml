@@ -208,6 +208,23 @@ tests:
               summary: h lost data more than an hour ago and has not recovered.
               runbook_url: docs/runbook.md#dynakvrecoverystuck
 
+  - name: Node a fails to write audit records, and b only suppresses a flood
+    interval: 1m
+    input_series:
+      - series: dynakv_audit_records_dropped_total{job="dynakv", instance="a", reason="failed"}
+        values: 0x5 3x30
+      - series: dynakv_audit_records_dropped_total{job="dynakv", instance="b", reason="suppressed"}
+        values: 0+100x35
+    alert_rule_test:
+      - alertname: DynaKVAuditLogFailing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: dynakv, instance: a, reason: failed }
+            exp_annotations:
+              summary: a cannot write its audit log and is losing records.
+              runbook_url: docs/runbook.md#dynakvauditlogfailing
+      - { alertname: DynaKVAuditLogFailing, eval_time: 30m, exp_alerts: [] }
+
   - name: Node a was salvaged 23 hours and 58 minutes before the start, and b long before
     interval: 1m
     input_series:
