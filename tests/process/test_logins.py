@@ -36,22 +36,30 @@ async def test_logins_are_checked_limited_and_audited_without_secrets(tmp_path: 
         async with running_secure_cluster(tmp_path, 1, env, http=True) as (cluster, _):
             (node,) = cluster.nodes
             verify = cluster.certificates.ssl_context()
-            with httpx.Client(base_url=f"https://{node.http}", verify=verify, trust_env=False) as http:
+            async with httpx.AsyncClient(
+                base_url=f"https://{node.http}", verify=verify, trust_env=False
+            ) as http:
 
-                def put(token: str) -> int:
+                async def put(token: str) -> int:
                     headers = {"authorization": f"Bearer {token}", "x-request-id": "put-1"}
                     path = "/v1/keyspaces/default/keys/audited"
-                    return http.put(path, content=b"secret value", headers=headers).status_code
+                    response = await http.put(path, content=b"secret value", headers=headers)
+                    return response.status_code
 
-                def log_in(password: str) -> httpx.Response:
-                    return http.post("/v1/cluster/login", auth=(ADMIN, password))
+                async def log_in(password: str) -> httpx.Response:
+                    return await http.post("/v1/cluster/login", auth=(ADMIN, password))
 
-                own = log_in(ADMIN_PASSWORD).json()["token"]
-                assert [put(token) < 300 for token in (own, external)] == [True, True]
-                assert put(unsigned) == 401
-                guesses = range(10 * limits.security.USER_FAILURES_BURST)
-                assert 429 in (log_in(f"secret guess {n}").status_code for n in guesses)
-                metrics = http.get("/metrics", headers={"authorization": f"Bearer {own}"}).text
+                own = (await log_in(ADMIN_PASSWORD)).json()["token"]
+                assert [await put(token) < 300 for token in (own, external)] == [True, True]
+                assert await put(unsigned) == 401
+                for number in range(10 * limits.security.USER_FAILURES_BURST):
+                    if (await log_in(f"secret guess {number}")).status_code == 429:
+                        break
+                else:
+                    pytest.fail("the node did not limit the guesses")
+                metrics = (
+                    await http.get("/metrics", headers={"authorization": f"Bearer {own}"})
+                ).text
             node.send(signal.SIGTERM)
             assert await node.wait_for_exit() == 0
     assert 'dynakv_authentications_total{method="password",outcome="exhausted"} 1.0' in metrics
