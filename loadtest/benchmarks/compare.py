@@ -22,6 +22,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from dynakv import Credentials
 from dynakv.client.settings import endpoints
 from dynakv.errors import UsageError
 from loadtest.harness import systems
@@ -199,9 +200,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
     try:
         with run_systems(options.systems) as targets:
             if options.endpoints:
-                targets[LABELS["grpc"]] = Target("grpc", options.endpoints)
+                targets[LABELS["grpc"]] = Target(
+                    "grpc", options.endpoints, credentials=Credentials()
+                )
             rows = measure_all(targets, options)
-    except (LoadError, OSError) as error:
+    except (LoadError, OSError, UsageError) as error:
         sys.exit(f"The benchmark failed: {error}")
     print(f"{description}\n\n{tables.format_details(rows)}")
     options.chart.parent.mkdir(parents=True, exist_ok=True)

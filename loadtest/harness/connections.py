@@ -14,6 +14,9 @@ from typing import Final, Literal, cast
 import grpc
 import hiredis
 
+from dynakv import Credentials
+from dynakv.client.security import tls
+from dynakv.client.security.loader import CredentialLoader, Metadata
 from dynakv.transport import http2
 from dynakv.v1 import kvstore_pb2 as pb
 
@@ -37,6 +40,7 @@ class Target:
     protocol: Literal["grpc", "etcd", "resp"]  # "grpc" is DynaKV's gRPC API.
     addresses: tuple[str, ...]  # Each is host:port.
     keyspace: str = ""  # Only for "grpc". Empty means the default keyspace.
+    credentials: Credentials | None = None  # None means neither TLS nor a login.
 
 
 class Connection(asyncio.Protocol):
@@ -82,6 +86,20 @@ class RespConnection(Connection):
             command = b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % arguments
         self._transport.write(command)
 
+    async def log_in(self, loader: CredentialLoader) -> None:
+        """Send AUTH if there is a password or token. Raises PermissionError if it is rejected."""
+        given, metadata = loader.credentials, loader.metadata()
+        if not metadata:
+            return
+        token = metadata[0][1].removeprefix("Bearer ")
+        arguments = (given.user, given.read_password()) if given.user else (token,)
+        outcome: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        self._pending.append(outcome.set_result)
+        self._transport.write(hiredis.pack_command(("AUTH", *arguments)))
+        if await outcome != OK:
+            self.close()
+            raise PermissionError(f"AUTH failed with {outcome.result()}")
+
     def data_received(self, data: bytes) -> None:
         """Report every complete reply."""
         self._reader.feed(data)
@@ -113,11 +131,13 @@ class GrpcConnection(Connection):
     put_path = b"/dynakv.v1.KVStore/Put"
     get_path = b"/dynakv.v1.KVStore/Get"
 
-    def __init__(self, address: str, keyspace: str = "") -> None:
+    def __init__(
+        self, address: str, keyspace: str = "", metadata: Metadata = (), *, is_tls: bool = False
+    ) -> None:
         super().__init__()
         self._keyspace = keyspace
-        self._put_headers = _request_headers(address, self.put_path)
-        self._get_headers = _request_headers(address, self.get_path)
+        self._put_headers = _request_headers(address, self.put_path, metadata, is_tls=is_tls)
+        self._get_headers = _request_headers(address, self.get_path, metadata, is_tls=is_tls)
         self._http2 = http2.Connection(http2.Role.CLIENT)
         self._calls: dict[int, _Call] = {}  # By stream ID.
         self._defer_flush = False
@@ -208,28 +228,42 @@ class EtcdConnection(GrpcConnection):
         return message[2 + message[1] :].startswith(b"\x12")  # A header is under 128 bytes long.
 
 
-def _request_headers(address: str, path: bytes) -> list[tuple[bytes, bytes]]:
+def _request_headers(
+    address: str, path: bytes, metadata: Metadata, *, is_tls: bool
+) -> list[tuple[bytes, bytes]]:
     return [
         (b":method", b"POST"),
-        (b":scheme", b"http"),
+        (b":scheme", b"https" if is_tls else b"http"),
         (b":path", path),
         (b":authority", address.encode()),
         (b"content-type", b"application/grpc"),
         (b"te", b"trailers"),
         (b"grpc-timeout", b"%dS" % TIMEOUT_S),
+        *((name.encode(), value.encode()) for name, value in metadata),
     ]
 
 
 async def connect(target: Target, address: str) -> Connection:
     """Open a connection to one of the target's addresses. Raises OSError if that fails."""
+    loader = None if target.credentials is None else CredentialLoader(target.credentials)
+    metadata: Metadata = ()
+    context = None
+    if loader is not None:
+        loader.check_endpoint(address)
+        metadata = loader.metadata()
+        if loader.credentials.tls:
+            context = tls.create_context(loader.credentials)
+            context.set_alpn_protocols([] if target.protocol == "resp" else ["h2"])
     connection: Connection
     if target.protocol == "resp":
         connection = RespConnection()
     elif target.protocol == "etcd":
         connection = EtcdConnection(address)
     else:
-        connection = GrpcConnection(address, target.keyspace)
+        connection = GrpcConnection(address, target.keyspace, metadata, is_tls=context is not None)
     host, _, port = address.rpartition(":")
     loop = asyncio.get_running_loop()
-    await loop.create_connection(lambda: connection, host.strip("[]"), int(port))
+    await loop.create_connection(lambda: connection, host.strip("[]"), int(port), ssl=context)
+    if loader is not None and isinstance(connection, RespConnection):
+        await connection.log_in(loader)
     return connection

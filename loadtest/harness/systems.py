@@ -15,12 +15,14 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, Self
 
 from dynakv.server.ports import HOST, free_ports
 from loadtest.harness.connections import Target
 from loadtest.harness.generator import LoadError, send_requests
+from loadtest.harness.security import ClusterSecrets, SecurityOptions
 
 START_TIMEOUT_S: Final = 60.0
 STOP_TIMEOUT_S: Final = 10.0
@@ -36,6 +38,7 @@ class System:
         self._temporary = tempfile.TemporaryDirectory(prefix="loadtest-")
         self.directory = Path(self._temporary.name)  # This holds the data and the logs.
         self.environment: dict[str, str] = {}  # Additional variables for every process.
+        self.environments: dict[str, dict[str, str]] = {}  # Those for one process, by its name.
         self._commands: dict[str, Sequence[str]] = {}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
 
@@ -63,7 +66,7 @@ class System:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env={**os.environ, **self.environment},
+                env={**os.environ, **self.environment, **self.environments.get(name, {})},
             )
 
     def kill(self, name: str) -> None:
@@ -84,7 +87,7 @@ class System:
         """
         deadline = time.monotonic() + START_TIMEOUT_S
         for address in target.addresses:
-            while error := _probe(Target(target.protocol, (address,), target.keyspace)):
+            while error := _probe(replace(target, addresses=(address,))):
                 self._check_processes()
                 if time.monotonic() > deadline:
                     raise LoadError(
@@ -153,23 +156,36 @@ def free_addresses(count: int) -> tuple[str, ...]:
 
 @contextlib.contextmanager
 def run_dynakv(
-    keyspaces: Sequence[Mapping[str, object]] = ({"name": "default"},), *, wait: bool = True
+    keyspaces: Sequence[Mapping[str, object]] = ({"name": "default"},),
+    *,
+    wait: bool = True,
+    security: SecurityOptions | None = None,
 ) -> Iterator[DynaKVCluster]:
     """Run three DynaKV nodes with the Redis API enabled, and default settings otherwise.
 
     Args:
         keyspaces: The cluster's keyspaces, as in the `keyspaces` setting.
         wait: Wait until every node accepts writes to every keyspace.
+        security: The security features. With authentication, the cluster's targets have the
+            credentials of a user who may access only the keys of the load.
     """
     with DynaKVCluster() as cluster:
         grpc, resp = cluster.grpc.addresses, cluster.resp.addresses
         members = ",".join(f"n{i}={peer}" for i, peer in enumerate(cluster.peer_addresses))
         cluster.environment = {"DYNAKV__KEYSPACES": json.dumps(keyspaces)}
+        secrets = ClusterSecrets(cluster.directory / "secrets", security) if security else None
         for i in range(3):
+            if secrets:
+                cluster.environments[f"n{i}"] = secrets.node_environment(f"n{i}")
             listeners = ["--listen-client", grpc[i], "--listen-redis", resp[i]]
             cluster.start_node(f"n{i}", "--cluster", members, *listeners)
+        if secrets and security and security.tls_and_auth:
+            cluster.wait_until_writable(replace(cluster.grpc, credentials=secrets.admin))
+            credentials = secrets.create_user(grpc)
+            cluster.grpc = replace(cluster.grpc, credentials=credentials)
+            cluster.resp = replace(cluster.resp, credentials=credentials)
         for keyspace in keyspaces if wait else ():
-            cluster.wait_until_writable(Target("grpc", grpc, str(keyspace["name"])))
+            cluster.wait_until_writable(replace(cluster.grpc, keyspace=str(keyspace["name"])))
         yield cluster
 
 

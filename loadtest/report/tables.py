@@ -91,7 +91,7 @@ def format_details(rows: Sequence[Row]) -> str:
         failed = ", ".join(f"{count:,} {code}" for code, count in row.failures.items()) or "0"
         cpu = f"{100 * row.generator_cpu_share:.0f} %"
         lines.append([load, row.system, row.throughput, *numbers, cpu, failed])
-    return _format_table(lines, text_columns=2) + _format_notes(rows)
+    return format_table(lines, text_columns=2) + _format_notes(rows)
 
 
 def format_throughput(rows: Sequence[Row]) -> str:
@@ -99,7 +99,7 @@ def format_throughput(rows: Sequence[Row]) -> str:
     header = ["Requests/s", *unique(row.system for row in rows)]
     loads = unique(row.load for row in rows)
     lines = [[load, *(row.throughput for row in rows if row.load == load)] for load in loads]
-    return _format_table([header, *lines], text_columns=1) + _format_notes(rows)
+    return format_table([header, *lines], text_columns=1) + _format_notes(rows)
 
 
 def replace_results(page: str, results: str) -> str:
@@ -122,7 +122,7 @@ def _format_number(number: float) -> str:
     return "-" if math.isnan(number) else f"{number:.{2 if number < 10 else 1}f}"
 
 
-def _format_table(lines: Sequence[Sequence[str]], text_columns: int) -> str:
+def format_table(lines: Sequence[Sequence[str]], text_columns: int) -> str:
     """Pad the cells so that the table is readable in a terminal. Numbers are aligned right."""
     columns = []
     for index, cells in enumerate(zip(*lines, strict=True)):
