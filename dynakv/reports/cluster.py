@@ -185,6 +185,8 @@ def _unknown_status(cluster: ClusterReplies) -> ClusterStatus:
             f"UNKNOWN - {', '.join(peer_ports)} answered, but is not a client port"
             " (if it is a node's peer port, use the node's client port instead)"
         )
+    elif cluster.tls_problem:
+        summary = f"UNKNOWN - no endpoint could be reached; {cluster.tls_problem}"
     return ClusterStatus(Health.UNKNOWN, summary, "", "", 0, [], [], [])
 
 

@@ -34,6 +34,7 @@ class ClusterReplies(Struct, frozen=True):
     endpoints: list[str]
     replies: dict[str, NodeReply]
     timeout_ms: int
+    tls_problem: str = ""  # A TLS mistake that prevented the connection to some address.
 
 
 def has_raft(state: GetRingStateResponse | None) -> bool:

@@ -95,7 +95,9 @@ class RespConnection(Connection):
         arguments = (given.user, given.read_password()) if given.user else (token,)
         outcome: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._pending.append(outcome.set_result)
-        self._transport.write(hiredis.pack_command(("AUTH", *arguments)))
+        words = [word.encode() for word in ("AUTH", *arguments)]
+        bulk_strings = b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+        self._transport.write(b"*%d\r\n%b" % (len(words), bulk_strings))
         if await outcome != OK:
             self.close()
             raise PermissionError(f"AUTH failed with {outcome.result()}")

@@ -1,5 +1,6 @@
 """Tests of the Locust file. Locust runs in a subprocess, because gevent patches the interpreter."""
 
+import asyncio
 import contextlib
 import csv
 import json
@@ -18,6 +19,8 @@ import pytest
 
 from dynakv.server.ports import free_ports
 from tests.docs.pages import ROOT, parse_blocks
+from tests.support.processes import async_test_with_timeout
+from tests.support.security import ADMIN, running_secure_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -151,3 +154,19 @@ def test_an_invalid_option_or_an_unreachable_cluster_ends_the_test(
     code, output = run("127.0.0.1:1", f"{HEADLESS} -t 60s {options}")
     assert code == 1
     assert f"cannot start the test: {message}" in output
+
+
+@pytest.mark.nightly
+@async_test_with_timeout(TIMEOUT_S)
+async def test_tls_and_a_password_come_from_the_environment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running_secure_cluster(tmp_path, count=1) as (cluster, _):
+        monkeypatch.setenv("DYNAKV_CA_FILE", str(cluster.certificates.ca_file))
+        command = f"{HEADLESS} -t 2s --csv {tmp_path}/run"
+        assert "UNAUTHENTICATED" in (await asyncio.to_thread(run, cluster[0].client, command))[1]
+        monkeypatch.setenv("DYNAKV_USER", ADMIN)
+        monkeypatch.setenv("DYNAKV_PASSWORD_FILE", str(cluster.admin_password_file))
+        code, output = await asyncio.to_thread(run, cluster[0].client, command)
+    assert code == 0, output
+    assert int(read_stats(tmp_path / "run")["Aggregated"]["Request Count"]) > 0

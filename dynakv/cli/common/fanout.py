@@ -4,8 +4,8 @@
 cluster's nodes, which are then queried too. A dead node fails at once, and a paused or partitioned
 node fails when the timeout expires. Neither delays the responses of the others.
 
-A failure is normally part of the result. If no node succeeds and the cause is the credentials or
-the TLS setup, that error is raised instead, because the cluster would otherwise appear to be down.
+A failure is normally part of the result. If no node succeeds and a node has rejected the
+credentials or denied the call, that error is raised, because the cluster would appear to be down.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
+from dynakv.cli.common import terminal
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.client.security.loader import CredentialLoader
 from dynakv.errors import (
@@ -73,12 +74,12 @@ async def query_cluster(
         )
     await _cancel(tasks.values())
     if all(reply.status is None for reply in replies.values()):
-        _raise_security_error(errors)
+        _raise_access_error(errors)
     for address in tasks:
         reply = replies.get(address, NodeReply())
         if not (reply.complete or reply.error):
             replies[address] = replace(reply, error=f"no answer within {limit_ms / 1000:g} s")
-    return ClusterReplies(list(endpoints), replies, limit_ms)
+    return ClusterReplies(list(endpoints), replies, limit_ms, _find_tls_problem(errors))
 
 
 def _may_be_busy(pending: Container[str], replies: dict[str, NodeReply]) -> bool:
@@ -119,8 +120,8 @@ async def first_ring_state(
         pass
     finally:
         await _cancel(tasks)
-    _raise_security_error(errors)
-    raise _unreachable_error(endpoints, timeout_ms)
+    _raise_access_error(errors)
+    raise _unreachable_error(endpoints, timeout_ms, errors)
 
 
 async def newest_ring_state(
@@ -136,14 +137,19 @@ async def newest_ring_state(
         return await connection.ring_state(timeout_ms)
 
     _check_credentials(endpoints)
-    results = await call_each({endpoint: endpoint for endpoint in endpoints}, state, timeout_ms)
+    errors: list[DynaKVError] = []
+    results = await _call_each({e: e for e in endpoints}, state, timeout_ms, errors)
     states = [answer for answer in results.values() if not isinstance(answer, str)]
     if not states:
-        raise _unreachable_error(endpoints, timeout_ms)
+        raise _unreachable_error(endpoints, timeout_ms, errors)
     return max(states, key=lambda state: state.epoch)
 
 
-def _unreachable_error(endpoints: Sequence[str], timeout_ms: int) -> UnreachableError:
+def _unreachable_error(
+    endpoints: Sequence[str], timeout_ms: int, errors: Iterable[DynaKVError]
+) -> UnreachableError:
+    if tls_problem := _find_tls_problem(errors):
+        return terminal.unreachable_error(endpoints, tls_problem)
     return UnreachableError(
         f"no endpoint answered within {timeout_ms / 1000:g} s; tried {', '.join(endpoints)} "
         "(name others with --endpoints or DYNAKV_ENDPOINTS)"
@@ -182,8 +188,15 @@ async def call_each(
     timeout_ms: int = DEFAULT_TIMEOUT_MS,
 ) -> dict[str, T | str]:
     """Run `call` against every node concurrently. Return a result or error message by node ID."""
-    errors: list[DynaKVError] = []
+    return await _call_each(addresses, call, timeout_ms, [])
 
+
+async def _call_each(
+    addresses: dict[str, str],
+    call: Callable[[AdminConnection], Coroutine[Any, Any, T]],
+    timeout_ms: int,
+    errors: list[DynaKVError],
+) -> dict[str, T | str]:
     async def answer(address: str) -> T | str:
         if not address:
             return "its client address is not known"
@@ -198,7 +211,7 @@ async def call_each(
 
     answers = await asyncio.gather(*map(answer, addresses.values()))
     if all(isinstance(result, str) for result in answers):
-        _raise_security_error(errors)
+        _raise_access_error(errors)
     return dict(zip(addresses, answers, strict=True))
 
 
@@ -246,11 +259,15 @@ def _check_credentials(endpoints: Iterable[str]) -> None:
         loader.check_endpoint(endpoint)
 
 
-def _raise_security_error(errors: Iterable[DynaKVError]) -> None:
+def _raise_access_error(errors: Iterable[DynaKVError]) -> None:
     for error in errors:
-        is_tls_problem = isinstance(error, UnreachableError) and error.node_message
-        if is_tls_problem or isinstance(error, AuthenticationError | PermissionDeniedError):
+        if isinstance(error, AuthenticationError | PermissionDeniedError):
             raise error
+
+
+def _find_tls_problem(errors: Iterable[DynaKVError]) -> str:
+    problems = (error.node_message for error in errors if isinstance(error, UnreachableError))
+    return next(filter(None, problems), "")
 
 
 def _describe_error(error: DynaKVError) -> str:

@@ -47,7 +47,10 @@ async def fetch_views(children: Iterable[NodeProcess]) -> dict[str, RingReport |
 async def fetch_recovering(children: Iterable[NodeProcess]) -> frozenset[str]:
     """Return the IDs of the running nodes that are recovering from the loss of their data."""
     running = {c.node.node_id: c.node.client for c in children if c.state is ProcessState.RUNNING}
-    statuses = await fanout.call_each(running, AdminConnection.node_status, RESPONSE_TIMEOUT_MS)
+    try:
+        statuses = await fanout.call_each(running, AdminConnection.node_status, RESPONSE_TIMEOUT_MS)
+    except DynaKVError:  # The demo's own user has lost its permissions.
+        return frozenset()
     return frozenset(
         node
         for node, status in statuses.items()

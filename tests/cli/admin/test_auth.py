@@ -20,13 +20,13 @@ Capture = pytest.CaptureFixture[str]
 
 
 def run(capsys: Capture, line: str, code: int = 0) -> str:
-    """Run a command line, check its exit code, and return its stdout or, if it failed, stderr."""
+    """Run a command line, check its exit code, and return its stdout, with stderr if it failed."""
     name, *arguments = shlex.split(line)
     program = admin if name == "dynakv-admin" else kv
     actual = terminal.exit_code(name, program.app, program.EXIT_CODES, arguments)
     output = capsys.readouterr()
     assert actual == code, output
-    return output.err if code else output.out
+    return output.out + output.err if code else output.out
 
 
 @pytest.mark.parametrize(
@@ -78,7 +78,8 @@ async def test_the_life_of_a_user(
 
 
 def check_without_tls(capsys: Capture) -> None:
-    assert "the node uses TLS" in run(capsys, "dynakv-admin status", 4)
+    for command in ("status", "tasks", "whoami", "ring plan"):
+        assert "the node uses TLS" in run(capsys, f"dynakv-admin {command}", 4)
     assert "the node uses TLS" in run(capsys, "dynakv-cli get k", 2)
     for command in ("admin status", "admin ring", "admin tasks", "admin key k", "cli get k"):
         assert "authentication" in run(capsys, f"dynakv-{command} --ca-file certs/ca.crt", 77)
