@@ -163,10 +163,12 @@ async def test_tls_and_a_password_come_from_the_environment(
 ) -> None:
     async with running_secure_cluster(tmp_path, count=1) as (cluster, _):
         monkeypatch.setenv("DYNAKV_CA_FILE", str(cluster.certificates.ca_file))
-        command = f"{HEADLESS} -t 2s --csv {tmp_path}/run"
-        assert "UNAUTHENTICATED" in (await asyncio.to_thread(run, cluster[0].client, command))[1]
+        code, output = await asyncio.to_thread(run, cluster[0].client, HEADLESS)
+        assert code == 1, output
+        assert "UNAUTHENTICATED" in output, output
         monkeypatch.setenv("DYNAKV_USER", ADMIN)
         monkeypatch.setenv("DYNAKV_PASSWORD_FILE", str(cluster.admin_password_file))
+        command = f"{HEADLESS} -t 5s --csv {tmp_path}/run"
         code, output = await asyncio.to_thread(run, cluster[0].client, command)
     assert code == 0, output
     assert int(read_stats(tmp_path / "run")["Aggregated"]["Request Count"]) > 0

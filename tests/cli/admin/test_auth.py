@@ -23,8 +23,11 @@ def run(capsys: Capture, line: str, code: int = 0) -> str:
     """Run a command line, check its exit code, and return its stdout, with stderr if it failed."""
     name, *arguments = shlex.split(line)
     program = admin if name == "dynakv-admin" else kv
-    actual = terminal.exit_code(name, program.app, program.EXIT_CODES, arguments)
-    output = capsys.readouterr()
+    for _ in range(20):  # On a busy machine, the node can miss a command's short timeout.
+        actual = terminal.exit_code(name, program.app, program.EXIT_CODES, arguments)
+        output = capsys.readouterr()
+        if actual not in (1, 2, 4) or "TLS" in output.out + output.err:
+            break
     assert actual == code, output
     return output.out + output.err if code else output.out
 

@@ -29,7 +29,6 @@ from dynakv.errors import (
     DynaKVError,
     RefusedError,
     UnknownOutcomeError,
-    UnreachableError,
     UsageError,
 )
 from dynakv.reports.plan import ChangePlan, add_estimates, build_plan
@@ -221,7 +220,7 @@ async def _fetch_plan(
     cluster = await fanout.query_cluster(endpoints)
     states = [reply.state for reply in cluster.replies.values() if reply.state is not None]
     if not states:
-        raise UnreachableError(f"no endpoint answered; tried {', '.join(endpoints)}")
+        raise terminal.unreachable_error(endpoints, cluster.tls_problem)
     state = fanout.require_complete(max(states, key=lambda candidate: candidate.epoch))
     staged = decode_member_changes(state.staged)
     if not staged:
