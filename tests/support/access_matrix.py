@@ -6,7 +6,7 @@ a mistake with the code that makes the decision.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from enum import Enum
 from pathlib import Path
@@ -93,6 +93,19 @@ def credentials_of(user: str) -> tuple[str, str] | None:
     if user == WRONG_PASSWORD:
         return "admin", "not-the-password"
     return "nobody" if user == UNKNOWN_USER else user, PASSWORD
+
+
+def with_keys(template: str, allowed: frozenset[str]) -> Iterator[tuple[str, frozenset[str]]]:
+    """Replace `KEY1` and `KEY2` by keys under `PREFIXES`, and then each in turn by `OTHER_KEY`.
+
+    Yield each text together with the users who may run it.
+    """
+    app, web, other = APP_KEY.decode(), "web/key", OTHER_KEY.decode()
+    yield template.replace("KEY1", app).replace("KEY2", web), allowed
+    if "KEY1" in template:
+        yield template.replace("KEY1", other).replace("KEY2", web), allowed - LIMITED
+    if "KEY2" in template:
+        yield template.replace("KEY1", app).replace("KEY2", other), allowed - LIMITED
 
 
 class SecuredNode:

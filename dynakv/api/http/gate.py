@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from fastapi import FastAPI
 from fastapi.routing import iter_route_contexts
-from starlette.routing import compile_path
+from starlette.routing import Match, compile_path
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from dynakv.api.http.permissions import ROUTE_PERMISSIONS, Requirement, route_name
@@ -35,11 +35,7 @@ class RouteRule(NamedTuple):
     name: str
     requirement: Requirement | None
     method: str
-    pattern: Pattern[str] | None
-
-
-# The application answers with 404 or 405. Only users may learn which of the two applies.
-_NO_ROUTE: Final = RouteRule("unknown route", Requirement.LOGIN, "", None)
+    pattern: Pattern[str]
 
 
 def list_rules(app: FastAPI) -> Iterator[RouteRule]:
@@ -60,6 +56,7 @@ class RouteGate:
     ) -> None:
         """Protect `inner`, which must serve the same routes as `routes`."""
         self._inner = inner
+        self._routes = routes.routes
         self._node = node
         self._access = access
         self._rules: dict[str, list[RouteRule]] = {}
@@ -68,26 +65,33 @@ class RouteGate:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request. Its state must have the listener's `login`."""
-        rule, state = self._find_rule(scope["method"], scope["path"]), scope["state"]
-        if rule.requirement is not Requirement.PUBLIC:
+        (name, requirement), state = self._find_requirement(scope), scope["state"]
+        if requirement is not Requirement.PUBLIC:
             failure = await state["login"].authenticate()
             caller = state["caller"] = state["login"].caller
             if failure is None:
-                failure = self._authorize(rule, caller)
+                failure = self._authorize(caller, name, requirement)
             if failure is not None:
                 self._node.count_rejection(caller, failure.kind)
                 await problem_response(failure, request_id=caller.request_id)(scope, receive, send)
                 return
         await self._inner(scope, receive, send)
 
-    def _find_rule(self, method: str, path: str) -> RouteRule:
-        for rule in self._rules.get(method, ()):
-            if rule.pattern is not None and rule.pattern.match(path):
-                return rule
-        return _NO_ROUTE
+    def _find_requirement(self, scope: Scope) -> tuple[str, Requirement | None]:
+        """Return the name of a request's route and its requirement, if it declares one."""
+        path = scope["path"]
+        for rule in self._rules.get(scope["method"], ()):
+            if rule.pattern.match(path):
+                return rule.name, rule.requirement
+        # Any user may get the application's 404 or 405. A handler must never run without a rule,
+        # even if the application matches paths more loosely than the patterns do.
+        has_handler = any(route.matches({**scope})[0] is Match.FULL for route in self._routes)
+        return "unknown route", None if has_handler else Requirement.LOGIN
 
-    def _authorize(self, rule: RouteRule, caller: Caller) -> Failure | None:
-        if rule.requirement is None:
-            self._access.audit_denial(caller, rule.name, _UNDECLARED)
+    def _authorize(
+        self, caller: Caller, name: str, requirement: Requirement | None
+    ) -> Failure | None:
+        if requirement is None:
+            self._access.audit_denial(caller, name, _UNDECLARED)
             return _UNDECLARED
-        return self._access.authorize(caller, rule.name, _CLUSTER_PERMISSIONS.get(rule.requirement))
+        return self._access.authorize(caller, name, _CLUSTER_PERMISSIONS.get(requirement))

@@ -5,14 +5,14 @@ from typing import Final
 
 
 class Requirement(Enum):
-    """What a route requires of its caller. The values appear in the documentation.
+    """What a route requires of its caller. The values appear in `docs/authorization.md`.
 
     For the routes of keys, the gate requires only a login. The node then checks the keyspace and
     the keys of each request that the route submits (`ClientHandler.submit`).
     """
 
     PUBLIC = "no login"
-    LOGIN = "any user; only the keyspaces that the user may see are shown"
+    LOGIN = "any user"
     READ = "`read` on the key"
     LIST = "`read` on any prefix; only the readable keys are listed"
     WRITE = "`write` on the key, and also `read` with a condition"
@@ -118,7 +118,7 @@ def route_name(method: str, path: str) -> str:
 
 
 def as_markdown() -> str:
-    """Format the table for the documentation."""
+    """Format the table for `docs/authorization.md`."""
     lines = ["| HTTP routes | Permission |", "|---|---|"]
     lines += [
         f"| {', '.join(f'`{name}`' for name in names)} | {requirement.value} |"
