@@ -83,7 +83,12 @@ OTHER_REQUESTS = {
         "HEAD /docs/swagger-ui-bundle.js",
         "HEAD /openapi.json",
     ],
-    USERS: [f"POST {CLUSTER}/login", f"GET {CLUSTER}/keyspaces"],
+    USERS: [
+        f"POST {CLUSTER}/login",
+        f"GET {CLUSTER}/whoami",
+        f"PUT {CLUSTER}/password []",
+        f"GET {CLUSTER}/keyspaces",
+    ],
     WRITERS | LIMITED: [f"PUT {DATA}/keys/KEY1 Idempotency-Key:a"],
     EDITORS | LIMITED: [
         f"PUT {DATA}/keys/KEY1 If-Match:*",
@@ -114,6 +119,10 @@ OTHER_REQUESTS = {
         f"PUT {CLUSTER}/repair/schedule []",
         f"POST {CLUSTER}/snapshots []",
         f"DELETE {CLUSTER}/snapshots/none",
+        *(f"GET {CLUSTER}/{name}" for name in ("users", "roles")),
+        *(f"POST {CLUSTER}/{name} []" for name in ("users", "roles", "token-keys")),
+        *(f"PATCH {CLUSTER}/{name}/reader []" for name in ("users", "roles")),
+        *(f"DELETE {CLUSTER}/{name}/none" for name in ("users", "roles")),
     ],
 }
 
@@ -123,7 +132,7 @@ def list_operations() -> Iterator[Operation]:
         for group, templates in requests.items():
             for template in templates:
                 for text, allowed in with_keys(template.replace("SPACE", keyspace), group):
-                    yield Operation(text, allowed, text, CLUSTER in text and group != USERS)
+                    yield Operation(text, allowed, text, CLUSTER in text)
 
 
 @asynccontextmanager
