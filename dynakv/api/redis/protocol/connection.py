@@ -174,7 +174,7 @@ class Connection(asyncio.Protocol):
         reader, slots, backlog = self._reader, self._slots, self._backlog
         self._read_ahead_bytes = len(data) + (self._read_ahead_bytes if backlog else 0)
         requests = reader.feed(data)
-        if login is not None and not login.is_valid:
+        if login is not None and reader.incomplete_bytes and isinstance(login.rights(), Failure):
             reader.limit_incomplete(limits.redis.ANONYMOUS_REQUEST_BYTES_MAX)
         count, started = len(requests), 0
         self.server.commands_received += count

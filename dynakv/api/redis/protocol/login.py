@@ -38,9 +38,7 @@ _is_token: Final = re.compile(rb"ey[\w-]+\.[\w-]+\.[\w-]*").fullmatch
 class ConnectionLogin:
     """The login of one connection. It exists only if authentication is on.
 
-    Attributes:
-        caller: The user, if there is one, and the client's address.
-        is_valid: False before the login, and after a command has found that the login has ended.
+    `caller` has the client's address, and the user if there is one.
     """
 
     def __init__(self, conn: ClientState, access: AccessControl, slot: ConnectionSlot) -> None:
@@ -50,7 +48,6 @@ class ConnectionLogin:
         self._slot = slot
         self._pending: asyncio.Future[Identity | Failure] | None = None
         self.caller = Caller(Api.REDIS, source=conn.peer)
-        self.is_valid = False
 
     def log_in(
         self, user: bytes, secret: bytes, on_result: Callable[[CommandError | None], None]
@@ -109,7 +106,6 @@ class ConnectionLogin:
                 if isinstance(result, Identity):
                     self._set_identity(result)
                     rights = self._access.rights_of(self.caller)
-            self.is_valid = not isinstance(rights, Failure)
         return rights
 
     def permits_fast_path(self, requests: list[Request]) -> bool:
@@ -163,8 +159,7 @@ class ConnectionLogin:
     def _set_identity(self, identity: Identity | None) -> None:
         conn = self._conn
         self.caller = replace(self.caller, identity=identity)
-        self.is_valid = identity is not None
-        if self.is_valid:
+        if identity is not None:
             self._slot.finish_handshake()
         # The connections of one user on one host share their batches, so the port is left out.
         conn.caller = replace(self.caller, source=conn.peer.rpartition(":")[0])

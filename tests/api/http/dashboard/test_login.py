@@ -34,7 +34,7 @@ def admin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[httpx.Client]:
 
 
 @pytest.fixture(scope="module")
-def browser(admin: httpx.Client) -> Iterator[Browser]:  # noqa: ARG001 - Playwright occupies the loop.
+def browser(admin: httpx.Client) -> Iterator[Browser]:  # Playwright would block asyncio.run.
     expect.set_options(timeout=START_TIMEOUT_S * 1000)
     with sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=CHROMIUM)

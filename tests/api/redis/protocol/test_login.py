@@ -18,7 +18,7 @@ from dynakv.core.caller import Caller
 from dynakv.core.topology.layout import Mode
 from dynakv.security.credentials import CertificateCredentials, IssuedToken
 from tests.support.access import cheap_hash, make_access
-from tests.support.redis import Client, FakeNode, Harness, write_keys
+from tests.support.redis import Client, FakeNode, Harness, encoded, write_keys
 
 READ, WRITE = Permission.READ, Permission.WRITE
 GRANTS = {
@@ -146,7 +146,9 @@ def test_a_token_is_the_password_of_the_default_user(secure: SecureHarness, comm
 def test_a_certificate_identifies_a_client_unless_it_sends_auth(secure: SecureHarness) -> None:
     client = secure.client()
     client.connection._connection_slot.certificate = CertificateCredentials("ada", 0)
-    assert client.call("SET a 1") == b"OK"
+    large_request = encoded([b"SET", b"a", bytes(2 * limits.redis.ANONYMOUS_REQUEST_BYTES_MAX)])
+    client.send(large_request[:-9])
+    assert client.call(large_request[-9:]) == client.call("SET a 1") == b"OK"
     secure.change_password("ada")
     assert client.call("GET a") == b"1"
     assert secure.pipeline(client, "AUTH bob password", "GET a") == [b"OK", "NOPERM"]
