@@ -89,7 +89,7 @@ class UserWorkload:
 
     def _check_layout(self, layout: Layout) -> None:
         names = [] if layout.auth is None else [user.name for user in layout.auth.users]
-        if layout.auth is not None and not names:
+        if not names and (layout.auth is not None or 0 < self._first_epoch <= layout.epoch):
             raise Violation("A2", f"layout epoch {layout.epoch} has no admin")
         for name, epoch in self._created.items():
             if epoch <= layout.epoch and name not in names and name not in self._drop_requested:

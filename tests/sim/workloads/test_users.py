@@ -18,6 +18,7 @@ PARAMS = replace(
     faults=(),
     loss_share=0.0,
     response_loss_share=0.0,
+    calls_per_s=30,
     keyspace_changes_per_s=1.0,
     user_changes_per_s=10.0,
 )
