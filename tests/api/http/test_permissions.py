@@ -127,8 +127,8 @@ OTHER_REQUESTS = {
 }
 
 
-def list_operations() -> Iterator[Operation]:
-    for keyspace, requests in (("default", REQUESTS), ("raft", REQUESTS), ("raft", OTHER_REQUESTS)):
+def list_operations(keyspace: str = "raft") -> Iterator[Operation]:
+    for requests in (REQUESTS, OTHER_REQUESTS) if keyspace == "raft" else (REQUESTS,):
         for group, templates in requests.items():
             for template in templates:
                 for text, allowed in with_keys(template.replace("SPACE", keyspace), group):
@@ -195,10 +195,11 @@ def test_the_documentation_contains_the_current_table() -> None:
 
 
 @pytest.mark.slow
-def test_each_user_may_send_exactly_its_requests() -> None:
+@pytest.mark.parametrize("keyspace", ["raft", pytest.param("default", marks=pytest.mark.nightly)])
+def test_each_user_may_send_exactly_its_requests(keyspace: str) -> None:
     async def run() -> None:
         async with serving() as (node, client):
-            await check_matrix(node, list_operations(), partial(attempt, client))
+            await check_matrix(node, list_operations(keyspace), partial(attempt, client))
 
     asyncio.run(run())
 

@@ -19,7 +19,6 @@ from tests.support.access_matrix import (
     ADMINS,
     APP_KEY,
     EDITORS,
-    KEYSPACES,
     LIMITED,
     MONITORS,
     OTHER_KEY,
@@ -132,7 +131,7 @@ def test_the_documentation_contains_the_current_table() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keyspace", KEYSPACES)
+@pytest.mark.parametrize("keyspace", ["raft", pytest.param("default", marks=pytest.mark.nightly)])
 def test_each_user_may_run_exactly_its_commands(keyspace: str) -> None:
     async def run() -> None:
         async with serving() as (node, port):
