@@ -148,12 +148,20 @@ class Read(Struct, frozen=True, tag=6, array_like=True):
 Operation = Put | Delete | Append | Overwrite | Increment | Expire | Read
 
 
+def blind_delete(key: bytes) -> Put:
+    """Return an operation that deletes a key, and whose result does not show whether it existed.
+
+    It is a put whose expiry is in the past.
+    """
+    return Put(key, b"", expires_ms=1)
+
+
 def only_deletes_or_reads(operations: Sequence[Operation]) -> bool:
     """Return True if a batch only deletes or reads.
 
     Such a batch is accepted even when the disk is full, so that users can free space.
     """
-    return all(isinstance(operation, Delete | Read) for operation in operations)
+    return all(isinstance(op, Delete | Read) or op == blind_delete(op.key) for op in operations)
 
 
 def is_blind_write(operation: Operation) -> bool:

@@ -24,7 +24,7 @@ from dynakv.core.auth.changes import ChangePassword, NodeOnlyChange
 from dynakv.core.auth.model import Permission
 from dynakv.core.auth.rights import Rights
 from dynakv.core.key_range import after_prefix
-from dynakv.core.statemachine.commands import Applied, Delete, Operation, Read, is_blind_write
+from dynakv.core.statemachine.commands import Delete, Operation, Read, blind_delete, is_blind_write
 from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import Layout
@@ -37,7 +37,6 @@ from dynakv.node.messages.client import (
     CountResponse,
     ErrorResponse,
     ExecuteRequest,
-    ExecuteResponse,
     ExpireRequest,
     GetRequest,
     ListRequest,
@@ -166,7 +165,7 @@ def _authorize_execute(rights: Rights, request: ExecuteRequest) -> Permit | Fail
     deleted = [op.key for op in operations if type(op) is Delete]
     if deleted and rights.check(Permission.READ, keyspace, deleted) is not None:
         readable = rights.prefixes(Permission.READ, keyspace)
-        return Permit(request, partial(_hide_existence, request, readable))
+        request = _hide_existence(request, readable)
     return Permit(request)
 
 
@@ -187,26 +186,20 @@ def _client_id_of(user: str, client: int) -> int:
     return int.from_bytes(blake2b(client.to_bytes(8) + user.encode(), digest_size=8).digest()) or 1
 
 
-def _hide_existence(
-    request: ExecuteRequest, readable: tuple[bytes, ...], response: ClientResponse
-) -> ClientResponse:
-    """Report that each delete of an unreadable key took effect, even if the key was absent."""
-    assert isinstance(response, ExecuteResponse)
-    filtered = []
-    for entry, results in zip(response.entries, response.results, strict=True):
-        # A reused request ID returns stored results, whose number may differ from the batch's.
-        hidden = {
-            i for i, op in enumerate(request.batches[entry]) if not op.key.startswith(readable)
-        }
-        filtered.append(
-            tuple(
-                replace(result, took_effect=True)
-                if i in hidden and isinstance(result, Applied)
-                else result
-                for i, result in enumerate(results)
-            )
+def _hide_existence(request: ExecuteRequest, readable: tuple[bytes, ...]) -> ExecuteRequest:
+    """Replace each delete of an unreadable key by one that always reports an effect.
+
+    Filtering the response would not be enough. The Raft group stores the results, and returns them
+    for any later command with the same request ID.
+    """
+    batches = [
+        tuple(
+            blind_delete(op.key) if type(op) is Delete and not op.key.startswith(readable) else op
+            for op in batch
         )
-    return replace(response, results=filtered)
+        for batch in request.batches
+    ]
+    return replace(request, batches=batches)
 
 
 # --- Lists and counts ------------------------------------------------------------------------

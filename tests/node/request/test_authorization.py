@@ -10,7 +10,7 @@ from dynakv.core.auth.changes import ChangePassword, DropUser, InitializeAuth, R
 from dynakv.core.auth.model import Grant, Permission, TokenKey
 from dynakv.core.auth.rights import Rights
 from dynakv.core.record import make_record
-from dynakv.core.statemachine.commands import Applied, Delete, Put, Read
+from dynakv.core.statemachine.commands import Delete, Put, Read, blind_delete, only_deletes_or_reads
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings
 from dynakv.errors import ErrorKind, Failure
@@ -21,7 +21,6 @@ from dynakv.node.messages.client import (
     CountResponse,
     DataRequest,
     ExecuteRequest,
-    ExecuteResponse,
     ExpireRequest,
     GetRequest,
     ListRequest,
@@ -119,9 +118,9 @@ def test_request_ids_are_stable_for_a_user_and_differ_between_users() -> None:
 
 def test_a_delete_does_not_reveal_whether_an_unreadable_key_existed() -> None:
     request = ExecuteRequest("a", [(Delete(b"r"), Delete(b"w"))])
-    absent, deleted = Applied(False, 1, 1), Applied(True, 1, 1)
-    response = permit(MIXED, request).filter(ExecuteResponse([0], [(absent, absent)]))
-    assert response == ExecuteResponse([0], [(absent, deleted)])
+    batch = (Delete(b"r"), blind_delete(b"w"))
+    assert permit(MIXED, request).request == ExecuteRequest("a", [batch])
+    assert only_deletes_or_reads(batch)  # A full disk must still accept it.
 
 
 def serve_range(rights: Rights, request: ListRequest | CountRequest, stored: list[bytes]) -> object:

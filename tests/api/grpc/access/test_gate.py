@@ -174,6 +174,21 @@ def test_another_users_request_id_neither_returns_its_result_nor_blocks_it() -> 
     run_bounded(scenario())
 
 
+def test_a_reused_request_id_does_not_reveal_whether_a_deleted_key_existed() -> None:
+    async def scenario() -> None:
+        async with grpc_users() as users:
+            for sequence, key in enumerate((OTHER_KEY, b"absent"), 1):
+                for kind in ("delete", "put"):  # The put gets the stored result of the delete.
+                    operations = [{"key": key, kind: {}}]
+                    batch = {"operations": operations, "request_id": request_id(sequence)}
+                    steps = [{"execute": {"batches": [batch]}}]
+                    response = await users.call("writer", "Pipeline", keyspace="raft", steps=steps)
+                    assert response.results[0].execute.batches[0].results[0].applied
+                assert not (await users.call("reader", "Get", keyspace="raft", key=key)).exists
+
+    run_bounded(scenario())
+
+
 @pytest.mark.slow
 def test_a_result_that_did_not_fit_is_kept_only_for_its_user() -> None:
     value = bytes(limits.defaults.VALUE_BYTES_MAX)
