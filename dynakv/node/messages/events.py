@@ -17,6 +17,7 @@ WARNINGS: Final = frozenset(
         "disk_full",
         "gc_fence_lowered",
         "hint_store_full",
+        "key_not_repaired",
         "layout_conflict",
         "layout_rejected",
         "meta_group_rebootstrapped",

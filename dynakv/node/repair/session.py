@@ -25,6 +25,7 @@ from enum import Enum
 
 from msgspec import Struct
 
+from dynakv import limits
 from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.record import Record, covers, is_intact, is_purgeable, keep_above
 from dynakv.core.store.operations import ScanRecordsResult
@@ -618,9 +619,16 @@ class RepairSession:
 
     def _record_unrepaired(self, key: bytes, reason: str) -> None:
         self._unrepaired_keys.append(key)
-        self._failure_reason = (
-            self._failure_reason or f"the first unrepaired key is {key!r}: {reason}"
-        )
+        if not self._failure_reason:
+            # Only the log names the key, because users with `monitor` can read a task's reason.
+            self._failure_reason = f"for the first one, which the node's log names, {reason}"
+            self._ctx.runtime.log_event(
+                "key_not_repaired",
+                keyspace=self._placement.name,
+                key=repr(key[: limits.repair.ALARM_KEY_BYTES_MAX]),
+                peer=self._peer,
+                reason=reason,
+            )
 
     def _local_watermark(self) -> int:
         return self._ctx.store.gc_watermarks.watermark(self._placement.keyspace_id, self._group)

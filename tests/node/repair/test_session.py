@@ -248,6 +248,9 @@ def test_a_record_that_arrives_corrupt_is_not_stored() -> None:
     result = sync(cluster)
     assert result.outcome is RepairOutcome.FAILED
     assert not rows(cluster, "n1")
+    # Users who may read no keys can see the reason.
+    assert repr(key) not in result.reason
+    assert [e.fields["key"] for e in cluster.events if e.event == "key_not_repaired"] == [repr(key)]
 
 
 def test_a_fenced_write_fails_the_session_unless_the_record_is_purgeable() -> None:
