@@ -11,6 +11,7 @@ from google.protobuf.message import Message
 
 from dynakv.api.grpc.access.permissions import PERMISSIONS
 from dynakv.api.grpc.server import serve_clients
+from dynakv.transport.listener import ListenerResources
 from tests.support.access_matrix import SecuredNode, credentials_of, secured_node
 from tests.support.security import basic
 
@@ -57,12 +58,14 @@ class Users:
 
 @asynccontextmanager
 async def grpc_users(
-    audit_file: Path | None = None, audited_keyspaces: tuple[str, ...] = ()
+    audit_file: Path | None = None,
+    audited_keyspaces: tuple[str, ...] = (),
+    resources: ListenerResources | None = None,
 ) -> AsyncIterator[Users]:
     """Start a `SecuredNode` with a client port, and connect to it."""
     async with secured_node(audit_file, audited_keyspaces) as node:
         server = await serve_clients(
-            node.driver, node.admin, "127.0.0.1:0", snapshots=node.snapshots
+            node.driver, node.admin, "127.0.0.1:0", resources=resources, snapshots=node.snapshots
         )
         endpoint = f"127.0.0.1:{server.port}"
         options = [("grpc.max_receive_message_length", -1)]

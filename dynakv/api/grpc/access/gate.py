@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.api.grpc.access.permissions import PERMISSIONS, Requirement
-from dynakv.api.grpc.engine.call import Call, EngineMethod
+from dynakv.api.grpc.engine.call import Call, EngineMethod, UnaryRequestMethod
 from dynakv.api.grpc.handler import Context, Method, caller_of
 from dynakv.api.grpc.status import status_of
 from dynakv.core.auth.model import AuthState, Identity, Permission
@@ -148,11 +148,25 @@ class CallGate(grpc.aio.ServerInterceptor):
         self, call: Call, method: EngineMethod, rule: _Rule, login: LoginResult
     ) -> None:
         result = self._authorize(rule, call.caller, login)
+        if isinstance(login, Identity):
+            call.connection.record_login()
+        if isinstance(result, Failure):
+            call.fail(result)
+            return
+        call.caller = result
+        if rule[1] is not Requirement.REQUEST and type(method) is UnaryRequestMethod:
+            method = UnaryRequestMethod(partial(self._start_if_permitted, method, rule, login))
+        call.accept(method)
+
+    def _start_if_permitted(
+        self, method: UnaryRequestMethod, rule: _Rule, login: LoginResult, raw: bytes, call: Call
+    ) -> None:
+        """Check the rights again, because a client can send its request long after the headers."""
+        result = self._authorize(rule, call.caller, login)
         if isinstance(result, Failure):
             call.fail(result)
         else:
-            call.caller = result
-            call.accept(method)
+            method.start(raw, call)
 
     # --- The engine grpcio -------------------------------------------------------------------
 

@@ -97,6 +97,9 @@ class CallConnection(Protocol):
     gate_state: object  # The server's `Gate` may keep a value here. It is None at first.
     certificate: CertificateCredentials | None  # The client's verified certificate.
 
+    def record_login(self) -> None:
+        """Record that a call has presented valid credentials. The server's `Gate` calls this."""
+
     def schedule_flush(self) -> None:
         """Send the queued output soon."""
 

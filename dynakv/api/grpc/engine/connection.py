@@ -31,6 +31,7 @@ class ConnectionOwner(Protocol):
     methods: dict[bytes, EngineMethod]  # By the path of the request.
     gate: Gate | None
     open_calls: int  # On all connections.
+    anonymous_calls: int  # The part of `open_calls` that is on connections without a login.
     reads: http2.ReadScheduler
 
     def add_connection(self, connection: "ServerConnection") -> None:
@@ -45,6 +46,10 @@ class ServerConnection(http2.Http2Protocol):
 
     The connection stops reading while its socket accepts no output, so that a client which does not
     read cannot make it queue error responses and acknowledgements without limit.
+
+    On a server with a gate, a connection is anonymous until one of its calls has logged in. An
+    anonymous connection gives up its slot if the node is at its limit, and its calls do not count
+    against those of users.
     """
 
     def __init__(self, server: ConnectionOwner, slot: ConnectionSlot) -> None:
@@ -57,6 +62,7 @@ class ServerConnection(http2.Http2Protocol):
         self.account = slot.memory
         self.source = ""
         self.gate_state: object = None
+        self._is_anonymous = server.gate is not None
         self.certificate = slot.certificate
         self.certificate_node = slot.certificate_node
         self.now_s = self.loop.time
@@ -66,6 +72,13 @@ class ServerConnection(http2.Http2Protocol):
         # A call stays here until both sides have ended its stream, even if it has finished.
         self._calls: dict[int, Call] = {}
         self._close_timer: asyncio.TimerHandle | None = None
+
+    def record_login(self) -> None:
+        """Record that a call has presented valid credentials."""
+        if self._is_anonymous:
+            self._is_anonymous = False
+            self._server.anonymous_calls -= len(self._calls)
+            self._slot.finish_handshake()
 
     def handle_events(self, events: list[http2.Event]) -> None:
         """Pass each event to its call."""
@@ -84,6 +97,7 @@ class ServerConnection(http2.Http2Protocol):
             elif type(event) is http2.StreamClosed:
                 if (call := calls.pop(event.stream_id, None)) is not None:
                     self._server.open_calls -= 1
+                    self._server.anonymous_calls -= self._is_anonymous
                     if not call.finished:
                         call.close()
             else:
@@ -97,12 +111,17 @@ class ServerConnection(http2.Http2Protocol):
         if (
             server.open_calls >= limits.api.CONCURRENT_CALLS_MAX
             and len(self._calls) >= limits.api.CONNECTION_CALLS_GUARANTEED
+            and (
+                self._is_anonymous
+                or server.open_calls - server.anonymous_calls >= limits.api.CONCURRENT_CALLS_MAX
+            )
         ):
             # gRPC clients report this as UNAVAILABLE, and know that nothing was done.
             with suppress(http2.NGH2Error):
                 self.session.reset_stream(stream_id, http2.ErrorCode.REFUSED_STREAM)
             return
         server.open_calls += 1
+        server.anonymous_calls += self._is_anonymous
         headers = dict(event.headers)
         call = self._calls[stream_id] = Call(self, stream_id, headers)
         call.begin(server.methods.get(headers.get(b":path", b"")), server.gate)
@@ -111,7 +130,10 @@ class ServerConnection(http2.Http2Protocol):
 
     def _handle_rare_event(self, event: http2.Event) -> None:
         if isinstance(event, http2.SettingsReceived):
-            self._slot.finish_handshake()
+            if self._is_anonymous:
+                self._slot.stop_handshake_timeout()  # Health checks need no login.
+            else:
+                self._slot.finish_handshake()
         elif isinstance(event, http2.TrailersReceived) and event.stream_id in self._calls:
             self._calls[event.stream_id].receive(b"", end=True)
         elif isinstance(event, http2.PingAcknowledged) and event.opaque_data == _SHUTDOWN_PING:
@@ -219,5 +241,7 @@ class ServerConnection(http2.Http2Protocol):
         self._server.remove_connection(self)
         calls, self._calls, self.blocked_calls = self._calls, {}, {}
         self._server.open_calls -= len(calls)
+        if self._is_anonymous:
+            self._server.anonymous_calls -= len(calls)
         for call in calls.values():
             call.close()

@@ -23,6 +23,7 @@ class Nghttp2Server:
         self.gate = gate
         self.methods: dict[bytes, EngineMethod] = {}
         self.open_calls = 0
+        self.anonymous_calls = 0
         self.reads = ReadScheduler()
         self._listener: Listener | None = None
         self._connections: dict[ServerConnection, None] = {}
