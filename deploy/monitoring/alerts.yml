@@ -57,6 +57,15 @@ groups:
           summary: "{{ $value }} Raft groups of keyspace {{ $labels.keyspace }} have no leader on {{ $labels.instance }}."
           runbook_url: docs/runbook.md#dynakvnoleader
 
+      - alert: DynaKVAuthenticationOff
+        expr: dynakv_problem{kind="authentication_off"} == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} gives every client full access although the cluster has users."
+          runbook_url: docs/runbook.md#dynakvauthenticationoff
+
       - alert: DynaKVCertificate
         expr: max without (kind) (dynakv_problem{kind=~"certificate_expiring|certificate_reload_failed"}) == 1
         for: 5m

@@ -242,6 +242,20 @@ tests:
               runbook_url: docs/runbook.md#dynakvcorruption
       - { alertname: DynaKVCorruption, eval_time: 3m, exp_alerts: [] }
 
+  - name: Authentication is off on a
+    interval: 1m
+    input_series:
+      - series: dynakv_problem{job="dynakv", instance="a", kind="authentication_off"}
+        values: 1+0x10
+    alert_rule_test:
+      - alertname: DynaKVAuthenticationOff
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: dynakv, instance: a, kind: authentication_off }
+            exp_annotations:
+              summary: a gives every client full access although the cluster has users.
+              runbook_url: docs/runbook.md#dynakvauthenticationoff
+
   - name: The certificate of a expires soon, and the files of b are inconsistent for a moment
     interval: 1m
     input_series:

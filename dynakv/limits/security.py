@@ -12,6 +12,9 @@ PUBLIC_CALL_BYTES_MAX: Final = 32 << 10
 # users are the same. That saves about 5 us per call.
 LOGIN_REUSE_MS: Final = 1_000
 
+# A node without authentication checks at this interval whether its cluster has users.
+USERS_CHECK_INTERVAL_MS: Final = 5_000
+
 # The length of a new password. The minimum follows NIST SP 800-63B.
 PASSWORD_BYTES_MIN: Final = 8
 PASSWORD_BYTES_MAX: Final = 1_024
@@ -99,6 +102,11 @@ AUDIT_SUMMARY_DELAY_MS: Final = 10_000
 
 # The callers that one such summary names.
 AUDIT_SUMMARY_CALLERS_MAX: Final = 64
+
+# Administrative changes that a user without `admin` on the cluster may request from one node. The
+# audit log records every change, so an unlimited number would push older records out of its files.
+USER_CHANGES_BURST: Final = 1_000
+USER_CHANGE_INTERVAL_MS: Final = 100
 
 # Longer names and keys in an audit record are truncated.
 AUDIT_TEXT_LENGTH_MAX: Final = 256

@@ -4,12 +4,15 @@ The gRPC Maintenance and Cluster services call these methods on behalf of `dynak
 client and peer requests, they bypass the driver's queues, so they also work on an overloaded node.
 """
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from dynakv.core.auth.stats import AccessStats
 from dynakv.core.store.memory_budget import DEFAULT_SHARES, MemoryShares
 from dynakv.node.keyspace_stats import build_keyspace_stats
 from dynakv.node.node import Node
+from dynakv.node.state.problems import Problem, ProblemKind
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, StoreStats
 from dynakv.observability.histogram import Histogram
@@ -19,6 +22,11 @@ from dynakv.server.driver import Driver
 from dynakv.server.memory import build_memory_stats
 from dynakv.storage.engine import StorageEngine
 from dynakv.transport.listener import ListenerResources
+
+_AUTHENTICATION_OFF: Final = Problem(
+    ProblemKind.AUTHENTICATION_OFF,
+    "gives every client full access although the cluster has users: set auth.enabled = true",
+)
 
 
 class AdminService:
@@ -58,7 +66,10 @@ class AdminService:
         node = self._node.status()
         tls = self._resources.tls
         expiring = tls.find_problems(driver.now().wall_ms) if tls else ()
-        node = replace(node, problems=[*driver.find_problems(), *node.problems, *expiring])
+        problems = [*driver.find_problems(), *node.problems, *expiring]
+        if driver.access is None and driver.layout().auth is not None:
+            problems.insert(0, _AUTHENTICATION_OFF)
+        node = replace(node, problems=problems)
         clients, peers = self._resources.clients.stats(), self._resources.peers.stats()
         buffers_bytes = clients.memory_bytes + peers.memory_bytes
         memory = build_memory_stats(self._shares, node, self._disk.memory_usage(), buffers_bytes)

@@ -63,6 +63,13 @@ def request_admin_reset(data_dir: Path, password_hash: str, master_keys: MasterK
         locked.release()
 
 
+async def warn_if_users_exist(node: ClientHandler) -> None:
+    """Wait until the cluster has users, and log that this node does not authenticate them."""
+    while node.layout().auth is None:  # noqa: ASYNC110 - the layout has no event
+        await asyncio.sleep(limits.security.USERS_CHECK_INTERVAL_MS / 1000)
+    log.warning("authentication_off", remedy="set auth.enabled = true and restart this node")
+
+
 class AdminSetup:
     """Proposes the first user while the cluster has none, and then any requested admin reset."""
 

@@ -54,7 +54,7 @@ from dynakv.server.admin import AdminService
 from dynakv.server.config.load import resume_at_stored_address
 from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver, read_clocks
-from dynakv.server.first_admin import AdminSetup
+from dynakv.server.first_admin import AdminSetup, warn_if_users_exist
 from dynakv.server.membership import LayoutWatcher, check_no_duplicate, peer_addresses
 from dynakv.server.memory import release_memory_periodically
 from dynakv.storage.engine import StorageEngine
@@ -335,6 +335,7 @@ def _start_access_control(
 ) -> None:
     auth, audit = config.auth, config.audit
     if not auth.enabled:
+        cleanup.callback(start_task(warn_if_users_exist(driver)).cancel)
         return
     from dynakv.security.access import AccessOptions, AccessService
     from dynakv.security.audit import AuditOptions

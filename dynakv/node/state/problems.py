@@ -14,6 +14,7 @@ from msgspec import Struct
 class ProblemKind(StrEnum):
     """The kinds of problem. The values are stable names for scripts, listed in docs/status.md."""
 
+    AUTHENTICATION_OFF = "authentication_off"
     CERTIFICATE_EXPIRING = "certificate_expiring"
     CERTIFICATE_RELOAD_FAILED = "certificate_reload_failed"
     CLOCK_OUT_OF_SYNC = "clock_out_of_sync"
