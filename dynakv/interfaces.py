@@ -105,6 +105,12 @@ class AccessControl(Protocol):
         A `permission` of None allows every user who is logged in.
         """
 
+    def limit_change(self, caller: Caller, operation: str) -> Failure | None:
+        """Count a permitted administrative change. Audit and return a failure if it is too many.
+
+        Call this before each change that does not need `admin` on the cluster.
+        """
+
     def audit_denial(
         self, caller: Caller, operation: str, failure: Failure, keyspace: str | None = None
     ) -> None:
@@ -131,8 +137,11 @@ class AccessControl(Protocol):
         caller's own credentials, whichever is first. A `lifetime_ms` of 0 sets no limit of its own.
         """
 
-    async def hash_password(self, password: bytes) -> str | Failure:
-        """Return the hash for `User.password_hash`, or a failure if the length is not allowed."""
+    async def hash_password(self, password: bytes, requester: str = "") -> str | Failure:
+        """Return the hash for `User.password_hash`, or a failure if the length is not allowed.
+
+        `requester` is the user who sets the password. Each has a queue of its own.
+        """
 
     def stats(self) -> AccessStats:
         """Return the counters for the node's metrics."""

@@ -28,11 +28,16 @@ from dynakv.security.credentials import (
     parse_authorization,
 )
 from dynakv.security.passwords import DEFAULT_COST, PasswordCost, PasswordVerifier
-from dynakv.security.rate_limit import BoundedTable, host_of
+from dynakv.security.rate_limit import BoundedTable, RateLimiter, host_of
 
 _BAD_CERTIFICATE: Final = Failure(
     ErrorKind.UNAUTHENTICATED,
     "the client certificate has expired, or its common name is not a user of this cluster",
+)
+_TOO_MANY_CHANGES: Final = Failure(
+    ErrorKind.EXHAUSTED,
+    "nothing was done: a user without admin on the cluster may make one administrative change in"
+    f" {limits.security.USER_CHANGE_INTERVAL_MS} ms on average. Retry later",
 )
 _METHODS: Final = {
     PasswordCredentials: LoginMethod.PASSWORD,
@@ -86,6 +91,9 @@ class AccessService:
         self._audited_logins: BoundedTable[tuple[object, ...], int] = BoundedTable()
         self._authentications: Counter[tuple[str, str]] = Counter()
         self._denials = 0
+        self._change_limit = RateLimiter(
+            limits.security.USER_CHANGES_BURST, limits.security.USER_CHANGE_INTERVAL_MS
+        )
 
     def close(self) -> None:
         """Stop the threads, after they have written the queued audit records."""
@@ -207,9 +215,9 @@ class AccessService:
         self._record(AuditEvent.TOKEN_ISSUED, caller, {"expires_ms": issued.expires_ms})
         return issued
 
-    async def hash_password(self, password: bytes) -> str | Failure:
+    async def hash_password(self, password: bytes, requester: str = "") -> str | Failure:
         """Return the hash for `User.password_hash`, or a failure if the length is not allowed."""
-        return await self._passwords.hash(password)
+        return await self._passwords.hash(password, requester)
 
     # --- Authorization -----------------------------------------------------------------------
 
@@ -234,6 +242,19 @@ class AccessService:
         if failure is not None:
             self.audit_denial(caller, operation, failure, keyspace)
         return failure
+
+    def limit_change(self, caller: Caller, operation: str) -> Failure | None:
+        """Count a permitted administrative change. Audit and return a failure if it is too many."""
+        rights, now_ms = self.rights_of(caller), self._monotonic_ms()
+        if isinstance(rights, Failure):
+            return rights
+        if rights.check(Permission.ADMIN) is None:
+            return None
+        if not self._change_limit.allows(rights.user, now_ms):
+            self.audit_denial(caller, operation, _TOO_MANY_CHANGES)
+            return _TOO_MANY_CHANGES
+        self._change_limit.take(rights.user, now_ms)
+        return None
 
     def _policy(self) -> Policy:
         state = self._get_state()

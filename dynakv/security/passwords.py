@@ -166,13 +166,19 @@ class PasswordVerifier:
             self._pending[attempt] = task
         return self._pending[attempt]
 
-    async def hash(self, password: bytes) -> str | Failure:
-        """Return the hash of a new password, or a failure if it is invalid or the queue is full."""
+    async def hash(self, password: bytes, requester: str) -> str | Failure:
+        """Return the hash of a new password, or a failure if it is invalid or the queue is full.
+
+        Only the requester's own queue counts, so that neither guesses nor other users can keep an
+        admin from replacing a password.
+        """
         if failure := check_password_length(password):
             return failure
-        if not self._has_room(""):
+        owner = f"user {requester}"  # No host has a space in its name.
+        if self._is_full(owner):
             return Failure(ErrorKind.EXHAUSTED, "nothing was done: too many passwords are queued")
-        return await self._run("", self._enter(""), lambda: hash_password(password, self._cost))
+        queue = self._enter(owner)
+        return await self._run(owner, queue, lambda: hash_password(password, self._cost))
 
     def close(self) -> None:
         """Cancel the waiting checks and stop the thread."""
@@ -181,10 +187,13 @@ class PasswordVerifier:
         self._thread.shutdown(wait=False, cancel_futures=True)
 
     def _has_room(self, host: str) -> bool:
+        # The second half is kept for hosts that wait for nothing, so a few hosts cannot fill it.
+        pending_max = limits.security.PENDING_PASSWORDS_MAX // (2 if host in self._queues else 1)
+        return len(self._pending) < pending_max and not self._is_full(host)
+
+    def _is_full(self, host: str) -> bool:
         queue = self._queues.get(host)
-        return len(self._pending) < limits.security.PENDING_PASSWORDS_MAX and (
-            queue is None or queue.length < limits.security.PENDING_PASSWORDS_PER_HOST_MAX
-        )
+        return queue is not None and queue.length >= limits.security.PENDING_PASSWORDS_PER_HOST_MAX
 
     def _enter(self, host: str) -> _HostQueue:
         queue = self._queues.setdefault(host, _HostQueue())

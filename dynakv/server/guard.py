@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec import to_builtins
 
+from dynakv import limits
 from dynakv.core.auth.changes import describe_auth_change
 from dynakv.core.caller import Caller
 from dynakv.core.topology.changes import LayoutChange, RingRequest
@@ -53,6 +54,8 @@ def guard_request(
             access.audit_denial(caller, _operation_of(message), permit, keyspace)
         return permit
     if not isinstance(message, DataRequest):
+        if (failure := access.limit_change(caller, _operation_of(message))) is not None:
+            return failure
         on_response = partial(_audit_change, access, caller, message, on_response)
     elif message.keyspace in access.audited_keyspaces:
         access.audit_data(caller, _operation_of(message), message.keyspace, _keys_of(message))
@@ -87,8 +90,18 @@ def _details_of(change: LayoutChange) -> dict[str, object]:
     if isinstance(change, KeyspaceChange | RingRequest):
         details: dict[str, object] = to_builtins(change)
         del details["timeout_ms"]
-        return details
+        return _truncate_texts(details)
     return {"change": describe_auth_change(change)}
+
+
+def _truncate_texts(fields: dict[str, object]) -> dict[str, object]:
+    """Shorten the texts of a change, which is audited even if a name in it is far too long."""
+    for name, value in fields.items():
+        if isinstance(value, str):
+            fields[name] = value[: limits.security.AUDIT_TEXT_LENGTH_MAX]
+        elif isinstance(value, dict):
+            _truncate_texts(value)
+    return fields
 
 
 def _keys_of(message: DataRequest) -> list[bytes]:

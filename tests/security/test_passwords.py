@@ -208,3 +208,24 @@ def test_a_full_table_drops_its_oldest_entry() -> None:
         table.put(key, None)
     assert len(table) == limits.security.TABLE_ENTRIES_MAX
     assert (0 in table, 1 in table) == (True, False)
+
+
+@async_test
+async def test_guesses_from_many_hosts_block_neither_logins_nor_new_passwords(
+    tmp_path: Path,
+) -> None:
+    rig, per_host = AccessRig(tmp_path), limits.security.PENDING_PASSWORDS_PER_HOST_MAX
+    changes = [
+        asyncio.create_task(rig.access.hash_password(PASSWORD, "bob")) for _ in range(per_host)
+    ]
+    new_hash = asyncio.create_task(rig.access.hash_password(PASSWORD, "admin"))
+    guesses = [
+        asyncio.create_task(rig.login(PasswordCredentials(f"u{i}", b"guess"), f"10.1.0.{host}"))
+        for host in range(limits.security.PENDING_PASSWORDS_MAX // per_host)
+        for i in range(per_host)
+    ]
+    login = asyncio.create_task(rig.outcome(ANN))
+    await asyncio.gather(*changes, *guesses)
+    assert await login == "ann"
+    assert isinstance(await new_hash, str)
+    rig.access.close()

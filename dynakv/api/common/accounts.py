@@ -85,7 +85,8 @@ class Accounts:
     ) -> int | Failure:
         """Commit a change of a user that, unless `password` is None, also sets its password."""
         if password is not None and self._node.access is not None:
-            password_hash = await self._node.access.hash_password(password.encode())
+            requester = "" if self._caller.identity is None else self._caller.identity.user
+            password_hash = await self._node.access.hash_password(password.encode(), requester)
             if isinstance(password_hash, Failure):
                 return password_hash
             change = replace(change, password_hash=password_hash)

@@ -245,7 +245,11 @@ class LoginState(Protocol):
         """Audit a denial, and return it."""
 
     def audit_change(self, operation: str, keyspaces: list[str]) -> None:
-        """Audit the start of an administrative command that affects these keyspaces."""
+        """Audit the start of an administrative command that affects these keyspaces.
+
+        Raises:
+            CommandError: The user has run too many such commands, so this one must not start.
+        """
 
 
 class ClientState(Protocol):

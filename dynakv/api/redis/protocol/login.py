@@ -153,7 +153,13 @@ class ConnectionLogin:
         return replies.failure_error(failure)
 
     def audit_change(self, operation: str, keyspaces: list[str]) -> None:
-        """Audit the start of an administrative command that affects these keyspaces."""
+        """Audit the start of an administrative command that affects these keyspaces.
+
+        Raises:
+            CommandError: The user has run too many such commands, so this one must not start.
+        """
+        if (failure := self._access.limit_change(self.caller, operation)) is not None:
+            raise replies.failure_error(failure)
         self._access.audit_change(self.caller, operation, {"keyspaces": keyspaces})
 
     def _set_identity(self, identity: Identity | None) -> None:

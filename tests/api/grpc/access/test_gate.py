@@ -8,13 +8,17 @@ from typing import Any
 import grpc
 import pytest
 from grpc import StatusCode
+from structlog.testing import capture_logs
 
 from dynakv import limits
 from dynakv.api.grpc.access.permissions import PERMISSIONS
 from dynakv.core.auth.changes import AlterRole, AlterUser, AuthChange, DropUser
 from dynakv.core.auth.model import Grant, Permission
 from dynakv.node.messages.client import PutRequest
+from dynakv.node.state.problems import ProblemKind
 from dynakv.security.audit import data_file_of
+from dynakv.server.first_admin import warn_if_users_exist
+from dynakv.transport.listener import ListenerResources
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.support.access import cheap_hash, read_audit
 from tests.support.access_matrix import (
@@ -28,9 +32,11 @@ from tests.support.access_matrix import (
     OTHER_VALUE,
     PASSWORD,
     WRONG_PASSWORD,
+    secured_node,
 )
 from tests.support.grpc_access import Users, grpc_users
 from tests.support.rpc import Run, run_bounded
+from tests.support.security import basic
 
 
 def request_id(sequence: int = 1) -> pb.RequestId:
@@ -114,6 +120,60 @@ def test_a_call_without_credentials_cannot_occupy_much_memory() -> None:
             name = "x" * 2 * limits.security.PUBLIC_CALL_BYTES_MAX
             code = await users.code(NO_CREDENTIALS, "Check", service=name)
             assert code is StatusCode.RESOURCE_EXHAUSTED
+
+    run_bounded(scenario())
+
+
+def test_a_call_that_was_opened_before_a_revocation_is_denied_after_it() -> None:
+    async def scenario() -> None:
+        async with grpc_users() as users:
+            assert await users.code("monitor", "ListTasks") is StatusCode.OK
+            channel: Any = users.channel
+            call = channel.stream_unary("/dynakv.v1.Maintenance/ListTasks")(
+                metadata=[("authorization", basic("monitor", PASSWORD))]
+            )
+            await call.wait_for_connection()
+            assert await users.code("monitor", "Handshake") is StatusCode.OK  # After the headers.
+            await users.node.request(AlterUser("monitor", remove_roles=("monitor",)))
+            await call.write(b"")
+            assert await call.code() is StatusCode.PERMISSION_DENIED
+
+    run_bounded(scenario())
+
+
+def separate_connection(users: Users) -> Users:
+    channel = grpc.aio.insecure_channel(users.endpoint, [("grpc.use_local_subchannel_pool", 1)])
+    return Users(users.node, channel, users.endpoint)
+
+
+def test_connections_without_a_login_cannot_lock_users_out() -> None:
+    async def scenario() -> None:
+        async with grpc_users(resources=ListenerResources(connections_max=2)) as first:
+            anonymous, second = separate_connection(first), separate_connection(first)
+            async with anonymous.channel, second.channel:
+                assert await first.code("reader", "Handshake") is StatusCode.OK
+                assert await anonymous.code(NO_CREDENTIALS, "Check") is StatusCode.OK
+                assert await second.code("reader", "Handshake") is StatusCode.OK
+                assert await anonymous.code(NO_CREDENTIALS, "Check") is StatusCode.UNAVAILABLE
+
+    run_bounded(scenario())
+
+
+def test_calls_without_a_login_do_not_use_up_the_calls_of_users(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(limits.api, "CONCURRENT_CALLS_MAX", 10)
+
+    async def scenario() -> None:
+        async with grpc_users() as users:
+            assert await users.code("reader", "Handshake") is StatusCode.OK
+            anonymous: Any = separate_connection(users).channel
+            async with anonymous:
+                watches = []
+                for channel in [anonymous] * 10 + [users.channel] * 8:
+                    watches.append(channel.unary_stream("/grpc.health.v1.Health/Watch")(b""))
+                    assert await watches[-1].read()
+                assert await users.code("reader", "Get", key=APP_KEY) is StatusCode.OK
 
     run_bounded(scenario())
 
@@ -272,3 +332,36 @@ def test_denials_changes_and_data_access_are_audited_once(run: Run, tmp_path: Pa
     ]
     assert found[2]["details"] == {"paused": True}
     assert "does not exist" in str(found[3])
+
+
+def test_a_keyspace_admin_cannot_flood_the_audit_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits.security, "USER_CHANGES_BURST", 2)
+    monkeypatch.setattr(limits.security, "USER_CHANGE_INTERVAL_MS", 3_600_000)
+    file = tmp_path / "audit.jsonl"
+
+    async def scenario() -> None:
+        async with grpc_users(file) as users:
+            await users.node.request(AlterRole("owner", (Grant(Permission.ADMIN, "*"),)))
+            for user, expected in (("owner", [False, False, True]), ("admin", [False] * 3)):
+                codes = [await users.code(user, "DropKeyspace", name="x" * 9_000) for _ in expected]
+                assert [code is StatusCode.RESOURCE_EXHAUSTED for code in codes] == expected
+
+    run_bounded(scenario())
+    assert [record["event"] for record in read_audit(file)].count("change") == 5
+    assert file.stat().st_size < 9_000
+
+
+def test_a_node_without_authentication_reports_that_its_cluster_has_users() -> None:
+    async def scenario() -> None:
+        async with secured_node() as node:
+            assert not node.admin.status().node.problems
+            node.driver.access = None
+            (problem,) = node.admin.status().node.problems
+            assert problem.kind is ProblemKind.AUTHENTICATION_OFF
+            with capture_logs() as logs:
+                await warn_if_users_exist(node.driver)
+            assert [entry["event"] for entry in logs] == ["authentication_off"]
+
+    run_bounded(scenario())
