@@ -1,12 +1,13 @@
 """The interfaces through which the APIs and the peer transport use a running node.
 
-* `ClientHandler` is the data path: the gRPC and Redis APIs submit client requests to it.
+* `ClientHandler` is the data path: the gRPC, Redis and HTTP APIs submit client requests to it.
 * `PeerHandler` is the peer path: the transport passes it the messages of other nodes.
 * `AccessControl` authenticates and authorizes clients, and writes the audit log.
 * `NodeAdmin` and `SnapshotManager` provide status and maintenance operations.
 
-`server/driver.py` implements the first two and `server/admin.py` implements `NodeAdmin`. The tests
-use fakes. All methods and callbacks run in the driver's event loop, and none of them blocks.
+`server/driver.py` implements the first two, `security/access.py` implements `AccessControl`, and
+`server/admin.py` implements `NodeAdmin`. The tests use fakes. All methods and callbacks run in the
+driver's event loop, and none of them blocks.
 
 An exception in a response callback is logged and does not stop the node. The caller of the API
 would then wait forever, so a callback that can fail must end its request (`faults.isolate`).

@@ -1,7 +1,7 @@
-"""The origin of a client request: its API, its request ID and its trace context.
+"""The origin of a client request: its API, its user, its request ID and its trace context.
 
-Every API passes a `Caller` to the node together with each request. The node uses it to label
-statistics, logs and traces.
+Every API passes a `Caller` to the node together with each request. The node uses it to authorize
+and audit the request, and to label statistics, logs and traces.
 
 The request ID here is a text for finding a request in the logs. It is unrelated to the client ID
 and sequence number that make a Raft command safe to retry (`core/statemachine/sessions.py`).

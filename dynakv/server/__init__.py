@@ -7,6 +7,7 @@ that passes events to the node and executes the effects (I/O actions) that the n
 * Authorization and auditing of client requests: `guard.py`.
 * Cluster membership of the process: `join.py` and `membership.py`.
 * The first user of a cluster, and the reset of its password: `first_admin.py`.
+* The master keys of encryption at rest, and their rotation: `encryption.py`.
 * The restart and salvage after corruption: `salvage.py`.
 * Operations: `config/`, `admin.py`, `memory.py`, `ports.py` and `systemd.py`.
 

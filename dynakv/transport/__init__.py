@@ -1,4 +1,4 @@
-"""The network connections between nodes.
+"""The network connections between nodes, and the listeners that all APIs use.
 
 Start with `peers.py`, which sends the node's requests and delivers the responses. The receiving
 side is in `api/grpc/exchange.py`.

@@ -2,7 +2,7 @@
 
 The client port serves KVStore, Cluster, Maintenance and Auth, and the peer port serves NodeInternal
 and Maintenance. The services are defined in `proto/dynakv/v1`. They only translate between protobuf
-and the node's messages, so that the node applies the same rules to gRPC and Redis requests.
+and the node's messages, so that the node applies the same rules to the requests of all APIs.
 
 Start with `server.py`, then read `kv.py`.
 
@@ -17,5 +17,6 @@ Start with `server.py`, then read `kv.py`.
 * `ring_state.py` serves GetRingState and `join.py` serves AddNode.
 
 This package reaches the node only through `dynakv.interfaces`. It may also import
-`dynakv.transport`, `dynakv.codec`, `dynakv.v1` and the types of `dynakv.node` and `dynakv.core`.
+`dynakv.api.common`, `dynakv.transport`, `dynakv.codec`, `dynakv.security`, `dynakv.v1` and the
+types of `dynakv.node` and `dynakv.core`.
 """

@@ -5,7 +5,7 @@ from typing import Final
 
 
 class Requirement(Enum):
-    """What a route requires of its caller. The values appear in `docs/authorization.md`.
+    """The permission that a route needs. The values appear in `docs/authorization.md`.
 
     For the routes of keys, the gate requires only a login. The node then checks the keyspace and
     the keys of each request that the route submits (`ClientHandler.submit`).

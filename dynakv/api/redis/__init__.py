@@ -5,6 +5,6 @@ parses requests, orders and batches them, and encodes the replies. `commands/` i
 commands. The behaviour that users see is described in `docs/redis.md`.
 
 `server.py` may import `commands` and `protocol`, and `commands` may import `protocol`, never the
-other way round. Outside this package, all three may import `interfaces`, `node`, `core`, `errors`
-and `limits`.
+other way round. Outside this package, all three may import `transport`, `interfaces` and the layers
+below them.
 """

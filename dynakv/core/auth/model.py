@@ -10,7 +10,7 @@ ADMIN_ROLE: Final = "admin"  # The built-in role that grants `admin` on the clus
 
 
 class Permission(StrEnum):
-    """What a grant allows.
+    """The kind of access that a grant allows.
 
     On a keyspace, `read` and `write` are independent, so an operation whose result depends on a
     stored value needs both. `admin` includes both and, if it has no prefix, allows changing the

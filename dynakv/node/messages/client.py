@@ -1,6 +1,6 @@
 """The requests that clients send to a node, and their responses.
 
-The gRPC API and the Redis API both translate their requests into these messages.
+The gRPC, Redis and HTTP APIs all translate their requests into these messages.
 
     PutRequest        -> PutResponse
     GetRequest        -> GetResponse

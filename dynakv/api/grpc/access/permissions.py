@@ -14,7 +14,7 @@ class Requirement(Enum):
     ADMIN = "admin"  # `admin` on the cluster.
 
 
-# By service and method. If authentication is on, nobody can call a method that is not listed.
+# By service and method. If authentication is on, a method that is not listed is denied.
 PERMISSIONS: Final[dict[str, dict[str, Requirement]]] = {
     "dynakv.v1.KVStore": {
         "Put": Requirement.REQUEST,

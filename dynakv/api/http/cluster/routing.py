@@ -31,7 +31,6 @@ from dynakv.interfaces import ClientHandler
 
 T = TypeVar("T")
 
-UINT32_MAX: Final = (1 << 32) - 1
 EPOCH_MAX: Final = (1 << 53) - 1  # The largest integer that every JSON parser reads exactly.
 IF_EPOCH: Final = "If not 0, fail with 409 unless the layout has this epoch."
 

@@ -7,6 +7,7 @@ Start with `connection.py`, which runs the requests of one connection in order.
 
 * `reader.py` turns bytes into complete requests.
 * `origins.py` rejects the requests of web pages from other origins.
+* `login.py` authenticates a request.
 * `time_slices.py` keeps the connections from blocking the event loop.
 * `responses.py` encodes responses and adds the security headers.
 """

@@ -16,7 +16,7 @@ from dynakv.core.auth.model import Permission
 
 
 class Requirement(Enum):
-    """What a command requires of its user. The values appear in `docs/authorization.md`."""
+    """The permission that a command needs. The values appear in `docs/authorization.md`."""
 
     NOTHING = "no login"
     LOGIN = "any user"
