@@ -10,7 +10,7 @@ from dynakv.node.messages.events import WARNINGS
 from dynakv.node.node import _DISK_EVENTS
 
 ROOT = Path(__file__).resolve().parents[3]
-LEVELS = ("info", "warning", "critical")
+LEVELS = ("info", "warning", "error", "critical")
 
 # Events with computed names, by the module and the expression that computes them.
 COMPUTED = {
