@@ -53,7 +53,9 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         self._protocol: asyncio.Protocol | None = None  # Set after the handshake.
         self._address = ""
         self._failure = ""
+        self._reading_paused = False
         self._input_ended = False
+        self._eof_pending = False  # close_notify has arrived, and the protocol has not been told.
         self._output_ended = False
 
     # --- The socket's events -----------------------------------------------------------------
@@ -79,8 +81,8 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
                     return
         except ssl.SSLZeroReturnError:
             self._deliver(parts)
-            if not self._socket.is_closing() and not self.eof_received():
-                self.close()
+            self._input_ended = self._eof_pending = True
+            self._deliver_eof()
         except ssl.SSLError as error:
             # In TLS 1.3, a client learns only now that the server has rejected its certificate.
             self._fail(describe_tls_error(error))
@@ -101,6 +103,13 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
             self._flush()
         if parts and self._protocol is not None and not self._socket.is_closing():
             self._protocol.data_received(b"".join(parts))
+
+    def _deliver_eof(self) -> None:
+        """Report a close_notify, unless the protocol has paused to work on earlier input."""
+        if self._eof_pending and not self._reading_paused and not self._socket.is_closing():
+            self._eof_pending = False
+            if self._protocol is None or not self._protocol.eof_received():
+                self.close()
 
     def _continue_handshake(self) -> bool:
         """Return True if the handshake has succeeded and the inner protocol has started."""
@@ -159,15 +168,20 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         if self._output_ended or self._socket.is_closing() or not data:
             return
         session, outgoing = self._session, self._outgoing
-        if len(data) <= _STEP_BYTES:
-            session.write(data)
-            self._socket.write(outgoing.read())
-            return
-        view, records = memoryview(data), []
-        for start in range(0, len(view), _STEP_BYTES):
-            session.write(view[start : start + _STEP_BYTES])
-            records.append(outgoing.read())
-        self._socket.write(b"".join(records))
+        try:
+            if len(data) <= _STEP_BYTES:
+                session.write(data)
+                self._socket.write(outgoing.read())
+                return
+            view, records = memoryview(data), []
+            for start in range(0, len(view), _STEP_BYTES):
+                session.write(view[start : start + _STEP_BYTES])
+                records.append(outgoing.read())
+            self._socket.write(b"".join(records))
+        except ssl.SSLError as error:
+            # OpenSSL cannot write after the other side has sent a part of a handshake message. The
+            # caller may be answering other connections too, so it must not get an exception.
+            self._fail(describe_tls_error(error))
 
     def _flush(self) -> None:
         output = self._outgoing.read()
@@ -211,11 +225,15 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
 
     def pause_reading(self) -> None:
         """Stop reading from the socket."""
+        self._reading_paused = True
         self._socket.pause_reading()
 
     def resume_reading(self) -> None:
         """Read from the socket again."""
+        self._reading_paused = False
         self._socket.resume_reading()
+        if self._eof_pending:
+            asyncio.get_running_loop().call_soon(self._deliver_eof)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         """Set the limits of the socket's write buffer, in encrypted bytes."""

@@ -8,10 +8,14 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
+from unittest.mock import Mock
 
 import grpc.aio
 import pytest
 import uvloop
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from dynakv import limits
@@ -32,7 +36,7 @@ from dynakv.transport.join_client import (
 )
 from dynakv.transport.listener import ConnectionSlot, ListenerResources, Purpose, listen
 from dynakv.transport.peers import PeerTransport
-from dynakv.transport.tls import probe_node_id
+from dynakv.transport.tls import TlsTransport, probe_node_id
 from dynakv.v1.ring_pb2 import GetRingStateRequest
 from tests.support.security import Certificates
 
@@ -215,6 +219,70 @@ def test_a_client_that_does_not_read_pauses_the_protocol(
             await reader.readexactly(len(data))
             assert not echo.paused
             writer.close()
+
+    run(scenario())
+
+
+def connect_in_memory(
+    tls: NodeTls, context: ssl.SSLContext
+) -> tuple[TlsTransport, Mock, ssl.SSLObject, ssl.MemoryBIO]:
+    """Return a server after its handshake, its protocol, the client and the client's output."""
+    to_client, to_server, protocol, socket = ssl.MemoryBIO(), ssl.MemoryBIO(), Mock(), Mock()
+    socket.configure_mock(write=to_client.write, get_extra_info=lambda _: None)
+    socket.configure_mock(is_closing=lambda: socket.abort.called, get_write_buffer_size=lambda: 0)
+    client = context.wrap_bio(to_client, to_server, server_hostname="localhost")
+    server = TlsTransport(tls.current.client_listeners[""], lambda _: protocol, Mock())
+    server.connection_made(socket)
+    while not protocol.connection_made.called:
+        with contextlib.suppress(ssl.SSLWantReadError):
+            client.do_handshake()
+        server.data_received(to_server.read())
+    return server, protocol, client, to_server
+
+
+def test_a_partial_handshake_message_closes_the_connection_and_does_not_fail_the_writer(
+    certificates: Certificates, tmp_path: Path
+) -> None:
+    context = certificates.ssl_context()
+    context.keylog_filename = str(tmp_path / "secrets")
+    server, _, client, _ = connect_in_memory(node_tls(certificates, "n1"), context)
+    assert client.cipher() == ("TLS_AES_256_GCM_SHA384", "TLSv1.3", 256)
+    lines = map(str.split, (tmp_path / "secrets").read_text().splitlines())
+    (secret,) = (bytes.fromhex(line[2]) for line in lines if line[0] == "CLIENT_TRAFFIC_SECRET_0")
+
+    def derive(label: bytes, size: int) -> bytes:  # RFC 8446, section 7.1
+        info = bytes([0, size, 6 + len(label)]) + b"tls13 " + label + b"\0"
+        return HKDFExpand(hashes.SHA384(), size, info).derive(secret)
+
+    # The record has a KeyUpdate without its body, and the content type of handshake messages.
+    header, content = b"\x17\x03\x03\x00\x15", b"\x18\x00\x00\x01\x16"
+    sealed = AESGCM(derive(b"key", 32)).encrypt(derive(b"iv", 12), content, header)
+    server.data_received(header + sealed)
+    assert not server.is_closing()
+    server.write(b"a reply")
+    assert server.is_closing()
+
+
+def test_the_end_of_the_input_waits_while_reading_is_paused(
+    certificates: Certificates, run: Run
+) -> None:
+    async def scenario() -> None:
+        tls, context = node_tls(certificates, "n1"), certificates.ssl_context()
+        server, protocol, client, output = connect_in_memory(tls, context)
+        protocol.data_received.side_effect = lambda _: server.pause_reading()
+        client.write(b"pipelined requests")
+        with contextlib.suppress(ssl.SSLWantReadError):
+            client.unwrap()
+        server.data_received(output.read())
+        protocol.data_received.assert_called_once_with(b"pipelined requests")
+        server.resume_reading()
+        server.pause_reading()
+        await asyncio.sleep(0)
+        protocol.eof_received.assert_not_called()
+        server.resume_reading()
+        await until(lambda: protocol.eof_received.called)
+        server.eof_received()
+        protocol.eof_received.assert_called_once()
 
     run(scenario())
 
