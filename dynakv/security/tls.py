@@ -13,7 +13,7 @@ import math
 import re
 import ssl
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import lru_cache
@@ -202,14 +202,18 @@ class NodeTls:
         cluster: str = "",
         *,
         require_client_certificate: bool = False,
+        revoked_nodes: Collection[str] = (),
     ) -> None:
         """Load the files of the node `node_id`. If `cluster` is empty, any name is accepted.
+
+        No certificate for a node ID in `revoked_nodes` is accepted from a peer.
 
         Raises:
             UsageError: A file is unusable, or the certificate belongs to another node or cluster.
         """
         self._files = files
         self._node_id = node_id
+        self._revoked_nodes = revoked_nodes
         self.cluster = cluster
         self.require_client_certificate = require_client_certificate
         self.current = self._load()
@@ -242,6 +246,8 @@ class NodeTls:
             return f"the certificate is for cluster {identity.cluster!r}, not {self.cluster!r}"
         if node_id not in (None, identity.node_id):
             return f"the certificate is for node {identity.node_id!r}, not {node_id!r}"
+        if identity.node_id in self._revoked_nodes:
+            return f"node {identity.node_id!r} is listed in tls.revoked_nodes"
         return ""
 
     def request_reload(self) -> None:

@@ -27,6 +27,7 @@ from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatR
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.security.ca import CertificateFiles
 from dynakv.security.tls import NodeTls, TlsFiles
+from dynakv.server.config.security import TlsSection
 from dynakv.transport.admin_client import AdminClient
 from dynakv.transport.join_client import (
     JoinResponse,
@@ -371,6 +372,25 @@ def test_a_node_joins_and_moves_only_under_its_own_node_id(
             move = SetAddress(NodeId("n2"), "host:1")
             reason = await request_ring_change([address], move, TIMEOUT_S, n9)
             assert "certificate is for node 'n9'" in reason
+
+    run(scenario())
+
+
+def test_a_revoked_node_is_rejected_in_both_directions(
+    certificates: Certificates, node: Any, peer_node: Any, run: Run
+) -> None:
+    own, n2 = certificates.node("n1"), node_tls(certificates, "n2")
+    files = {"ca_file": certificates.ca_file, "cert_file": own.cert_file, "key_file": own.key_file}
+    n1 = TlsSection.model_validate({**files, "revoked_nodes": "n2,n9"}).load("n1", "")
+    n3 = node_tls(certificates, "n3")
+
+    async def scenario() -> None:
+        async with peer_port(node, n1) as address:
+            assert (await fetch_identity(address, TIMEOUT_S, n3))[0] == "n1"
+            assert await fetch_identity(address, TIMEOUT_S, n2) == ("", 0)
+        async with peer_port(peer_node, n2) as address:
+            assert (await fetch_identity(address, TIMEOUT_S, n3))[0] == "n2"
+            assert await fetch_identity(address, TIMEOUT_S, n1) == ("", 0)
 
     run(scenario())
 

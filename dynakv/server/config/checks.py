@@ -154,7 +154,9 @@ def _check_tls(config: ServerConfig) -> Iterator[Problem]:
     """Yield errors if only some settings of `[tls]` are given, which would leave TLS off."""
     tls = config.tls
     files = {"ca_file": tls.ca_file, "cert_file": tls.cert_file, "key_file": tls.key_file}
-    if tls.require_client_certificate or any(files.values()):
+    if config.node.id in tls.revoked_nodes:
+        yield "tls.revoked_nodes", config.node.id, "must not contain this node's own ID"
+    if tls.require_client_certificate or tls.revoked_nodes or any(files.values()):
         for name, path in files.items():
             if path is None:
                 yield f"tls.{name}", None, "is required if any other setting of [tls] is given"

@@ -27,6 +27,12 @@ class TlsSection(Section):
     cert_file: Path | None = None
     key_file: Path | None = None
     require_client_certificate: bool = False  # Otherwise clients may connect without one.
+    # The IDs of removed or compromised nodes, whose certificates are rejected.
+    revoked_nodes: Annotated[
+        tuple[Annotated[str, BeforeValidator(validators.check_node_id)], ...],
+        NoDecode,
+        BeforeValidator(validators.parse_address_list),
+    ] = ()
 
     def load(self, node_id: str, cluster: str) -> NodeTls | None:
         """Return the node's certificates, or None if TLS is off. `NodeTls` lists the errors."""
@@ -39,6 +45,7 @@ class TlsSection(Section):
             node_id,
             cluster,
             require_client_certificate=self.require_client_certificate,
+            revoked_nodes=self.revoked_nodes,
         )
 
 
