@@ -1,7 +1,8 @@
 """Encryption at rest in a running process: loading the master keys, and following their rotation.
 
 The node reads its master key file every `MASTER_KEY_POLL_MS`. If another key has become the first
-one, the node wraps its data key with that key. An invalid file changes nothing. The same check
+one, the node wraps its data key with that key. An invalid file changes nothing, and neither does
+a file without the key in use, because that file may be damaged or the wrong one. The same check
 writes the node's key files again if they have been removed or damaged.
 """
 
@@ -60,6 +61,11 @@ async def follow_master_key(store: Store, snapshots: Path | None) -> None:
         await asyncio.sleep(limits.storage.MASTER_KEY_POLL_MS / 1000)
         try:
             master_keys = await _run(partial(MasterKeys.load, path))
+            if all(key.key_id != current for key in master_keys.keys):
+                raise EncryptionKeyError(  # noqa: TRY301
+                    f"master key file {path} no longer contains master key {current}, which the "
+                    "node needs for its next start. Add that key to the file again"
+                )
             await _run(partial(data_key.store_key, directory, store.key, master_keys))
         except (EncryptionKeyError, OSError) as error:
             if str(error) != last_failure:
