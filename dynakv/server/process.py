@@ -449,6 +449,7 @@ def _node_config(config: ServerConfig) -> NodeConfig:
         gc_grace_ms=config.gc.grace_ms,
         gc_interval_ms=config.gc.interval_ms,
         gc_pause_ms=config.gc.pause_ms,
+        hide_keys=config.encryption.master_key_file is not None,
         repair=config.repair.enabled,
         repair_interval_ms=config.repair.interval_ms,
         repair_pause_ms=config.repair.pause_ms,

@@ -25,7 +25,6 @@ from enum import Enum
 
 from msgspec import Struct
 
-from dynakv import limits
 from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.record import Record, covers, is_intact, is_purgeable, keep_above
 from dynakv.core.store.operations import ScanRecordsResult
@@ -621,11 +620,11 @@ class RepairSession:
         self._unrepaired_keys.append(key)
         if not self._failure_reason:
             # Only the log names the key, because users with `monitor` can read a task's reason.
-            self._failure_reason = f"for the first one, which the node's log names, {reason}"
+            self._failure_reason = f"for the first one, which the node has logged, {reason}"
             self._ctx.runtime.log_event(
                 "key_not_repaired",
                 keyspace=self._placement.name,
-                key=repr(key[: limits.repair.ALARM_KEY_BYTES_MAX]),
+                key=self._ctx.config.quote_key(key),
                 peer=self._peer,
                 reason=reason,
             )

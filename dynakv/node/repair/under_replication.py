@@ -69,7 +69,7 @@ class UnderReplicationAlarm:
             "under_replicated_version",
             keyspace=placement.name,
             group=group,
-            key=repr(record.key[: limits.repair.ALARM_KEY_BYTES_MAX]),
+            key=ctx.config.quote_key(record.key),
             age_ms=ctx.clock.wall_now_ms() - wall_ms_of(max(record.value_time, record.expiry_time)),
             holders_max=holders,
             replicas=len(placement.replicas[group]),

@@ -27,6 +27,7 @@ class NodeConfig(Struct, frozen=True):
     hedge_delay_ms: int = limits.defaults.HEDGE_DELAY_MS
     heartbeat_interval_ms: int = limits.defaults.HEARTBEAT_INTERVAL_MS
     suspect_timeout_ms: int = limits.defaults.SUSPECT_TIMEOUT_MS
+    hide_keys: bool = False  # Do not quote keys in log events, because the log is not encrypted.
     gossip: bool = True
     repair: bool = True  # Run anti-entropy in the background.
     repair_page_rows: int = limits.repair.PAGE_ROWS_MAX  # The rows that repair examines per page.
@@ -59,6 +60,10 @@ class NodeConfig(Struct, frozen=True):
     raft_log_bytes_max: int = limits.defaults.RAFT_LOG_BYTES_MAX
     # The memory of the logs and the outgoing snapshots of all Raft groups together.
     raft_memory_bytes_max: int = DEFAULT_SHARES.raft_logs_bytes
+
+    def quote_key(self, key: bytes) -> str:
+        """Return the start of a key as text for a log event, unless keys are confidential."""
+        return "(hidden)" if self.hide_keys else repr(key[: limits.repair.ALARM_KEY_BYTES_MAX])
 
     @property
     def shared_settings(self) -> dict[str, int]:

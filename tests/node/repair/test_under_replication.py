@@ -12,10 +12,10 @@ GROUP = 5
 DOWNTIME_MS_MAX = 60_000
 
 
-def aged_cluster(nodes: int = 3) -> Cluster:
+def aged_cluster(nodes: int = 3, **settings: object) -> Cluster:
     """Return a fully replicated cluster that has run slightly longer than the maximum downtime."""
     config: dict[str, object] = {"cache_bytes_max": 0, "downtime_ms_max": DOWNTIME_MS_MAX}
-    cluster = Cluster(nodes, replicas=nodes, config=config)
+    cluster = Cluster(nodes, replicas=nodes, config=config | settings)
     cluster.pass_ms(DOWNTIME_MS_MAX + 1_000)
     cluster.events.clear()
     cluster.sent.clear()
@@ -53,6 +53,13 @@ def test_an_old_version_on_one_of_three_replicas_is_reported_and_still_repaired(
     assert (logged["group"], logged["holders_max"], logged["replicas"]) == (GROUP, 1, 3)
     assert 0 <= int(logged["age_ms"]) - DOWNTIME_MS_MAX - 1_000 <= 200
     assert alarm_count(cluster) == 1
+
+
+def test_a_confidential_key_is_not_logged() -> None:
+    cluster = aged_cluster(hide_keys=True)
+    write_to(cluster, "n1", *old_records(cluster))
+    sync(cluster, "n1", "n2")
+    assert [logged["key"] for logged in alarms(cluster)] == ["(hidden)"]
 
 
 def test_the_replica_that_lacks_the_version_also_reports_it() -> None:
