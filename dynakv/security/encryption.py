@@ -196,6 +196,11 @@ def rotate_master_key(path: Path) -> EncryptionKey:
             temporary.unlink()
             raise
         sync(path.parent)
+    except FileExistsError:
+        raise EncryptionKeyError(
+            f"master key file {path} cannot be replaced, because {temporary} exists. Unless "
+            "another rotation is running, delete that file and try again"
+        ) from None
     except OSError as error:
         raise EncryptionKeyError(f"master key file {path} cannot be replaced: {error}") from None
     return key

@@ -24,6 +24,7 @@ from dynakv.storage.snapshot.detached import run_detached
 from dynakv.storage.sqlite.directory import SNAPSHOTS
 from dynakv.storage.sqlite.encrypt import find_unencrypted_copies
 from dynakv.storage.sqlite.store import Store
+from dynakv.storage.unsafe_recovery import find_unencrypted_plans
 
 T = TypeVar("T")
 
@@ -83,5 +84,5 @@ async def _run(job: Callable[[], T]) -> T:
 
 
 def _report_unencrypted_copies(directory: Path, snapshots: Path) -> None:
-    if files := find_unencrypted_copies(directory, snapshots):
+    if files := find_unencrypted_copies(directory, snapshots) + find_unencrypted_plans(directory):
         log.warning("unencrypted_copies_found", count=len(files), first=str(files[0]))

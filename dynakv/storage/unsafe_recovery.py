@@ -61,6 +61,7 @@ from dynakv.storage.sqlite.directory import RECOVERY_PREFIX, Directory
 from dynakv.storage.sqlite.wal_check import check_wal
 
 _MAGIC: Final = b"DYNKREC1"
+_HEADER_BYTES: Final = len(_MAGIC) + 8  # The checksum follows the magic bytes.
 _FROM_GROUP: Final = "FROM records WHERE keyspace = ? AND grp = ?"
 _TERM_GAP: Final = 1_000_000  # the lost members may have reached unknown higher terms
 
@@ -130,9 +131,8 @@ def read_plan(path: Path, master_keys: MasterKeys | None = None) -> UnsafeRecove
         content = path.read_bytes()
     except OSError as error:
         raise UsageError(f"recovery file {path} cannot be read: {error.strerror}") from None
-    header_bytes = len(_MAGIC) + 8
-    payload = content[header_bytes:]
-    if content[:header_bytes] != _MAGIC + xxh3_64_intdigest(payload).to_bytes(8, "big"):
+    payload = content[_HEADER_BYTES:]
+    if content[:_HEADER_BYTES] != _MAGIC + xxh3_64_intdigest(payload).to_bytes(8, "big"):
         raise UsageError(
             f"{path} is not a recovery file from `dynakv unsafe-recover`, or was copied "
             "incompletely"
@@ -143,6 +143,12 @@ def read_plan(path: Path, master_keys: MasterKeys | None = None) -> UnsafeRecove
             raise UsageError(f"recovery file {path} has been altered: it cannot be decrypted")
         payload = decrypted
     return msgpack.decode(payload, type=UnsafeRecovery)
+
+
+def find_unencrypted_plans(directory: Path) -> list[Path]:
+    """Return the recovery files in a data directory that are not encrypted. Raises OSError."""
+    files = sorted(directory.glob(f"{RECOVERY_PREFIX}*"))
+    return [file for file in files if parse_key_id(file.read_bytes()[_HEADER_BYTES:]) is None]
 
 
 # --- The data directory of a survivor --------------------------------------------------------

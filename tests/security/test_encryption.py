@@ -49,6 +49,9 @@ def test_a_rotation_keeps_the_older_keys_the_mode_and_a_symbolic_link(tmp_path: 
     assert [key.secret for key in MasterKeys.load(path).keys] == [second.secret, first.secret]
     assert stat.S_IMODE(path.stat().st_mode) == 0o640
     assert sorted(tmp_path.iterdir()) == [link, path]
+    (tmp_path / "master.key.new").touch()  # A rotation was killed.
+    with pytest.raises(EncryptionKeyError, match="delete that file"):
+        rotate_master_key(path)
 
 
 @pytest.mark.parametrize(

@@ -232,6 +232,15 @@ def test_an_unsafe_recovery_encrypts_its_file(node: Path) -> None:
     assert_confidential(node, *SECRETS, b"127.0.0.1:1")
 
 
+def test_secrets_from_before_the_encryption_are_reported(node: Path) -> None:
+    unsafe_recovery.save_plan(make_plan(), node, OLD_ONLY)
+    assert not unsafe_recovery.find_unencrypted_plans(node)
+    plan, reset = unsafe_recovery.save_plan(make_plan(), node), node / directories.ADMIN_RESET
+    reset.write_bytes(PUBLIC_KEY.encrypt(b"a password hash"))
+    assert unsafe_recovery.find_unencrypted_plans(node) == [plan]
+    assert find_unencrypted_copies(node, node / "snapshots") == [reset]
+
+
 def test_a_crashed_node_encrypts_its_existing_data(unencrypted: Path) -> None:
     assert read_value(unencrypted, OLD_ONLY, b"only in the commit log") == VALUE
     assert read_value(unencrypted, OLD_ONLY) == VALUE

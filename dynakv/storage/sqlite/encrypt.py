@@ -60,10 +60,11 @@ def encrypt_database(directory: Directory, node_id: str, on_progress: Callable[[
 
 
 def find_unencrypted_copies(path: Path, snapshots: Path) -> list[Path]:
-    """Return the snapshots and replaced databases that are not encrypted. Raises OSError."""
+    """Return the unencrypted snapshots, replaced databases and admin reset. Raises OSError."""
     kept = [
         *path.glob(f"{directories.REPLACED_PREFIX}*/*.db"),
         *path.glob(f"{directories.DAMAGED_PREFIX}*/*.db"),
+        path / directories.ADMIN_RESET,
         *snapshots.glob("*.db"),
         *snapshots.glob("*.db.unfinished"),
     ]
