@@ -5,10 +5,9 @@ from msgspec import Struct
 from starlette.requests import Request
 from starlette.responses import Response
 
+from dynakv.api.common.accounts import Accounts
 from dynakv.api.http.cluster.routing import create_router, model_of, require, respond
-from dynakv.api.http.problems import ProblemError
 from dynakv.api.http.services import Services
-from dynakv.errors import ErrorKind, Failure
 
 
 class LoginResult(Struct, frozen=True):
@@ -26,11 +25,8 @@ def router(services: Services) -> APIRouter:
     @routes.post("/login", response_model=model_of(LoginResult))
     async def log_in(request: Request) -> Response:
         """Return a token for the user of this request, which every node of the cluster accepts."""
-        access, caller = services.node.access, request.state.caller
-        if access is None:
-            reason = "authentication is off on this node (auth.enabled), so no token is needed"
-            raise ProblemError(Failure(ErrorKind.PRECONDITION, reason))
-        issued = require(access.issue_token(caller))
+        caller = request.state.caller
+        issued = require(Accounts(services.node, caller).issue_token())
         return respond(LoginResult(caller.identity.user, issued.token, issued.expires_ms))
 
     return routes
