@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import typer
 
+from dynakv import limits
 from dynakv.cli.admin.keyspace import EXIT_UNKNOWN
 from dynakv.cli.common import credentials, formats, terminal
 from dynakv.cli.common.connection import AdminConnection
@@ -20,8 +21,6 @@ from dynakv.core.auth.model import ALL_KEYSPACES, Permission
 from dynakv.errors import UnknownOutcomeError, UsageError
 from dynakv.reports.text import escape_bytes, format_time
 from dynakv.v1 import auth_pb2 as pb
-
-CHANGE_TIMEOUT_MS: Final = 10_000
 
 _PERMISSION_NAMES: Final = {
     pb.Permission.Value(f"PERMISSION_{permission.name}"): permission.value
@@ -52,7 +51,7 @@ def _call(
 
     async def send() -> Any:
         async with AdminConnection(settings.endpoints(endpoints)) as connection:
-            timeout_ms = CHANGE_TIMEOUT_MS if writes else 0
+            timeout_ms = limits.topology.CHANGE_TIMEOUT_MS if writes else 0
             return await connection.call(method, request, timeout_ms, writes=writes)
 
     return asyncio.run(send())
