@@ -37,7 +37,7 @@ from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageE
 from dynakv.reports.text import format_stamp
 
 # Time allowed until the sample key is stored; generous for busy machines.
-READY_TIMEOUT_MS: Final = 20_000
+READY_TIMEOUT_MS: Final = 60_000
 RETRY_MS: Final = 25
 
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
