@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from typer.core import TyperGroup, TyperOption
 
 from dynakv.client.security.credentials import Credentials, read_secret
+from dynakv.errors import AuthenticationError
 
 # The metavar and the help text of each option that has a value.
 _OPTIONS: Final = {
@@ -23,6 +24,7 @@ _OPTIONS: Final = {
     "--password-file": ("FILE", "A file with the password."),
     "--token-file": ("FILE", "A file with a token, instead of $DYNAKV_TOKEN."),
 }
+_HOW_TO_LOG_IN: Final = "log in with --user, --token-file or --cert-file; see --help"
 _FLAG: Final = "--tls"
 _COMMAND: Final = "dynakv.command"  # The key of the other arguments in the `meta` of the context.
 
@@ -73,7 +75,12 @@ class CredentialsGroup(TyperGroup):
         if not (resolved.tls or resolved.ca_file or resolved.cert_file):
             resolved = replace(resolved, tls=None)
         with (resolved if is_help else _read_one_time_secrets(resolved)).as_default():
-            return super().invoke(ctx)
+            try:
+                return super().invoke(ctx)
+            except AuthenticationError as error:
+                if resolved.user or resolved.token or resolved.token_file or resolved.cert_file:
+                    raise
+                raise AuthenticationError(f"{error}\n{_HOW_TO_LOG_IN}") from None
 
 
 def _field(option: str) -> str:

@@ -3,6 +3,7 @@
 The commands import `security/ca.py` when they run, so that `--help` is fast.
 """
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -15,7 +16,7 @@ from dynakv.errors import UsageError
 if TYPE_CHECKING:
     from cryptography import x509
 
-    from dynakv.security.ca import CertificateFiles
+    from dynakv.security.ca import CertificateAuthority, CertificateFiles
 
 app = typer.Typer(help="Create and list TLS certificates.", no_args_is_help=True)
 
@@ -100,7 +101,7 @@ def create_node(
     """
     from dynakv.security import ca
 
-    authority = ca.CertificateAuthority.load(ca.ca_files(certs_dir, ca_key))
+    authority = _load_authority(certs_dir, ca_key)
     pair = authority.issue_node(node_id, [*(hosts or ()), *LOOPBACK_HOSTS], cluster_name, days)
     files = ca.node_files(certs_dir, node_id)
     _check_absent(files, overwrite=overwrite)
@@ -122,7 +123,7 @@ def create_client(
     """
     from dynakv.security import ca
 
-    pair = ca.CertificateAuthority.load(ca.ca_files(certs_dir, ca_key)).issue_client(user, days)
+    pair = _load_authority(certs_dir, ca_key).issue_client(user, days)
     files = ca.client_files(certs_dir, user)
     _check_absent(files, overwrite=overwrite)
     pair.write(files)
@@ -189,6 +190,19 @@ def _is_signed(certificate: "x509.Certificate", issuers: "list[x509.Certificate]
             continue
         return True
     return False
+
+
+def _load_authority(certs_dir: Path, ca_key: Path | None) -> "CertificateAuthority":
+    from dynakv.security import ca
+
+    files = ca.ca_files(certs_dir, ca_key)
+    for path, advice in (
+        (files.cert_file, "run 'dynakv cert create-ca' first, or give --certs-dir"),
+        (files.key_file, "give the CA's private key with --ca-key"),
+    ):
+        if not os.path.lexists(path):
+            raise UsageError(f"cannot find {path}; {advice}")
+    return ca.CertificateAuthority.load(files)
 
 
 def _check_absent(files: "CertificateFiles", *, overwrite: bool) -> None:

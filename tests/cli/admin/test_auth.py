@@ -85,7 +85,9 @@ def check_without_tls(capsys: Capture) -> None:
         assert "the node uses TLS" in run(capsys, f"dynakv-admin {command}", 4)
     assert "the node uses TLS" in run(capsys, "dynakv-cli get k", 2)
     for command in ("admin status", "admin ring", "admin tasks", "admin key k", "cli get k"):
-        assert "authentication" in run(capsys, f"dynakv-{command} --ca-file certs/ca.crt", 77)
+        message = run(capsys, f"dynakv-{command} --ca-file certs/ca.crt", 77)
+        assert "authentication" in message
+        assert "log in with --user" in message
 
 
 def create_user(capsys: Capture) -> None:

@@ -83,3 +83,10 @@ def test_a_mistake_is_a_usage_error(arguments: tuple[str, ...]) -> None:
     Certificates(Path("foreign"))
     assert cert(*arguments) == 64
     assert [path.name for path in Path("certs").iterdir()] == ["ca.crt"]
+
+
+def test_the_error_for_a_missing_ca_says_what_to_do(capsys: pytest.CaptureFixture[str]) -> None:
+    assert cert("create-node", "n1", "--certs-dir", "missing") == 64
+    assert "create-ca" in capsys.readouterr().err
+    assert cert("create-client", "alice") == 64
+    assert "--ca-key" in capsys.readouterr().err
