@@ -132,7 +132,8 @@ class SnapshotService:
         duration_ms = int((time.monotonic() - self._started_s) * 1000)
         bytes_estimated = max(running.bytes_estimated, bytes_done)
         return [
-            *complete,
+            # The file gets its final name shortly before the snapshot is complete.
+            *(status for status in complete if status.name != running.name),
             replace(
                 running,
                 bytes_done=bytes_done,

@@ -13,7 +13,7 @@ from dynakv.node.status import SnapshotState, SnapshotStatus
 from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.service import SnapshotService
-from dynakv.storage.snapshot.writer import SnapshotOptions
+from dynakv.storage.snapshot.writer import SnapshotOptions, SnapshotWriter
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.store import Store
 from tests.storage.sqlite.test_store import put, puts, with_store
@@ -250,3 +250,28 @@ def test_a_complete_snapshot_is_kept_even_if_its_name_contains_unfinished(tmp_pa
 
     with_store(tmp_path, scenario)
     assert not [*tmp_path.glob("snapshots/*-wal")]
+
+
+def test_a_snapshot_is_listed_once_while_its_writer_finishes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    renamed, listed, run = threading.Event(), threading.Event(), SnapshotWriter.run
+
+    def run_and_wait(writer: SnapshotWriter) -> int:
+        size = run(writer)
+        renamed.set()
+        listed.wait(30)
+        return size
+
+    monkeypatch.setattr(SnapshotWriter, "run", run_and_wait)
+
+    async def scenario(store: Store) -> None:
+        snapshots = SnapshotService(store)
+        snapshots.begin("a")
+        await asyncio.to_thread(renamed.wait, 30)
+        states = [snapshot.state for snapshot in await snapshots.list_snapshots()]
+        listed.set()
+        await snapshots.wait()
+        assert states == [SnapshotState.RUNNING]
+
+    with_store(tmp_path, scenario)
