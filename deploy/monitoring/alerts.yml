@@ -57,24 +57,6 @@ groups:
           summary: "{{ $value }} Raft groups of keyspace {{ $labels.keyspace }} have no leader on {{ $labels.instance }}."
           runbook_url: docs/runbook.md#dynakvnoleader
 
-      - alert: DynaKVAuthenticationOff
-        expr: dynakv_problem{kind="authentication_off"} == 1
-        for: 5m
-        labels:
-          severity: critical
-        annotations:
-          summary: "{{ $labels.instance }} gives every client full access although the cluster has users."
-          runbook_url: docs/runbook.md#dynakvauthenticationoff
-
-      - alert: DynaKVCertificate
-        expr: max without (kind) (dynakv_problem{kind=~"certificate_expiring|certificate_reload_failed"}) == 1
-        for: 5m
-        labels:
-          severity: warning
-        annotations:
-          summary: "The certificate of {{ $labels.instance }} expires soon or cannot be reloaded."
-          runbook_url: docs/runbook.md#dynakvcertificate
-
   - name: dynakv-storage
     rules:
       # A node rejects writes when its free space falls below the reserve. The first condition ignores
@@ -156,14 +138,6 @@ groups:
           summary: "{{ $labels.instance }} has not completed a repair with node {{ $labels.peer }} for {{ $value | humanizeDuration }}."
           runbook_url: docs/runbook.md#dynakvrepairoverdue
 
-      - alert: DynaKVAuditLogFailing
-        expr: increase(dynakv_audit_records_dropped_total{reason="failed"}[15m]) > 0
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }} cannot write its audit log and is losing records."
-          runbook_url: docs/runbook.md#dynakvauditlogfailing
-
       - alert: DynaKVReplicasDiverge
         expr: dynakv_problem{kind="replicas_diverge"} == 1
         for: 5m
@@ -181,3 +155,31 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lost data more than an hour ago and has not recovered."
           runbook_url: docs/runbook.md#dynakvrecoverystuck
+
+  - name: dynakv-security
+    rules:
+      - alert: DynaKVAuthenticationOff
+        expr: dynakv_problem{kind="authentication_off"} == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} gives every client full access although the cluster has users."
+          runbook_url: docs/runbook.md#dynakvauthenticationoff
+
+      - alert: DynaKVCertificate
+        expr: max without (kind) (dynakv_problem{kind=~"certificate_expiring|certificate_reload_failed"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires soon or cannot be reloaded."
+          runbook_url: docs/runbook.md#dynakvcertificate
+
+      - alert: DynaKVAuditLogFailing
+        expr: increase(dynakv_audit_records_dropped_total{reason="failed"}[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its audit log and is losing records."
+          runbook_url: docs/runbook.md#dynakvauditlogfailing
