@@ -6,10 +6,8 @@ CA. The certificates follow RFC 5280, so that they also pass OpenSSL's strict ch
 
 import datetime as dt
 import ipaddress
-import os
 import re
 import secrets
-import tempfile
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,6 +21,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from dynakv import limits
 from dynakv.errors import UsageError
+from dynakv.security.durable_files import replace_file
 
 # A name becomes part of a file name and of a URI.
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]*")
@@ -262,12 +261,6 @@ def _replace_file(path: Path, content: bytes, mode: int) -> None:
     """Write a file through a rename, so that a running node never reads half of it."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=path.parent, prefix=".") as private:
-            with (Path(private) / path.name).open("wb") as file:
-                os.fchmod(file.fileno(), mode)
-                file.write(content)
-                file.flush()
-                os.fsync(file.fileno())
-            Path(file.name).replace(path)
+        replace_file(path, content, mode)
     except OSError as error:
         raise UsageError(f"cannot write {path}: {error.strerror}") from None

@@ -74,13 +74,13 @@ def verify_password(password_hash: str, password: bytes) -> bool:
 
 
 def read_secret_file(path: Path) -> bytes:
-    """Return the content of a file without its final line break.
+    """Return the content of a file without trailing line breaks, as the clients do.
 
     Raises:
         UsageError: The file cannot be read.
     """
     try:
-        return path.read_bytes().removesuffix(b"\n").removesuffix(b"\r")
+        return path.read_bytes().rstrip(b"\r\n")
     except OSError as error:
         raise UsageError(f"cannot read {path}: {error.strerror}") from None
 

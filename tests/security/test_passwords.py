@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
+from dynakv.client.security.credentials import read_secret
 from dynakv.core.auth.model import Identity, User
 from dynakv.errors import ErrorKind, Failure
 from dynakv.security import passwords
@@ -229,3 +230,12 @@ async def test_guesses_from_many_hosts_block_neither_logins_nor_new_passwords(
     assert await login == "ann"
     assert isinstance(await new_hash, str)
     rig.access.close()
+
+
+@pytest.mark.parametrize("ending", [b"", b"\n", b"\r\n", b"\n\n"])
+def test_a_node_and_a_client_read_the_same_password_from_a_file(
+    tmp_path: Path, ending: bytes
+) -> None:
+    path = tmp_path / "password"
+    path.write_bytes(b" secret " + ending)
+    assert passwords.read_secret_file(path) == read_secret(path, "test").encode() == b" secret "

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import tempfile
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -20,6 +19,7 @@ from dynakv.client.security.credentials import read_secret
 from dynakv.core.auth.model import ALL_KEYSPACES, Permission
 from dynakv.errors import UnknownOutcomeError, UsageError
 from dynakv.reports.text import escape_bytes, format_time
+from dynakv.security.durable_files import replace_file
 from dynakv.v1 import auth_pb2 as pb
 
 _PERMISSION_NAMES: Final = {
@@ -119,11 +119,7 @@ def login(endpoints: str | None, save: Path | None) -> None:
         print(response.token, flush=True)
     else:
         try:  # A client that reads the file at the same time must get a whole token.
-            with tempfile.TemporaryDirectory(dir=save.parent, prefix=".") as directory:
-                path = Path(directory) / save.name
-                path.touch(0o600)
-                path.write_text(response.token + "\n")
-                path.replace(save)
+            replace_file(save, f"{response.token}\n".encode())
         except OSError as error:
             raise UsageError(
                 f"--save: cannot write {os.fspath(save)!r}: {error.strerror}"

@@ -156,7 +156,7 @@ def read_file(path: FilePath, origin: str, bytes_max: int) -> bytes:
 
 
 def read_secret(path: FilePath, origin: str) -> str:
-    """Return the password or token in a file, without its final line break, like `read_file`."""
+    """Return the password or token in a file, without trailing line breaks, like `read_file`."""
     content = read_file(path, origin, SECRET_BYTES_MAX)
     return content.decode(errors="surrogateescape").rstrip("\r\n")
 
