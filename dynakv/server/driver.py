@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import structlog
 
 from dynakv import limits
-from dynakv.core.caller import INTERNAL_CALLER, Api, Caller
+from dynakv.core.caller import GRPC_CALLER, Api, Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import Layout
@@ -135,7 +135,7 @@ class Driver:
         self,
         message: ClientRequest,
         on_response: Callable[[ClientResponse], None],
-        caller: Caller = INTERNAL_CALLER,
+        caller: Caller = GRPC_CALLER,  # Anonymous, so that omitting it never skips authorization.
     ) -> bool:
         """Queue a client request. Return False if too many keys are waiting for a response."""
         now_s = self._loop.time()
