@@ -2,6 +2,9 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import BinaryIO
 
 import orjson
 import pytest
@@ -99,19 +102,33 @@ print(dropped_log_lines(), flush=True)
 """
 
 
-def start_flood(*, blocking: bool, flush_ms: int) -> subprocess.Popen[bytes]:
+@contextmanager
+def flood(*, blocking: bool, flush_ms: int) -> Iterator[tuple[subprocess.Popen[bytes], BinaryIO]]:
+    """Yield a process that logs to a full pipe, and the pipe, which starts with empty lines.
+
+    If the pipe had room, a late start of the writer thread would let some later lines through.
+    """
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    with suppress(BlockingIOError):
+        while True:
+            os.write(writer, b"\n" * 4096)
     command = [sys.executable, "-c", FLOOD_SCRIPT, str(blocking), str(flush_ms)]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    with (
+        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=writer) as process,
+        os.fdopen(reader, "rb") as log,
+    ):
+        os.close(writer)
+        yield process, log
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("blocking", [True, False])
 def test_lines_that_a_stalled_reader_misses_are_counted_and_reported(*, blocking: bool) -> None:
-    with start_flood(blocking=blocking, flush_ms=30_000) as process:
+    with flood(blocking=blocking, flush_ms=30_000) as (process, log):
         assert process.stdout is not None
-        assert process.stderr is not None
         dropped = int(process.stdout.readline())  # Nothing has read stderr so far.
-        *lines, report = map(orjson.loads, process.stderr)
+        *lines, report = (orjson.loads(line) for line in log if line.strip())
     assert 0 < len(lines) < FLOOD_LINES
     assert [line["number"] for line in lines] == list(range(len(lines)))
     assert dropped == FLOOD_LINES - len(lines) + 1  # Python's warning was dropped as well.
@@ -120,5 +137,5 @@ def test_lines_that_a_stalled_reader_misses_are_counted_and_reported(*, blocking
 
 @pytest.mark.slow
 def test_a_process_exits_although_nothing_reads_its_log() -> None:
-    with start_flood(blocking=True, flush_ms=10) as process:
+    with flood(blocking=True, flush_ms=10) as (process, _):
         assert process.wait(30) == 0
