@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ import pytest
 from dynakv import AsyncClient
 from dynakv.errors import DynaKVError, UsageError
 from tests.support.http import http_node
-from tests.support.processes import async_test, running_cluster, wait_until
+from tests.support.processes import async_test, running_cluster
 
 
 @pytest.mark.slow
@@ -48,27 +49,41 @@ async def test_the_log_has_the_id_of_each_failed_request(
             lines = [line for line in node.log_entries() if line["event"] == "request_failed"]
             return {line["request_id"]: line for line in lines if "request_id" in line}
 
+        async def fail_over_http() -> str:
+            async with httpx.AsyncClient(trust_env=False, timeout=60) as http:
+                response = await http.put(f"http://{node.http}/v1/keyspaces/default/keys/secret")
+            return str(response.json()["request_id"])
+
+        async def fail_in_python() -> str:
+            async with AsyncClient(node.client, fail_fast=True, request_id="from-python") as client:
+                with pytest.raises(DynaKVError):
+                    await client.put("secret", "v")
+            return "from-python"
+
+        async def fail_in_command() -> str:
+            monkeypatch.setenv("DYNAKV_REQUEST_ID", "from-cli")
+            program = "from dynakv.cli.kv.main import main; main()"
+            command = await asyncio.create_subprocess_exec(
+                sys.executable, "-c", program, "get", "secret", "-e", node.client
+            )
+            assert await command.wait() != 0
+            return "from-cli"
+
+        async def logged_line(fail: Callable[[], Awaitable[str]]) -> dict[str, Any]:
+            # The node logs only a few failures in each interval, and requests that failed while
+            # the cluster started may have used them up. The test therefore repeats the request.
+            while True:
+                request_id = await fail()
+                for _ in range(40):
+                    if request_id in failures():
+                        return failures()[request_id]
+                    await asyncio.sleep(0.05)
+
         cluster[1].kill()
-        async with httpx.AsyncClient(trust_env=False, timeout=60) as http:
-            response = await http.put(f"http://{node.http}/v1/keyspaces/default/keys/secret")
-        generated_id = response.json()["request_id"]
-        async with AsyncClient(node.client, fail_fast=True, request_id="from-python") as client:
-            with pytest.raises(DynaKVError):
-                await client.put("secret", "v")
-        monkeypatch.setenv("DYNAKV_REQUEST_ID", "from-cli")
-        command = [
-            "-c",
-            "from dynakv.cli.kv.main import main; main()",
-            "get",
-            "secret",
-            "-e",
-            node.client,
+        lines = [await logged_line(f) for f in (fail_over_http, fail_in_python, fail_in_command)]
+        assert [(line["api"], line["operation"]) for line in lines] == [
+            ("http", "put"),
+            ("grpc", "put"),
+            ("grpc", "get"),
         ]
-        assert await (await asyncio.create_subprocess_exec(sys.executable, *command)).wait() != 0
-        await wait_until(lambda: len(failures()) == 3, "three failures in the log")
-        assert {key: (line["api"], line["operation"]) for key, line in failures().items()} == {
-            generated_id: ("http", "put"),
-            "from-python": ("grpc", "put"),
-            "from-cli": ("grpc", "get"),
-        }
         assert "secret" not in node.output()
