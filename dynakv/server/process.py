@@ -51,7 +51,7 @@ from dynakv.security.encryption import PUBLIC_KEY, MasterKeys
 from dynakv.security.tls import NodeTls
 from dynakv.server import encryption, join, salvage, systemd
 from dynakv.server.admin import AdminService
-from dynakv.server.config.load import resume_at_stored_address
+from dynakv.server.config.load import check_stored_mode, resume_at_stored_address
 from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.server.first_admin import AdminSetup, warn_if_users_exist
@@ -163,6 +163,7 @@ async def _start_and_serve(config: ServerConfig, stop: asyncio.Event, tls: NodeT
         return 0
     try:
         stored_layout = topology_layout.decode(store.persisted.layout)
+        check_stored_mode(config, stored_layout)
         config = resume_at_stored_address(config, stored_layout)
         await check_no_duplicate(config, stored_layout, tls=tls)
         await join.check_same_cluster(config, stored_layout.cluster_id, tls)

@@ -31,6 +31,9 @@ HTTP_BASE_PORT: Final = 8_080  # Used with the default BASE_PORT.
 HTTP_PORT_OFFSET: Final = 200  # Used with any other base port.
 BASE_PORT_MAX: Final = 65_535 - HTTP_PORT_OFFSET - NODES_MAX
 PLAN_FILE: Final = "demo.json"
+DEFAULT_MODE: Final = "leaderless"
+# The keyspace that a demo has in addition to `default`, as an entry of the setting `keyspaces`.
+STRONG_KEYSPACE: Final = {"name": "strong", "mode": "raft", "groups": 1, "redis_db": 1}
 
 
 class DemoNode(Struct, frozen=True):
@@ -73,6 +76,7 @@ class DemoPlan(Struct, frozen=True):
     nodes: list[DemoNode]
     spares: list[DemoNode]  # Nodes that can be added later.
     secure: bool = False  # The nodes use TLS, authentication and encryption at rest.
+    mode: str = DEFAULT_MODE  # The mode of the keyspace `default`.
 
     @property
     def name(self) -> str:
@@ -95,7 +99,12 @@ class DemoPlan(Struct, frozen=True):
 
 
 def make_plan(
-    nodes: int | None, base_port: int | None, persist: Path | None, *, secure: bool = False
+    nodes: int | None,
+    base_port: int | None,
+    persist: Path | None,
+    *,
+    secure: bool = False,
+    mode: str | None = None,
 ) -> DemoPlan:
     """Assign the demo's node IDs and ports, or load them from `persist` if they are stored there.
 
@@ -104,6 +113,7 @@ def make_plan(
         base_port: The base port, 0 for free ports, or None for the default.
         persist: Directory of a persistent demo, or None for a temporary demo.
         secure: Make a new demo secure. A stored demo that is secure stays so in any case.
+        mode: The mode of the keyspace `default`, or None for the stored or the default mode.
 
     Raises:
         UsageError: A flag is out of range or contradicts the stored plan.
@@ -123,6 +133,11 @@ def make_plan(
                 f"--secure: the demo in {persist} was created without it; "
                 "omit the flag or choose another directory"
             )
+        if mode not in (None, stored.mode):
+            raise UsageError(
+                f"--mode = {mode}: the demo in {persist} was created with --mode {stored.mode}; "
+                "omit the flag or choose another directory"
+            )
         return stored
     count = DEFAULT_NODES if nodes is None else nodes
     base = BASE_PORT if base_port is None else base_port
@@ -137,7 +152,7 @@ def make_plan(
             DemoNode(f"n{i}", base + i, base + PEER_PORT_OFFSET + i, redis + i, http + i)
             for i in range(1, slots + 1)
         ]
-    return DemoPlan(base, all_nodes[:count], all_nodes[count:], secure)
+    return DemoPlan(base, all_nodes[:count], all_nodes[count:], secure, mode or DEFAULT_MODE)
 
 
 def save_plan(plan: DemoPlan, persist: Path) -> None:

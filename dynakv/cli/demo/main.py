@@ -58,6 +58,7 @@ class DemoOptions(Struct, frozen=True):
     load_rate: int | None = None  # Operations per second.
     in_memory: bool = False  # Run the nodes with the `memory` storage engine.
     secure: bool = False
+    mode: str | None = None  # The mode of the keyspace `default`.
 
 
 def run_demo(options: DemoOptions) -> int:
@@ -78,7 +79,7 @@ def run_demo(options: DemoOptions) -> int:
     if options.in_memory and options.persist is not None:
         raise UsageError("--in-memory cannot be used with --persist, because it keeps no data")
     plan = cluster.make_plan(
-        options.nodes, options.base_port, options.persist, secure=options.secure
+        options.nodes, options.base_port, options.persist, secure=options.secure, mode=options.mode
     )
     cluster.check_ports(plan)
     with _directory(plan, options.persist) as directory, repl.restored_terminal():
@@ -287,6 +288,7 @@ class _Demo:
                 f"  {node.node_id}  clients {node.client}  peers {node.peer}  redis {node.redis}"
                 f"  http {node.http}"
             )
+        self._print_keyspaces()
         self._print_how_to_connect()
         key, value = _SAMPLE_KEY.decode(), _SAMPLE_VALUE.decode()
         print("\nWriting a sample key and reading it back:")
@@ -304,6 +306,13 @@ class _Demo:
             )
         else:
             terminal.print_stderr("\nCtrl-C stops the cluster.")
+
+    def _print_keyspaces(self) -> None:
+        raft = "Raft: linearizable, with counters, locks and transactions"
+        default = raft if self._plan.mode == "raft" else "leaderless: the last write wins"
+        print("\nKeyspaces:")
+        print(f"  default  Redis database 0  {default}")
+        print(f"  strong   Redis database 1  {raft}")
 
     def _print_how_to_connect(self) -> None:
         http = self._plan.nodes[0].http

@@ -11,6 +11,7 @@ so the children do not get sessions of their own.
 
 import asyncio
 import contextlib
+import json
 import os
 import signal
 import sys
@@ -20,7 +21,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Final
 
-from dynakv.cli.demo.cluster import DemoNode, DemoPlan
+from dynakv.cli.demo.cluster import STRONG_KEYSPACE, DemoNode, DemoPlan
 from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.cli.demo.security import DemoSecrets
 from dynakv.errors import DynaKVError
@@ -95,6 +96,7 @@ class NodeProcess:
         """Start the process, with the same ports and data directory as before."""
         assert self.state in (ProcessState.KILLED, ProcessState.DIED)
         settings = {"DYNAKV__STORAGE__ENGINE": "memory" if self.in_memory else "sqlite"}
+        settings["DYNAKV__KEYSPACES"] = json.dumps([STRONG_KEYSPACE])
         if self._plan.secure:
             secrets = DemoSecrets(self._directory)
             settings |= secrets.node_variables(self.node.node_id, in_memory=self.in_memory)
@@ -163,7 +165,7 @@ class NodeProcess:
         if self.join_address:
             arguments += ["--join", self.join_address, "--auto"]
         else:
-            arguments += ["--cluster", self._plan.members()]
+            arguments += ["--cluster", self._plan.members(), "--mode", self._plan.mode]
         arguments += ["--listen-client", node.client, "--listen-peer", node.peer]
         arguments += ["--listen-redis", node.redis, "--listen-http", node.http]
         via = self._network.proxy_addresses(node.node_id) if self._network is not None else {}

@@ -48,6 +48,13 @@ class KeyDistribution(Enum):
     ZIPF = "zipf"
 
 
+class KeyspaceMode(Enum):
+    """The mode of the keyspace `default` in a new cluster."""
+
+    LEADERLESS = "leaderless"
+    RAFT = "raft"
+
+
 ConfigFile = Annotated[
     Path | None,
     typer.Option(
@@ -84,6 +91,17 @@ ClusterName = Annotated[
         "--cluster-name",
         metavar="NAME",
         help="Name that distinguishes a new cluster from others with the same initial members.",
+    ),
+]
+Mode = Annotated[
+    KeyspaceMode | None,
+    typer.Option(
+        "--mode",
+        help=(
+            "Mode of the default keyspace of a new cluster. With raft, it is linearizable and "
+            "supports counters, locks and transactions. Must be the same on every node, and "
+            "cannot be changed later. Default: leaderless."
+        ),
     ),
 ]
 Join = Annotated[
@@ -230,6 +248,7 @@ def start(
     data_dir: DataDir = None,
     cluster: Cluster = None,
     cluster_name: ClusterName = None,
+    mode: Mode = None,
     join: Join = None,
     auto: Auto = False,
     listen_client: ListenClient = None,
@@ -422,6 +441,7 @@ def demo(
             ),
         ),
     ] = None,
+    mode: Mode = None,
     secure: Secure = False,
     with_load: WithLoad = None,
     load_rate: LoadRate = None,
@@ -433,9 +453,10 @@ def demo(
 ) -> None:
     """Run a local cluster to try DynaKV.
 
-    Each node is a separate process, and Ctrl-C stops them all. On a terminal, the demo opens a
-    prompt where you can read and write keys, and kill, restart, pause, partition or slow down
-    nodes. Type 'help' there for the list of commands.
+    The cluster has the leaderless keyspace 'default' and the Raft keyspace 'strong', which are
+    Redis databases 0 and 1. Each node is a separate process, and Ctrl-C stops them all. On a
+    terminal, the demo opens a prompt where you can read and write keys, and kill, restart, pause,
+    partition or slow down nodes. Type 'help' there for the list of commands.
     """
     if ctx.invoked_subcommand is not None:
         # An omitted flag is None, except for the switches, which are False.
@@ -451,8 +472,9 @@ def demo(
     from dynakv.cli.demo.main import DemoOptions, run_demo
 
     load = None if with_load is None else Distribution(with_load.value)
+    name = None if mode is None else mode.value
     options = DemoOptions(
-        nodes, persist, base_port, once, prompt, links, load, load_rate, in_memory, secure
+        nodes, persist, base_port, once, prompt, links, load, load_rate, in_memory, secure, name
     )
     raise typer.Exit(run_demo(options))
 
@@ -487,6 +509,7 @@ def config_check(
     data_dir: DataDir = None,
     cluster: Cluster = None,
     cluster_name: ClusterName = None,
+    mode: Mode = None,
     join: Join = None,
     auto: Auto = False,
     listen_client: ListenClient = None,
@@ -518,6 +541,7 @@ def config_show(
     data_dir: DataDir = None,
     cluster: Cluster = None,
     cluster_name: ClusterName = None,
+    mode: Mode = None,
     join: Join = None,
     auto: Auto = False,
     listen_client: ListenClient = None,

@@ -36,6 +36,12 @@ KeyspaceId = NewType("KeyspaceId", int)
 
 DEFAULT_KEYSPACE = "default"
 META_NAME = "(meta)"  # shown to operators; it is not a valid keyspace name
+# The end of every error about an operation that needs a Raft keyspace. It must stay on one line,
+# because it is also sent to Redis clients.
+HOW_TO_GET_RAFT = (
+    "Use a Raft keyspace, such as the demo's 'strong' (Redis database 1), or create one with "
+    "`dynakv-admin keyspace create strong --mode raft --groups 1 --redis-db 1`."
+)
 _DIGEST_BYTES = 8
 
 

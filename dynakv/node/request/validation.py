@@ -6,7 +6,7 @@ and the limit.
 
 from dynakv import limits
 from dynakv.core.hlc import COUNTER_BITS, make_timestamp, wall_ms_of
-from dynakv.core.topology.layout import Mode, NodeId
+from dynakv.core.topology.layout import HOW_TO_GET_RAFT, Mode, NodeId
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
@@ -98,7 +98,7 @@ def _check_mode(request: DataRequest, placement: Placement) -> Failure | None:
             feature = "max_age_ms needs"
         if feature is None:
             return None
-        reason = f"{feature} a keyspace in Raft mode, but {name} is {mode.value}"
+        reason = f"{feature} a keyspace in Raft mode, but {name} is {mode.value}. {HOW_TO_GET_RAFT}"
         return Failure(ErrorKind.PRECONDITION, reason)
     return _check_raft_request(request, name)
 

@@ -50,6 +50,7 @@ def find_conflicts(config: ServerConfig) -> Iterator[Problem]:
     for i, name in enumerate(names):
         if name in names[:i]:
             yield f"keyspaces[{i}].name", name, "is listed twice"
+    yield from _check_mode(config)
     yield from _check_join(config)
     yield from _check_auth(config)
     yield from _check_tls(config)
@@ -160,6 +161,19 @@ def _check_tls(config: ServerConfig) -> Iterator[Problem]:
         for name, path in files.items():
             if path is None:
                 yield f"tls.{name}", None, "is required if any other setting of [tls] is given"
+
+
+def _check_mode(config: ServerConfig) -> Iterator[Problem]:
+    """Yield an error if another setting already determines the mode of the keyspace `default`."""
+    mode = config.cluster.mode
+    if mode is None:
+        return
+    if config.cluster.join:
+        message = "applies only to a new cluster; omit it on a node that has cluster.join (--join)"
+        yield "cluster.mode", mode.value, message
+    if any(keyspace.name == DEFAULT_KEYSPACE for keyspace in config.keyspaces):
+        message = f"must be omitted if [[keyspaces]] lists {DEFAULT_KEYSPACE!r}; set the mode there"
+        yield "cluster.mode", mode.value, message
 
 
 def _check_redis_dbs(config: ServerConfig) -> Iterator[Problem]:

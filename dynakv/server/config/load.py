@@ -20,9 +20,7 @@ from pydantic_settings import (
     SettingsError,
 )
 
-from dynakv.core.topology.layout import (
-    Layout,
-)
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Layout
 from dynakv.errors import UsageError
 from dynakv.server.config import report
 from dynakv.server.config.checks import check_listen_addresses, find_conflicts
@@ -39,6 +37,7 @@ FLAGS = {
     "cluster.join": "--join",
     "cluster.auto": "--auto",
     "cluster.name": "--cluster-name",
+    "cluster.mode": "--mode",
     "listen.client": "--listen-client",
     "listen.peer": "--listen-peer",
     "listen.redis": "--listen-redis",
@@ -107,6 +106,24 @@ def resume_at_stored_address(config: ServerConfig, stored_layout: Layout) -> Ser
     for name, value, message in check_listen_addresses(resumed):
         raise UsageError(report.format_error(name, value, str(config.node.data_dir), message))
     return resumed
+
+
+def check_stored_mode(config: ServerConfig, stored_layout: Layout) -> None:
+    """Reject a `cluster.mode` that an existing cluster does not have.
+
+    Ignoring the setting would let an operator rely on guarantees that the keyspace does not give.
+
+    Raises:
+        UsageError: The keyspace `default` in `stored_layout` has another mode.
+    """
+    keyspace, mode = stored_layout.keyspace(DEFAULT_KEYSPACE), config.cluster.mode
+    if keyspace is not None and mode is not None and mode is not keyspace.settings.mode:
+        raise UsageError(
+            f"cluster.mode = {mode.value!r} (--mode): the cluster in {config.node.data_dir} was "
+            f"created in {keyspace.settings.mode.value} mode, which cannot be changed. Omit the "
+            f"setting, and add a keyspace with `dynakv-admin keyspace create NAME --mode "
+            f"{mode.value}`."
+        )
 
 
 def _merge_missing(

@@ -19,6 +19,7 @@ from dynakv import limits
 from dynakv.core.address import parse_address, prefer_listed_address
 from dynakv.core.store.memory_budget import MemoryShares, divide_budget
 from dynakv.core.topology.layout import (
+    DEFAULT_KEYSPACE,
     ConsistencyLevel,
     KeyspaceSettings,
     Layout,
@@ -83,6 +84,8 @@ class ClusterSection(Section):
     auto: bool = False  # Join without waiting for an operator's approval.
     # Distinguishes clusters that have the same initial members. Must be the same on every node.
     name: NodeIdText | None = None
+    # The mode of the keyspace `default` in a new cluster. In Raft mode, it has one shard group.
+    mode: Annotated[Mode, BeforeValidator(validators.check_mode)] | None = None
 
 
 class ListenSection(Section):
@@ -358,7 +361,7 @@ class ServerConfig(BaseSettings):
 
     def keyspace_settings(self) -> list[KeyspaceSettings]:
         """Return the settings of the configured keyspaces, which need not include `default`."""
-        return [
+        listed = [
             KeyspaceSettings(
                 k.name,
                 k.mode,
@@ -371,6 +374,10 @@ class ServerConfig(BaseSettings):
             )
             for k in self.keyspaces
         ]
+        if self.cluster.mode is Mode.RAFT:
+            # With one group, an atomic operation may use any keys, as Redis clients expect.
+            return [KeyspaceSettings(DEFAULT_KEYSPACE, Mode.RAFT, groups=1), *listed]
+        return listed
 
     def layout(self) -> Layout:
         """Return the initial layout: the members, keyspaces and replica placement of a new cluster.

@@ -107,3 +107,10 @@ def test_a_port_in_use_is_reported_with_advice() -> None:
         f"port {plan.nodes[0].peer_port} (n1, peers) is already in use; stop the process that uses "
         "it, or choose other ports with --base-port (0 picks free ones)"
     )
+
+
+def test_a_stored_demo_keeps_its_mode(tmp_path: Path) -> None:
+    cluster.save_plan(cluster.make_plan(1, 0, tmp_path, mode="raft"), tmp_path)
+    assert cluster.make_plan(None, None, tmp_path).mode == "raft"
+    with pytest.raises(UsageError, match="created with --mode raft"):
+        cluster.make_plan(None, None, tmp_path, mode="leaderless")

@@ -13,7 +13,7 @@ from dynakv.core.statemachine.commands import (
     Overwrite,
     Put,
 )
-from dynakv.core.topology.layout import Mode
+from dynakv.core.topology.layout import HOW_TO_GET_RAFT, Mode
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import DataRequest, ExecuteRequest, GetRequest
 from dynakv.node.messages.client import PutRequest as PutMessage
@@ -127,7 +127,7 @@ def test_the_total_size_of_batches_has_the_same_limit_as_a_put() -> None:
 def test_a_leaderless_keyspace_rejects_raft_features_and_names_raft_mode(
     message: DataRequest, feature: str
 ) -> None:
-    reason = f"{feature} a keyspace in Raft mode, but default is leaderless"
+    reason = f"{feature} a keyspace in Raft mode, but default is leaderless. {HOW_TO_GET_RAFT}"
     assert validate_request(LEADERLESS, message) == Failure(ErrorKind.PRECONDITION, reason)
 
 

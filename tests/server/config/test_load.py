@@ -4,10 +4,16 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.core.topology.layout import ConsistencyLevel, Member, NodeId
+from dynakv.core.topology.layout import ConsistencyLevel, Member, Mode, NodeId
 from dynakv.errors import UsageError
 from dynakv.security.ca import node_files
-from dynakv.server.config.load import FLAGS, LoadedConfig, load, resume_at_stored_address
+from dynakv.server.config.load import (
+    FLAGS,
+    LoadedConfig,
+    check_stored_mode,
+    load,
+    resume_at_stored_address,
+)
 
 THREE = '[cluster]\nmembers = ["n1=localhost:1", "n2=localhost:2,west", "n3=localhost:3"]\n'
 
@@ -195,6 +201,31 @@ def test_all_nodes_of_a_list_derive_the_same_layout(config_file: Path) -> None:
     text = THREE + '[[keyspaces]]\nname = "a"\nreplicas = 2\ngroups = 8\n'
     layouts = [load_text(config_file, text, {"node.id": n}).config.layout() for n in ("n1", "n3")]
     assert layouts[0] == layouts[1]
+
+
+def test_raft_mode_makes_the_default_keyspace_one_raft_group(config_file: Path) -> None:
+    layout = load_text(
+        config_file, '[[keyspaces]]\nname = "e"', {"cluster.mode": "raft"}
+    ).config.layout()
+    found = [(k.settings.name, k.settings.mode, k.settings.groups) for k in layout.keyspaces]
+    assert found == [("default", Mode.RAFT, 1), ("e", Mode.LEADERLESS, 256)]
+
+
+@pytest.mark.parametrize(
+    "text", ['[[keyspaces]]\nname = "default"', '[cluster]\njoin = ["localhost:1"]']
+)
+def test_a_mode_that_could_not_take_effect_is_rejected(config_file: Path, text: str) -> None:
+    (error,) = load_errors(config_file, text, {"cluster.mode": "raft", "node.id": "n4"})
+    assert error.startswith('cluster.mode = "raft" (--mode)')
+
+
+@pytest.mark.usefixtures("config_file")
+def test_a_restart_may_repeat_or_omit_the_mode_but_not_change_it() -> None:
+    raft, default = load(None, {"cluster.mode": "raft"}).config, load().config
+    check_stored_mode(raft, raft.layout())
+    check_stored_mode(default, raft.layout())
+    with pytest.raises(UsageError, match="created in leaderless mode"):
+        check_stored_mode(raft, default.layout())
 
 
 def test_a_keyspace_of_the_file_becomes_settings(config_file: Path) -> None:

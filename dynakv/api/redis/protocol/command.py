@@ -25,7 +25,7 @@ from dynakv.core.auth.rights import Rights
 from dynakv.core.caller import Caller
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Condition, IfAbsent, IfStamp
-from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, HOW_TO_GET_RAFT, ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.interfaces import AccessControl, ClientHandler
 from dynakv.transport.memory import MemoryAccount
@@ -143,7 +143,7 @@ def needs_raft(operation: str, keyspace: str) -> CommandError:
     return CommandError(
         f"ERR {operation} is an atomic read-modify-write, which the leaderless keyspace "
         f"'{keyspace}' does not support because concurrent writes could be lost; nothing was "
-        "done; it needs a Raft keyspace"
+        f"done; it needs a Raft keyspace. {HOW_TO_GET_RAFT}"
     )
 
 

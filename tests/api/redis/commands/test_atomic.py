@@ -51,7 +51,7 @@ def test_the_same_commands_are_refused_in_leaderless_keyspaces(client: Client) -
         "RENAME a b",
         "INCRBYFLOAT a 1",
     ):
-        assert client.error(command).endswith("it needs a Raft keyspace")
+        assert "it needs a Raft keyspace" in client.error(command)
 
 
 def test_cross_group_and_unsupported_commands_explain_their_rejection(raft: RaftHarness) -> None:

@@ -161,7 +161,7 @@ def test_unknown_scripts_and_invalid_arguments_are_rejected(
 
 
 def test_leaderless_keyspaces_have_no_locks(client: Client) -> None:
-    assert client.error(f"EVALSHA {RELEASE} 1 lock me").endswith("it needs a Raft keyspace")
+    assert "it needs a Raft keyspace" in client.error(f"EVALSHA {RELEASE} 1 lock me")
     assert client.error("EVALSHA abc 1 lock me").startswith("NOSCRIPT")
 
 

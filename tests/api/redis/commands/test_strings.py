@@ -105,7 +105,7 @@ def test_read_modify_write_commands_are_rejected_with_the_reason(
     text = client.error(command)
     assert text.startswith(f"ERR {command.split(maxsplit=1)[0]}")
     assert "leaderless keyspace 'default'" in text
-    assert text.endswith("it needs a Raft keyspace")
+    assert "it needs a Raft keyspace" in text
     assert harness.take_requests() == []
 
 
