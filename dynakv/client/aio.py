@@ -1,39 +1,32 @@
 """`AsyncClient`, the DynaKV client for asyncio. See docs/clients.md for examples.
 
-Each method validates its arguments and passes operations to `client/dispatcher.py`, which batches
-concurrent calls and retries failed attempts whenever that is safe.
+Each method validates its arguments and passes operations through `client/submitter.py` to the
+dispatcher, which batches concurrent calls and retries failed attempts whenever that is safe.
 """
 
 import builtins
-import secrets
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import datetime, timedelta
+from collections.abc import Iterable, Mapping
+from datetime import datetime
 from functools import partial
-from random import Random
-from typing import Any, Self, TypeVar
+from typing import Self
 
 from dynakv import limits
 from dynakv.client import arguments, bulk, codec, settings
-from dynakv.client.arguments import Key, Timeout
+from dynakv.client.arguments import Duration, Key, Timeout
 from dynakv.client.cluster.clock import mono_ms
-from dynakv.client.dispatcher import Dispatcher
 from dynakv.client.keyspaces import AsyncKeyspaces
-from dynakv.client.operation import Operation, OperationKind, RequestOptions
+from dynakv.client.operation import OperationKind
 from dynakv.client.pipeline import AsyncPipeline
 from dynakv.client.results import AnyValue, CasResult, Entry, Ring, Stamp, WriteResult
 from dynakv.client.security.credentials import Credentials
 from dynakv.client.settings import ClientSettings
+from dynakv.client.submitter import Submitter, is_live, live_entry, seconds_left
 from dynakv.client.transaction import AsyncTransaction
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.v1 import kvstore_pb2 as pb
 
 # `timeout` is the deadline of a request and its retries, which `asyncio.timeout` cannot replace.
 # ruff: noqa: ASYNC109
-
-
-T = TypeVar("T")
-
-_NO_OVERRIDES = (None, None, None, None, False, None)
 
 
 class AsyncClient:
@@ -73,7 +66,7 @@ class AsyncClient:
         Raises:
             UsageError: An argument is invalid.
         """
-        self._settings = client_settings = ClientSettings(
+        client_settings = ClientSettings(
             endpoints=arguments.endpoints(endpoints),
             keyspace=arguments.keyspace(keyspace),
             level=arguments.level(level),
@@ -85,10 +78,9 @@ class AsyncClient:
             metadata=settings.request_metadata(request_id),
             credentials=credentials,
         )
-        random = Random(secrets.randbits(64))  # noqa: S311 - not used for security
-        self._dispatcher = Dispatcher(client_settings, random)
-        self._default_options = RequestOptions(client_settings.keyspace, client_settings.level)
-        self.keyspaces = AsyncKeyspaces(self._dispatcher, self._timeouts_ms)
+        self._submitter = Submitter(client_settings)
+        self._dispatcher = self._submitter.dispatcher
+        self.keyspaces = AsyncKeyspaces(self._dispatcher, self._submitter.timeouts_ms)
 
     async def __aenter__(self) -> Self:
         """Return the client. It connects on its first call."""
@@ -136,8 +128,8 @@ class AsyncClient:
             UsageError: The request is invalid. Do not retry.
             RefusedError: The read failed. It is safe to retry.
         """
-        options = self._options(keyspace, level, r=r, max_age=max_age)
-        op = await self._prepare(OperationKind.GET, key, options, timeout)
+        options = self._submitter.options(keyspace, level, r=r, max_age=max_age)
+        op = await self._submitter.prepare(OperationKind.GET, key, options, timeout)
         self._dispatcher.submit(op)
         value: bytes | None = await op.future
         return value
@@ -146,13 +138,47 @@ class AsyncClient:
         self,
         key: Key,
         *,
+        tombstone: bool = False,
         level: ConsistencyLevel | str | None = None,
         r: int | None = None,
         max_age: Timeout | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> Entry:
+    ) -> Entry | None:
         """Read the value of a key together with its stamp (its version) and expiry.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            tombstone: For a deleted key, return an entry with the stamp of the delete and no value,
+                as long as the cluster keeps its tombstone.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            max_age: Accept data this many seconds old from any replica. Raft keyspaces only.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The entry, or None if the key does not exist.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
+        options = self._submitter.options(keyspace, level, r=r, max_age=max_age)
+        entry = await self._submitter.read_entry(key, options, timeout)
+        return entry if tombstone else live_entry(entry)
+
+    async def exists(
+        self,
+        key: Key,
+        *,
+        level: ConsistencyLevel | str | None = None,
+        r: int | None = None,
+        max_age: Timeout | None = None,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> bool:
+        """Check whether a key exists. This costs as much as reading its value.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -163,25 +189,54 @@ class AsyncClient:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The entry. Its `value` is None if the key does not exist.
+            True if the key exists.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
             RefusedError: The read failed. It is safe to retry.
         """
-        options = self._options(keyspace, level, r=r, max_age=max_age)
-        op = await self._prepare(OperationKind.GET, key, options, timeout)
-        op.wants_entry = True
-        self._dispatcher.submit(op)
-        entry: Entry = await op.future
-        return entry
+        options = self._submitter.options(keyspace, level, r=r, max_age=max_age)
+        return is_live(await self._submitter.read_entry(key, options, timeout))
+
+    async def ttl(
+        self,
+        key: Key,
+        *,
+        level: ConsistencyLevel | str | None = None,
+        r: int | None = None,
+        max_age: Timeout | None = None,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> float | None:
+        """Read the time until a key expires. This costs as much as reading its value.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            max_age: Accept data this many seconds old from any replica. Raft keyspaces only.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            Seconds by the cluster's clock, `math.inf` if the key has no expiry, or None if the key
+            does not exist.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
+        options = self._submitter.options(keyspace, level, r=r, max_age=max_age)
+        return seconds_left(
+            self._dispatcher, await self._submitter.read_entry(key, options, timeout)
+        )
 
     async def put(
         self,
         key: Key,
         value: bytes | str,
         *,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
         level: ConsistencyLevel | str | None = None,
@@ -195,7 +250,7 @@ class AsyncClient:
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
             value: Up to 1 MiB, unless the cluster sets another limit.
-            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            ttl: Seconds or a timedelta, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
             level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
@@ -213,11 +268,11 @@ class AsyncClient:
             UnknownOutcomeError: The write may or may not have been applied.
         """
         raw = arguments.value(value)
-        options = self._options(keyspace, level, w=w, previous=previous)
+        options = self._submitter.options(keyspace, level, w=w, previous=previous)
         expiry = (0, 0)
         if ttl is not None or expires_at is not None:
             expiry = arguments.expiry(ttl, expires_at, keep_ttl=keep_ttl)
-        op = await self._prepare(OperationKind.PUT, key, options, timeout, raw)
+        op = await self._submitter.prepare(OperationKind.PUT, key, options, timeout, raw)
         op.ttl_ms, op.expires_at_ms = expiry
         op.keep_ttl = keep_ttl
         self._dispatcher.submit(op)
@@ -252,8 +307,8 @@ class AsyncClient:
             RefusedError: Nothing was written. It is safe to retry.
             UnknownOutcomeError: The write may or may not have been applied.
         """
-        options = self._options(keyspace, level, w=w, previous=previous)
-        op = await self._prepare(OperationKind.DELETE, key, options, timeout)
+        options = self._submitter.options(keyspace, level, w=w, previous=previous)
+        op = await self._submitter.prepare(OperationKind.DELETE, key, options, timeout)
         self._dispatcher.submit(op)
         result: WriteResult = await op.future
         return result
@@ -261,7 +316,7 @@ class AsyncClient:
     async def expire(
         self,
         key: Key,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         *,
         expires_at: datetime | None = None,
         level: ConsistencyLevel | str | None = None,
@@ -273,7 +328,7 @@ class AsyncClient:
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
-            ttl: Time until the key expires, 1 ms to 100 years.
+            ttl: Seconds or a timedelta, 1 ms to 100 years.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
             w: Number of replicas to wait for. Overrides `level`.
@@ -289,8 +344,8 @@ class AsyncClient:
             UnknownOutcomeError: The write may or may not have been applied.
         """
         expiry = arguments.required_expiry(ttl, expires_at)
-        op = await self._prepare(
-            OperationKind.EXPIRE, key, self._options(keyspace, level, w=w), timeout
+        op = await self._submitter.prepare(
+            OperationKind.EXPIRE, key, self._submitter.options(keyspace, level, w=w), timeout
         )
         op.ttl_ms, op.expires_at_ms = expiry
         self._dispatcher.submit(op)
@@ -323,8 +378,8 @@ class AsyncClient:
             RefusedError: Nothing was written. It is safe to retry.
             UnknownOutcomeError: The write may or may not have been applied.
         """
-        op = await self._prepare(
-            OperationKind.PERSIST, key, self._options(keyspace, level, w=w), timeout
+        op = await self._submitter.prepare(
+            OperationKind.PERSIST, key, self._submitter.options(keyspace, level, w=w), timeout
         )
         self._dispatcher.submit(op)
         applied: bool = await op.future
@@ -340,7 +395,7 @@ class AsyncClient:
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> int:
-        """Atomically append to a value. A missing key counts as empty.
+        """Atomically append to a value. An absent key counts as empty.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -357,7 +412,9 @@ class AsyncClient:
             UnknownOutcomeError: The write may or may not have been applied.
         """
         operation = pb.Operation(append=arguments.value(suffix, "suffix"))
-        return await self._execute_one(key, operation, codec.decode_number, keyspace, timeout)
+        return await self._submitter.execute_one(
+            key, operation, codec.decode_number, keyspace, timeout
+        )
 
     async def increment(
         self,
@@ -367,7 +424,7 @@ class AsyncClient:
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> int:
-        """Atomically add to a value that is a decimal integer. A missing key counts as 0.
+        """Atomically add to a value that is a decimal integer. An absent key counts as 0.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -384,7 +441,9 @@ class AsyncClient:
             UnknownOutcomeError: The write may or may not have been applied.
         """
         operation = pb.Operation(increment=arguments.amount(amount))
-        return await self._execute_one(key, operation, codec.decode_number, keyspace, timeout)
+        return await self._submitter.execute_one(
+            key, operation, codec.decode_number, keyspace, timeout
+        )
 
     async def compare_and_set(
         self,
@@ -392,7 +451,7 @@ class AsyncClient:
         expected: bytes | str | Stamp | AnyValue | None,
         value: bytes | str | None,
         *,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
         keyspace: str | None = None,
@@ -404,7 +463,7 @@ class AsyncClient:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
             expected: A value, a stamp (version), `ANY_VALUE` (the key exists) or None (absent).
             value: The new value, or None to delete the key.
-            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            ttl: Seconds or a timedelta, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
             keyspace: Default: the client's keyspace.
@@ -421,14 +480,16 @@ class AsyncClient:
         operation = codec.encode_write(value, ttl, expires_at, keep_ttl=keep_ttl)
         operation.condition.CopyFrom(codec.encode_condition(arguments.expected(expected)))
         decode = partial(codec.decode_cas, arguments.key(key))
-        return await self._execute_one(key, operation, decode, keyspace, timeout, previous=True)
+        return await self._submitter.execute_one(
+            key, operation, decode, keyspace, timeout, previous=True
+        )
 
     async def put_if_absent(
         self,
         key: Key,
         value: bytes | str,
         *,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         expires_at: datetime | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
@@ -438,7 +499,7 @@ class AsyncClient:
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
             value: Up to 1 MiB, unless the cluster sets another limit.
-            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            ttl: Seconds or a timedelta, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             keyspace: Default: the client's keyspace.
             timeout: Seconds or a timedelta, including retries. Default: the client's.
@@ -474,7 +535,7 @@ class AsyncClient:
             UnknownOutcomeError: The write may or may not have been applied.
         """
         operation = pb.Operation(delete=pb.DeleteOperation())
-        return await self._execute_one(
+        return await self._submitter.execute_one(
             key, operation, codec.decode_value, keyspace, timeout, previous=True
         )
 
@@ -493,8 +554,8 @@ class AsyncClient:
         Raises:
             UsageError: An argument is invalid.
         """
-        options = self._options(keyspace, None, previous=True)
-        return AsyncTransaction(self._execute, options.keyspace, timeout)
+        options = self._submitter.options(keyspace, None, previous=True)
+        return AsyncTransaction(self._submitter, options.keyspace, timeout)
 
     # --- many keys ---------------------------------------------------------------------------
 
@@ -519,16 +580,16 @@ class AsyncClient:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The values in the order of the keys, with None for each missing key.
+            The values in the order of the keys, with None for each absent key.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
             RefusedError: No node could be reached, so nothing was sent.
             BatchError: Some keys failed. It holds the result or error of every key.
         """
-        options = self._options(keyspace, level, r=r, max_age=max_age)
+        options = self._submitter.options(keyspace, level, r=r, max_age=max_age)
         batch = bulk.BulkRequest(OperationKind.GET, arguments.keys(keys), options)
-        return await batch.run(self._dispatcher, *self._timeouts_ms(timeout))
+        return await batch.run(self._dispatcher, *self._submitter.timeouts_ms(timeout))
 
     async def put_many(
         self,
@@ -537,7 +598,7 @@ class AsyncClient:
         | Mapping[Key, bytes | str]
         | Iterable[tuple[Key, bytes | str]],
         *,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
         level: ConsistencyLevel | str | None = None,
@@ -549,7 +610,7 @@ class AsyncClient:
 
         Args:
             items: A mapping or pairs of key and value. For a repeated key, the last value wins.
-            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            ttl: Seconds or a timedelta, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
             level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
@@ -567,9 +628,9 @@ class AsyncClient:
         """
         expiry = arguments.expiry(ttl, expires_at, keep_ttl=keep_ttl)
         keys, values = arguments.pairs(items)
-        options = self._options(keyspace, level, w=w)
+        options = self._submitter.options(keyspace, level, w=w)
         batch = bulk.BulkRequest(OperationKind.PUT, keys, options, values, expiry, keep_ttl)
-        return await batch.run(self._dispatcher, *self._timeouts_ms(timeout))
+        return await batch.run(self._dispatcher, *self._submitter.timeouts_ms(timeout))
 
     async def delete_many(
         self,
@@ -597,9 +658,9 @@ class AsyncClient:
             RefusedError: No node could be reached, so nothing was sent.
             BatchError: Some keys failed. It holds the result or error of every key.
         """
-        options = self._options(keyspace, level, w=w)
+        options = self._submitter.options(keyspace, level, w=w)
         batch = bulk.BulkRequest(OperationKind.DELETE, arguments.keys(keys), options)
-        return await batch.run(self._dispatcher, *self._timeouts_ms(timeout))
+        return await batch.run(self._dispatcher, *self._submitter.timeouts_ms(timeout))
 
     def pipeline(
         self,
@@ -625,8 +686,8 @@ class AsyncClient:
         Raises:
             UsageError: An argument is invalid.
         """
-        options = self._options(keyspace, level, r=r, w=w)
-        return AsyncPipeline(self._dispatcher, options, *self._timeouts_ms(timeout))
+        options = self._submitter.options(keyspace, level, r=r, w=w)
+        return AsyncPipeline(self._dispatcher, options, *self._submitter.timeouts_ms(timeout))
 
     # --- ranges ------------------------------------------------------------------------------
 
@@ -660,8 +721,10 @@ class AsyncClient:
             RefusedError: A page could not be read. Advancing the iterator again retries it.
         """
         request = bulk.build_list_request(prefix, start, end, keys_only, page_keys)
-        request.keyspace = self._options(keyspace, None).keyspace
-        return bulk.AsyncEntryIterator(self._dispatcher, request, *self._timeouts_ms(timeout))
+        request.keyspace = self._submitter.options(keyspace, None).keyspace
+        return bulk.AsyncEntryIterator(
+            self._dispatcher, request, *self._submitter.timeouts_ms(timeout)
+        )
 
     async def count(
         self,
@@ -689,8 +752,10 @@ class AsyncClient:
             RefusedError: The read failed. It is safe to retry.
         """
         request = bulk.build_list_request(prefix, start, end, keys_only=True, page_keys=None)
-        request.keyspace = self._options(keyspace, None).keyspace
-        return await bulk.count_keys(self._dispatcher, request, *self._timeouts_ms(timeout))
+        request.keyspace = self._submitter.options(keyspace, None).keyspace
+        return await bulk.count_keys(
+            self._dispatcher, request, *self._submitter.timeouts_ms(timeout)
+        )
 
     # --- the cluster -------------------------------------------------------------------------
 
@@ -707,7 +772,7 @@ class AsyncClient:
             UsageError: The request is invalid. Do not retry.
             RefusedError: The read failed. It is safe to retry.
         """
-        timeout_ms, attempt_timeout_ms = self._timeouts_ms(timeout)
+        timeout_ms, attempt_timeout_ms = self._submitter.timeouts_ms(timeout)
         self._dispatcher.attach()
         cluster = self._dispatcher.cluster
         state = await cluster.read_from_any_node(
@@ -715,85 +780,3 @@ class AsyncClient:
         )
         cluster.update_layout(state)
         return codec.decode_ring(state, cluster.router.endpoints_by_node())
-
-    # --- internals ---------------------------------------------------------------------------
-
-    def _options(
-        self,
-        keyspace: str | None,
-        level: ConsistencyLevel | str | None,
-        *,
-        r: int | None = None,
-        w: int | None = None,
-        previous: bool = False,
-        max_age: Timeout | None = None,
-    ) -> RequestOptions:
-        if (keyspace, level, r, w, previous, max_age) == _NO_OVERRIDES:
-            return self._default_options
-        return RequestOptions(
-            self._default_options.keyspace if keyspace is None else arguments.keyspace(keyspace),
-            self._default_options.level if level is None else arguments.level(level),
-            arguments.replicas(r, "r"),
-            arguments.replicas(w, "w"),
-            bool(previous),
-            arguments.max_age_ms(max_age),
-        )
-
-    def _timeouts_ms(self, timeout: Timeout | None) -> tuple[int, int]:
-        """Return the timeout of the whole call and that of one attempt."""
-        if timeout is None:
-            return self._settings.timeout_ms, self._settings.attempt_timeout_ms
-        return arguments.duration_ms(timeout, "timeout"), self._settings.attempt_timeout_ms
-
-    async def _prepare(
-        self,
-        kind: OperationKind,
-        key: Key,
-        options: RequestOptions,
-        timeout: Timeout | None,
-        value: bytes = b"",
-    ) -> Operation:
-        """Connect to the cluster if necessary, and return an operation that is ready to submit."""
-        raw = arguments.key(key)
-        timeout_ms, attempt_timeout_ms = self._timeouts_ms(timeout)
-        dispatcher = self._dispatcher
-        loop = dispatcher.attach()
-        deadline_ms = mono_ms() + timeout_ms
-        if not dispatcher.cluster.is_ready(options.keyspace):
-            await dispatcher.cluster.wait_ready(options.keyspace, deadline_ms)
-        return Operation(
-            kind, raw, options, loop.create_future(), deadline_ms, attempt_timeout_ms, value=value
-        )
-
-    async def _execute_one(
-        self,
-        key: Key,
-        operation: pb.Operation,
-        decode: Callable[[pb.OperationResult], T],
-        keyspace: str | None,
-        timeout: Timeout | None,
-        *,
-        previous: bool = False,
-    ) -> T:
-        operation.key = arguments.key(key)
-        decoder = codec.single_decoder(decode)
-        result: T = await self._execute([operation], decoder, keyspace, timeout, previous=previous)
-        return result
-
-    async def _execute(
-        self,
-        operations: Sequence[pb.Operation],
-        decode: codec.BatchDecoder,
-        keyspace: str | None,
-        timeout: Timeout | None,
-        *,
-        previous: bool,
-    ) -> Any:
-        """Execute an atomic batch and return its decoded results."""
-        options = self._options(keyspace, None, previous=previous)
-        op = await self._prepare(OperationKind.EXECUTE, operations[0].key, options, timeout)
-        op.operations = operations
-        op.decode = decode
-        op.size_bytes += sum(operation.ByteSize() for operation in operations)
-        self._dispatcher.submit(op)
-        return await op.future

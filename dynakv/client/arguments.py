@@ -19,7 +19,8 @@ from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 
 Key = bytes | str
-Timeout = float | timedelta
+Duration = float | timedelta  # A number means seconds.
+Timeout = Duration
 
 _LEVELS: Final = {
     ConsistencyLevel.ONE: int(ring_pb2.LEVEL_ONE),
@@ -60,16 +61,15 @@ def bound(given: object, name: str) -> bytes:
     return raw
 
 
-def ttl_ms(given: object) -> int:
-    """Return a TTL in milliseconds, rounded up, or 0 for None."""
+def ttl_ms(given: object, name: str = "ttl") -> int:
+    """Convert a TTL in seconds or as a timedelta to milliseconds, rounded up. None gives 0."""
     if given is None:
         return 0
-    if not isinstance(given, timedelta):
-        raise UsageError(f"ttl = {_short_repr(given)}: must be a datetime.timedelta")
-    ms = -(-given // _MS)
-    if not 1 <= ms <= limits.api.TTL_MS_MAX:
-        raise UsageError(f"ttl = {given}: must be between 1 ms and {limits.api.TTL_MS_MAX} ms")
-    return ms
+    seconds, limit = _seconds(given, name), limits.api.TTL_MS_MAX // 1000
+    if not 0 < seconds <= limit:  # This also rejects NaN.
+        raise UsageError(f"{name} = {seconds} s: must be between 0.001 and {limit} seconds")
+    # A timedelta rounds to microseconds, so an inexact float such as 1.1 adds no millisecond.
+    return max(1, -(-timedelta(seconds=seconds) // _MS))
 
 
 def expires_at_ms(given: object) -> int:
@@ -174,12 +174,7 @@ def keyspace(given: object) -> str:
 def duration_ms(given: object, name: str) -> int:
     """Convert a timeout in seconds or as a timedelta to milliseconds (1 ms to 60 s)."""
     limit = limits.api.DEADLINE_MS_MAX
-    if isinstance(given, timedelta):
-        seconds = given.total_seconds()
-    elif isinstance(given, (int, float)) and not isinstance(given, bool):
-        seconds = given
-    else:
-        raise UsageError(f"{name} = {_short_repr(given)}: must be seconds or a datetime.timedelta")
+    seconds = _seconds(given, name)
     if not 0.001 <= seconds <= limit / 1000:  # This also rejects NaN.
         raise UsageError(f"{name} = {seconds} s: must be between 0.001 and {limit // 1000} seconds")
     return int(seconds * 1000)
@@ -205,12 +200,7 @@ def max_age_ms(given: object) -> int:
     """Return the maximum staleness of a read in milliseconds, or -1 (linearizable) for None."""
     if given is None:
         return -1
-    if isinstance(given, timedelta):
-        seconds = given.total_seconds()
-    elif isinstance(given, (int, float)) and not isinstance(given, bool):
-        seconds = given
-    else:
-        raise UsageError(f"max_age = {_short_repr(given)}: must be seconds or a datetime.timedelta")
+    seconds = _seconds(given, "max_age")
     limit = limits.api.STALENESS_MS_MAX // 1000
     if not 0 <= seconds <= limit:  # This also rejects NaN.
         raise UsageError(f"max_age = {seconds} s: must be between 0 and {limit} seconds")
@@ -243,6 +233,14 @@ def page_keys(given: object) -> int:
             f"{limits.api.LIST_KEYS_MAX}"
         )
     return given
+
+
+def _seconds(given: object, name: str) -> float:
+    if isinstance(given, timedelta):
+        return given.total_seconds()
+    if isinstance(given, (int, float)) and not isinstance(given, bool):
+        return given
+    raise UsageError(f"{name} = {_short_repr(given)}: must be seconds or a datetime.timedelta")
 
 
 def _endpoint(given: object) -> str:

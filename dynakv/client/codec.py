@@ -11,7 +11,7 @@ exactly once.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
@@ -21,6 +21,7 @@ import grpc
 import grpc.aio
 
 from dynakv.client import arguments
+from dynakv.client.arguments import Duration
 from dynakv.client.operation import Operation, OperationKind
 from dynakv.client.results import (
     AnyValue,
@@ -98,7 +99,7 @@ def from_raft_batch(op: Operation) -> None:
 
 def encode_write(
     value: bytes | str | None,
-    ttl: timedelta | None,
+    ttl: Duration | None,
     expires_at: datetime | None,
     *,
     keep_ttl: bool = False,
@@ -158,7 +159,7 @@ def transaction_decoder(
             if result.kind == Result.KIND_CONDITION_FAILED
         }
         if unmet:
-            return ConditionError(unmet)
+            return ConditionError(unmet, keys)
         return [decode(result) for decode, result in zip(decoders, results, strict=True)]
 
     return decode_batch
@@ -204,13 +205,9 @@ def decode_check(_: Result) -> None:
     """Return None. A successful transaction check has no result."""
 
 
-def decode_entry(key: bytes, result: Result) -> Entry:
-    """Decode the value, version and expiry that the key had before the operation."""
-    previous_value = result.previous
-    if not previous_value.exists:
-        return Entry(key, None, None)
-    stamp = Stamp(previous_value.stamp.time, previous_value.stamp.writer)
-    return Entry(key, previous_value.value, stamp, previous_value.expires_at_ms)
+def decode_entry(key: bytes, result: Result) -> Entry | None:
+    """Decode the entry that the key had before the operation, or None if it was absent."""
+    return _decode_previous(key, result.previous)
 
 
 def _stamp(result: Result) -> Stamp:
@@ -482,7 +479,7 @@ def leader_hints(result: pb.StepResult) -> Iterator[tuple[int, str]]:
 def _decode_values(ops: Sequence[Operation], columns: pb.GetResults) -> list[Any] | None:
     if not len(ops) == len(columns.exists) == len(columns.values):
         return None
-    if any(op.wants_entry for op in ops):
+    if any(op.convert_entry for op in ops):
         return _decode_entries(ops, columns)
     if all(columns.exists):
         return columns.values[:]
@@ -497,8 +494,12 @@ def _decode_entries(ops: Sequence[Operation], columns: pb.GetResults) -> list[An
     if not len(ops) == len(columns.times) == len(columns.writers) == len(expiries):
         return None
     return [
-        Entry(op.key, value if found else None, Stamp(time, writer) if time else None, expires_ms)
-        if op.wants_entry
+        op.convert_entry(
+            Entry(op.key, value if found else None, Stamp(time, writer), expires_ms)
+            if found or time
+            else None
+        )
+        if op.convert_entry
         else (value if found else None)
         for op, found, value, time, writer, expires_ms in zip(
             *(ops, columns.exists, columns.values, columns.times, columns.writers, expiries),
@@ -521,10 +522,10 @@ def _decode_writes(ops: Sequence[Operation], columns: pb.PutResults) -> list[Wri
     ]
 
 
-def _decode_previous(key: bytes, previous_value: pb.PreviousValue) -> Entry:
+def _decode_previous(key: bytes, previous_value: pb.PreviousValue) -> Entry | None:
     """Decode the value, version and expiry that a key had before a write."""
     if not previous_value.exists:
-        return Entry(key, None, None)
+        return None
     return Entry(
         key, previous_value.value, _decode_stamp(previous_value.stamp), previous_value.expires_at_ms
     )

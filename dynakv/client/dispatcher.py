@@ -25,9 +25,9 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from dynakv.client import codec, retry, settings
-from dynakv.client.cluster import fork
 from dynakv.client.cluster.clock import mono_ms
 from dynakv.client.cluster.state import ClusterState
+from dynakv.client.host import fork
 from dynakv.client.operation import Operation, OperationKind, RequestOptions
 from dynakv.client.request_ids import RequestIds, window_full_error
 from dynakv.client.retry import AttemptFailure, FailureCause, RetryDecision

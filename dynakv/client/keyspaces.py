@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.client import arguments, codec
-from dynakv.client.arguments import Timeout
+from dynakv.client.arguments import Duration, Timeout
 from dynakv.client.cluster.clock import mono_ms
 from dynakv.client.dispatcher import Dispatcher
 from dynakv.client.retry import AttemptFailure, FailureCause
@@ -130,7 +130,7 @@ def build_create_request(
     hash_tags: bool = False,
     mode: object = None,
     default_level: object = None,
-    default_ttl: timedelta | None = None,
+    default_ttl: Duration | None = None,
     redis_db: object = None,
     if_epoch: object = None,
 ) -> pb.CreateKeyspaceRequest:
@@ -142,7 +142,7 @@ def build_create_request(
         groups=_number("groups", groups, limits.topology.GROUPS_MAX),
         hash_tags=bool(hash_tags),
         default_level=arguments.level(default_level),  # type: ignore[arg-type]
-        default_ttl_ms=arguments.ttl_ms(default_ttl) if default_ttl else 0,
+        default_ttl_ms=_default_ttl_ms(default_ttl),
         redis_db=_number("redis_db", redis_db, limits.topology.REDIS_DB_MAX),
         if_epoch=_number("if_epoch", if_epoch, _UINT64_MAX) or 0,
     )
@@ -152,7 +152,7 @@ def build_alter_request(
     name: object,
     *,
     default_level: object = None,
-    default_ttl: timedelta | None = None,
+    default_ttl: Duration | None = None,
     redis_db: object = None,
     no_redis_db: bool = False,
     if_epoch: object = None,
@@ -160,7 +160,7 @@ def build_alter_request(
     """Build an AlterKeyspace request. Settings that are None remain unchanged."""
     ttl_ms = None
     if default_ttl is not None:
-        ttl_ms = arguments.ttl_ms(default_ttl) if default_ttl else 0
+        ttl_ms = _default_ttl_ms(default_ttl)
     return pb.AlterKeyspaceRequest(
         name=arguments.keyspace(name),
         default_level=arguments.level(default_level),  # type: ignore[arg-type]
@@ -169,6 +169,10 @@ def build_alter_request(
         no_redis_db=bool(no_redis_db),
         if_epoch=_number("if_epoch", if_epoch, _UINT64_MAX) or 0,
     )
+
+
+def _default_ttl_ms(given: object) -> int:
+    return 0 if given in (0, timedelta(0)) else arguments.ttl_ms(given, "default_ttl")
 
 
 def build_drop_request(
@@ -226,7 +230,7 @@ class AsyncKeyspaces:
         hash_tags: bool = False,
         mode: Mode | str | None = None,
         default_level: ConsistencyLevel | str | None = None,
-        default_ttl: timedelta | None = None,
+        default_ttl: Duration | None = None,
         redis_db: int | None = None,
         if_epoch: int | None = None,
         timeout: Timeout | None = None,
@@ -244,7 +248,7 @@ class AsyncKeyspaces:
             mode: "leaderless" (the default) or "raft".
             default_level: The consistency level of requests that do not specify one: "one",
                 "quorum" or "all".
-            default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
+            default_ttl: Seconds or a timedelta, for writes without a TTL. 0 means none.
             redis_db: The database number for the Redis SELECT command, 1 to 63.
             if_epoch: Apply the change only if the cluster metadata still has this version.
             timeout: Seconds or a timedelta, including retries. Default: the client's.
@@ -275,7 +279,7 @@ class AsyncKeyspaces:
         name: str,
         *,
         default_level: ConsistencyLevel | str | None = None,
-        default_ttl: timedelta | None = None,
+        default_ttl: Duration | None = None,
         redis_db: int | None = None,
         no_redis_db: bool = False,
         if_epoch: int | None = None,
@@ -287,7 +291,7 @@ class AsyncKeyspaces:
             name: The name of the keyspace, 1 to 64 bytes.
             default_level: The consistency level of requests that do not specify one: "one",
                 "quorum" or "all".
-            default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
+            default_ttl: Seconds or a timedelta, for writes without a TTL. 0 means none.
             redis_db: The database number for the Redis SELECT command, 1 to 63.
             no_redis_db: Remove the keyspace's Redis database number.
             if_epoch: Apply the change only if the cluster metadata still has this version.
@@ -404,7 +408,7 @@ class Keyspaces:
         hash_tags: bool = False,
         mode: Mode | str | None = None,
         default_level: ConsistencyLevel | str | None = None,
-        default_ttl: timedelta | None = None,
+        default_ttl: Duration | None = None,
         redis_db: int | None = None,
         if_epoch: int | None = None,
         timeout: Timeout | None = None,
@@ -422,7 +426,7 @@ class Keyspaces:
             mode: "leaderless" (the default) or "raft".
             default_level: The consistency level of requests that do not specify one: "one",
                 "quorum" or "all".
-            default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
+            default_ttl: Seconds or a timedelta, for writes without a TTL. 0 means none.
             redis_db: The database number for the Redis SELECT command, 1 to 63.
             if_epoch: Apply the change only if the cluster metadata still has this version.
             timeout: Seconds or a timedelta, including retries. Default: the client's.
@@ -455,7 +459,7 @@ class Keyspaces:
         name: str,
         *,
         default_level: ConsistencyLevel | str | None = None,
-        default_ttl: timedelta | None = None,
+        default_ttl: Duration | None = None,
         redis_db: int | None = None,
         no_redis_db: bool = False,
         if_epoch: int | None = None,
@@ -467,7 +471,7 @@ class Keyspaces:
             name: The name of the keyspace, 1 to 64 bytes.
             default_level: The consistency level of requests that do not specify one: "one",
                 "quorum" or "all".
-            default_ttl: The TTL of writes that do not specify one. `timedelta(0)` means none.
+            default_ttl: Seconds or a timedelta, for writes without a TTL. 0 means none.
             redis_db: The database number for the Redis SELECT command, 1 to 63.
             no_redis_db: Remove the keyspace's Redis database number.
             if_epoch: Apply the change only if the cluster metadata still has this version.

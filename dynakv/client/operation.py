@@ -11,6 +11,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dynakv.client.request_ids import SequenceWindow
+from dynakv.client.results import Entry
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span
@@ -78,6 +79,7 @@ class Operation:
         "attempt_timeout_ms",
         "attempts",
         "batch_keys_max",
+        "convert_entry",
         "deadline_ms",
         "decode",
         "endpoints_to_avoid",
@@ -101,7 +103,6 @@ class Operation:
         "tried",
         "ttl_ms",
         "value",
-        "wants_entry",
     )
 
     def __init__(
@@ -127,7 +128,8 @@ class Operation:
         self.ttl_ms = 0
         self.expires_at_ms = 0
         self.keep_ttl = False
-        self.wants_entry = False
+        # Converts the entry or tombstone of a read to its result. Default: the value.
+        self.convert_entry: Callable[[Entry | None], Any] | None = None
         self.timestamp = 0  # HLC timestamp of the stamp. 0 lets the coordinator assign one.
         self.attempts = 0
         self.tried: tuple[str, ...] = ()  # Endpoints of the failed attempts.

@@ -9,17 +9,19 @@ differ. `client/transaction.py` uses the same base classes.
 
 import asyncio
 from collections.abc import Callable
-from datetime import datetime, timedelta
+from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from dynakv.client import arguments, settings
-from dynakv.client.arguments import Key
+from dynakv.client.arguments import Duration, Key
 from dynakv.client.cluster.clock import mono_ms
 from dynakv.client.dispatcher import Dispatcher
 from dynakv.client.operation import Operation, OperationKind, RequestOptions
 from dynakv.client.pipeline_runner import run_pipeline
 from dynakv.client.results import BatchError, Entry, WriteResult
+from dynakv.client.submitter import is_live, live_entry, seconds_left
 from dynakv.errors import DynaKVError, UnknownOutcomeError, UsageError
 
 T = TypeVar("T")
@@ -200,26 +202,57 @@ class PipelineBase(DeferredBatch):
         """
         return self._add(OperationKind.GET, key)
 
-    def get_entry(self, key: Key) -> PendingResult[Entry]:
+    def get_entry(self, key: Key) -> PendingResult[Entry | None]:
         """Add a read of a key's value, stamp (version) and expiry.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
 
         Returns:
-            A pending result: the entry, whose `value` is None if the key does not exist.
+            A pending result: the entry, or None if the key does not exist.
 
         Raises:
             UsageError: An argument is invalid, or the pipeline is full or has already run.
         """
-        return self._add(OperationKind.GET, key, wants_entry=True)
+        return self._add(OperationKind.GET, key, convert_entry=live_entry)
+
+    def exists(self, key: Key) -> PendingResult[bool]:
+        """Add a read of whether a key exists.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+
+        Returns:
+            A pending result: True if the key exists.
+
+        Raises:
+            UsageError: An argument is invalid, or the pipeline is full or has already run.
+        """
+        return self._add(OperationKind.GET, key, convert_entry=is_live)
+
+    def ttl(self, key: Key) -> PendingResult[float | None]:
+        """Add a read of the time until a key expires.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+
+        Returns:
+            A pending result: seconds, `math.inf` if the key has no expiry, or None if the key does
+            not exist.
+
+        Raises:
+            UsageError: An argument is invalid, or the pipeline is full or has already run.
+        """
+        return self._add(
+            OperationKind.GET, key, convert_entry=partial(seconds_left, self._dispatcher)
+        )
 
     def put(
         self,
         key: Key,
         value: bytes | str,
         *,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
     ) -> PendingResult[WriteResult]:
@@ -228,7 +261,7 @@ class PipelineBase(DeferredBatch):
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
             value: Up to 1 MiB, unless the cluster sets another limit.
-            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            ttl: Seconds or a timedelta, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
 
@@ -264,13 +297,13 @@ class PipelineBase(DeferredBatch):
         return self._add(OperationKind.DELETE, key)
 
     def expire(
-        self, key: Key, ttl: timedelta | None = None, *, expires_at: datetime | None = None
+        self, key: Key, ttl: Duration | None = None, *, expires_at: datetime | None = None
     ) -> PendingResult[bool]:
         """Add an operation that sets the expiry of a key. Give either `ttl` or `expires_at`.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
-            ttl: Time until the key expires, 1 ms to 100 years.
+            ttl: Seconds or a timedelta, 1 ms to 100 years.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
 
         Returns:

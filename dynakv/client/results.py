@@ -51,15 +51,15 @@ class Entry(Struct, frozen=True, gc=False):
 
     Attributes:
         key: The key.
-        value: The value. None if the key is absent, or in a listing with `keys_only`.
-        stamp: The version of the value, or of the delete that removed it. None if the cluster has
-            no record of the key.
+        value: The value. None only in a listing with `keys_only`, and in a tombstone that
+            `get_entry(tombstone=True)` returns.
+        stamp: The version of the value, or of the delete if the entry is a tombstone.
         expires_at_ms: The expiry time in Unix milliseconds, or 0 if the key does not expire.
     """
 
     key: bytes
     value: bytes | None
-    stamp: Stamp | None
+    stamp: Stamp
     expires_at_ms: int = 0
 
     @property
@@ -75,9 +75,9 @@ class WriteResult(Struct, frozen=True, gc=False):
 
     Attributes:
         stamp: The version of the write.
-        previous: The entry before the write, or None if it was not requested. In a leaderless
-            keyspace it is not read atomically with the write, and after a retry it may be the value
-            that the first attempt wrote.
+        previous: The entry before the write, or None if the key did not exist or the entry was
+            not requested. In a leaderless keyspace it is not read atomically with the write, and
+            after a retry it may be the value that the first attempt wrote.
     """
 
     stamp: Stamp
@@ -90,13 +90,13 @@ class CasResult(Struct, frozen=True, gc=False):
     Attributes:
         applied: True if the condition held and the write was applied.
         stamp: The version of the write, or None if it was not applied.
-        found: The entry that the condition was checked against. It is read atomically with the
-            write, and retries do not change it.
+        found: The entry that the condition was checked against, or None if the key did not exist.
+            It is read atomically with the write, and retries do not change it.
     """
 
     applied: bool
     stamp: Stamp | None
-    found: Entry
+    found: Entry | None
 
     def __bool__(self) -> bool:
         """Return True if the write was applied."""
@@ -173,14 +173,18 @@ class ConditionError(RefusedError):
 
     Attributes:
         found: The actual entry for each failed check, by the check's index in the transaction.
+            It is None if the key does not exist.
     """
 
-    def __init__(self, found: Mapping[int, Entry]) -> None:
-        """Build the message from the first entry of `found`, which must not be empty."""
+    def __init__(self, found: Mapping[int, Entry | None], keys: Sequence[bytes]) -> None:
+        """Build the message from the first entry of `found`, which must not be empty.
+
+        `keys` has the key of each operation of the transaction.
+        """
         self.found = dict(found)
         index, first = next(iter(self.found.items()))
-        state = "has no value" if first.value is None else f"has another value ({first.stamp})"
-        super().__init__(f"operation {index}: {first.key!r} {state}; nothing was done")
+        state = "has no value" if first is None else f"has another value ({first.stamp})"
+        super().__init__(f"operation {index}: {keys[index]!r} {state}; nothing was done")
 
 
 class BatchError(DynaKVError):

@@ -1,21 +1,21 @@
 """`Client`, the blocking DynaKV client. See docs/clients.md for examples.
 
 Each method passes its call to an `AsyncClient` that runs in a background thread
-(`client/loop_thread.py`), and waits for the result.
+(`client/host/loop_thread.py`), and waits for the result.
 """
 
 import builtins
 from collections.abc import Iterable, Iterator, Mapping
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Self
 
 from dynakv import limits
 from dynakv.client import settings
 from dynakv.client.aio import AsyncClient
-from dynakv.client.arguments import Key, Timeout
+from dynakv.client.arguments import Duration, Key, Timeout
 from dynakv.client.bulk import EntryIterator
+from dynakv.client.host.loop_thread import LoopThread
 from dynakv.client.keyspaces import Keyspaces
-from dynakv.client.loop_thread import LoopThread
 from dynakv.client.pipeline import Pipeline
 from dynakv.client.results import AnyValue, CasResult, Entry, Ring, Stamp, WriteResult
 from dynakv.client.security.credentials import Credentials
@@ -131,13 +131,54 @@ class Client:
         self,
         key: Key,
         *,
+        tombstone: bool = False,
         level: ConsistencyLevel | str | None = None,
         r: int | None = None,
         max_age: Timeout | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> Entry:
+    ) -> Entry | None:
         """Read the value of a key together with its stamp (its version) and expiry.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            tombstone: For a deleted key, return an entry with the stamp of the delete and no value,
+                as long as the cluster keeps its tombstone.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            max_age: Accept data this many seconds old from any replica. Raft keyspaces only.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            The entry, or None if the key does not exist.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
+        call = self._client.get_entry(
+            key,
+            tombstone=tombstone,
+            level=level,
+            r=r,
+            max_age=max_age,
+            keyspace=keyspace,
+            timeout=timeout,
+        )
+        return self._wait(call)
+
+    def exists(
+        self,
+        key: Key,
+        *,
+        level: ConsistencyLevel | str | None = None,
+        r: int | None = None,
+        max_age: Timeout | None = None,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> bool:
+        """Check whether a key exists. This costs as much as reading its value.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -148,13 +189,46 @@ class Client:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The entry. Its `value` is None if the key does not exist.
+            True if the key exists.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
             RefusedError: The read failed. It is safe to retry.
         """
-        call = self._client.get_entry(
+        call = self._client.exists(
+            key, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
+        )
+        return self._wait(call)
+
+    def ttl(
+        self,
+        key: Key,
+        *,
+        level: ConsistencyLevel | str | None = None,
+        r: int | None = None,
+        max_age: Timeout | None = None,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> float | None:
+        """Read the time until a key expires. This costs as much as reading its value.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+            level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
+            r: Number of replicas to read from. Overrides `level`.
+            max_age: Accept data this many seconds old from any replica. Raft keyspaces only.
+            keyspace: Default: the client's keyspace.
+            timeout: Seconds or a timedelta, including retries. Default: the client's.
+
+        Returns:
+            Seconds by the cluster's clock, `math.inf` if the key has no expiry, or None if the key
+            does not exist.
+
+        Raises:
+            UsageError: The request is invalid. Do not retry.
+            RefusedError: The read failed. It is safe to retry.
+        """
+        call = self._client.ttl(
             key, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
         )
         return self._wait(call)
@@ -164,7 +238,7 @@ class Client:
         key: Key,
         value: bytes | str,
         *,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
         level: ConsistencyLevel | str | None = None,
@@ -178,7 +252,7 @@ class Client:
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
             value: Up to 1 MiB, unless the cluster sets another limit.
-            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            ttl: Seconds or a timedelta, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
             level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
@@ -245,7 +319,7 @@ class Client:
     def expire(
         self,
         key: Key,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         *,
         expires_at: datetime | None = None,
         level: ConsistencyLevel | str | None = None,
@@ -257,7 +331,7 @@ class Client:
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
-            ttl: Time until the key expires, 1 ms to 100 years.
+            ttl: Seconds or a timedelta, 1 ms to 100 years.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             level: "one", "quorum" or "all". Default: the client's, then the keyspace's.
             w: Number of replicas to wait for. Overrides `level`.
@@ -322,7 +396,7 @@ class Client:
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> int:
-        """Atomically append to a value. A missing key counts as empty.
+        """Atomically append to a value. An absent key counts as empty.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -348,7 +422,7 @@ class Client:
         keyspace: str | None = None,
         timeout: Timeout | None = None,
     ) -> int:
-        """Atomically add to a value that is a decimal integer. A missing key counts as 0.
+        """Atomically add to a value that is a decimal integer. An absent key counts as 0.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -372,7 +446,7 @@ class Client:
         expected: bytes | str | Stamp | AnyValue | None,
         value: bytes | str | None,
         *,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
         keyspace: str | None = None,
@@ -384,7 +458,7 @@ class Client:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
             expected: A value, a stamp (version), `ANY_VALUE` (the key exists) or None (absent).
             value: The new value, or None to delete the key.
-            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            ttl: Seconds or a timedelta, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
             keyspace: Default: the client's keyspace.
@@ -415,7 +489,7 @@ class Client:
         key: Key,
         value: bytes | str,
         *,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         expires_at: datetime | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
@@ -425,7 +499,7 @@ class Client:
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
             value: Up to 1 MiB, unless the cluster sets another limit.
-            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            ttl: Seconds or a timedelta, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             keyspace: Default: the client's keyspace.
             timeout: Seconds or a timedelta, including retries. Default: the client's.
@@ -503,7 +577,7 @@ class Client:
             timeout: Seconds or a timedelta, including retries. Default: the client's.
 
         Returns:
-            The values in the order of the keys, with None for each missing key.
+            The values in the order of the keys, with None for each absent key.
 
         Raises:
             UsageError: The request is invalid. Do not retry.
@@ -522,7 +596,7 @@ class Client:
         | Mapping[Key, bytes | str]
         | Iterable[tuple[Key, bytes | str]],
         *,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
         level: ConsistencyLevel | str | None = None,
@@ -534,7 +608,7 @@ class Client:
 
         Args:
             items: A mapping or pairs of key and value. For a repeated key, the last value wins.
-            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            ttl: Seconds or a timedelta, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
             level: "one", "quorum" or "all". Default: the client's, then the keyspace's.

@@ -6,19 +6,17 @@ them as one Raft log entry, which the group applies completely or not at all. Th
 in `client/pipeline.py`.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
 from dynakv.client import arguments, codec
-from dynakv.client.arguments import Key
+from dynakv.client.arguments import Duration, Key
 from dynakv.client.pipeline import AsyncBatchBase, BatchBase, DeferredBatch, PendingResult
 from dynakv.client.results import AnyValue, Entry, Stamp, WriteResult
+from dynakv.client.submitter import Submitter, is_live, live_entry, seconds_left
 from dynakv.v1 import kvstore_pb2 as pb
-
-# Sends an atomic batch: (operations, decode, keyspace, timeout, previous=...) -> results.
-SendBatch = Callable[..., Awaitable[Any]]
 
 
 class TransactionBase(DeferredBatch):
@@ -26,18 +24,20 @@ class TransactionBase(DeferredBatch):
 
     NAME = "transaction"
 
-    def __init__(self, send: SendBatch, keyspace: str, timeout: float | timedelta | None) -> None:
-        """Create an empty transaction that is sent to the cluster with `send`."""
+    def __init__(
+        self, submitter: Submitter, keyspace: str, timeout: float | timedelta | None
+    ) -> None:
+        """Create an empty transaction that is sent to the cluster through `submitter`."""
         super().__init__()
-        self._send = send
+        self._submitter = submitter
         self._keyspace = keyspace
         self._timeout = timeout
         self._operations: list[pb.Operation] = []
         self._decoders: list[Callable[[pb.OperationResult], Any]] = []
 
-    def constructor_arguments(self) -> tuple[SendBatch, str, float | timedelta | None]:
+    def constructor_arguments(self) -> tuple[Submitter, str, float | timedelta | None]:
         """Return the constructor arguments, from which `Client` builds its own transaction."""
-        return self._send, self._keyspace, self._timeout
+        return self._submitter, self._keyspace, self._timeout
 
     def get(self, key: Key) -> PendingResult[bytes | None]:
         """Add a read of a key's value.
@@ -53,20 +53,48 @@ class TransactionBase(DeferredBatch):
         """
         return self._add(key, pb.Operation(read=pb.ReadOperation()), codec.decode_value)
 
-    def get_entry(self, key: Key) -> PendingResult[Entry]:
+    def get_entry(self, key: Key) -> PendingResult[Entry | None]:
         """Add a read of a key's value, stamp (version) and expiry.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
 
         Returns:
-            A pending result: the entry, whose `value` is None if the key does not exist.
+            A pending result: the entry, or None if the key does not exist.
 
         Raises:
             UsageError: An argument is invalid, or the transaction is full or has already run.
         """
-        decode = partial(codec.decode_entry, arguments.key(key))
-        return self._add(key, pb.Operation(read=pb.ReadOperation()), decode)
+        return self._add_read(key, live_entry)
+
+    def exists(self, key: Key) -> PendingResult[bool]:
+        """Add a read of whether a key exists.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+
+        Returns:
+            A pending result: True if the key exists.
+
+        Raises:
+            UsageError: An argument is invalid, or the transaction is full or has already run.
+        """
+        return self._add_read(key, is_live)
+
+    def ttl(self, key: Key) -> PendingResult[float | None]:
+        """Add a read of the time until a key expires.
+
+        Args:
+            key: 1 to 4,096 bytes. A str is encoded as UTF-8.
+
+        Returns:
+            A pending result: seconds, `math.inf` if the key has no expiry, or None if the key does
+            not exist.
+
+        Raises:
+            UsageError: An argument is invalid, or the transaction is full or has already run.
+        """
+        return self._add_read(key, partial(seconds_left, self._submitter.dispatcher))
 
     def check(self, key: Key, expected: bytes | str | Stamp | AnyValue | None) -> None:
         """Add a condition. If it does not hold, the whole transaction fails with ConditionError.
@@ -87,7 +115,7 @@ class TransactionBase(DeferredBatch):
         key: Key,
         value: bytes | str,
         *,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
     ) -> PendingResult[WriteResult]:
@@ -96,7 +124,7 @@ class TransactionBase(DeferredBatch):
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
             value: Up to 1 MiB, unless the cluster sets another limit.
-            ttl: Time until the key expires, 1 ms to 100 years. Default: the keyspace's TTL.
+            ttl: Seconds or a timedelta, 1 ms to 100 years. Default: the keyspace's TTL.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
             keep_ttl: Keep the key's current expiry, instead of `ttl` or `expires_at`.
 
@@ -132,7 +160,7 @@ class TransactionBase(DeferredBatch):
         return self._add(key, pb.Operation(delete=pb.DeleteOperation()), decode)
 
     def append(self, key: Key, suffix: bytes | str) -> PendingResult[int]:
-        """Add an append to a value. A missing key counts as empty.
+        """Add an append to a value. An absent key counts as empty.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -148,7 +176,7 @@ class TransactionBase(DeferredBatch):
         return self._add(key, operation, codec.decode_number)
 
     def increment(self, key: Key, amount: int = 1) -> PendingResult[int]:
-        """Add an increment of a decimal integer. A missing key counts as 0.
+        """Add an increment of a decimal integer. An absent key counts as 0.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
@@ -164,13 +192,13 @@ class TransactionBase(DeferredBatch):
         return self._add(key, operation, codec.decode_number)
 
     def expire(
-        self, key: Key, ttl: timedelta | None = None, *, expires_at: datetime | None = None
+        self, key: Key, ttl: Duration | None = None, *, expires_at: datetime | None = None
     ) -> PendingResult[bool]:
         """Add an operation that sets the expiry of a key. Give either `ttl` or `expires_at`.
 
         Args:
             key: 1 to 4,096 bytes. A str is encoded as UTF-8.
-            ttl: Time until the key expires, 1 ms to 100 years.
+            ttl: Seconds or a timedelta, 1 ms to 100 years.
             expires_at: Absolute expiry with a time zone, instead of `ttl`.
 
         Returns:
@@ -197,6 +225,11 @@ class TransactionBase(DeferredBatch):
         """
         return self._add(key, pb.Operation(expire=pb.ExpireOperation()), codec.decode_applied)
 
+    def _add_read(self, key: Key, convert: Callable[[Entry | None], Any]) -> PendingResult[Any]:
+        raw = arguments.key(key)
+        read = pb.Operation(read=pb.ReadOperation())
+        return self._add(raw, read, lambda result: convert(codec.decode_entry(raw, result)))
+
     def _add(
         self, key: Key, operation: pb.Operation, decode: Callable[[pb.OperationResult], Any]
     ) -> PendingResult[Any]:
@@ -211,7 +244,7 @@ class TransactionBase(DeferredBatch):
     async def _send_operations(self) -> list[Any]:
         keys = [operation.key for operation in self._operations]
         decode = codec.transaction_decoder(keys, self._decoders)
-        results: list[Any] = await self._send(
+        results: list[Any] = await self._submitter.execute(
             self._operations, decode, self._keyspace, self._timeout, previous=True
         )
         return results

@@ -56,8 +56,10 @@ def test_a_value_is_written_read_and_deleted() -> None:
             deleted = await client.delete("k")
             assert deleted.stamp > written.stamp
             assert await client.get("k") is None
-            assert await client.get_entry("k") == Entry(b"k", None, deleted.stamp)
-            assert await client.get_entry("other") == Entry(b"other", None, None)
+            assert await client.get_entry("k") is None
+            assert await client.get_entry("k", tombstone=True) == Entry(b"k", None, deleted.stamp)
+            assert (await client.exists("k"), await client.ttl("k")) == (False, None)
+            assert await client.get_entry("other", tombstone=True) is None
             assert not await client.persist("other")
 
     run(scenario)
@@ -67,7 +69,7 @@ def test_previous_returns_the_entry_before_the_write() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             first = await client.put("k", "1", previous=True)
-            assert first.previous == Entry(b"k", None, None)
+            assert first.previous is None
             second = await client.delete("k", previous=True)
             assert second.previous is not None
             assert second.previous.value == b"1"

@@ -1,6 +1,7 @@
 """The clients in Raft keyspaces, against the real gRPC API and the real state machine."""
 
 import asyncio
+import math
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
@@ -38,6 +39,7 @@ from tests.support.fake_raft_servers import (
     refuses_first,
     run_raft,
 )
+from tests.support.fake_servers import present
 from tests.support.raft_groups import WALL_MS, WRITER, entry_count, keys_in_groups, raft_layout
 
 MINUTE = timedelta(minutes=1)
@@ -53,6 +55,24 @@ def small_window(monkeypatch: pytest.MonkeyPatch) -> None:
 # --- operations ------------------------------------------------------------------------------
 
 
+def test_ttl_takes_seconds_and_is_read_by_the_clock_of_the_cluster() -> None:
+    async def scenario(_: RaftWorld, client: AsyncClient) -> None:
+        await client.put("short", "", ttl=3600)
+        await client.put("long", "v")
+        keys = ("short", "long", "absent")
+        ttls = [pytest.approx(3540, abs=60), math.inf, None]
+        assert [await client.ttl(key) for key in keys] == ttls
+        assert [await client.exists(key) for key in keys] == [True, True, False]
+        pipe = client.pipeline()
+        for read in (pipe.ttl, pipe.exists):
+            for key in keys:
+                read(key)
+        pipe.get_entry("absent")
+        assert await pipe.execute() == [*ttls, True, True, False, None]
+
+    run_raft(scenario)
+
+
 def test_plain_writes_carry_a_request_id_instead_of_a_stamp() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         written = await client.put("k", "v", ttl=MINUTE)
@@ -64,7 +84,7 @@ def test_plain_writes_carry_a_request_id_instead_of_a_stamp() -> None:
         before = (await client.put("k", "w", keep_ttl=True, previous=True)).previous
         assert before is not None
         assert before.value == b"v"
-        assert (await client.get_entry("k")).expires_at_ms == WALL_MS + 60_000
+        assert present(await client.get_entry("k")).expires_at_ms == WALL_MS + 60_000
         assert (await client.delete("k")).stamp > written.stamp
         assert await client.get("k") is None
         assert not await client.expire("k", MINUTE)
@@ -114,15 +134,19 @@ def test_compare_and_set_writes_only_if_the_key_is_as_expected() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         first = await client.put_if_absent("k", "1", ttl=MINUTE)
         assert first
-        assert first.found == Entry(b"k", None, None)
+        assert first.found is None
         again = await client.put_if_absent("k", "2")
         assert not again
-        assert (again.stamp, again.found.value, again.found.stamp) == (None, b"1", first.stamp)
+        assert (again.stamp, present(again.found).value, present(again.found).stamp) == (
+            None,
+            b"1",
+            first.stamp,
+        )
         assert not await client.compare_and_set("k", "0", "3")
         by_value = await client.compare_and_set("k", "1", "3", keep_ttl=True)
         assert by_value.applied
         assert by_value.stamp is not None
-        assert by_value.found.value == b"1"
+        assert present(by_value.found).value == b"1"
         assert not await client.compare_and_set("k", first.stamp, "4")
         assert await client.compare_and_set("k", by_value.stamp, "4")
         assert not await client.compare_and_set("k", "3", None)
@@ -144,11 +168,15 @@ def test_a_transaction_is_atomic() -> None:
             text = change.append("{a}text", "ab")
             seen = change.get("{a}paid")
             entry = change.get_entry("{a}none")
+            ttls = [change.ttl(key) for key in ("{a}paid", "{a}text", "{a}none")]
+            exist = [change.exists(key) for key in ("{a}paid", "{a}none")]
             persisted = change.persist("{a}paid")
             expired = change.expire("{a}none", MINUTE)
             deleted = change.delete("{a}text")
+        assert [ttl.result() for ttl in ttls] == [pytest.approx(30, abs=30), math.inf, None]
+        assert [exists.result() for exists in exist] == [True, False]
         assert (balance.result(), text.result(), seen.result()) == (7, 2, b"yes")
-        assert (entry.result().value, persisted.result(), expired.result()) == (None, True, False)
+        assert (entry.result(), persisted.result(), expired.result()) == (None, True, False)
         assert deleted.result().previous == Entry(b"{a}text", b"ab", change_stamp(deleted))
         change = client.transaction()
         change.check("{a}paid", None)
@@ -157,7 +185,7 @@ def test_a_transaction_is_atomic() -> None:
             lost.result()
         with pytest.raises(ConditionError, match="paid' has another value") as error:
             await change.execute()
-        assert error.value.found[0].value == b"yes"
+        assert present(error.value.found[0]).value == b"yes"
         with pytest.raises(ConditionError):
             lost.result()
         assert await client.get("{a}balance") == b"7"
@@ -200,7 +228,7 @@ def test_a_stale_read_sends_its_max_age() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.put("k", "v")
         assert await client.get("k", max_age=1.5) == b"v"
-        assert (await client.get_entry("k", max_age=timedelta(0))).value == b"v"
+        assert present(await client.get_entry("k", max_age=timedelta(0))).value == b"v"
         assert await client.get_many(["k"]) == [b"v"]
         ages = [message.max_age_ms for _, message in reads_of(world)]
         assert ages == [1_500, 0, None]
@@ -643,7 +671,7 @@ def test_the_synchronous_client_does_the_same() -> None:
         assert client.append("a", "x") == 1
         assert client.increment("n", 4) == 4
         assert client.put_if_absent("k", "1").applied
-        assert client.compare_and_set("k", "1", "2").found.value == b"1"
+        assert present(client.compare_and_set("k", "1", "2").found).value == b"1"
         assert client.get("k", max_age=1) == b"2"
         assert client.get_and_delete("k") == b"2"
         with client.transaction() as change:

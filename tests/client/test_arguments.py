@@ -49,18 +49,20 @@ CALLS: list[tuple[Call, str]] = [
         lambda c: c.put("k", BIG),
         "value has 8388609 bytes: must have at most 8388608, the most that any node accepts",
     ),
-    (lambda c: c.put("k", "v", ttl=60), "ttl = 60: must be a datetime.timedelta"),
+    (lambda c: c.put("k", "v", ttl="60"), "ttl = '60': must be seconds or a datetime.timedelta"),
+    (lambda c: c.put("k", "v", ttl=True), "ttl = True: must be seconds or a datetime.timedelta"),
+    (lambda c: c.put("k", "v", ttl=0), "ttl = 0 s: must be between 0.001 and 3162240000 seconds"),
     (
         lambda c: c.put("k", "v", ttl=timedelta(0)),
-        "ttl = 0:00:00: must be between 1 ms and 3162240000000 ms",
+        "ttl = 0.0 s: must be between 0.001 and 3162240000 seconds",
     ),
     (
         lambda c: c.put("k", "v", ttl=-DAY),
-        "ttl = -1 day, 0:00:00: must be between 1 ms and 3162240000000 ms",
+        "ttl = -86400.0 s: must be between 0.001 and 3162240000 seconds",
     ),
     (
         lambda c: c.put("k", "v", ttl=timedelta(days=36601)),
-        "ttl = 36601 days, 0:00:00: must be between 1 ms and 3162240000000 ms",
+        "ttl = 3162326400.0 s: must be between 0.001 and 3162240000 seconds",
     ),
     (lambda c: c.put("k", "v", expires_at=9), "expires_at = 9: must be a datetime.datetime"),
     (
@@ -200,5 +202,6 @@ def test_endpoints_are_parsed_from_a_string_or_list_without_duplicates() -> None
 def test_times_are_rounded_up_to_milliseconds() -> None:
     assert arguments.ttl_ms(timedelta(microseconds=1)) == 1
     assert arguments.ttl_ms(timedelta(milliseconds=2)) == 2
+    assert [arguments.ttl_ms(seconds) for seconds in (1e-9, 1.1, 60)] == [1, 1100, 60_000]
     moment = datetime(2038, 1, 19, 3, 14, 8, 1, tzinfo=UTC)
     assert arguments.expires_at_ms(moment) == (1 << 31) * 1000 + 1

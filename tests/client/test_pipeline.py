@@ -19,6 +19,7 @@ from tests.support.fake_servers import (
     fails_if_large,
     is_silent,
     keys_of,
+    present,
     run,
 )
 
@@ -38,10 +39,9 @@ def test_a_pipeline_keeps_its_order() -> None:
                 with pytest.raises(UsageError, match="has not been run yet"):
                     one.result()
             assert one.result() == b"1"
-            assert two.result().value == b"2"
+            assert present(two.result()).value == b"2"
             assert none.result() is None
-            later_stamp = two.result().stamp
-            assert later_stamp is not None
+            later_stamp = present(two.result()).stamp
             assert first.result().stamp < later_stamp
             assert (there.result(), gone.result()) == (True, False)
             assert len(world.requests) == 1

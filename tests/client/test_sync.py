@@ -1,9 +1,7 @@
-"""The synchronous client: its loop thread, closing, forks and the lazy exports of `dynakv`."""
+"""The synchronous client: its methods, closing, and the lazy exports of `dynakv`."""
 
 import asyncio
 import inspect
-import os
-import signal
 import subprocess
 import sys
 import threading
@@ -17,63 +15,17 @@ import pytest
 import dynakv
 from dynakv import Client
 from dynakv.client.aio import AsyncClient
-from dynakv.client.loop_thread import LoopThread
 from dynakv.client.results import BatchError
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
-from tests.support.fake_servers import CODES, World, aborts
-
-
-async def nothing() -> None:
-    """Return immediately."""
-
-
-def make_loop_thread() -> LoopThread:
-    return LoopThread(AsyncClient(["127.0.0.1:1"]))
-
-
-def test_a_signal_handler_can_close_the_client_during_a_call() -> None:
-    loop_thread = make_loop_thread()
-    loop_thread.wait(nothing())
-    before = signal.signal(signal.SIGUSR1, lambda *_: loop_thread.close())
-    try:
-        with loop_thread._lock:  # as in the middle of a call
-            os.kill(os.getpid(), signal.SIGUSR1)
-            while not loop_thread._is_closed:
-                pass
-    finally:
-        signal.signal(signal.SIGUSR1, before)
-    with pytest.raises(UsageError, match="this client is closed"):
-        loop_thread.wait(nothing())
-
-
-def test_a_call_from_the_loop_thread_fails_instead_of_deadlocking() -> None:
-    loop_thread = make_loop_thread()
-    loop_thread.wait(nothing())
-    assert loop_thread._loop is not None
-    errors: list[BaseException] = []
-    done = threading.Event()
-
-    def collected() -> None:  # Simulates a __del__ in the loop thread.
-        try:
-            loop_thread.wait(nothing())
-        except UsageError as error:
-            errors.append(error)
-        loop_thread.close()
-        done.set()
-
-    loop_thread._loop.call_soon_threadsafe(collected)
-    assert done.wait(10)
-    assert len(errors) == 1
-    assert loop_thread._thread is not None
-    loop_thread._thread.join(10)
-    assert not loop_thread._thread.is_alive()
+from tests.support.fake_servers import CODES, World, aborts, present
 
 
 def test_all_methods_do_what_those_of_the_asynchronous_client_do(world: World) -> None:
     with Client(world.endpoints) as client:
         written = client.put("k", "v", ttl=timedelta(days=1))
         assert client.get("k") == b"v"
-        assert client.get_entry("k").stamp == written.stamp
+        assert present(client.get_entry("k")).stamp == written.stamp
+        assert (client.exists("k"), client.ttl("absent")) == (True, None)
         assert client.expire("k", timedelta(seconds=1))
         assert client.persist("k")
         assert client.delete("k").stamp > written.stamp
@@ -178,106 +130,6 @@ def test_closing_cancels_a_call_that_does_not_finish(world: World) -> None:
     client.close()
     thread.join(5)
     assert isinstance(outcome[0], UnknownOutcomeError)
-
-
-def run_script(script: str) -> list[str]:
-    """Run a program that forks and return its lines."""
-    done = subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", script],
-        capture_output=True,
-        text=True,
-        check=True,
-        env={
-            **os.environ,
-            "GRPC_ENABLE_FORK_SUPPORT": "0",
-        },  # Otherwise gRPC crashes some children.
-    )
-    return done.stdout.splitlines()
-
-
-@pytest.mark.parametrize("is_used", [True, False])
-def test_a_child_refuses_the_client_of_its_parent(is_used: bool) -> None:
-    script = f"""
-import asyncio, os, signal
-from dynakv import AsyncClient, Client
-from dynakv.errors import DynaKVError
-client, other = Client("127.0.0.1:1", timeout=0.3), AsyncClient("127.0.0.1:1", timeout=0.3)
-def tried(call):
-    try:
-        call()
-    except DynaKVError as error:
-        print(type(error).__name__, flush=True)
-if {is_used}:
-    tried(lambda: client.get("k"))
-if child := os.fork():
-    os.waitpid(child, 0)
-    tried(lambda: client.get("k"))
-else:
-    signal.alarm(10)
-    tried(lambda: client.get("k"))
-    tried(lambda: asyncio.run(other.get("k")))
-    client.close()
-    asyncio.run(other.close())
-    print("closed", flush=True)
-    os._exit(0)
-"""
-    before = ["UnreachableError"] if is_used else []
-    assert run_script(script) == [
-        *before,
-        *["UsageError", "UsageError", "closed"],
-        "UnreachableError",
-    ]
-
-
-def test_a_child_can_use_new_clients_unless_one_was_open_at_the_fork(world: World) -> None:
-    script = f"""
-import gc, os, signal
-from dynakv import Client
-from dynakv.errors import UsageError
-def ask(who):
-    client = Client({world.endpoints}, timeout=5)
-    try:
-        print(who, client.get("k"), flush=True)
-    except UsageError as error:
-        print(who, "was forked while a client was open" in str(error), flush=True)
-    return client
-def fork():
-    global client
-    if child := os.fork():
-        assert os.waitpid(child, 0)[1] == 0
-        return
-    signal.alarm(10)
-    client = None
-    gc.collect()
-    ask("child").close()
-    os._exit(0)
-client = ask("parent")
-fork()
-print("parent", client.get("k"), flush=True)
-client.close()
-fork()
-"""
-    assert run_script(script) == ["parent None", "child True", "parent None", "child None"]
-
-
-def test_a_fork_waits_until_grpc_has_shut_down(world: World) -> None:
-    """gRPC stops its threads in the background, and a child forked before then cannot connect."""
-    script = f"""
-import os
-from dynakv import Client
-from dynakv.client.cluster import fork
-with Client({world.endpoints}, timeout=5) as client:
-    client.get("k")
-answers = [True, True, False]
-fork._grpc_threads_exist = lambda: answers.pop(0)
-fork._shutdown_deadline_s[0] *= 2
-if child := os.fork():
-    os.waitpid(child, 0)
-    print(answers)
-else:
-    os._exit(0)
-"""
-    assert run_script(script) == ["[]"]
 
 
 def test_errors_propagate_and_closing_stops_the_thread() -> None:

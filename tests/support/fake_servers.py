@@ -19,6 +19,7 @@ from google.rpc import error_details_pb2, status_pb2
 
 from dynakv.client.cluster.clock import mono_ms
 from dynakv.client.dispatcher import Dispatcher
+from dynakv.client.results import Entry
 from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.support.stubs import ClientPortServicer, serve_client_port
@@ -410,3 +411,9 @@ def run(scenario: Callable[[World], Coroutine[Any, Any, None]], nodes: int = 3) 
             await scenario(created)
 
     asyncio.run(bounded())
+
+
+def present(entry: Entry | None) -> Entry:
+    """Assert that a result describes an existing key, and return its entry."""
+    assert entry is not None
+    return entry

@@ -367,15 +367,15 @@ class DemoController:
 
     async def _get(self, command: Get) -> str:
         async with self._client(command.via) as client:
-            found = await client.get_entry(command.key)
+            found = await client.get_entry(command.key, tombstone=True)
             coordinator = self._coordinator_id(client)
         shown = "(no value)"
-        if found.value is not None:
+        if found is not None and found.value is not None:
             shown = found.value.decode(errors="backslashreplace")
             if len(shown) > VALUE_CHARACTERS_MAX:
                 rest = len(shown) - VALUE_CHARACTERS_MAX
                 shown = f"{shown[:VALUE_CHARACTERS_MAX]}... ({rest} more characters)"
-        if found.stamp is None:
+        if found is None:
             return f"{shown}\n  never written, via {coordinator}"
         stamp = format_stamp(found.stamp.time, found.stamp.writer)
         return f"{shown}\n  stamp {stamp}, via {coordinator}"

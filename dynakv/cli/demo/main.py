@@ -362,7 +362,7 @@ async def _write_sample(client: AsyncClient, started: float) -> Stamp:
             await _pause_before_retry(error, started)
 
 
-async def _read_sample(client: AsyncClient, started: float) -> Entry:
+async def _read_sample(client: AsyncClient, started: float) -> Entry | None:
     """Read the sample key as soon as a quorum is available."""
     while True:
         try:
@@ -373,8 +373,8 @@ async def _read_sample(client: AsyncClient, started: float) -> Entry:
 
 async def _verify_sample(client: AsyncClient, started: float) -> Stamp | None:
     found = await _read_sample(client, started)
-    if found.value != _SAMPLE_VALUE:
-        raise RefusedError(f"wrote {_SAMPLE_VALUE!r} but read back {found.value!r}")
+    if found is None or found.value != _SAMPLE_VALUE:
+        raise RefusedError(f"wrote {_SAMPLE_VALUE!r} but read back {found and found.value!r}")
     return found.stamp
 
 

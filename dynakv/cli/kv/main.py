@@ -154,10 +154,10 @@ def get(
                 "--level and --r are for leaderless keyspaces, and --max-age is for Raft keyspaces"
             )
     with open_client(endpoints, keyspace, timeout, level) as client:
-        entry = client.get_entry(formats.parse_key(key), r=r, max_age=staleness)
+        entry = client.get_entry(formats.parse_key(key), tombstone=True, r=r, max_age=staleness)
     if stamp:
         terminal.print_stderr(output.format_metadata(entry))
-    if entry.value is None:
+    if entry is None or entry.value is None:
         _exit_not_found(key, "has no value")
     output.write(output.format_entry(entry, OutputFormat.RAW if raw else output_format))
 
@@ -422,7 +422,7 @@ def _print_cas_result(key: str, result: CasResult, mismatch: str) -> None:
         return
     found = result.found
     state = "no value"
-    if found.stamp is not None and found.value is not None:
+    if found is not None:
         state = f"{mismatch}, stamp {format_stamp(found.stamp.time, found.stamp.writer)}"
     _exit_not_found(key, f"was not written: it has {state}")
 

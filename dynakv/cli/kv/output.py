@@ -46,8 +46,10 @@ def format_entry(entry: Entry, output_format: OutputFormat | None) -> bytes:
             return "".join(f"{name:<8}{text}\n" for name, text in rows).encode()
 
 
-def format_metadata(entry: Entry) -> str:
+def format_metadata(entry: Entry | None) -> str:
     """Format a key's stamp (its version) and expiry as two lines, for `get --stamp`."""
+    if entry is None:
+        return "stamp never\nexpires never"
     return f"stamp {_stamp_text(entry)}\nexpires {_expiry_text(entry)}"
 
 
@@ -86,8 +88,7 @@ class ListFormatter:
 
 
 def _stamp_text(entry: Entry) -> str:
-    stamp = entry.stamp
-    return "never" if stamp is None else format_stamp(stamp.time, stamp.writer)
+    return format_stamp(entry.stamp.time, entry.stamp.writer)
 
 
 def _expiry_text(entry: Entry) -> str:
@@ -102,8 +103,7 @@ def _json_line(entry: Entry) -> bytes:
     fields = _json_field("key", entry.key)
     if entry.value is not None:
         fields |= _json_field("value", entry.value)
-    if entry.stamp is not None:
-        fields["stamp"] = _stamp_text(entry)
+    fields["stamp"] = _stamp_text(entry)
     if entry.expires_at_ms:
         fields["expires_at_ms"] = entry.expires_at_ms
     return json.dumps(fields, ensure_ascii=False).encode() + b"\n"

@@ -5,7 +5,6 @@ Start with `state.py`, which ties the other modules together and keeps them up t
 * `channels.py` holds one gRPC channel per node.
 * `routing.py` chooses the node for each attempt.
 * `clock.py` estimates the cluster's time and issues the timestamps of writes.
-* `fork.py` detects processes in which gRPC cannot work.
 * `tracing.py` continues the application's trace in each request.
 
 This package may import `codec`, `operation`, `retry` and `settings` from `dynakv.client`, but not

@@ -20,8 +20,9 @@ from google.protobuf.message import Message
 
 from dynakv import limits
 from dynakv.client import codec, settings
-from dynakv.client.cluster import fork, tracing
+from dynakv.client.cluster import tracing
 from dynakv.client.cluster.clock import mono_ms
+from dynakv.client.host import fork
 from dynakv.client.operation import sampled_span
 from dynakv.client.retry import AttemptFailure, FailureCause
 from dynakv.client.security import tls

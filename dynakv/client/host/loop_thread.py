@@ -12,20 +12,26 @@ import warnings
 import weakref
 from collections.abc import Coroutine
 from concurrent.futures import CancelledError
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from dynakv.client import settings
-from dynakv.client.aio import AsyncClient
-from dynakv.client.cluster import fork
+from dynakv.client.host import fork
 from dynakv.errors import DynaKVError, UnknownOutcomeError, UsageError
 
 T = TypeVar("T")
 
 
+class Closable(Protocol):
+    """The part of `AsyncClient` that the loop thread uses."""
+
+    async def close(self) -> None:
+        """Close all connections."""
+
+
 class LoopThread:
     """A background thread with an event loop, which runs the calls of one `AsyncClient`."""
 
-    def __init__(self, client: AsyncClient) -> None:
+    def __init__(self, client: Closable) -> None:
         """Store the client to run and eventually close. The thread starts with the first call."""
         self._client = client
         # Reentrant, because a signal handler may use the client while its thread holds the lock.
@@ -114,7 +120,7 @@ def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
         loop.close()
 
 
-async def _shut_down(client: AsyncClient) -> None:
+async def _shut_down(client: Closable) -> None:
     """Close the client, wait for the remaining calls, and stop the loop."""
     await client.close()
     if calls := asyncio.all_tasks() - {asyncio.current_task()}:
@@ -127,7 +133,7 @@ async def _shut_down(client: AsyncClient) -> None:
     loop.call_soon(loop.stop)  # Stop after the callbacks that wake the waiting threads.
 
 
-def _finalize(client: AsyncClient, loop: asyncio.AbstractEventLoop, owner_pid: int) -> None:
+def _finalize(client: Closable, loop: asyncio.AbstractEventLoop, owner_pid: int) -> None:
     """Shut down a client that was garbage collected without being closed.
 
     This can run in any thread, including the loop's own, so it must not wait.
