@@ -181,6 +181,11 @@ def _build_report(
     if reply is None or reply.state is None:
         failed_reply = cluster.replies.get(address) if address else None
         error = failed_reply.error if failed_reply else "no node knows its client address"
+        if failed_reply and failed_reply.state is not None:
+            error = (
+                f"its address leads to node {failed_reply.state.answered_by}; start it with an"
+                " --advertise-client address that leads to it, or add one to --endpoints"
+            )
         downtime_ms, downtime_ms_max = _downtime(name, replies)
         return NodeReport(
             name,

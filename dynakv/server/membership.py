@@ -221,7 +221,8 @@ class LayoutWatcher:
         if views and not known:
             return "no other member has been reached yet"
         addresses = known or [self._config.peer_address]
-        return await request_ring_change(addresses, move, CHANGE_TIMEOUT_S, self._tls)
+        cluster_id = self._node.layout.cluster_id
+        return await request_ring_change(addresses, cluster_id, move, CHANGE_TIMEOUT_S, self._tls)
 
     def _address_in_layout(self) -> str | None:
         members = self._node.layout.members

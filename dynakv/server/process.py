@@ -410,7 +410,9 @@ async def _open_optional_listeners(
         # This node dials its own listening address, because the advertised one may be behind NAT.
         own = {str(config.node_id): config.peer_address}
         admin_client = AdminClient(
-            lambda: peer_addresses(config, driver.layout()) | own, resources.tls
+            lambda: peer_addresses(config, driver.layout()) | own,
+            driver.layout().cluster_id,
+            resources.tls,
         )
         cleanup.push_async_callback(admin_client.close)
         services = Services(driver, admin, snapshots, admin_client)

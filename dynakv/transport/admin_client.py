@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 from dynakv import limits
 from dynakv.client.cluster.channels import connect
 from dynakv.client.codec import retry_advice
+from dynakv.core.recipient import NODE_ID_HEADER, Recipient
 from dynakv.errors import ErrorKind, Failure
 from dynakv.security.tls import NodeTls
 from dynakv.transport.peer_channel import PeerChannel
@@ -30,6 +31,8 @@ _OPTIONS: Final = (
     # By default, a member that has restarted could appear to be down for two more minutes.
     ("grpc.initial_reconnect_backoff_ms", limits.transport.ADMIN_RECONNECT_MS),
     ("grpc.max_reconnect_backoff_ms", limits.transport.ADMIN_RECONNECT_MS),
+    # By default, a member's host name could lead to its old IP address for 30 more seconds.
+    ("grpc.dns_min_time_between_resolutions_ms", limits.transport.ADMIN_RECONNECT_MS),
     ("grpc.client_idle_timeout_ms", limits.transport.ADMIN_IDLE_MS),
 )
 _KINDS: Final = {
@@ -47,14 +50,22 @@ class AdminClient:
     """Calls the Maintenance service and GetRingState, with at most one connection per member."""
 
     def __init__(
-        self, addresses: Callable[[], Mapping[str, str]], tls: NodeTls | None = None
+        self,
+        addresses: Callable[[], Mapping[str, str]],
+        cluster_id: int = 0,
+        tls: NodeTls | None = None,
     ) -> None:
-        """Create a client. `addresses` returns the peer address of every member, by node ID."""
+        """Create a client. `addresses` returns the peer address of every member, by node ID.
+
+        Every call names its member and `cluster_id`, so that no other node carries it out.
+        """
         self._addresses = addresses
+        self._cluster_id = cluster_id
         self._tls = tls
         self._channels: dict[_Target, grpc.aio.Channel | PeerChannel] = {}
         self._methods: dict[_Target, dict[str, Any]] = {}  # The inner key is the method's name.
         self._running: Counter[_Target] = Counter()  # The unfinished calls.
+        self._misdirected: set[_Target] = set()  # Their connections lead to another node.
 
     async def call(
         self, node_id: str, method: str, request: Message, timeout_ms: int, *, writes: bool = False
@@ -83,16 +94,16 @@ class AdminClient:
         try:
             if not await _connect(self._open_channel(target), timeout_ms):
                 return _NO_CONNECTION
-            response = await self._methods[target][method](request, timeout=timeout_ms / 1000)
+            metadata = Recipient(node_id, self._cluster_id).metadata()
+            return await self._methods[target][method](
+                request, timeout=timeout_ms / 1000, metadata=metadata
+            )
         except grpc.aio.AioRpcError as error:
+            if NODE_ID_HEADER in (error.trailing_metadata() or ()):
+                self._misdirected.add(target)
             return _failure_of(error, timeout_ms, writes=writes)
         finally:
             self._running[target] -= 1
-        responder = getattr(response, "answered_by", "") or getattr(response, "node_id", node_id)
-        if responder != node_id:
-            kind = ErrorKind.UNKNOWN if writes else ErrorKind.UNAVAILABLE
-            return Failure(kind, f"node {responder} responded at its address")
-        return response
 
     async def close(self) -> None:
         """Close all connections, which cancels the unfinished calls."""
@@ -113,9 +124,13 @@ class AdminClient:
         return self._channels[target]
 
     async def _close_unused(self) -> None:
-        """Close the channels to members that have moved or were removed."""
-        for target in self._channels.keys() - self._addresses().items():
+        """Close the channels to members that have moved or were removed.
+
+        A channel that leads to another node is closed too, so that its host name is resolved again.
+        """
+        for target in (self._channels.keys() - self._addresses().items()) | self._misdirected:
             if target in self._channels and not self._running[target]:
+                self._misdirected.discard(target)
                 del self._methods[target], self._running[target]
                 await self._channels.pop(target).close()
 

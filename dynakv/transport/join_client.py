@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.codec.layout import encode_member_changes
+from dynakv.core.recipient import Recipient
 from dynakv.core.topology.layout import Layout, Member, SetAddress
 from dynakv.core.topology.validation import decode_verified
 from dynakv.errors import PeerError, RefusedError
@@ -131,7 +132,11 @@ async def fetch_run_id(
 
 
 async def request_ring_change(
-    addresses: Sequence[str], change: SetAddress, timeout_s: float, tls: NodeTls | None = None
+    addresses: Sequence[str],
+    cluster_id: int,
+    change: SetAddress,
+    timeout_s: float,
+    tls: NodeTls | None = None,
 ) -> str:
     """Ask the cluster to change this node's address now, regardless of any staged changes.
 
@@ -141,6 +146,7 @@ async def request_ring_change(
 
     Args:
         addresses: Peer addresses of members; at least one.
+        cluster_id: The ID of this node's cluster. A node of another cluster rejects the change.
         change: The change to apply.
         timeout_s: Timeout of each call. No new pass over the addresses starts after this time.
         tls: The node's certificates.
@@ -153,13 +159,14 @@ async def request_ring_change(
     )
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + timeout_s
+    metadata = Recipient(cluster_id=cluster_id).metadata()
     reason = ""
     while loop.time() < deadline_s:
         for address in addresses:
             async with _open_channel(address, tls) as channel:
                 stub = cluster_pb2_grpc.ClusterStub(channel)
                 try:
-                    await stub.ChangeRing(request, timeout=timeout_s)
+                    await stub.ChangeRing(request, timeout=timeout_s, metadata=metadata)
                 except grpc.aio.AioRpcError as error:
                     reason = f"{address}: {error.details()}"
                     if error.code() in _PERMANENT_ERRORS:

@@ -7,7 +7,7 @@ stubs accept it in place of a grpcio channel, and it raises the same errors.
 
 import asyncio
 import base64
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Self
@@ -70,13 +70,20 @@ class PeerChannel:
         response_deserializer: Callable[[bytes], Any],
         **_: object,
     ) -> Callable[..., Awaitable[Any]]:
-        """Return a function that takes a request and a `timeout` in seconds, as grpcio does."""
+        """Return a function that takes a request, a `timeout` in seconds and `metadata`."""
 
-        async def call(request: object, *, timeout: float) -> Any:  # noqa: ASYNC109
+        async def call(
+            request: object,
+            *,
+            timeout: float,  # noqa: ASYNC109
+            metadata: Sequence[tuple[str, str]] = (),
+        ) -> Any:
             try:
                 async with asyncio.timeout(timeout):
                     connection = await self.connect()
-                    response = await connection.call(path, request_serializer(request), timeout)
+                    response = await connection.call(
+                        path, request_serializer(request), timeout, metadata
+                    )
             except TimeoutError:
                 raise _error(StatusCode.DEADLINE_EXCEEDED, "the deadline has passed") from None
             except (OSError, http2.NGH2Error, http2.MessageTooLargeError) as error:
@@ -108,7 +115,9 @@ class _UnaryConnection(http2.Http2Protocol):
         self._responses: dict[int, _Response] = {}
         self._lost_reason = "the connection was closed"
 
-    async def call(self, path: str, request: bytes, timeout_s: float) -> bytes:
+    async def call(
+        self, path: str, request: bytes, timeout_s: float, metadata: Sequence[tuple[str, str]]
+    ) -> bytes:
         if self.transport is None:
             raise ConnectionError(self._lost_reason)
         headers = (
@@ -119,6 +128,7 @@ class _UnaryConnection(http2.Http2Protocol):
             (b"content-type", http2.CONTENT_TYPE),
             (b"te", b"trailers"),
             (b"grpc-timeout", b"%dm" % (timeout_s * 1000)),
+            *((key.encode(), value.encode()) for key, value in metadata),
         )
         stream_id = self.session.send_request(headers)
         self.session.send_data(stream_id, http2.frame_message(request), end_stream=True)

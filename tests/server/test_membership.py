@@ -54,7 +54,7 @@ class MovedNode:
         return self.run_ids.get("there") if address == THERE else OWN_RUN_ID
 
     async def request_ring_change(
-        self, known: Sequence[str], change: SetAddress, within_s: float, tls: None
+        self, known: Sequence[str], cluster_id: int, change: SetAddress, within_s: float, tls: None
     ) -> str:
         self.proposed.append(change)
         self.node.layout = self.layout(self.node.layout, change.address)

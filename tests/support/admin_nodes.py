@@ -8,6 +8,7 @@ from typing import Any
 
 import grpc
 
+from dynakv.core.recipient import NODE_ID_HEADER
 from dynakv.reports.replies import ClusterReplies, NodeReply
 from dynakv.v1 import (
     keyspaces_pb2,
@@ -226,13 +227,33 @@ class FakeNode(ClientPortServicer):
         self.hangs = self.hangs or (method != "" and method == self.hangs_after)
 
 
+class _RecipientCheck(grpc.ServerInterceptor):
+    """Rejects the calls that name another node, as a real node does."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
+        wanted = dict(handler_call_details.invocation_metadata).get(NODE_ID_HEADER, self._name)
+        if wanted == self._name:
+            return continuation(handler_call_details)
+
+        def reject(request: Any, context: Any) -> None:
+            context.set_trailing_metadata([(NODE_ID_HEADER, self._name)])
+            context.abort(grpc.StatusCode.UNAVAILABLE, f"it reached node {self._name}")
+
+        return grpc.unary_unary_rpc_method_handler(reject)
+
+
 @contextlib.contextmanager
 def cluster(count: int = 3) -> Iterator[list[FakeNode]]:
     """Run `count` fake nodes whose ring states contain each other's real client addresses."""
     nodes = [FakeNode(f"n{i}") for i in range(1, count + 1)]
     with contextlib.ExitStack() as stack:
         for node in nodes:
-            server = grpc.server(ThreadPoolExecutor(max_workers=4))
+            server = grpc.server(
+                ThreadPoolExecutor(max_workers=4), interceptors=[_RecipientCheck(node.name)]
+            )
             serve_client_port(node, server)
             node.address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
             server.start()

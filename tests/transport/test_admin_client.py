@@ -25,7 +25,11 @@ def test_only_the_intended_member_may_respond(node: Any, run: Run) -> None:
         client, request = AdminClient(lambda: addresses), GetRingStateRequest()
         assert (await client.call("n1", "GetRingState", request, TIMEOUT_MS)).answered_by == "n1"
         wrong = await client.call("n2", "GetRingState", request, TIMEOUT_MS)
-        assert wrong.reason == "node n1 responded at its address"
+        assert wrong.reason.endswith("but it reached node n1")
+        other = AdminClient(lambda: addresses, node.header().cluster_id ^ 1)
+        wrong = await other.call("n1", "GetRingState", request, TIMEOUT_MS, writes=True)
+        assert (wrong.kind, "another cluster" in wrong.reason) == (ErrorKind.UNAVAILABLE, True)
+        await other.close()
 
         # A write that was never sent is safe to retry.
         addresses = {"n1": "127.0.0.1:1"}

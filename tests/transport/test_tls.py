@@ -340,7 +340,7 @@ def test_unary_calls_verify_the_server(
 
     async def scenario() -> None:
         addresses: dict[str, str] = {}
-        client = AdminClient(lambda: addresses, n1)
+        client = AdminClient(lambda: addresses, tls=n1)
         for tls in impostors:
             async with peer_port(peer_node, tls) as addresses["n2"]:
                 assert await fetch_identity(addresses["n2"], TIMEOUT_S, n1) == ("", 0)
@@ -370,7 +370,7 @@ def test_a_node_joins_and_moves_only_under_its_own_node_id(
                 await join(tls=node_tls(certificates, "n8"))
             assert isinstance(await join(tls=n9), JoinResponse)
             move = SetAddress(NodeId("n2"), "host:1")
-            reason = await request_ring_change([address], move, TIMEOUT_S, n9)
+            reason = await request_ring_change([address], 0, move, TIMEOUT_S, n9)
             assert "certificate is for node 'n9'" in reason
 
     run(scenario())

@@ -21,6 +21,7 @@ from dynakv import limits
 from dynakv.api.grpc import cluster, kv, maintenance, node_internal
 from dynakv.api.grpc.access import service as auth
 from dynakv.api.grpc.access.gate import CallGate
+from dynakv.api.grpc.access.recipient import RecipientGate
 from dynakv.api.grpc.engine.call import StreamRequestMethod
 from dynakv.api.grpc.engine.server import Nghttp2Server
 from dynakv.api.grpc.exchange import ExchangeStream
@@ -171,9 +172,9 @@ async def serve_clients(
     resources = resources or ListenerResources()
     gate = None if node.access is None else CallGate(node, node.access)
     server = (
-        Nghttp2Server(None if gate is None else gate.admit)
+        Nghttp2Server(RecipientGate(node, None if gate is None else gate.admit).admit)
         if engine == "nghttp2"
-        else _create_grpcio_server(resources, gate)
+        else _create_grpcio_server(resources, RecipientGate(node), gate)
     )
     _add_service(server, kv.SERVICE.full_name, kv.KVStore(node, wall_ms, join_requests).handlers())
     _add_service(server, cluster.SERVICE.full_name, cluster.Cluster(node, admin).handlers())
@@ -216,7 +217,7 @@ async def serve_peers(
     Raises:
         UsageError: The address cannot be bound.
     """
-    server = Nghttp2Server()
+    server = Nghttp2Server(RecipientGate(node).admit)
     service = node_internal.SERVICE.full_name
     join_requests = join_requests or JoinRequests(node)
     _add_service(server, service, node_internal.NodeInternal(node, join_requests).handlers())
@@ -260,11 +261,13 @@ def _is_worth_logging(record: logging.LogRecord) -> bool:
     return not (record.exc_info and isinstance(record.exc_info[1], grpc.aio.InternalError))
 
 
-def _create_grpcio_server(resources: ListenerResources, gate: CallGate | None) -> grpc.aio.Server:
+def _create_grpcio_server(
+    resources: ListenerResources, *gates: grpc.aio.ServerInterceptor | None
+) -> grpc.aio.Server:
     logging.getLogger("grpc._cython.cygrpc").addFilter(_is_worth_logging)
     connections = ("grpc.max_allowed_incoming_connections", resources.reserve_client_connections())
     return grpc.aio.server(
-        interceptors=None if gate is None else [gate],
+        interceptors=[gate for gate in gates if gate is not None],
         options=(*_GRPCIO_OPTIONS, connections),
         maximum_concurrent_rpcs=limits.api.CONCURRENT_CALLS_MAX,
     )

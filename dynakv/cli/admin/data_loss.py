@@ -13,7 +13,7 @@ from typing import Final
 
 from dynakv.cli.admin.tasks import fetch_tasks
 from dynakv.cli.common import fanout
-from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.connection import AdminConnection, NodeRoute
 from dynakv.cli.common.terminal import EXIT_FAILED, print_stderr
 from dynakv.errors import UsageError
 from dynakv.v1.node_status_pb2 import GetNodeStatusResponse
@@ -34,7 +34,7 @@ async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -
             set.
     """
     state = await fanout.first_ring_state(endpoints)
-    addresses = fanout.select_nodes(fanout.addresses(state), [node])
+    routes = fanout.select_nodes(fanout.routes(state, endpoints), [node])
 
     async def fetch_status(connection: AdminConnection) -> GetNodeStatusResponse:
         return await connection.node_status(TIMEOUT_MS)
@@ -42,7 +42,7 @@ async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -
     async def accept_loss(connection: AdminConnection) -> AcceptDataLossResponse:
         return await connection.accept_loss(keyspace, TIMEOUT_MS)
 
-    status = (await fanout.call_each(addresses, fetch_status, TIMEOUT_MS))[node]
+    status = (await fanout.call_each(routes, fetch_status, TIMEOUT_MS))[node]
     if isinstance(status, str):
         return _report_no_response(node, status)
     if not (status.recovering_groups or _has_raft_loss(status)):
@@ -51,20 +51,20 @@ async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -
     _print_warnings(node, keyspace, status)
     if not yes:
         raise UsageError("nothing was done: add --yes to accept the data loss")
-    accepted = (await fanout.call_each(addresses, accept_loss, TIMEOUT_MS))[node]
+    accepted = (await fanout.call_each(routes, accept_loss, TIMEOUT_MS))[node]
     if isinstance(accepted, str):
         return _report_no_response(node, accepted)
     if status.recovering_groups:
         print_stderr(f"{node}: now serving reads for {_count(accepted.groups, 'shard group')}")
     if accepted.raft_task_id:
-        return await _wait_for_restart(addresses, node, accepted.raft_task_id)
+        return await _wait_for_restart(routes, node, accepted.raft_task_id)
     return 0
 
 
-async def _wait_for_restart(addresses: dict[str, str], node: str, task_id: int) -> int:
+async def _wait_for_restart(routes: dict[str, NodeRoute], node: str, task_id: int) -> int:
     """Wait until the node has restarted its Raft groups, and return the exit code."""
     while True:
-        response = (await fetch_tasks(addresses, TIMEOUT_MS))[node]
+        response = (await fetch_tasks(routes, TIMEOUT_MS))[node]
         if isinstance(response, str):
             return _report_no_response(node, response)
         task = next((task for task in response.tasks if task.task_id == task_id), None)

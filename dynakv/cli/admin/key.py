@@ -25,8 +25,10 @@ _COLORS: Final = {
 
 async def show(endpoints: list[str], keyspace: str, key: bytes, *, json_output: bool) -> int:
     """Read the key's record from each of its replicas, print them, and return the exit code."""
-    location = locate_key(await fanout.first_ring_state(endpoints), keyspace, key)
-    report = build_report(key, location, await fanout.inspect_key(location.replicas, key, keyspace))
+    state = await fanout.first_ring_state(endpoints)
+    location = locate_key(state, keyspace, key)
+    routes = fanout.select_nodes(fanout.routes(state, endpoints), list(location.replicas))
+    report = build_report(key, location, await fanout.inspect_key(routes, key, keyspace))
     print(format_json(report) if json_output else format_table(report, color=use_color()))
     return report.exit_code
 

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Struct
 
 from dynakv.cli.common import fanout, terminal
-from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.connection import AdminConnection, NodeRoute
 from dynakv.cli.common.tables import align_columns
 from dynakv.errors import RefusedError, UnreachableError
 from dynakv.reports.raft import GroupReport, RaftResponses, build_reports, summarize_group
@@ -129,19 +129,17 @@ async def transfer_leader(endpoints: list[str], target: TransferTarget, timeout_
         UsageError: The node, keyspace or group does not exist.
         RefusedError: The target node is unreachable or cannot become the leader.
     """
-    addresses = fanout.select_nodes(
-        fanout.addresses(await fanout.first_ring_state(endpoints)), [target.node]
-    )
+    routes = fanout.select_nodes(await fanout.fetch_routes(endpoints), [target.node])
     try:
-        return await _take_leadership(addresses[target.node], target, timeout_ms)
+        return await _take_leadership(routes[target.node], target, timeout_ms)
     # Only the target is unreachable, so this must not get the exit code for "no node answered".
     except UnreachableError as error:
         raise RefusedError(str(error)) from error
 
 
-async def _take_leadership(address: str, target: TransferTarget, timeout_ms: int) -> int:
+async def _take_leadership(route: NodeRoute, target: TransferTarget, timeout_ms: int) -> int:
     deadline = time.monotonic() + timeout_ms / 1000
-    async with AdminConnection([address], timeout_ms) as connection:
+    async with AdminConnection.to_node(route, timeout_ms) as connection:
         request = pb.TakeLeadershipRequest(keyspace=target.keyspace, group=target.group)
         await connection.administer("TakeLeadership", request, timeout_ms)
         while True:
@@ -175,14 +173,14 @@ async def rebalance(endpoints: list[str], keyspace: str) -> int:
 
     Return the exit code, which is 1 if a node did not respond.
     """
-    addresses = fanout.addresses(await fanout.first_ring_state(endpoints))
+    routes = await fanout.fetch_routes(endpoints)
 
     async def rebalance_leaders(connection: AdminConnection) -> int:
         request = pb.RebalanceLeadersRequest(keyspace=keyspace)
         response = await connection.administer("RebalanceLeaders", request, REQUEST_TIMEOUT_MS)
         return int(response.groups)
 
-    results = await fanout.call_each(addresses, rebalance_leaders, REQUEST_TIMEOUT_MS)
+    results = await fanout.call_each(routes, rebalance_leaders, REQUEST_TIMEOUT_MS)
     for node, result in results.items():
         if isinstance(result, str):
             terminal.print_stderr(f"dynakv-admin: {node} did not rebalance: {result}")
@@ -193,17 +191,17 @@ async def rebalance(endpoints: list[str], keyspace: str) -> int:
 
 
 async def _fetch_from_all_nodes(endpoints: list[str], keyspace: str) -> RaftResponses:
-    addresses = fanout.addresses(await fanout.first_ring_state(endpoints))
+    routes = await fanout.fetch_routes(endpoints)
     # Validate the keyspace first, so that a wrong name is a usage error and not a failure of every
     # node.
     if keyspace:
         request = pb.ListRaftGroupsRequest(keyspace=keyspace)
         async with AdminConnection(endpoints, REQUEST_TIMEOUT_MS) as connection:
             await connection.administer("ListRaftGroups", request, REQUEST_TIMEOUT_MS)
-    return await fetch_groups(addresses, keyspace)
+    return await fetch_groups(routes, keyspace)
 
 
-async def fetch_groups(addresses: dict[str, str], keyspace: str) -> RaftResponses:
+async def fetch_groups(routes: dict[str, NodeRoute], keyspace: str) -> RaftResponses:
     """Fetch the Raft groups of each node. An empty `keyspace` selects all keyspaces."""
     request = pb.ListRaftGroupsRequest(keyspace=keyspace)
 
@@ -213,7 +211,7 @@ async def fetch_groups(addresses: dict[str, str], keyspace: str) -> RaftResponse
         )
         return response
 
-    return await fanout.call_each(addresses, list_groups, REQUEST_TIMEOUT_MS)
+    return await fanout.call_each(routes, list_groups, REQUEST_TIMEOUT_MS)
 
 
 def _find_group(groups: Iterable[pb.RaftGroup], number: int) -> pb.RaftGroup | None:

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from dynakv.cli.admin.tasks import fetch_tasks
 from dynakv.cli.common import fanout, terminal
-from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.connection import AdminConnection, NodeRoute
 from dynakv.cli.common.terminal import EXIT_FAILED
 from dynakv.errors import UsageError
 from dynakv.reports.text import format_duration, format_size
@@ -44,9 +44,9 @@ async def run(endpoints: list[str], options: RepairOptions) -> int:
     """
     state = await fanout.first_ring_state(endpoints)
     _check_keyspace(state, options.keyspace)
-    addresses = fanout.addresses(state)
-    addresses = fanout.select_nodes(addresses, options.nodes or list(addresses))
-    started = await _start(addresses, options)
+    routes = fanout.routes(state, endpoints)
+    routes = fanout.select_nodes(routes, options.nodes or list(routes))
+    started = await _start(routes, options)
     errors = {node: response for node, response in started.items() if isinstance(response, str)}
     for node, error in errors.items():
         terminal.print_stderr(f"dynakv-admin: {node} did not start the repair: {error}")
@@ -56,12 +56,10 @@ async def run(endpoints: list[str], options: RepairOptions) -> int:
         if not isinstance(response, str)
     }
     count = sum(map(len, task_ids.values()))
-    terminal.print_stderr(
-        f"started {count} repair tasks on {len(task_ids)} of {len(addresses)} nodes"
-    )
+    terminal.print_stderr(f"started {count} repair tasks on {len(task_ids)} of {len(routes)} nodes")
     if not options.wait_ms:
         return EXIT_FAILED if errors else 0
-    succeeded = await _wait_for_repairs(addresses, task_ids, options)
+    succeeded = await _wait_for_repairs(routes, task_ids, options)
     return 0 if succeeded else EXIT_FAILED
 
 
@@ -77,13 +75,13 @@ async def pause(endpoints: list[str], nodes: tuple[str, ...], *, paused: bool) -
 
     Return the exit code, which is 1 if a node did not respond.
     """
-    addresses = fanout.addresses(await fanout.first_ring_state(endpoints))
-    addresses = fanout.select_nodes(addresses, nodes or list(addresses))
+    routes = await fanout.fetch_routes(endpoints)
+    routes = fanout.select_nodes(routes, nodes or list(routes))
 
     async def set_paused(connection: AdminConnection) -> None:
         await connection.pause_repair(paused=paused, timeout_ms=REQUEST_TIMEOUT_MS)
 
-    responses = await fanout.call_each(addresses, set_paused, REQUEST_TIMEOUT_MS)
+    responses = await fanout.call_each(routes, set_paused, REQUEST_TIMEOUT_MS)
     errors = {node: response for node, response in responses.items() if isinstance(response, str)}
     for node, error in errors.items():
         terminal.print_stderr(f"dynakv-admin: {node} did not answer: {error}")
@@ -95,16 +93,16 @@ async def pause(endpoints: list[str], nodes: tuple[str, ...], *, paused: bool) -
 
 
 async def _start(
-    addresses: dict[str, str], options: RepairOptions
+    routes: dict[str, NodeRoute], options: RepairOptions
 ) -> dict[str, pb.StartRepairResponse | str]:
     async def start(connection: AdminConnection) -> pb.StartRepairResponse:
         return await connection.start_repair(options.keyspace, options.group, REQUEST_TIMEOUT_MS)
 
-    return await fanout.call_each(addresses, start, REQUEST_TIMEOUT_MS)
+    return await fanout.call_each(routes, start, REQUEST_TIMEOUT_MS)
 
 
 async def _wait_for_repairs(
-    addresses: dict[str, str], task_ids: dict[str, list[int]], options: RepairOptions
+    routes: dict[str, NodeRoute], task_ids: dict[str, list[int]], options: RepairOptions
 ) -> bool:
     """Poll and print progress until all repairs have succeeded. Return False on a timeout.
 
@@ -116,9 +114,9 @@ async def _wait_for_repairs(
     finished: dict[str, list[pb.Task]] = {}  # The repair tasks of the nodes that have finished.
     last_errors: dict[str, str] = {}  # The latest failure of each node.
     error = ""
-    while len(finished) < len(addresses):
+    while len(finished) < len(routes):
         if time.monotonic() >= deadline:
-            unfinished = ", ".join(node for node in addresses if node not in finished)
+            unfinished = ", ".join(node for node in routes if node not in finished)
             waited = format_duration(options.wait_ms)
             terminal.print_stderr(
                 f"dynakv-admin: the repair did not finish within {waited} on {unfinished}"
@@ -126,7 +124,7 @@ async def _wait_for_repairs(
             )
             return False
         await asyncio.sleep(POLL_INTERVAL_MS / 1000)
-        responses = await fetch_tasks(addresses)
+        responses = await fetch_tasks(routes)
         done = total = transferred_bytes = 0
         for node, response in responses.items():
             if isinstance(response, str):  # An unreachable node does not count as finished.
@@ -145,7 +143,7 @@ async def _wait_for_repairs(
                 finished[node] = node_tasks
                 continue
             error = _report_failure(node, node_tasks, last_errors) or error
-            await _restart(node, addresses, task_ids, options)
+            await _restart(node, routes, task_ids, options)
         if time.monotonic() - printed_at >= PROGRESS_INTERVAL_MS / 1000:
             printed_at = time.monotonic()
             terminal.print_stderr(
@@ -176,10 +174,10 @@ def _select_tasks(response: pb.ListTasksResponse, task_ids: list[int] | None) ->
 
 
 async def _restart(
-    node: str, addresses: dict[str, str], task_ids: dict[str, list[int]], options: RepairOptions
+    node: str, routes: dict[str, NodeRoute], task_ids: dict[str, list[int]], options: RepairOptions
 ) -> None:
     """Restart the repair on a node. If the node does not respond, the next poll tries again."""
     task_ids.pop(node, None)
-    response = (await _start({node: addresses[node]}, options))[node]
+    response = (await _start({node: routes[node]}, options))[node]
     if not isinstance(response, str):
         task_ids[node] = list(response.task_ids)

@@ -11,7 +11,7 @@ import asyncio
 from typing import Final
 
 from dynakv.cli.common import fanout, terminal
-from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.connection import AdminConnection, NodeRoute
 from dynakv.cli.common.tables import align_columns, nodes_as_json
 from dynakv.reports.snapshots import SNAPSHOT_STATES, build_node_snapshots
 from dynakv.reports.text import format_duration, format_size
@@ -32,12 +32,12 @@ async def create(endpoints: list[str], nodes: str, name: str, *, wait: bool) -> 
 
     Return the exit code, which is 1 if any snapshot could not be started or has failed.
     """
-    addresses = await _select_nodes(endpoints, nodes)
+    routes = await _select_nodes(endpoints, nodes)
 
     async def create_snapshot(connection: AdminConnection) -> pb.CreateSnapshotResponse:
         return await connection.create_snapshot(name, REQUEST_TIMEOUT_MS)
 
-    responses = await fanout.call_each(addresses, create_snapshot, REQUEST_TIMEOUT_MS)
+    responses = await fanout.call_each(routes, create_snapshot, REQUEST_TIMEOUT_MS)
     started: dict[str, str] = {}  # The snapshot name, by node ID.
     for node, response in responses.items():
         if isinstance(response, str):
@@ -47,8 +47,8 @@ async def create(endpoints: list[str], nodes: str, name: str, *, wait: bool) -> 
             terminal.print_stderr(
                 f"{node}: {response.snapshot.name} started, writing to {response.snapshot.path}"
             )
-    code = 0 if len(started) == len(addresses) else EXIT_FAILED
-    return max(code, await _wait_for_snapshots(addresses, started)) if wait else code
+    code = 0 if len(started) == len(routes) else EXIT_FAILED
+    return max(code, await _wait_for_snapshots(routes, started)) if wait else code
 
 
 async def show(endpoints: list[str], nodes: str, *, json_output: bool) -> int:
@@ -60,14 +60,14 @@ async def show(endpoints: list[str], nodes: str, *, json_output: bool) -> int:
 
 async def delete(endpoints: list[str], nodes: str, name: str) -> int:
     """Delete the snapshot on the nodes. Return the exit code, which is 1 if any node failed."""
-    addresses = await _select_nodes(endpoints, nodes)
+    routes = await _select_nodes(endpoints, nodes)
 
     async def delete_snapshot(connection: AdminConnection) -> pb.DeleteSnapshotResponse:
         return await connection.delete_snapshot(name, REQUEST_TIMEOUT_MS)
 
     code = 0
     for node, response in (
-        await fanout.call_each(addresses, delete_snapshot, REQUEST_TIMEOUT_MS)
+        await fanout.call_each(routes, delete_snapshot, REQUEST_TIMEOUT_MS)
     ).items():
         if isinstance(response, str):
             terminal.print_stderr(f"dynakv-admin: {node} did not delete the snapshot: {response}")
@@ -99,31 +99,31 @@ def format_json(responses: SnapshotResponses) -> str:
     return nodes_as_json(responses, build_node_snapshots)
 
 
-async def _select_nodes(endpoints: list[str], nodes: str) -> dict[str, str]:
-    """Return the client addresses, by node ID, of the nodes that `--node` selects."""
+async def _select_nodes(endpoints: list[str], nodes: str) -> dict[str, NodeRoute]:
+    """Return the routes, by node ID, to the nodes that `--node` selects."""
     state = await fanout.first_ring_state(endpoints)
-    addresses = fanout.addresses(state)
+    routes = fanout.routes(state, endpoints)
     if nodes == ALL_NODES:
-        return addresses
+        return routes
     names = [name for name in nodes.split(",") if name] or [state.answered_by]
-    return fanout.select_nodes(addresses, names)
+    return fanout.select_nodes(routes, names)
 
 
-async def _fetch_snapshots(addresses: dict[str, str]) -> SnapshotResponses:
+async def _fetch_snapshots(routes: dict[str, NodeRoute]) -> SnapshotResponses:
     async def list_snapshots(connection: AdminConnection) -> pb.ListSnapshotsResponse:
         return await connection.snapshots(REQUEST_TIMEOUT_MS)
 
-    return await fanout.call_each(addresses, list_snapshots, REQUEST_TIMEOUT_MS)
+    return await fanout.call_each(routes, list_snapshots, REQUEST_TIMEOUT_MS)
 
 
-async def _wait_for_snapshots(addresses: dict[str, str], started: dict[str, str]) -> int:
+async def _wait_for_snapshots(routes: dict[str, NodeRoute], started: dict[str, str]) -> int:
     """Poll and print progress until every snapshot has completed or failed; return the exit code.
 
     `started` maps node IDs to snapshot names. Finished snapshots are removed from it.
     """
     code, polls = 0, 0
     while started:
-        responses = await _fetch_snapshots({node: addresses[node] for node in started})
+        responses = await _fetch_snapshots({node: routes[node] for node in started})
         for node, response in responses.items():
             name = started[node]
             if isinstance(response, str):

@@ -3,7 +3,7 @@
 from typing import Final
 
 from dynakv.cli.common import fanout
-from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.connection import AdminConnection, NodeRoute
 from dynakv.cli.common.tables import CLEAR, align_columns, nodes_as_json, run_repeatedly
 from dynakv.reports.tasks import TASK_STATES, TaskResponses, build_node_tasks
 from dynakv.reports.text import format_duration, format_size
@@ -18,14 +18,14 @@ _HEADINGS: Final = (
 
 
 async def fetch_tasks(
-    addresses: dict[str, str], timeout_ms: int = REQUEST_TIMEOUT_MS
+    routes: dict[str, NodeRoute], timeout_ms: int = REQUEST_TIMEOUT_MS
 ) -> TaskResponses:
-    """Fetch the tasks of the nodes in `addresses`, which maps node IDs to client addresses."""
+    """Fetch the tasks of the nodes in `routes`, by node ID."""
 
     async def list_tasks(connection: AdminConnection) -> pb.ListTasksResponse:
         return await connection.tasks(timeout_ms)
 
-    return await fanout.call_each(addresses, list_tasks, timeout_ms)
+    return await fanout.call_each(routes, list_tasks, timeout_ms)
 
 
 def format_table(responses: TaskResponses) -> str:
@@ -58,7 +58,7 @@ async def show(endpoints: list[str], interval_ms: int, *, json_output: bool, cle
     """
 
     async def print_tasks() -> int:
-        responses = await fetch_tasks(fanout.addresses(await fanout.first_ring_state(endpoints)))
+        responses = await fetch_tasks(await fanout.fetch_routes(endpoints))
         text = format_json(responses) if json_output else format_table(responses)
         print(CLEAR + text if clear and interval_ms and not json_output else text, flush=True)
         return (

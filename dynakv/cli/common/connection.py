@@ -7,11 +7,14 @@ A call tries the endpoints in order, each at most once, and moves on only if the
 nothing. Administrative changes have no request ID, so a change with an unknown outcome is never
 repeated. The next call starts with the endpoint that responded last. gRPC statuses are raised as
 the exceptions of `dynakv.errors`.
+
+A connection to one particular node (`AdminConnection.to_node`) names that node in every call, so
+any other node rejects the call.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final, Self, cast
+from typing import Any, Final, NamedTuple, Self, cast
 
 import grpc
 import grpc.aio
@@ -23,6 +26,7 @@ from dynakv.client.cluster import channels
 from dynakv.client.security import tls
 from dynakv.client.security.credentials import Credentials
 from dynakv.client.security.loader import CredentialLoader
+from dynakv.core.recipient import NODE_ID_HEADER, Recipient
 from dynakv.errors import RefusedError
 from dynakv.v1 import (
     auth_pb2_grpc,
@@ -52,6 +56,24 @@ _CHANNEL_OPTIONS: Final = [
 ]
 
 
+class NodeRoute(NamedTuple):
+    """One node, and the addresses at which it may be reachable.
+
+    Attributes:
+        recipient: The IDs of the node and its cluster.
+        address: The client address that the node advertises, or empty if it is unknown.
+        fallbacks: The addresses to try if `address` does not lead to the node.
+    """
+
+    recipient: Recipient
+    address: str
+    fallbacks: Sequence[str] = ()
+
+
+class _WrongNodeError(RefusedError):
+    """The call reached another node than its recipient."""
+
+
 class AdminConnection:
     """A channel to the first reachable endpoint, opened on first use. Use it with `async with`.
 
@@ -73,7 +95,6 @@ class AdminConnection:
 
         `credentials` default to those in the environment. Raise UsageError if they are invalid.
         """
-        assert endpoints
         self.endpoint = ""
         self.endpoints = list(endpoints)
         self._connect_ms = connect_ms
@@ -82,6 +103,15 @@ class AdminConnection:
         self._failed_at_once: dict[str, None] = {}  # Endpoints that failed without a timeout.
         self._channel: grpc.aio.Channel | None = None
         self._methods: dict[str, Callable[..., Awaitable[Any]]] = {}
+        self._route: NodeRoute | None = None
+
+    @classmethod
+    def to_node(cls, route: NodeRoute, connect_ms: int = CONNECT_MS) -> Self:
+        """Return a connection whose calls only the node of `route` carries out."""
+        addresses = dict.fromkeys(filter(None, (route.address, *route.fallbacks)))
+        connection = cls(list(addresses), connect_ms)
+        connection._route = route
+        return connection
 
     async def __aenter__(self) -> Self:
         """Return the connection. It connects on its first call."""
@@ -197,10 +227,19 @@ class AdminConnection:
                 continue
             try:
                 return await self._attempt(method, request, timeout_ms, writes=writes)
+            except _WrongNodeError as error:
+                # A fallback usually leads to another node, so that is not worth reporting.
+                if self._route is not None and self.endpoint == self._route.address:
+                    refusal = refusal or error
             except RefusedError as error:
                 refusal = error
-                await self.close()
-        raise refusal or terminal.unreachable_error(self.endpoints, await self._diagnose())
+                if self._route is not None:
+                    raise  # The other addresses could only lead to the same node.
+            await self.close()
+        if self._route is not None and not self._route.address:
+            raise refusal or RefusedError("its client address is not known")
+        tried = self.endpoints if self._route is None else [self._route.address]
+        raise refusal or terminal.unreachable_error(tried, await self._diagnose())
 
     async def _diagnose(self) -> str:
         """Describe the first TLS mistake that prevented a connection, or return ""."""
@@ -211,13 +250,19 @@ class AdminConnection:
 
     async def _attempt(self, method: str, request: object, timeout_ms: int, *, writes: bool) -> Any:
         wait_ms = (timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS) + GRACE_MS
-        metadata = (*self._metadata, *self._loader.metadata())
+        recipient = Recipient() if self._route is None else self._route.recipient
+        metadata = (*self._metadata, *self._loader.metadata(), *recipient.metadata())
         try:
             async with asyncio.timeout(wait_ms / 1000):
                 return await self._methods[method](
                     request, timeout=timeout_ms / 1000 or None, metadata=metadata
                 )
         except grpc.aio.AioRpcError as error:
+            if NODE_ID_HEADER in (error.trailing_metadata() or ()):
+                raise _WrongNodeError(
+                    f"{self.endpoint}: {error.details()}. Start the node with an"
+                    " --advertise-client address that leads to it, or add one to --endpoints"
+                ) from None
             if not codec.retry_advice(error):  # The transport failed, so prefer another endpoint.
                 await self.close()
             codec.raise_for_status(error, self.endpoint, writes=writes)

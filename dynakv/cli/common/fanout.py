@@ -10,14 +10,15 @@ credentials or denied the call, that error is raised, because the cluster would 
 
 import asyncio
 import time
-from collections.abc import Callable, Container, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Container, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
 from dynakv.cli.common import terminal
-from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.connection import AdminConnection, NodeRoute
 from dynakv.client.security.loader import CredentialLoader
+from dynakv.core.recipient import Recipient
 from dynakv.errors import (
     AuthenticationError,
     DynaKVError,
@@ -52,11 +53,17 @@ async def query_cluster(
     tasks: dict[str, asyncio.Task[None]] = {}
     replies: dict[str, NodeReply] = {}
 
-    def start_queries(addresses: Iterable[str]) -> None:
+    def start_queries(addresses: Iterable[str], cluster_id: int = 0) -> None:
         for address in addresses:
             if address and address not in tasks:
                 tasks[address] = asyncio.create_task(
-                    _query_node(address, busy_timeout_ms, replies, errors, start_queries)
+                    _query_node(
+                        _any_node(address, cluster_id),
+                        busy_timeout_ms,
+                        replies,
+                        errors,
+                        start_queries,
+                    )
                 )
 
     start_queries(endpoints)
@@ -109,7 +116,7 @@ async def first_ring_state(
 
     _check_credentials(endpoints)
     errors: list[DynaKVError] = []
-    tasks = [asyncio.create_task(_call_node(e, timeout_ms, state)) for e in endpoints]
+    tasks = [asyncio.create_task(_call_node(_any_node(e), timeout_ms, state)) for e in endpoints]
     try:
         for done in asyncio.as_completed(tasks, timeout=timeout_ms / 1000):
             try:
@@ -125,12 +132,12 @@ async def first_ring_state(
 
 
 async def newest_ring_state(
-    endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS
+    endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS, *, cluster_id: int = 0
 ) -> GetRingStateResponse:
     """Query all endpoints and return the ring state with the highest epoch (metadata version).
 
-    A partitioned node can have an outdated ring state. Raise UnreachableError if no endpoint
-    responds.
+    A partitioned node can have an outdated ring state. Unless `cluster_id` is 0, only nodes of that
+    cluster respond. Raise UnreachableError if no endpoint responds.
     """
 
     async def state(connection: AdminConnection) -> GetRingStateResponse:
@@ -138,7 +145,9 @@ async def newest_ring_state(
 
     _check_credentials(endpoints)
     errors: list[DynaKVError] = []
-    results = await _call_each({e: e for e in endpoints}, state, timeout_ms, errors)
+    results = await _call_each(
+        {e: _any_node(e, cluster_id) for e in endpoints}, state, timeout_ms, errors
+    )
     states = [answer for answer in results.values() if not isinstance(answer, str)]
     if not states:
         raise _unreachable_error(endpoints, timeout_ms, errors)
@@ -156,79 +165,94 @@ def _unreachable_error(
     )
 
 
-def addresses(state: GetRingStateResponse) -> dict[str, str]:
-    """Return a map from node ID to client address for the cluster's members, sorted by ID."""
-    return {member.node_id: member.client_address for member in state.members}
+def _any_node(endpoint: str, cluster_id: int = 0) -> NodeRoute:
+    return NodeRoute(Recipient(cluster_id=cluster_id), endpoint)
 
 
-def select_nodes(addresses_by_node: dict[str, str], names: Sequence[str]) -> dict[str, str]:
-    """Return the addresses of the named nodes in the given order, or raise UsageError."""
-    unknown = [name for name in names if name not in addresses_by_node]
+def routes(state: GetRingStateResponse, endpoints: Sequence[str]) -> dict[str, NodeRoute]:
+    """Return the route to each member by node ID, sorted by ID.
+
+    The `endpoints` are the fallbacks, because the user may reach a node only through a tunnel or a
+    forwarded port.
+    """
+    return {
+        m.node_id: NodeRoute(Recipient(m.node_id, state.cluster_id), m.client_address, endpoints)
+        for m in state.members
+    }
+
+
+async def fetch_routes(endpoints: Sequence[str]) -> dict[str, NodeRoute]:
+    """Return the `routes` to the members that the first endpoint to respond lists."""
+    return routes(await first_ring_state(endpoints), endpoints)
+
+
+def select_nodes(members: dict[str, NodeRoute], names: Sequence[str]) -> dict[str, NodeRoute]:
+    """Return the routes to the named nodes in the given order, or raise UsageError."""
+    unknown = [name for name in names if name not in members]
     if unknown:
-        raise UsageError(
-            f"no node is named {unknown[0]!r}; there are: {', '.join(addresses_by_node)}"
-        )
-    return {name: addresses_by_node[name] for name in names}
+        raise UsageError(f"no node is named {unknown[0]!r}; there are: {', '.join(members)}")
+    return {name: members[name] for name in names}
 
 
 async def inspect_key(
-    addresses: dict[str, str], key: bytes, keyspace: str, timeout_ms: int = DEFAULT_TIMEOUT_MS
+    nodes: Mapping[str, NodeRoute], key: bytes, keyspace: str, timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> dict[str, InspectKeyResponse | str]:
     """Return, by node ID, the record that each node stores for a key, or an error message."""
 
     async def one(connection: AdminConnection) -> InspectKeyResponse:
         return await connection.inspect_key(key, keyspace, timeout_ms)
 
-    return await call_each(addresses, one, timeout_ms)
+    return await call_each(nodes, one, timeout_ms)
 
 
 async def call_each(
-    addresses: dict[str, str],
+    nodes: Mapping[str, NodeRoute],
     call: Callable[[AdminConnection], Coroutine[Any, Any, T]],
     timeout_ms: int = DEFAULT_TIMEOUT_MS,
 ) -> dict[str, T | str]:
     """Run `call` against every node concurrently. Return a result or error message by node ID."""
-    return await _call_each(addresses, call, timeout_ms, [])
+    return await _call_each(nodes, call, timeout_ms, [])
 
 
 async def _call_each(
-    addresses: dict[str, str],
+    nodes: Mapping[str, NodeRoute],
     call: Callable[[AdminConnection], Coroutine[Any, Any, T]],
     timeout_ms: int,
     errors: list[DynaKVError],
 ) -> dict[str, T | str]:
-    async def answer(address: str) -> T | str:
-        if not address:
-            return "its client address is not known"
+    async def answer(route: NodeRoute) -> T | str:
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                return await _call_node(address, timeout_ms, call)
+                return await _call_node(route, timeout_ms, call)
         except TimeoutError:
             return f"no answer within {timeout_ms / 1000:g} s"
         except DynaKVError as error:
             errors.append(error)
             return _describe_error(error)
 
-    answers = await asyncio.gather(*map(answer, addresses.values()))
+    answers = await asyncio.gather(*map(answer, nodes.values()))
     if all(isinstance(result, str) for result in answers):
         _raise_access_error(errors)
-    return dict(zip(addresses, answers, strict=True))
+    return dict(zip(nodes, answers, strict=True))
 
 
 async def _query_node(
-    address: str,
+    route: NodeRoute,
     timeout_ms: int,
     replies: dict[str, NodeReply],
     errors: list[DynaKVError],
-    on_addresses: Callable[[Iterable[str]], None],
+    on_addresses: Callable[[Iterable[str], int], None],
 ) -> None:
-    """Query one address. Store each response in `replies` at once, in case a later call hangs."""
-    reply = NodeReply()
+    """Query one address. Store each response in `replies` at once, in case a later call hangs.
+
+    Any member may respond, because the status report indexes the replies by the responder's ID.
+    """
+    address, reply = route.address, NodeReply()
     try:
-        async with AdminConnection([address], timeout_ms) as connection:
+        async with AdminConnection.to_node(route, timeout_ms) as connection:
             state = await connection.ring_state(timeout_ms)
             reply = replies[address] = NodeReply(state)
-            on_addresses(member.client_address for member in state.members)
+            on_addresses((m.client_address for m in state.members), state.cluster_id)
             started = time.perf_counter()
             status = await connection.node_status(timeout_ms)
             probe_ms = (time.perf_counter() - started) * 1000
@@ -279,9 +303,9 @@ def _describe_error(error: DynaKVError) -> str:
 
 
 async def _call_node(
-    address: str, timeout_ms: int, use: Callable[[AdminConnection], Coroutine[Any, Any, T]]
+    route: NodeRoute, timeout_ms: int, use: Callable[[AdminConnection], Coroutine[Any, Any, T]]
 ) -> T:
-    async with AdminConnection([address], timeout_ms) as connection:
+    async with AdminConnection.to_node(route, timeout_ms) as connection:
         return await use(connection)
 
 

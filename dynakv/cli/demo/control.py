@@ -48,6 +48,7 @@ from dynakv.cli.demo.status import (
     fetch_views,
     format_status,
     replicas_of,
+    routes_to,
     up_nodes,
 )
 from dynakv.errors import (
@@ -404,8 +405,7 @@ class DemoController:
         return next(c.node.node_id for c in self.children.values() if c.node.client == at)
 
     async def _leaders(self) -> str:
-        clients = {name: child.node.client for name, child in self.children.items()}
-        responses = await raft.fetch_groups(clients, "")
+        responses = await raft.fetch_groups(routes_to(self.children.values()), "")
         if all(isinstance(response, str) for response in responses.values()):
             raise UnreachableError("no node responded")
         return raft.format_table(build_reports(responses), responses)

@@ -11,9 +11,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 from dynakv.cli.common import fanout
-from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.connection import AdminConnection, NodeRoute
 from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.cli.demo.process import NodeProcess, ProcessState
+from dynakv.core.recipient import Recipient
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, group_shift, majority, token_of
 from dynakv.errors import (
     DynaKVError,
@@ -44,9 +45,14 @@ async def fetch_views(children: Iterable[NodeProcess]) -> dict[str, RingReport |
     return {node.node_id: view for node, view in zip(running, views, strict=True)}
 
 
+def routes_to(children: Iterable[NodeProcess]) -> dict[str, NodeRoute]:
+    """Return the route to each node by its ID."""
+    return {c.node.node_id: NodeRoute(Recipient(c.node.node_id), c.node.client) for c in children}
+
+
 async def fetch_recovering(children: Iterable[NodeProcess]) -> frozenset[str]:
     """Return the IDs of the running nodes that are recovering from the loss of their data."""
-    running = {c.node.node_id: c.node.client for c in children if c.state is ProcessState.RUNNING}
+    running = routes_to(c for c in children if c.state is ProcessState.RUNNING)
     try:
         statuses = await fanout.call_each(running, AdminConnection.node_status, RESPONSE_TIMEOUT_MS)
     except DynaKVError:  # The demo's own user has lost its permissions.

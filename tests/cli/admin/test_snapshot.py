@@ -97,3 +97,17 @@ def test_list_shows_all_nodes(capsys: pytest.CaptureFixture[str]) -> None:
     node_results = json.loads(capsys.readouterr().out)["nodes"]
     assert [[s["name"] for s in node["snapshots"]] for node in node_results] == [[], ["daily"]]
     assert node_results[1]["snapshots"][0]["age_ms"] == 6_000
+
+
+def test_a_node_is_found_among_the_endpoints_if_its_address_leads_to_another_node(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    with cluster(3) as nodes:
+        first, _, third = nodes
+        for node in nodes:
+            node.ring.members[2].client_address = first.address
+        assert run("create", "--node", "n3", "-e", first.address) == 1
+        assert "--advertise-client" in capsys.readouterr().err
+        assert [len(node.snapshots) for node in nodes] == [0, 0, 0]
+        assert run("create", "--node", "n3", "-e", f"{first.address},{third.address}") == 0
+        assert [len(node.snapshots) for node in nodes] == [0, 0, 1]

@@ -6,7 +6,9 @@ import time
 
 import pytest
 
+from dynakv.cli.common.connection import NodeRoute
 from dynakv.cli.common.fanout import first_ring_state, inspect_key, newest_ring_state, query_cluster
+from dynakv.core.recipient import Recipient
 from dynakv.errors import UnreachableError
 from dynakv.reports.replies import ClusterReplies
 from dynakv.v1 import node_status_pb2 as pb
@@ -132,7 +134,8 @@ def test_inspect_key_returns_a_record_or_an_error_per_node() -> None:
         nodes[0].records[b"k"] = mine
         nodes[1].hangs = True
         addresses = {"n1": nodes[0].address, "n2": nodes[1].address, "n3": CLOSED_PORT, "n4": ""}
-        found = asyncio.run(inspect_key(addresses, b"k", "default", 300))
+        routes = {name: NodeRoute(Recipient(name), at) for name, at in addresses.items()}
+        found = asyncio.run(inspect_key(routes, b"k", "default", 300))
     assert found["n1"] == mine
     assert str(found["n2"]).startswith(("no answer within", "127."))
     assert found["n3"] == "no connection"

@@ -382,12 +382,13 @@ async def _wait_for_change(endpoints: Sequence[str], epoch: int, wait_ms: int) -
     members are polled too, because the given endpoints may be the nodes that are leaving.
     """
     deadline, last_message, reverted = time.monotonic() + wait_ms / 1000, "", False
-    addresses = dict.fromkeys(endpoints)
+    addresses, cluster_id = dict.fromkeys(endpoints), 0
     while time.monotonic() < deadline:
         message = ""
         try:
-            state = await fanout.newest_ring_state(list(addresses))
-            addresses |= dict.fromkeys(filter(None, fanout.addresses(state).values()))
+            state = await fanout.newest_ring_state(list(addresses), cluster_id=cluster_id)
+            cluster_id = state.cluster_id
+            addresses |= dict.fromkeys(m.client_address for m in state.members if m.client_address)
             progress = change_progress(state)
             if progress is not None:
                 message, reverted = progress.summary, progress.reverting
