@@ -51,8 +51,8 @@ def describe(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (6, "00324c0c09dac8c5"), (Header, PeerRequest, PeerResponse, *LOGGED)),
-        ("FORMAT", (7, "bd226b978c2f55a7"), (*LOGGED, GroupState, ClientSession)),
+        ("PROTOCOL_VERSION", (7, "2d955fe693d2444d"), (Header, PeerRequest, PeerResponse, *LOGGED)),
+        ("FORMAT", (8, "cebd0bdd448ffdde"), (*LOGGED, GroupState, ClientSession)),
     ],
 )
 def test_a_changed_type_needs_a_new_version_number(

@@ -175,3 +175,7 @@ RESTART_STEP_MS_MAX: Final = 60_000
 # If all rows of a group's page have expired, the leader reads one more page that is this many times
 # as large before it responds.
 EXPIRED_PAGE_GROWTH: Final = 8
+
+# Lifetime of the marker that the Redis command WATCH stores for an absent key. A transaction that
+# starts later than this after its WATCH may be aborted although the key has not changed.
+WATCH_MARKER_MS: Final = 10 * 60_000

@@ -252,10 +252,9 @@ def decode_expire(name: str, key: bytes, times_ms: tuple[int, int], when: int) -
     check_times(f"{name}.expires_at_ms", (expires_ms,))
     if ttl_ms and expires_ms:
         raise UsageError(f"{name}: at most one of ttl_ms and expires_at_ms may be given")
-    try:
-        return Expire(key, ttl_ms, expires_ms, ExpireCondition(when))
-    except ValueError:
-        raise UsageError(f"{name}.when has the unknown value {when}") from None
+    if not ExpireCondition.ALWAYS <= when <= ExpireCondition.IF_EARLIER:
+        raise UsageError(f"{name}.when has the unknown value {when}")
+    return Expire(key, ttl_ms, expires_ms, ExpireCondition(when))
 
 
 def _decode_delete(name: str, wire: pb.Operation, _: int) -> Operation:

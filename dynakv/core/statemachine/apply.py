@@ -6,7 +6,7 @@ command's timestamp, and by at least one per operation. It alone decides expiry 
 timestamps of writes, so a follower with a wrong clock still computes the same result.
 
 Deleted and expired keys need no tombstones, because all replicas apply the same log. Their rows are
-simply removed.
+simply removed. The only rows without a value are the markers that `Watch` stores.
 """
 
 from typing import Final, Protocol, cast
@@ -19,7 +19,7 @@ from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import (
     NO_EXPIRY,
     Record,
-    is_live,
+    is_expired,
     make_expiry_record,
     make_record,
     make_value_record,
@@ -37,6 +37,7 @@ from dynakv.core.statemachine.commands import (
     IfAbsent,
     IfPresent,
     IfStamp,
+    IfStillAbsent,
     IfUnchanged,
     IfValue,
     Increment,
@@ -48,6 +49,7 @@ from dynakv.core.statemachine.commands import (
     RaftCommand,
     Read,
     Skipped,
+    Watch,
     if_unchanged,
     is_blind_write,
 )
@@ -143,8 +145,7 @@ def _execute(
     if len(operations) == 1:
         (operation,) = operations
         stored = rows.get(operation.key)
-        old = stored if is_live(stored, now_ms) else None
-        result, new = _execute_operation(operation, old, now_ms, first_time, command.writer)
+        result, new = _execute_operation(operation, stored, now_ms, first_time, command.writer)
         writes = {operation.key: new} if isinstance(result, Applied) and new is not stored else {}
         return writes, (result if command.return_previous else _without_record(result),)
     batch = _BatchResults(len(operations), return_previous=command.return_previous)
@@ -154,9 +155,8 @@ def _execute(
     for key, positions in by_key.items():
         stored = row = rows.get(key)
         for position in positions:
-            old = row if is_live(row, now_ms) else None
             result, new = _execute_operation(
-                operations[position], old, now_ms, first_time + position, command.writer
+                operations[position], row, now_ms, first_time + position, command.writer
             )
             if isinstance(result, Applied):
                 row = new  # any successful operation also removes an expired row
@@ -232,27 +232,35 @@ def _without_record(result: OperationResult) -> OperationResult:
 
 
 def _execute_operation(
-    operation: Operation, old: Record | None, now_ms: int, time: int, writer: int
+    operation: Operation, row: Record | None, now_ms: int, time: int, writer: int
 ) -> _OperationOutcome:
-    """Execute one operation, and return its result and the key's new row."""
+    """Execute one operation on a key's stored row, and return its result and the new row."""
+    old = marker = None
+    if row is not None and not is_expired(row, now_ms):
+        old, marker = (None, row) if row.value is None else (row, None)
     match operation:
         case Put() | Delete() | Read():
-            return _execute_conditional(operation, old, now_ms, time, writer)
+            if not _condition_holds(operation.condition, old, marker):
+                return ConditionFailed(old), row
+            result, new = _put_delete_or_read(operation, old, now_ms, time, writer)
         case Append():
-            return _append(operation, old, time, writer)
+            result, new = _append(operation, old, time, writer)
         case Overwrite():
-            return _overwrite(operation, old, time, writer)
+            result, new = _overwrite(operation, old, time, writer)
         case Increment():
-            return _increment(operation, old, time, writer)
+            result, new = _increment(operation, old, time, writer)
         case Expire():
-            return _expire(operation, old, now_ms, time, writer)
+            result, new = _expire(operation, old, now_ms, time, writer)
+        case Watch():
+            return _watch(operation, old, marker, time, writer)
+    if marker is not None and not (isinstance(result, Applied) and result.took_effect):
+        return result, marker
+    return result, new
 
 
-def _execute_conditional(
+def _put_delete_or_read(
     operation: Put | Delete | Read, old: Record | None, now_ms: int, time: int, writer: int
 ) -> _OperationOutcome:
-    if not _condition_holds(operation.condition, old):
-        return ConditionFailed(old), old
     match operation:
         case Put():
             new = _row_for_put(operation, old, now_ms, time, writer)
@@ -263,20 +271,37 @@ def _execute_conditional(
     return Applied(isinstance(operation, Put) or old is not None, time, writer, old), new
 
 
-def _condition_holds(condition: Condition | None, old: Record | None) -> bool:
+def _watch(
+    watch: Watch, old: Record | None, marker: Record | None, time: int, writer: int
+) -> _OperationOutcome:
+    if old is not None:
+        return Applied(False, time, writer, old), old
+    # An existing marker keeps its timestamp, so that it remains valid for the earlier watchers.
+    absent_since = time if marker is None else marker.value_time
+    expires_ms = wall_ms_of(time) + limits.raft.WATCH_MARKER_MS
+    new = make_record(watch.key, None, expires_ms, absent_since, writer)
+    return Applied(True, time, writer), new
+
+
+def _condition_holds(
+    condition: Condition | None, old: Record | None, marker: Record | None
+) -> bool:
     match condition:
         case None:
-            return True
+            holds = True
         case IfAbsent():
-            return old is None
+            holds = old is None
+        case IfStillAbsent(time):
+            holds = marker is not None and marker.value_time <= time
         case IfPresent():
-            return old is not None
+            holds = old is not None
         case IfValue(value):
-            return old is not None and old.value == value
+            holds = old is not None and old.value == value
         case IfStamp(time, writer):
-            return old is not None and (old.value_time, old.value_writer) == (time, writer)
+            holds = old is not None and (old.value_time, old.value_writer) == (time, writer)
         case IfUnchanged():
-            return old is not None and if_unchanged(old) == condition
+            holds = old is not None and if_unchanged(old) == condition
+    return holds
 
 
 def _row_for_put(
@@ -390,6 +415,8 @@ def _expire_condition_holds(when: ExpireCondition, old_expiry_ms: int, new_expir
             return new > old
         case ExpireCondition.IF_EARLIER:
             return new < old
+        case ExpireCondition.IF_HAS_EXPIRY_AND_EARLIER:
+            return old_expiry_ms != NO_EXPIRY and new < old
 
 
 def _value_or_empty(old: Record | None) -> bytes:

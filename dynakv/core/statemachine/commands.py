@@ -56,7 +56,17 @@ class IfUnchanged(Struct, frozen=True, tag=4, array_like=True):
     expiry_writer: int
 
 
-Condition = IfAbsent | IfPresent | IfValue | IfStamp | IfUnchanged
+class IfStillAbsent(Struct, frozen=True, tag=5, array_like=True):
+    """The condition that the key has had no value at any moment since a `Watch` operation.
+
+    `time` is the HLC timestamp in the result of that operation. The condition may also fail if the
+    operation was more than `limits.raft.WATCH_MARKER_MS` ago.
+    """
+
+    time: int
+
+
+Condition = IfAbsent | IfPresent | IfValue | IfStamp | IfUnchanged | IfStillAbsent
 
 
 def if_unchanged(record: Record) -> IfUnchanged:
@@ -123,6 +133,7 @@ class ExpireCondition(IntEnum):
     IF_HAS_EXPIRY = 2  # XX: the key has an expiry
     IF_LATER = 3  # GT: the new expiry is later; no expiry counts as infinitely late
     IF_EARLIER = 4  # LT: the new expiry is earlier
+    IF_HAS_EXPIRY_AND_EARLIER = 5  # XX and LT together
 
 
 class Expire(Struct, frozen=True, tag=5, array_like=True):
@@ -145,7 +156,18 @@ class Read(Struct, frozen=True, tag=6, array_like=True):
     condition: Condition | None = None
 
 
-Operation = Put | Delete | Append | Overwrite | Increment | Expire | Read
+class Watch(Struct, frozen=True, tag=7, array_like=True):
+    """An operation that prepares an absent key for `IfStillAbsent`. It ignores a key with a value.
+
+    A deleted key leaves no row, so a key that was created and deleted again would look unchanged.
+    This operation therefore stores a *watch marker*, which is a row with an expiry but no value.
+    Reads ignore the marker, and any write of the key replaces it.
+    """
+
+    key: bytes
+
+
+Operation = Put | Delete | Append | Overwrite | Increment | Expire | Read | Watch
 
 
 def blind_delete(key: bytes) -> Put:

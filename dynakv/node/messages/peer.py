@@ -35,7 +35,7 @@ from dynakv.node.messages.replica import (
 )
 from dynakv.node.messages.topology import TopologyRequest, TopologyResponse
 
-PROTOCOL_VERSION: Final = 6  # Nodes with different versions reject each other's frames.
+PROTOCOL_VERSION: Final = 7  # Nodes with different versions reject each other's frames.
 
 
 class Header(Struct, frozen=True, gc=False):

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp, wall_ms_of
-from dynakv.core.record import Record, Row, is_expired
+from dynakv.core.record import Record, Row, is_expired, is_live
 from dynakv.core.statemachine.schema import GroupState, data_keyspace
 from dynakv.core.store.cache import MISS
 from dynakv.core.store.operations import (
@@ -251,7 +251,7 @@ class RaftReads:
             self._host.schedule(pending.group.id)
             return
         now_ms = wall_ms_of(pending.time)
-        records = [None if row is None or is_expired(row, now_ms) else row for row in rows]
+        records = [row if is_live(row, now_ms) else None for row in rows]
         pending.callback(RaftResult.OK, records)
 
     # --- ranges ------------------------------------------------------------------------------
@@ -315,7 +315,7 @@ class RaftReads:
             self._host.schedule(group.id)
             return
         now_ms = wall_ms_of(before.time)
-        records = [row for row in response.rows if not is_expired(row, now_ms)]
+        records = [row for row in response.rows if is_live(row, now_ms)]
         if records or response.next is None or scan.is_extension:
             callback(RaftResult.OK, records, response.next)
             return

@@ -24,7 +24,14 @@ from dynakv.core.auth.changes import ChangePassword, NodeOnlyChange
 from dynakv.core.auth.model import Permission
 from dynakv.core.auth.rights import Rights
 from dynakv.core.key_range import after_prefix
-from dynakv.core.statemachine.commands import Delete, Operation, Read, blind_delete, is_blind_write
+from dynakv.core.statemachine.commands import (
+    Delete,
+    Operation,
+    Read,
+    Watch,
+    blind_delete,
+    is_blind_write,
+)
 from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import Layout
@@ -151,7 +158,7 @@ def _keys_read(put: PutRequest) -> list[bytes]:
 def _authorize_execute(rights: Rights, request: ExecuteRequest) -> Permit | Failure:
     keyspace = request.keyspace
     operations = [operation for batch in request.batches for operation in batch]
-    written = [op.key for op in operations if type(op) is not Read]
+    written = [op.key for op in operations if not isinstance(op, Read | Watch)]
     read = [op.key for op in operations if request.previous or not _is_blind(op)]
     if written:
         failure = _check_write(rights, keyspace, written, read)

@@ -27,7 +27,7 @@ from dynakv.security.encryption import EncryptionKey
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages
 
-FORMAT: Final = 7
+FORMAT: Final = 8
 
 TABLES: Final = {
     "records": """

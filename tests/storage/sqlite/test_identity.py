@@ -154,10 +154,10 @@ def execute_sql(path: Path, statement: str) -> None:
     ("statement", "reason"),
     [
         (
-            "PRAGMA user_version = 8",
+            "PRAGMA user_version = 9",
             (
-                "database {path}/dynakv.db has format 8, and this version of DynaKV reads only "
-                "format 7"
+                "database {path}/dynakv.db has format 9, and this version of DynaKV reads only "
+                "format 8"
             ),
         ),
         ("PRAGMA user_version = 0", "database {path}/dynakv.db is corrupt: its format number is 0"),

@@ -318,7 +318,7 @@ def expire(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan
 def _expire_condition(options: Sequence[bytes]) -> ExpireCondition:
     given = set(options)
     if given == {b"XX", b"LT"}:
-        raise CommandError("ERR XX and LT together are not supported; nothing was done")
+        return ExpireCondition.IF_HAS_EXPIRY_AND_EARLIER
     # A key without an expiry counts as expiring infinitely late, so GT implies XX.
     order = (
         (b"GT", ExpireCondition.IF_LATER),

@@ -497,7 +497,7 @@ COMMANDS: Final = (
         "WATCH",
         -2,
         "transactions",
-        "Makes EXEC fail if the keys are written. Does not detect EXPIRE and PERSIST.",
+        "Makes EXEC fail if the keys are written, deleted or expire.",
         CommandKind.BARRIER,
         start=transactions.watch,
         first_key=1,

@@ -2,8 +2,8 @@
 
 The operations of all queued commands are joined into one list for one shard group. The list starts
 with a conditional read of each watched key, so the transaction is applied only if those keys are
-unchanged. EXPIRE and PERSIST do not change the version (stamp) of a value, so WATCH does not detect
-them.
+unchanged. A key with a value must still have the same versions of its value and its expiry. An
+absent key must still have the marker that WATCH stored for it (the operation `Watch`).
 
 In Redis, a command that fails inside a transaction (SET NX of an existing key, INCR of a
 non-number) does not stop the other commands. The shard group, however, applies either all
@@ -31,12 +31,15 @@ from dynakv.core.statemachine.commands import (
     ConditionFailed,
     IfAbsent,
     IfPresent,
+    IfStillAbsent,
     InvalidOperation,
     Operation,
     OperationResult,
     Read,
+    Watch,
+    if_unchanged,
 )
-from dynakv.errors import Failure
+from dynakv.errors import ErrorKind, Failure
 
 NULL_ARRAYS: Final = {2: b"*-1\r\n", 3: b"_\r\n"}
 WATCHED_IN_OTHER_KEYSPACE: Final = (
@@ -66,20 +69,52 @@ def watch(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
     if conn.queued is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
     atomic.check_raft(conn, batches, "WATCH")
-    keys = list(map(check_key, request[1:]))
+    keys = list(dict.fromkeys(map(check_key, request[1:])))
     watched = conn.watched
     if watched.in_other_keyspace(batches.keyspace):
         raise CommandError(
             f"ERR keys of keyspace '{watched.keyspace}' are watched, and a transaction cannot span"
             " keyspaces; run UNWATCH first"
         )
+    if new_keys := [key for key in keys if key not in watched.conditions]:
+        _watch_keys(conn, batches, new_keys, slot)
+    else:
+        conn.set_reply(slot, OK)
+
+
+def _watch_keys(
+    conn: ClientState, batches: KeyspaceBatches, keys: Sequence[bytes], slot: ReplySlot
+) -> None:
+    """Read the keys, store a marker for each absent one, and record their conditions."""
+    conditions: dict[bytes, Condition] = {}
+    absent: list[bytes] = []
 
     def on_read(result: node_requests.Records | Failure) -> None:
         if isinstance(result, Failure):
             conn.set_reply(slot, replies.failure(result))
+            return
+        for key, record in zip(keys, result, strict=True):
+            if record is None:
+                absent.append(key)
+            else:
+                conditions[key] = if_unchanged(record)
+        if absent:
+            node_requests.execute_each(conn, batches, list(map(Watch, absent)), on_marked)
         else:
-            watched.add(batches.keyspace, keys, result)
-            conn.set_reply(slot, OK)
+            on_marked([])
+
+    def on_marked(results: list[tuple[OperationResult, ...]] | Failure) -> None:
+        if isinstance(results, Failure):
+            # A marker has no effect on the data, so it is safe to repeat the command.
+            kind = ErrorKind.UNAVAILABLE if results.kind is ErrorKind.UNKNOWN else results.kind
+            conn.set_reply(slot, replies.failure(Failure(kind, results.reason)))
+            return
+        # If a key was created since the read, it has no marker, and its condition fails.
+        for key, (result,) in zip(absent, results, strict=True):
+            assert isinstance(result, Applied)
+            conditions[key] = IfStillAbsent(result.time)
+        conn.watched.add(batches.keyspace, conditions)
+        conn.set_reply(slot, OK)
 
     node_requests.read(conn, batches, keys, on_read, values=False)
 

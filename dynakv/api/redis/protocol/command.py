@@ -23,8 +23,7 @@ from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import CommandError, printable
 from dynakv.core.auth.rights import Rights
 from dynakv.core.caller import Caller
-from dynakv.core.record import Record
-from dynakv.core.statemachine.commands import Condition, IfAbsent, IfStamp
+from dynakv.core.statemachine.commands import Condition
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, HOW_TO_GET_RAFT, ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.interfaces import AccessControl, ClientHandler
@@ -204,17 +203,11 @@ class WatchedKeys:
         self.conditions: dict[bytes, Condition] = {}
         self.size_bytes = 0  # the memory that `conditions` uses
 
-    def add(self, keyspace: str, keys: Sequence[bytes], records: Sequence[Record | None]) -> None:
-        """Watch keys, given their records. A key that is already watched keeps its condition."""
+    def add(self, keyspace: str, conditions: Mapping[bytes, Condition]) -> None:
+        """Watch keys that are not watched yet."""
         self.keyspace = keyspace
-        for key, record in zip(keys, records, strict=True):
-            if key not in self.conditions:
-                self.size_bytes += requests_bytes([[key]])
-            if record is None or record.value is None:
-                self.conditions.setdefault(key, IfAbsent())
-            else:
-                stamp = IfStamp(record.value_time, record.value_writer)
-                self.conditions.setdefault(key, stamp)
+        self.conditions.update(conditions)
+        self.size_bytes += requests_bytes([[key] for key in conditions])
 
     def in_other_keyspace(self, keyspace: str) -> bool:
         """Return True if the watched keys belong to a keyspace other than `keyspace`."""

@@ -21,7 +21,7 @@ from dynakv.api.redis.protocol.batching import (
 )
 from dynakv.api.redis.protocol.command import ClientState
 from dynakv.core.record import Record
-from dynakv.core.statemachine.commands import Operation, SessionExpired
+from dynakv.core.statemachine.commands import Operation, OperationResult, SessionExpired
 from dynakv.errors import ErrorKind, Failure
 from dynakv.faults import isolate
 from dynakv.node.messages.client import (
@@ -168,6 +168,25 @@ def execute(
         batch.close()
         batch = batches.execute_batch(previous=previous)
     batch.add(operations, callback, conn.abort)
+
+
+def execute_each(
+    conn: ClientState,
+    batches: KeyspaceBatches,
+    operations: Sequence[Operation],
+    callback: Callable[[list[tuple[OperationResult, ...]] | Failure], None],
+) -> None:
+    """Apply operations without values independently of each other, in any Raft shard groups.
+
+    `callback` receives a tuple with one result for each operation.
+    """
+
+    def message(start: int, end: int) -> ExecuteRequest:
+        return ExecuteRequest(batches.keyspace, [(op,) for op in operations[start:end]])
+
+    defaults: list[tuple[OperationResult, ...]] = [()] * len(operations)
+    chunks = _split_into_chunks([len(operation.key) for operation in operations])
+    _ChunkedRequest(conn, chunks, message, defaults, callback).send_next(SUBMIT_TRIES)
 
 
 def list_page(

@@ -66,7 +66,6 @@ def test_cross_group_and_unsupported_commands_explain_their_rejection(raft: Raft
     text = RaftHarness(hash_tags=False).client().error("MSETNX {t}a 1 {t}b 2 {t}c 3 {t}d 4")
     assert "use a keyspace with hash tags" in text
     assert client.error("INCRBYFLOAT a 1").startswith("ERR INCRBYFLOAT is not supported")
-    assert client.error("EXPIRE a 1 XX LT").startswith("ERR XX and LT together are not supported")
     assert client.error("COPY a b DB 1").startswith("ERR COPY to another database")
     assert client.error("DECRBY a -9223372036854775808").endswith("would overflow")
 

@@ -4,12 +4,13 @@ from functools import partial
 
 import pytest
 
+from dynakv import limits
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import ErrorKind, Failure
 from dynakv.limits.defaults import VALUE_BYTES_MAX
-from dynakv.node.messages.client import ErrorResponse, ExecuteRequest, ExpireRequest, PutRequest
+from dynakv.node.messages.client import ErrorResponse, ExecuteRequest, PutRequest
 from tests.support.raft_groups import keys_in_groups
-from tests.support.redis import FakeNode, Harness
+from tests.support.redis import Client, FakeNode, Harness
 from tests.support.redis_raft import RaftHarness
 
 
@@ -47,7 +48,7 @@ def test_keys_of_several_groups_are_refused(raft: RaftHarness) -> None:
     client.call("MULTI")
     client.call([b"SET", other, b"1"])
     assert client.error("EXEC").startswith("CROSSSLOT")
-    assert not raft.raft_node.groups.rows
+    assert client.call("DBSIZE") == 0
     client.call("MULTI")
     client.call([b"SET", other, b"1"])
     assert client.call("EXEC") == [b"OK"]  # nothing is watched any more
@@ -113,14 +114,30 @@ def test_a_key_that_is_only_watched_is_not_written(raft: RaftHarness) -> None:
     assert raft.raft_node.groups.rows["default", b"{t}a"] == before["default", b"{t}a"]
 
 
-def test_watch_does_not_detect_a_change_of_expiry(raft: RaftHarness) -> None:
-    client = raft.client()
-    write(raft, b"{t}a", b"1")
-    client.call("WATCH {t}a")
-    raft.raft_node.groups.answer(ExpireRequest("default", [b"{t}a"], [1_000]))
-    client.call("MULTI")
-    client.call("SET {t}b 1")
-    assert client.call("EXEC") == [b"OK"]
+def test_a_watch_marker_serves_each_watcher_from_its_own_watch_on(raft: RaftHarness) -> None:
+    first, second, third = raft.client(), raft.client(), raft.client()
+
+    def commits(client: Client) -> bool:
+        client.call("MULTI")
+        return bool(client.call("EXEC") == [])
+
+    first.call("WATCH a")
+    raft.sleep(limits.raft.WATCH_MARKER_MS - 1)
+    second.call("WATCH a")
+    assert commits(first)
+    first.call("WATCH a")
+    raft.sleep(2)
+    assert commits(second)
+
+    third.call("SET a 1 PX 5")
+    raft.sleep(10)
+    second.call("WATCH a")
+    assert not commits(first)
+    assert commits(second)
+
+    first.call("WATCH a")
+    raft.sleep(limits.raft.WATCH_MARKER_MS)
+    assert not commits(first)
 
 
 def test_a_failed_watch_watches_nothing(raft: RaftHarness) -> None:
