@@ -1,9 +1,14 @@
 """Parse and format network addresses of the form `host:port`, with IPv6 hosts in brackets."""
 
 import ipaddress
+import re
 
 PORT_MAX = 65_535
 HOST_CHARACTERS_MAX = 253  # the longest DNS name (RFC 1035, section 2.3.4)
+
+# These patterns also apply to malformed URLs, whose passwords may contain any character.
+_URL_USER = re.compile(r"(?<=://).*@|^[^/@]*:(?!//).*@", re.DOTALL)
+_URL_QUERY = re.compile(r"([:/][^?#]*[?#]).+", re.DOTALL)
 
 
 def parse_address(text: str) -> tuple[str, int]:
@@ -17,11 +22,17 @@ def parse_address(text: str) -> tuple[str, int]:
     """
     if "://" in text:
         raise ValueError("must be host:port without a scheme, such as 127.0.0.1:50051")
+    if "@" in text or "?" in text:  # The other messages could quote a part of a secret.
+        raise ValueError("must be host:port without a user name, password or query")
     host, colon, port = text.rpartition(":")
     if not colon or not host:
         raise ValueError("must be host:port, such as 127.0.0.1:50051")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
+        if ":" not in host or not _is_ip(host):
+            raise ValueError("must have an IPv6 address between its brackets, such as [::1]:50051")
+    elif text.startswith("[") and text.endswith("]"):
+        raise ValueError("must have a port after its IPv6 host, such as [::1]:50051")
     elif ":" in host:
         raise ValueError("must have its IPv6 host in brackets, such as [::1]:50051")
     if not port.isascii() or not port.isdigit() or len(port) > 5 or int(port) > PORT_MAX:
@@ -34,6 +45,14 @@ def parse_address(text: str) -> tuple[str, int]:
 def format_address(host: str, port: int) -> str:
     """Return `host:port`, with an IPv6 host in brackets. This is the inverse of `parse_address`."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def redact_url(text: str) -> str:
+    """Replace the user name, password, query and fragment of a URL or an address with `***`."""
+    user, query = _URL_USER.search(text), _URL_QUERY.search(text)
+    if user and query and query.end(1) < user.end():  # Either part may contain the other's marker.
+        return text[: min(user.start(), query.end(1))] + "***"
+    return _URL_QUERY.sub(r"\1***", _URL_USER.sub("***@", text, count=1), count=1)
 
 
 def is_loopback(host: str) -> bool:
@@ -68,7 +87,7 @@ def _is_host(host: str) -> bool:
         host.encode("idna")  # A resolver does this too, and fails on an empty or overlong label.
     except UnicodeError:
         return False
-    has_valid_characters = host.isprintable() and not any(c in " /,=" for c in host)
+    has_valid_characters = host.isprintable() and not any(c in " /,=[]" for c in host)
     return has_valid_characters and 1 <= len(host) <= HOST_CHARACTERS_MAX
 
 

@@ -48,11 +48,12 @@ class RateLimiter:
 
 @lru_cache(maxsize=limits.security.TABLE_ENTRIES_MAX)
 def host_of(source: str) -> str:
-    """Return the part of a `host:port` address by which clients are limited.
+    """Return the part of a `host` or `host:port` address by which clients are limited.
 
     For IPv6 this is the /64 network, because one machine can use all of its addresses.
     """
-    host = source.rpartition(":")[0].strip("[]") or source
+    has_port = not source.endswith("]")
+    host = ((has_port and source.rpartition(":")[0]) or source).strip("[]")
     try:
         address = ipaddress.IPv6Address(host)
     except ValueError:

@@ -95,6 +95,7 @@ class LayoutWatcher:
         self._view = view
         self._tls = tls
         self._shutdown = shutdown
+        self.duplicate_error: RefusedError | None = None  # Set if a duplicate caused the shutdown.
         self._peers: PeerTransport | None = None
         self._address_task: asyncio.Task[None] | None = None
         self._search_task: asyncio.Task[None] | None = None
@@ -190,6 +191,7 @@ class LayoutWatcher:
             except RefusedError as error:
                 if duplicate_seen:
                     log.critical("duplicate_node_id", node_id=node_id, reason=str(error))
+                    self.duplicate_error = error
                     self._shutdown()
                     return
                 duplicate_seen = True

@@ -301,6 +301,8 @@ async def _serve_with(
         await _wait_for_stop(stop, driver)
         await _exit_if_halted(driver, store, node, stop)
         await _start_draining(config, driver, client_listener)
+    if watcher.duplicate_error is not None:
+        raise watcher.duplicate_error
 
 
 def _push_newer_layout(config: ServerConfig, driver: Driver, newer: Layout | None) -> None:

@@ -15,13 +15,14 @@ from typing import Any, get_args
 from pydantic import BaseModel, SecretStr, ValidationError
 from pydantic_core import ErrorDetails
 
+from dynakv.core.address import redact_url
+
 VALUE_CHARACTERS_MAX = 80  # Longer values are truncated in error messages.
 
 # An unknown key with such a name may be a misplaced secret, so errors omit its value or its table.
 _MAYBE_SECRET = re.compile(r"^(auth|tls|encryption)|pass|secret|token|key$", re.IGNORECASE)
 # The settings that hold a secret, and their tables.
 _SECRET_SETTINGS = ("auth", "auth.admin_password")
-_URL_USER = re.compile(r"(?<=://)[^/\s]*@")
 
 
 def format_errors(
@@ -87,7 +88,8 @@ def _format_pydantic_error(
     kind = details["type"]
     context = details.get("ctx", {})
     value: object = details["input"]
-    message = _MESSAGES.get(kind, details["msg"][:1].lower() + details["msg"][1:])
+    message = _MESSAGES.get(kind, "").format(**context)
+    message = message or details["msg"][:1].lower() + details["msg"][1:]
     is_suspect = any(map(_MAYBE_SECRET.search, [name, *(value if isinstance(value, dict) else ())]))
     if name in _SECRET_SETTINGS or (kind == "extra_forbidden" and is_suspect):
         value = None
@@ -99,7 +101,7 @@ def _format_pydantic_error(
         message = str(context["error"])
     elif kind == "enum":
         message = f"must be {context['expected']}"
-    return format_error(name, value, origin_of(name, origins), message.format(**context))
+    return format_error(name, value, origin_of(name, origins), message)
 
 
 _MESSAGES = {
@@ -163,10 +165,19 @@ def _all_names(model: type[BaseModel]) -> Iterator[str]:
 
 
 def _quote(value: object) -> str:
-    text = _URL_USER.sub("***@", json.dumps(value, default=str, ensure_ascii=False))
+    text = json.dumps(_redact(value), default=str, ensure_ascii=False)
     if len(text) > VALUE_CHARACTERS_MAX:
         return f"{text[:VALUE_CHARACTERS_MAX]}... ({len(text)} characters)"
     return text
+
+
+def _redact(value: object) -> object:
+    """Return a value without the secrets of the URLs in it, at any depth."""
+    if isinstance(value, dict):
+        return {key: _redact(entry) for key, entry in value.items()}
+    if isinstance(value, list | tuple):
+        return [_redact(entry) for entry in value]
+    return redact_url(value) if isinstance(value, str) else value
 
 
 def _to_plain(value: object) -> Any:
@@ -180,7 +191,7 @@ def _to_plain(value: object) -> Any:
     if isinstance(value, SecretStr):
         return None
     if isinstance(value, str):
-        return _URL_USER.sub("***@", value)
+        return redact_url(value) if "://" in value else value
     return str(value) if isinstance(value, Path) else value
 
 

@@ -15,6 +15,7 @@ from dynakv.core.topology.keyspace_changes import UNSUPPORTED_MODES
 
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 _ORIGIN = re.compile(r"https?://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[0-9]{1,5})?")
+_JSON_TEXT = re.compile(r'\s*(\{|\[\s*["{\]])')
 
 
 def reject_boolean(value: object) -> object:
@@ -34,7 +35,10 @@ def check_http_url(value: object) -> object:
 def check_jwks_url(value: object) -> object:
     """Reject a URL unless it uses HTTPS or loopback. Its keys could otherwise be replaced."""
     if isinstance(value, str):
-        url = urlsplit(value)
+        try:
+            url = urlsplit(value)
+        except ValueError:  # The library's message can quote a password.
+            raise ValueError("must be a URL such as https://example.com/jwks.json") from None
         is_local = url.scheme == "http" and addresses.is_loopback(url.hostname or "")
         if not ((url.scheme == "https" and url.hostname) or is_local) or "@" in url.netloc:
             raise ValueError("must be an https URL without a user name, or an http URL on loopback")
@@ -137,7 +141,7 @@ def parse_member_list(value: object) -> object:
 
     An item without an equals sign is the zone of the preceding member.
     """
-    if not isinstance(value, str) or value.lstrip().startswith("["):
+    if not isinstance(value, str) or _is_meant_as_json(value):
         return parse_json_list(value)
     entries: list[str] = []
     for part in filter(None, (p.strip() for p in value.split(","))):
@@ -152,7 +156,7 @@ def parse_peers_via(value: object) -> object:
     """Parse `n2=host:port,n3=host:port` or a JSON object into a dict."""
     if not isinstance(value, str):
         return value
-    if value.lstrip().startswith("{"):
+    if _is_meant_as_json(value):
         try:
             return json.loads(value)
         except ValueError as error:
@@ -170,7 +174,7 @@ def parse_peers_via(value: object) -> object:
 
 def parse_address_list(value: object) -> object:
     """Parse `host:port,host:port` or a JSON list into a list."""
-    if not isinstance(value, str) or value.lstrip().startswith("["):
+    if not isinstance(value, str) or _is_meant_as_json(value):
         return parse_json_list(value)
     return [part.strip() for part in value.split(",") if part.strip()]
 
@@ -184,3 +188,12 @@ def parse_json_list(value: object) -> object:
     except ValueError as error:
         raise ValueError(f"must be a JSON list: {error}") from None
     return decoded
+
+
+def _is_meant_as_json(text: str) -> bool:
+    """Distinguish a JSON list or object of strings from a comma-separated list.
+
+    A bracket alone does not decide this, because an IPv6 address starts with one too. In JSON, the
+    bracket is followed by a string, an object or the closing bracket.
+    """
+    return _JSON_TEXT.match(text) is not None

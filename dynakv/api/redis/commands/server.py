@@ -158,7 +158,7 @@ def _config_get(conn: ClientState, patterns: Iterable[bytes]) -> bytes:
     known = {
         "appendfsync": "always",
         "appendonly": "yes",
-        "bind": server.address.rpartition(":")[0],
+        "bind": server.address.rpartition(":")[0].strip("[]"),
         "databases": str(limits.topology.REDIS_DB_MAX + 1),
         "maxclients": str(server.connections_max),
         "maxmemory": "0",
