@@ -55,6 +55,12 @@ class NodeView(Protocol):
         Each unsafe recovery (a forced restart after a permanent loss of quorum) assigns a new ID.
         """
 
+    def is_clock_in_sync(self) -> bool:
+        """Return True if a majority of the members agrees with this node's wall clock."""
+
+    def may_have_old_layout(self) -> bool:
+        """Return True if a newer layout exists, or the node has not reached a majority yet."""
+
     def member_views(self) -> dict[str, MemberView]:
         """Return what this node knows about each cluster member, such as its liveness, by node ID.
 

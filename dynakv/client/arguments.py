@@ -250,7 +250,7 @@ def _endpoint(given: object) -> str:
     try:
         host, port = address.parse_address(text)
     except ValueError as error:
-        raise UsageError(f"endpoints: {_short_repr(text)} {error}") from None
+        raise UsageError(f"endpoints: {_short_repr(address.redact_url(text))} {error}") from None
     if port == 0:
         raise UsageError(f"endpoints: {_short_repr(text)} must have a port between 1 and 65535")
     return address.format_address(host, port)

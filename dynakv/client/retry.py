@@ -108,9 +108,12 @@ def decide(op: Operation, failure: AttemptFailure, batch_keys: int) -> RetryDeci
 
 
 def _after_rejected_stamp(op: Operation) -> RetryDecision:
-    # Never restamp a write that may have been applied: it would then exist under two stamps.
-    if op.may_be_applied or op.is_restamped or not (op.timestamp or op.original_kind):
+    if not (op.timestamp or op.original_kind):
         return RetryDecision.FAIL
+    # Never restamp a write that may have been applied: it would then exist under two stamps.
+    if op.may_be_applied or op.is_restamped:
+        # The node's clock or layout may be at fault, so another node may accept the same stamp.
+        return RetryDecision.RETRY if op.timestamp else RetryDecision.FAIL
     op.is_restamped = True
     return RetryDecision.RESTAMP
 
@@ -141,7 +144,10 @@ def final_error(op: Operation, failure: AttemptFailure) -> DynaKVError:
         return UnknownOutcomeError(text)
     if failure.cause is FailureCause.TOO_LARGE:
         return UsageError(f"{text}; read fewer large values together")
-    if failure.cause in (FailureCause.USAGE, FailureCause.STAMP):
+    # The client chose the stamp, so its rejection is not the caller's mistake.
+    if failure.cause is FailureCause.USAGE or (
+        failure.cause is FailureCause.STAMP and not op.timestamp
+    ):
         return failure.to_error(UsageError, text)
     return failure.to_error(RefusedError, f"{text}; nothing was changed")
 

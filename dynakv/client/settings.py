@@ -72,7 +72,7 @@ def _parse_endpoint(text: str, origin: str) -> str:
     try:
         host, port = address.parse_address(text)
     except ValueError as error:
-        raise UsageError(f"{origin}: {text!r} {error}") from None
+        raise UsageError(f"{origin}: {address.redact_url(text)!r} {error}") from None
     if port == 0:
         raise UsageError(f"{origin}: {text!r} must have a port between 1 and 65535")
     return address.format_address(host, port)

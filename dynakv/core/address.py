@@ -29,7 +29,7 @@ def parse_address(text: str) -> tuple[str, int]:
         raise ValueError("must be host:port, such as 127.0.0.1:50051")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
-        if ":" not in host or not _is_ip(host):
+        if host and (":" not in host or not _is_ip(host)):
             raise ValueError("must have an IPv6 address between its brackets, such as [::1]:50051")
     elif text.startswith("[") and text.endswith("]"):
         raise ValueError("must have a port after its IPv6 host, such as [::1]:50051")

@@ -28,6 +28,8 @@ class ClockMonitor:
     Attributes:
         in_sync: True while the wall clock can be used to assign timestamps.
         ever_in_sync: True once the clock has been in sync since the process started.
+        is_suspect: True while the clock is out of sync because it has jumped or a majority
+            disagrees with it, and not merely because the node has just started.
         jumps: The number of clock jumps detected so far.
     """
 
@@ -40,6 +42,7 @@ class ClockMonitor:
         "_samples_ms",
         "ever_in_sync",
         "in_sync",
+        "is_suspect",
         "jumps",
     )
 
@@ -68,6 +71,7 @@ class ClockMonitor:
         # Maps a peer to (its clock minus this node's clock, monotonic time of the measurement).
         self._samples_ms: dict[str, tuple[int, int]] = {}
         self.in_sync = self.ever_in_sync = members == 1
+        self.is_suspect = False
         self.jumps = 0
 
     def set_peers(self, peers: Collection[str]) -> None:
@@ -80,6 +84,7 @@ class ClockMonitor:
         self._samples_ms = {p: s for p, s in self._samples_ms.items() if p in peers}
         if not peers:
             self.in_sync = self.ever_in_sync = True
+            self.is_suspect = False
 
     def check_for_jump(self, wall_ms: int, mono_ms: int) -> bool:
         """Compare the wall clock with the monotonic clock. This is called often and takes O(1).
@@ -99,6 +104,7 @@ class ClockMonitor:
             self._offset_ms = raw_offset_ms
             return False
         was_in_sync, self.in_sync = self.in_sync, False
+        self.is_suspect = True
         return was_in_sync
 
     def add_sample(self, peer: str, peer_wall_ms: int, sent_mono_ms: int, now_mono_ms: int) -> bool:
@@ -123,9 +129,10 @@ class ClockMonitor:
         was_in_sync = self.in_sync
         if agreeing >= self._majority:
             self.in_sync = self.ever_in_sync = True
+            self.is_suspect = False
             self._offset_ms = self._raw_offset_ms
         elif disagreeing >= self._majority:
-            self.in_sync = False
+            self.in_sync, self.is_suspect = False, True
         return self.in_sync != was_in_sync
 
     def wall_now_ms(self, mono_ms: int) -> int:

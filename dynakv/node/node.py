@@ -22,13 +22,16 @@ from functools import partial
 from random import Random
 from typing import Final, assert_never
 
+from msgspec.structs import replace
+
+from dynakv import limits
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.store.disk_space import DiskSpace, DiskUsage
 from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.layout import Layout
-from dynakv.errors import Failure
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.batching import RequestBatcher
 from dynakv.node.coordinator.consistency import Consistency
 from dynakv.node.coordinator.count import QuorumCount
@@ -89,7 +92,7 @@ from dynakv.node.replica.gc_fence import GCFenceService
 from dynakv.node.replica.purge import Purger
 from dynakv.node.replica.replica import Replica
 from dynakv.node.replica.watermarks import highest_watermark
-from dynakv.node.request.timestamps import TimestampAllocator
+from dynakv.node.request.timestamps import TimestampAllocator, stamp_wait_ms
 from dynakv.node.request.unknown_keyspace import UnknownKeyspaceResolver
 from dynakv.node.request.validation import validate_request
 from dynakv.node.state.config import NodeConfig
@@ -462,8 +465,28 @@ class Node:
         deadline_ms = ctx.runtime.deadline(request.timeout_ms)
         if placement.raft:
             self.raft.serve(call_id, request, placement, deadline_ms)
+        elif wait_ms := stamp_wait_ms(ctx, _newest_timestamp(request)):
+            self._serve_later(call_id, request, wait_ms, deadline_ms)
         else:
             self._coordinate(call_id, request, placement, deadline_ms)
+
+    def _serve_later(
+        self, call_id: int, request: DataRequest, wait_ms: int, deadline_ms: int
+    ) -> None:
+        """Serve a write after the wall clock has come closer to its stamp."""
+        runtime = self._ctx.runtime
+        start_ms = runtime.now.mono_ms + wait_ms
+        if start_ms >= deadline_ms:
+            reason = (
+                f"nothing was written: the stamp is so far ahead of the clock of node"
+                f" {self._ctx.node_id} that the write must wait {wait_ms} ms, which exceeds its"
+                " timeout"
+            )
+            self._reject(call_id, request, Failure(ErrorKind.UNAVAILABLE, reason))
+            return
+        timeout_ms = min(deadline_ms - start_ms, limits.api.DEADLINE_MS_MAX)
+        later = replace(request, timeout_ms=timeout_ms)
+        runtime.call_at(start_ms, partial(self._serve, call_id, later))
 
     def _coordinate(
         self, call_id: int, request: DataRequest, placement: Placement, deadline_ms: int
@@ -494,7 +517,7 @@ class Node:
             case CountRequest():
                 QuorumCount(ctx, call_id, request, deadline_ms).start()
             case ReplicateRequest():
-                replicate(ctx, self._replica, self._timestamps, call_id, request, deadline_ms)
+                replicate(ctx, self._replica, call_id, request, deadline_ms)
             case ExecuteRequest():
                 raise AssertionError(
                     "validation rejects an ExecuteRequest in a leaderless keyspace"
@@ -507,3 +530,10 @@ class Node:
         count = count_entries(request)
         self._ctx.metrics.failed_entries += count
         self._ctx.runtime.send_response(call_id, ErrorResponse(list(range(count)), failure))
+
+
+def _newest_timestamp(request: DataRequest) -> int:
+    """Return the highest HLC timestamp that the client has put into a request, or 0."""
+    if isinstance(request, PutRequest) and request.times is not None:
+        return max(request.times)
+    return request.timestamp if isinstance(request, ReplicateRequest) else 0

@@ -39,6 +39,11 @@ _TOO_MANY_CHANGES: Final = Failure(
     "nothing was done: a user without admin on the cluster may make one administrative change in"
     f" {limits.security.USER_CHANGE_INTERVAL_MS} ms on average. Retry later",
 )
+_WRONG_CLOCK: Final = Failure(
+    ErrorKind.UNAVAILABLE,
+    "nothing was done: this node cannot check or set expiry times of credentials, because its clock"
+    " is out of sync. Use another node",
+)
 _METHODS: Final = {
     PasswordCredentials: LoginMethod.PASSWORD,
     TokenCredentials: LoginMethod.TOKEN,
@@ -54,6 +59,8 @@ class AccessOptions(NamedTuple):
     token_lifetime_ms: int = limits.security.TOKEN_LIFETIME_MS
     external_issuer: tokens.ExternalIssuer | None = None
     audit: AuditOptions | None = None
+    # Returns True while the node's wall clock appears to be wrong.
+    is_clock_suspect: Callable[[], bool] = lambda: False
 
 
 def _monotonic_ms() -> int:
@@ -80,6 +87,7 @@ class AccessService:
             UsageError: The audit log cannot be opened.
         """
         self._get_state = get_state
+        self._is_clock_suspect = options.is_clock_suspect
         self._token_lifetime_ms = options.token_lifetime_ms
         self._monotonic_ms = monotonic_ms
         self._cached_policy = Policy(None)
@@ -144,13 +152,15 @@ class AccessService:
         if policy.state is None:
             return NO_USERS
         if isinstance(credentials, TokenCredentials):
-            return self._tokens.verify(credentials.token, policy, _unix_ms())
+            outcome = self._tokens.verify(credentials.token, policy, _unix_ms())
+            is_untimely = outcome in tokens.TIME_FAILURES
+            return _WRONG_CLOCK if is_untimely and self._is_clock_suspect() else outcome
         if isinstance(credentials, PasswordCredentials):
             host = host_of(caller.source)
             return self._passwords.verify(credentials, host, policy, self._monotonic_ms())
         user = policy.users.get(credentials.user)
         if user is None or 0 < credentials.expires_ms <= _unix_ms():
-            return _BAD_CERTIFICATE
+            return _WRONG_CLOCK if user and self._is_clock_suspect() else _BAD_CERTIFICATE
         return Identity(
             user.name, LoginMethod.CERTIFICATE, user.credentials_version, credentials.expires_ms
         )
@@ -206,6 +216,8 @@ class AccessService:
         assert identity is not None
         if state is None or not state.token_keys:
             return Failure(ErrorKind.PRECONDITION, "the cluster has no key for signing tokens")
+        if self._is_clock_suspect():
+            return _WRONG_CLOCK
         if not 0 < lifetime_ms < self._token_lifetime_ms:
             lifetime_ms = self._token_lifetime_ms
         now_ms = _unix_ms()
@@ -223,7 +235,10 @@ class AccessService:
 
     def rights_of(self, caller: Caller) -> Rights | Failure:
         """Return the caller's current rights, or the reason why it counts as not logged in."""
-        return self._policy().rights_of(caller.identity, _unix_ms())
+        rights = self._policy().rights_of(caller.identity, _unix_ms())
+        if isinstance(rights, Failure) and caller.identity and caller.identity.expires_ms:
+            return _WRONG_CLOCK if self._is_clock_suspect() else rights
+        return rights
 
     def authorize(
         self,

@@ -219,3 +219,9 @@ def _identify(claims: dict[str, Any], policy: Policy, token_key_id: str) -> Logi
 
 def _reject(reason: str) -> Failure:
     return Failure(ErrorKind.UNAUTHENTICATED, f"the token was rejected because {reason}")
+
+
+# The rejections that depend on this node's wall clock.
+TIME_FAILURES: Final = tuple(
+    _reject(_REASONS[error]) for error in (jwt.ExpiredSignatureError, jwt.ImmatureSignatureError)
+)

@@ -225,6 +225,20 @@ class Driver:
         """Return the current layout: the cluster's members, keyspaces and replica placement."""
         return self._node.layout
 
+    def is_clock_in_sync(self) -> bool:
+        """Return True if a majority of the members agrees with this node's wall clock."""
+        return self._node.context.clock.monitor.in_sync
+
+    def is_clock_suspect(self) -> bool:
+        """Return True if the wall clock has jumped, or a majority disagrees with it."""
+        return self._node.context.clock.monitor.is_suspect
+
+    def may_have_old_layout(self) -> bool:
+        """Return True if a newer layout exists, or the node has not reached a majority yet."""
+        ctx = self._node.context
+        is_behind = ctx.topology.newest_epoch > ctx.topology.layout.epoch
+        return is_behind or not ctx.clock.monitor.ever_in_sync
+
     def former_clusters(self) -> Collection[int]:
         """Return the cluster's earlier IDs. A forced recovery from quorum loss changes the ID."""
         return metadata.former_clusters(self._node.context.store.persisted.metadata)

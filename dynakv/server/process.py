@@ -352,7 +352,9 @@ def _start_access_control(
     if audit.file is not None:
         keyspaces = frozenset(audit.keyspaces)
         audit_options = AuditOptions(audit.file, keyspaces, audit.file_bytes_max, audit.backups)
-    options = AccessOptions(auth.password_cost, auth.token_lifetime_ms, issuer, audit_options)
+    options = AccessOptions(
+        auth.password_cost, auth.token_lifetime_ms, issuer, audit_options, driver.is_clock_suspect
+    )
     driver.access = access = AccessService(config.node_id, lambda: driver.layout().auth, options)
     cleanup.callback(access.close)
     key = store.key if isinstance(store, Store) else PUBLIC_KEY

@@ -677,17 +677,19 @@ class HandshakeRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class HandshakeResponse(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "epoch", "hlc", "wall_ms", "former_cluster_ids")
+    __slots__ = ("cluster_id", "node_id", "epoch", "hlc", "wall_ms", "former_cluster_ids", "clock_out_of_sync")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     HLC_FIELD_NUMBER: _ClassVar[int]
     WALL_MS_FIELD_NUMBER: _ClassVar[int]
     FORMER_CLUSTER_IDS_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_OUT_OF_SYNC_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     node_id: str
     epoch: int
     hlc: int
     wall_ms: int
     former_cluster_ids: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, cluster_id: _Optional[int] = ..., node_id: _Optional[str] = ..., epoch: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., former_cluster_ids: _Optional[_Iterable[int]] = ...) -> None: ...
+    clock_out_of_sync: bool
+    def __init__(self, cluster_id: _Optional[int] = ..., node_id: _Optional[str] = ..., epoch: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., former_cluster_ids: _Optional[_Iterable[int]] = ..., clock_out_of_sync: bool = ...) -> None: ...

@@ -338,8 +338,9 @@ def test_a_rejected_stamp_is_renewed_once_after_a_clock_sync() -> None:
             assert second == (written.stamp.time, written.stamp.writer)
             assert first != second
             world.script(STALE, STALE)
-            with pytest.raises(UsageError, match="stamp is 70000 ms old"):
-                await client.put("k", "v")
+            await client.put("k", "v")
+            rejected, renewed, repeated = stamps_of(world)[2:]
+            assert rejected != renewed == repeated
 
     run(scenario, nodes=1)
 
@@ -349,8 +350,7 @@ def test_a_write_with_unknown_outcome_is_never_restamped() -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.get("warm")
             world.script(aborts(*LOST, done=True), STALE)
-            with pytest.raises(UnknownOutcomeError):
-                await client.put("k", "v")
+            await client.put("k", "v")
             assert len(set(stamps_of(world))) == 1
 
     run(scenario)

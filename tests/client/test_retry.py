@@ -1,22 +1,20 @@
 """The retry policy, without I/O."""
 
 import asyncio
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from dynakv import limits
 from dynakv.api.grpc import status
 from dynakv.client import retry, settings
 from dynakv.client.codec import decode_step_failures
 from dynakv.client.operation import Operation, OperationKind, RequestOptions
 from dynakv.client.retry import AttemptFailure, FailureCause, RetryDecision
-from dynakv.core.topology.layout import Mode
 from dynakv.errors import Failure, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.node.messages.client import ExecuteRequest, PutRequest
 from dynakv.node.request.validation import validate_request
 from dynakv.v1 import kvstore_pb2 as pb
+from tests.support.cluster import START, Cluster
 
 C, N = FailureCause, RetryDecision
 
@@ -75,10 +73,10 @@ def test_a_refused_write_is_known_not_to_be_applied() -> None:
 def test_a_stamp_is_renewed_once_and_never_after_an_unknown_outcome() -> None:
     op = op_of(OperationKind.PUT, time=1)
     assert decision_for(op, C.STAMP) is N.RESTAMP
-    assert decision_for(op, C.STAMP) is N.FAIL
+    assert decision_for(op, C.STAMP) is N.RETRY
     uncertain = op_of(OperationKind.DELETE, time=1)
     decision_for(uncertain, C.LOST)
-    assert decision_for(uncertain, C.STAMP) is N.FAIL
+    assert decision_for(uncertain, C.STAMP) is N.RETRY
 
 
 def test_a_batch_is_split_until_the_invalid_operation_is_alone() -> None:
@@ -95,7 +93,7 @@ def test_a_batch_is_split_until_the_invalid_operation_is_alone() -> None:
     ("cause", "maybe_done", "error"),
     [
         (C.USAGE, False, UsageError),
-        (C.STAMP, False, UsageError),
+        (C.STAMP, False, RefusedError),
         (C.REFUSED, False, RefusedError),
         (C.LOST, False, RefusedError),
         (C.LOST, True, UnknownOutcomeError),
@@ -133,32 +131,12 @@ def test_the_last_attempt_gets_the_remaining_time_rounded_down() -> None:
 
 # --- the node's actual messages --------------------------------------------------------------
 
-NOW_MS = 1_700_000_000_000
+NOW_MS = START.wall_ms
 
 
 def node_failure(message: PutRequest | ExecuteRequest) -> Failure:
     """Return the failure from the node's validation of a write in a leaderless keyspace."""
-    keyspace = SimpleNamespace(n=3, settings=SimpleNamespace(mode=Mode.LEADERLESS))
-    ctx: Any = SimpleNamespace(
-        topology=SimpleNamespace(
-            by_name={"default": SimpleNamespace(keyspace=keyspace, name="default")}, restored=False
-        ),
-        peers=None,
-        node_id="n1",
-        clock=SimpleNamespace(
-            wall_now_ms=lambda: NOW_MS,
-            hlc=SimpleNamespace(
-                latest_accepted=lambda now: (now + limits.defaults.CLOCK_OFFSET_MS_MAX) << 16
-            ),
-        ),
-        metrics=SimpleNamespace(rejected_timestamps=0),
-        config=SimpleNamespace(
-            value_bytes_max=limits.defaults.VALUE_BYTES_MAX,
-            clock_offset_ms_max=limits.defaults.CLOCK_OFFSET_MS_MAX,
-            stamp_age_ms_max=limits.defaults.STAMP_AGE_MS_MAX,
-        ),
-    )
-    failure = validate_request(ctx, message)
+    failure = validate_request(Cluster().nodes["n1"].context, message)
     assert failure is not None
     return failure
 

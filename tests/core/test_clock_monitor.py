@@ -193,3 +193,13 @@ def test_a_sample_requested_before_a_jump_is_compared_with_the_clock_after_it() 
     node.monitor.add_sample("a", true_wall_ms + 10, sent_ms, node.mono_ms)
     assert node.monitor.peer_offset_ms("a") == -3_600_000
     assert not node.monitor.in_sync
+
+
+def test_a_clock_is_suspect_only_after_a_jump_or_while_a_majority_disagrees() -> None:
+    monitor = ClockMonitor(10_000, 0, 3, 500)
+    states = [monitor.is_suspect]
+    for peer, wall_ms in (("a", 20_000), ("b", 20_000), ("a", 10_000)):
+        monitor.add_sample(peer, wall_ms, 0, 0)
+        states.append(monitor.is_suspect)
+    monitor.check_for_jump(20_000, 0)
+    assert [*states, monitor.is_suspect] == [False, False, True, False, True]

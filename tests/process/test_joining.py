@@ -181,7 +181,7 @@ async def test_a_paused_node_exits_after_a_copy_has_replaced_it(tmp_path: Path) 
                 lambda: "address_changed" in copy.events(), "the copy has replaced the original"
             )
             paused.send(signal.SIGCONT)
-            assert await paused.wait_for_exit() == 0
+            assert await paused.wait_for_exit() == 1
             assert f"n2 cannot run at {paused.peer}: it runs at {copy.peer}" in paused.output()
             await clients.wait_readable([0, 2], level=QUORUM)
             assert copy.running

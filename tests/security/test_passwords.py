@@ -200,6 +200,7 @@ async def test_new_passwords_are_salted_and_have_a_bounded_length(rig: AccessRig
 
 def test_addresses_of_one_machine_are_one_host() -> None:
     assert host_of("10.0.0.1:1") == host_of("[::ffff:10.0.0.1]:2") == "10.0.0.1"
+    assert host_of("[2001:db8::1]") == host_of("[2001:db8::1]:1")
     assert host_of("[2001:db8::1]:1") == host_of("[2001:db8::2]:2") != host_of("[2001:db9::1]:1")
 
 

@@ -5,6 +5,7 @@ import base64
 import hmac
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -170,6 +171,31 @@ async def test_a_cached_token_and_its_login_expire(
     monkeypatch.setattr(access, "_unix_ms", lambda: issued.expires_ms)
     assert await rig.outcome(token) is REJECTED
     assert isinstance(rig.access.rights_of(caller_at(identity=identity)), Failure)
+
+
+@async_test
+async def test_a_node_with_a_wrong_clock_does_not_report_credentials_as_expired(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_suspect = False
+    with closing((rig := AccessRig(tmp_path, is_clock_suspect=lambda: is_suspect)).access):
+        issued = await issue(rig, lifetime_ms=30_000)
+        token = TokenCredentials(issued.token.encode())
+        identity = await rig.login(token)
+        assert isinstance(identity, Identity)
+        is_suspect = True
+        assert await rig.outcome(token) == identity.user
+        failures = [rig.access.issue_token(caller_at(identity=identity))]
+        monkeypatch.setattr(access, "_unix_ms", lambda: issued.expires_ms)
+        certificate = CertificateCredentials(identity.user, issued.expires_ms)
+        results = [
+            *failures,
+            await rig.login(token),
+            await rig.login(certificate),
+            rig.access.rights_of(caller_at(identity=identity)),
+        ]
+        assert [r.kind for r in results if isinstance(r, Failure)] == [ErrorKind.UNAVAILABLE] * 4
+        assert await rig.outcome(TokenCredentials(b"malformed")) is REJECTED
 
 
 @async_test

@@ -83,6 +83,7 @@ class FakeNode(ClientPortServicer):
         self.requests: list[pb.PipelineRequest] = []
         self.lists: list[pb.ListRequest] = []
         self.handshakes = 0
+        self.clock_error_ms = 0  # A node with an error reports that its clock is out of sync.
         self.handshake_s = 0.0  # Duration of a handshake.
         self.server: grpc.aio.Server | None = None
 
@@ -101,8 +102,9 @@ class FakeNode(ClientPortServicer):
         self.handshakes += 1
         self.world.arrived()
         await asyncio.sleep(self.handshake_s)
-        wall_ms = self.world.wall_ms()
+        wall_ms = self.world.wall_ms() + self.clock_error_ms
         return pb.HandshakeResponse(
+            clock_out_of_sync=bool(self.clock_error_ms),
             cluster_id=self.cluster_id,
             node_id=self.node_id,
             epoch=self.world.epoch,

@@ -94,6 +94,12 @@ class FakeNode:
     def header(self) -> Header:
         return Header(PROTOCOL_VERSION, "n1", self.current_layout.cluster_id, 77, 5, 1, self.time)
 
+    def is_clock_in_sync(self) -> bool:
+        return True
+
+    def may_have_old_layout(self) -> bool:
+        return False
+
     def member_views(self) -> dict[str, MemberView]:
         return {"n1": MemberView(True, "", 0), "n2": MemberView(False, "", None)}
 

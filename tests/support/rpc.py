@@ -110,6 +110,12 @@ class FakeNodeHandle:
     def layout(self) -> Layout:
         return self.the_layout
 
+    def is_clock_in_sync(self) -> bool:
+        return True
+
+    def may_have_old_layout(self) -> bool:
+        return False
+
     def former_clusters(self) -> Collection[int]:
         return self.former
 

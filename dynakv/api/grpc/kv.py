@@ -281,6 +281,7 @@ class KVStore:
             hlc=header.hlc,
             wall_ms=self._wall_ms(),
             former_cluster_ids=self._node.former_clusters(),
+            clock_out_of_sync=not self._node.is_clock_in_sync(),
         )
 
     async def get_ring_state(

@@ -537,7 +537,7 @@ class SnapshotMethods:
             # The node is available, but it is writing another snapshot or lacks the disk space.
             return Failure(ErrorKind.EXHAUSTED, str(error))
         except StorageError as error:
-            return Failure(ErrorKind.PRECONDITION, str(error))
+            return Failure(ErrorKind.UNAVAILABLE, str(error))
         return snapshots_pb2.CreateSnapshotResponse(snapshot=_encode_snapshot(started))
 
     async def list(
@@ -548,7 +548,7 @@ class SnapshotMethods:
         try:
             snapshots = await self._snapshots.list_snapshots()
         except StorageError as error:
-            return Failure(ErrorKind.PRECONDITION, str(error))
+            return Failure(ErrorKind.UNAVAILABLE, str(error))
         return snapshots_pb2.ListSnapshotsResponse(
             node_id=self._node.header().node_id,
             wall_ms=self._wall_ms(),
@@ -563,7 +563,7 @@ class SnapshotMethods:
         try:
             await self._snapshots.delete(request.name)
         except StorageError as error:
-            return Failure(ErrorKind.PRECONDITION, str(error))
+            return Failure(ErrorKind.UNAVAILABLE, str(error))
         return snapshots_pb2.DeleteSnapshotResponse()
 
 

@@ -2,8 +2,9 @@
 
 The client never reads the local wall clock. Each handshake gives the offset between a node's wall
 clock and the local monotonic clock. The client uses the median of these offsets, so one wrong clock
-among three has no effect. The HLC also advances past the timestamp in every response, so a write
-gets a higher stamp than everything that the client has seen.
+among three has no effect. A node whose clock is out of sync counts only while no other node has
+responded. The HLC also advances past the timestamp in every response, so a write gets a higher
+stamp than everything that the client has seen.
 
 An offset is measured against the midpoint of the handshake's round trip, so its error is at most
 half of the round trip (Cristian, "Probabilistic clock synchronization", 1989).
@@ -30,6 +31,7 @@ class ClientClock:
         # By endpoint: the node's wall clock minus the local monotonic clock.
         self._offsets_ms: dict[str, int] = {}
         self._offset_ms: int | None = None
+        self.is_confirmed = False  # True once the time comes from a node whose clock is in sync.
 
     @property
     def is_set(self) -> bool:
@@ -37,13 +39,29 @@ class ClientClock:
         return self._offset_ms is not None
 
     def record_handshake(
-        self, endpoint: str, wall_ms: int, hlc: int, sent_ms: int, received_ms: int
+        self,
+        endpoint: str,
+        wall_ms: int,
+        hlc: int,
+        sent_ms: int,
+        received_ms: int,
+        *,
+        in_sync: bool = True,
     ) -> None:
         """Update the estimate of the cluster's time from a node's handshake response.
 
         `wall_ms` and `hlc` are the node's wall clock and HLC. `sent_ms` and `received_ms` are the
-        local monotonic times at which the handshake started and ended.
+        local monotonic times at which the handshake started and ended. `in_sync` is True if a
+        majority of the cluster agrees with the node's clock.
         """
+        if self.is_confirmed and not in_sync:
+            self.remove_endpoint(endpoint)
+            return
+        if in_sync and not self.is_confirmed:
+            self.is_confirmed = True
+            self._offsets_ms.clear()
+            if not self._clock.within_max_offset(wall_ms):
+                self._clock.last = 0  # The cluster has accepted no stamp from the wrong time.
         self._offsets_ms[endpoint] = wall_ms - (sent_ms + received_ms) // 2
         self._offset_ms = median_low(self._offsets_ms.values())
         self.observe(hlc, received_ms)

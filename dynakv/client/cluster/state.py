@@ -197,20 +197,28 @@ class ClusterState:
         wait_ms = settings.BACKOFF_MS
         self._handshake_rejection = None
         for rounds in itertools.count(1):
-            handshakes = [
-                self.spawn(self.handshake(endpoint)) for endpoint in self.router.configured
-            ]
-            for handshake in asyncio.as_completed(handshakes):
-                await handshake
-                if self.is_open or self._mixed_clusters_error is not None:
-                    self.spawn(self._refresh_forever())
-                    return
+            await self._open_at_any(self.router.configured)
+            if self.clock.is_set and not self.clock.is_confirmed:
+                # Only nodes whose clocks are out of sync have responded. A write with their time
+                # could lose to an earlier write, so the client first tries the other members.
+                await self._open_at_any(self.router.unconfirmed)
+                self.is_open = self._mixed_clusters_error is None
+            if self.is_open or self._mixed_clusters_error is not None:
+                self.spawn(self._refresh_forever())
+                return
             if self._is_login_rejected:
                 return
             if self._settings.fail_fast and rounds == settings.FAIL_FAST_CONNECT_ROUNDS:
                 return
             await asyncio.sleep(wait_ms / 1000)
             wait_ms = min(2 * wait_ms, settings.BACKOFF_MS_MAX)
+
+    async def _open_at_any(self, endpoints: Sequence[str]) -> None:
+        """Handshake with the endpoints until the client is open or all have been tried."""
+        for handshake in asyncio.as_completed([self.spawn(self.handshake(e)) for e in endpoints]):
+            await handshake
+            if self.is_open or self._mixed_clusters_error is not None:
+                return
 
     # --- handshakes --------------------------------------------------------------------------
 
@@ -240,7 +248,13 @@ class ClusterState:
                 self.is_open = False
             self._mark_down(endpoint)
             return
-        self.clock.record_handshake(endpoint, response.wall_ms, response.hlc, sent_ms, mono_ms())
+        in_sync = not response.clock_out_of_sync
+        self.clock.record_handshake(
+            endpoint, response.wall_ms, response.hlc, sent_ms, mono_ms(), in_sync=in_sync
+        )
+        if not self.clock.is_confirmed:
+            self._needs_clock_sync = True
+            self._last_failure = f"{endpoint}: the node's clock is out of sync"
         self.router.identify(endpoint, response.node_id)
         if response.epoch > self.router.epoch:
             ring = await self.channels.ring(endpoint, self._handshake_timeout_ms)
@@ -248,7 +262,8 @@ class ClusterState:
                 self.update_layout(ring)
         self.router.mark_up(endpoint)
         self._close_dropped_endpoints()
-        self.is_open = self._mixed_clusters_error is None
+        if self.clock.is_confirmed:
+            self.is_open = self._mixed_clusters_error is None
 
     def _check_identity(self, endpoint: str, response: pb.HandshakeResponse) -> bool:
         """Return True if the handshake came from the expected node of this client's cluster.
@@ -392,7 +407,7 @@ class ClusterState:
         """Update the health of an endpoint after a failed attempt."""
         if failure.cause.is_node_down:
             self._on_endpoint_failure(endpoint)
-        elif failure.cause in (FailureCause.REFUSED, FailureCause.BUSY):
+        elif failure.cause in (FailureCause.REFUSED, FailureCause.BUSY, FailureCause.STAMP):
             self.router.mark_refused(endpoint, now_ms)
             self.router.demote(endpoint)
         elif failure.cause is FailureCause.SAME_STAMP:

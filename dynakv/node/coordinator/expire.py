@@ -15,7 +15,7 @@ from dynakv.node.coordinator.write import MissedWriteCallback
 from dynakv.node.messages.client import ExpireRequest, ExpireResponse
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.response_router import ResponseRouter
-from dynakv.node.request.timestamps import TimestampAllocator
+from dynakv.node.request.timestamps import TimestampAllocator, check_clock
 from dynakv.node.state.context import Context
 
 
@@ -51,7 +51,7 @@ class ExpireBatch:
 
     def start(self) -> None:
         """Allocate a timestamp for each key, then read the keys."""
-        refusal = self._timestamps.check_clock()
+        refusal = check_clock(self._ctx)
         if refusal is not None:
             self._callers.fail_all(refusal.kind, refusal.reason)
         else:

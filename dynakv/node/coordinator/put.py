@@ -22,7 +22,7 @@ from dynakv.node.messages.client import (
 )
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.response_router import ResponseRouter
-from dynakv.node.request.timestamps import TimestampAllocator
+from dynakv.node.request.timestamps import TimestampAllocator, check_clock
 from dynakv.node.state.context import Context
 
 
@@ -104,7 +104,7 @@ class PutBatch:
 
     def start(self) -> None:
         """Assign timestamps as soon as the clock allows it, and write the batch."""
-        refusal = self._timestamps.check_clock()
+        refusal = check_clock(self._ctx)
         if refusal is not None:
             self._callers.fail_all(refusal.kind, refusal.reason)
             return

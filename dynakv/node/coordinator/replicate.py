@@ -19,7 +19,7 @@ from dynakv.node.messages.client import ErrorResponse, PutResponse, ReplicateReq
 from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.timestamps import TimestampAllocator
+from dynakv.node.request.timestamps import check_clock
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
@@ -31,7 +31,6 @@ _WRITER_BITS: Final = 32
 def replicate(
     ctx: Context,
     replica: Replica,
-    timestamps: TimestampAllocator,
     call_id: int,
     request: ReplicateRequest,
     deadline_ms: int,
@@ -48,7 +47,7 @@ def replicate(
             ctx.metrics.failed_entries += 1
             ctx.runtime.send_response(call_id, ErrorResponse([0], failure))
 
-    refusal = timestamps.check_clock()
+    refusal = check_clock(ctx)
     if refusal is not None:
         respond(refusal)
         return
@@ -84,7 +83,8 @@ def _find_failure(
         return None
     (group,) = placement.groups_of([record.key])
     kind, reason = ErrorKind.UNAVAILABLE, f"node {ctx.node_id} rejected the write ({status.name})"
-    if status is KeyStatus.NOT_REPLICA:
+    has_old_layout = ctx.topology.newest_epoch > ctx.topology.layout.epoch
+    if status is KeyStatus.NOT_REPLICA and not has_old_layout:
         kind = ErrorKind.PRECONDITION
         reason = (
             f"node {ctx.node_id} is not a replica of this key in keyspace {placement.name}. Send"

@@ -57,6 +57,38 @@ def describe_clock_problem(peers: Peers, clock: Clock, config: NodeConfig) -> st
     )
 
 
+def check_clock(ctx: Context) -> Failure | None:
+    """Return a failure if the node's clock prevents it from coordinating requests."""
+    clock = ctx.clock
+    if not clock.monitor.in_sync:
+        ctx.metrics.clock_refusals += 1
+        return Failure(ErrorKind.UNAVAILABLE, describe_clock_problem(ctx.peers, clock, ctx.config))
+    if not clock.hlc.within_max_offset(clock.wall_now_ms()):
+        ctx.metrics.clock_refusals += 1
+        behind_ms = wall_ms_of(clock.hlc.last) - clock.wall_now_ms()
+        return Failure(
+            ErrorKind.UNAVAILABLE,
+            f"node {ctx.node_id} is waiting for its wall clock, which is {behind_ms:,} ms"
+            f" behind timestamps that were already issued: at most"
+            f" {ctx.config.clock_offset_ms_max} ms are allowed. If the wait is too long, see"
+            " 'Clocks' in docs/guarantees.md",
+        )
+    return None
+
+
+def stamp_wait_ms(ctx: Context, timestamp: int) -> int:
+    """Return how long a write with a client's timestamp must wait before the node serves it.
+
+    Serving the write advances this node's HLC, and with it the stamps of all later writes. If those
+    were almost the maximum clock offset ahead, a replica with a slightly slower clock would reject
+    them. A client may therefore advance the HLC by only half of that offset.
+    """
+    if timestamp <= ctx.clock.hlc.last or not ctx.clock.monitor.in_sync:
+        return 0
+    ahead_ms = wall_ms_of(timestamp) - ctx.clock.wall_now_ms()
+    return max(ahead_ms - ctx.config.clock_offset_ms_max // 2, 0)
+
+
 class TimestampAllocator:
     """Issues ranges of consecutive HLC timestamps for the writes that this node coordinates."""
 
@@ -66,27 +98,6 @@ class TimestampAllocator:
         self._bound_pending = False
         self._waiting: dict[int, _Allocation] = {}  # By ID, in order of arrival.
         self._last_allocation_id = 0
-
-    def check_clock(self) -> Failure | None:
-        """Return a failure if the node's clock prevents it from coordinating requests."""
-        ctx = self._ctx
-        clock = ctx.clock
-        if not clock.monitor.in_sync:
-            ctx.metrics.clock_refusals += 1
-            return Failure(
-                ErrorKind.UNAVAILABLE, describe_clock_problem(ctx.peers, clock, ctx.config)
-            )
-        if not clock.hlc.within_max_offset(clock.wall_now_ms()):
-            ctx.metrics.clock_refusals += 1
-            behind_ms = wall_ms_of(clock.hlc.last) - clock.wall_now_ms()
-            return Failure(
-                ErrorKind.UNAVAILABLE,
-                f"node {ctx.node_id} is waiting for its wall clock, which is {behind_ms:,} ms"
-                f" behind timestamps that were already issued: at most"
-                f" {ctx.config.clock_offset_ms_max} ms are allowed. If the wait is too long, see"
-                " 'Clocks' in docs/guarantees.md",
-            )
-        return None
 
     def allocate(
         self,
@@ -149,7 +160,7 @@ class TimestampAllocator:
         clock.raise_upper_bound(result.upper_bound_ms)
         self._bound_pending = False
         waiting, self._waiting = self._waiting, {}
-        failure = self.check_clock()  # The clock may have jumped during the wait.
+        failure = check_clock(self._ctx)  # The clock may have jumped during the wait.
         for allocation_id, (arrival_ms, count, on_allocated, on_failed) in waiting.items():
             if failure is not None:
                 on_failed(failure.kind, failure.reason)

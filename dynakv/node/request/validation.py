@@ -20,6 +20,7 @@ from dynakv.node.messages.client import (
     ReplicateRequest,
 )
 from dynakv.node.request.batch_validation import check_batches
+from dynakv.node.request.timestamps import check_clock
 from dynakv.node.state.clock import Clock
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
@@ -36,9 +37,7 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
     placement = ctx.topology.by_name.get(request.keyspace)
     if placement is None:
         return _unknown_keyspace_failure(ctx.topology, ctx.clock, ctx.node_id, request.keyspace)
-    failure = _check_mode(request, placement)
-    if ctx.topology.restored and isinstance(request, PutRequest | ExpireRequest | ReplicateRequest):
-        failure = failure or check_restored_without_peers(ctx.topology, ctx.peers, ctx.node_id)
+    failure = _check_mode(request, placement) or _check_node_state(ctx, request)
     if failure is not None:
         return failure
     reason = check_timeout(request.timeout_ms)
@@ -67,6 +66,17 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
         case ReplicateRequest():
             reason = reason or _check_record(ctx, request)
     return None if reason is None else _invalid(reason)
+
+
+def _check_node_state(ctx: Context, request: DataRequest) -> Failure | None:
+    """Return a retryable failure if this node is in no state to judge or serve a write."""
+    failure = None
+    if ctx.topology.restored and isinstance(request, PutRequest | ExpireRequest | ReplicateRequest):
+        failure = check_restored_without_peers(ctx.topology, ctx.peers, ctx.node_id)
+    if isinstance(request, PutRequest) and request.times is not None:
+        # A node with a wrong clock would report a correct stamp as the caller's mistake.
+        return failure or check_clock(ctx)
+    return failure
 
 
 def check_restored_without_peers(

@@ -89,7 +89,7 @@ def test_snapshots_are_created_listed_and_deleted_with_all_their_fields() -> Non
     [
         (UsageError("bad name"), grpc.StatusCode.INVALID_ARGUMENT),
         (RefusedError("one at a time"), grpc.StatusCode.RESOURCE_EXHAUSTED),
-        (StorageError("read-only"), grpc.StatusCode.FAILED_PRECONDITION),
+        (StorageError("read-only"), grpc.StatusCode.UNAVAILABLE),
     ],
 )
 def test_each_error_maps_to_its_status_code(error: DynaKVError, code: grpc.StatusCode) -> None:

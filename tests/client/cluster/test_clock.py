@@ -1,6 +1,8 @@
 """The client's hybrid logical clock, which follows the nodes' time."""
 
+from dynakv import AsyncClient
 from dynakv.client.cluster.clock import ClientClock
+from tests.support.fake_servers import World, run
 
 NOW_MS = 1_700_000_000_000
 
@@ -68,3 +70,32 @@ def test_no_stamp_is_issued_that_nodes_would_refuse_as_ahead() -> None:
     clock.record_handshake("n0", NOW_MS - 10_000, 0, 5_000, 5_000)
     assert clock.issue(5_000) is None
     assert clock.issue(14_600) is not None
+
+
+def test_a_node_that_is_out_of_sync_counts_only_until_another_node_responds() -> None:
+    clock, wrong_ms = ClientClock(9), NOW_MS + 3_600_000
+    clock.record_handshake("wrong", wrong_ms, 0, 5_000, 5_000, in_sync=False)
+    assert clock.issue(5_000) == wrong_ms << 16
+    clock.record_handshake("right", NOW_MS, 0, 5_000, 5_000)
+    clock.record_handshake("slow", NOW_MS - 5_000, 0, 5_000, 5_000, in_sync=False)
+    assert clock.issue(5_000) == NOW_MS << 16
+
+
+def test_the_first_write_waits_for_the_time_of_a_node_that_is_in_sync() -> None:
+    async def scenario(world: World) -> None:
+        world.nodes[0].clock_error_ms = -3_600_000
+        world.nodes[1].handshake_s = 0.05
+        async with AsyncClient(world.endpoints) as client:
+            written = await client.put("k", "v")
+        assert abs(written.stamp.wall_ms - world.wall_ms()) < 60_000
+
+    run(scenario, nodes=2)
+
+
+def test_a_client_opens_although_no_node_is_in_sync_yet() -> None:
+    async def scenario(world: World) -> None:
+        world.nodes[0].clock_error_ms = 1
+        async with AsyncClient(world.endpoints) as client:
+            await client.put("k", "v")
+
+    run(scenario, nodes=1)

@@ -60,7 +60,7 @@ def test_a_timestamp_after_the_expiry_changes_nothing_even_if_the_wall_clock_lag
     cluster = warm_cluster()
     deadline_ms = START.wall_ms + 200
     cluster.put(b"k", b"v", expiries_ms=[deadline_ms])
-    ahead = [(START.wall_ms + 400) << 16]
+    ahead = [(START.wall_ms + 250) << 16]
     cluster.put(b"other", b"v", times=ahead, writers=[77])
     assert not persist(cluster, b"k")
     rows = cluster.rows(b"k").values()
@@ -189,7 +189,7 @@ def cluster_with_future_key() -> tuple[Cluster, bytes]:
     cluster = warm_cluster(5)
     key = cluster.key_on("n1", absent=("n5",))
     cluster.put(b"other", b"v", at="n5")
-    cluster.put(key, b"v", times=[(START.wall_ms + 400) << 16], writers=[77])
+    cluster.put(key, b"v", times=[(START.wall_ms + 250) << 16], writers=[77])
     return cluster, key
 
 
@@ -219,7 +219,7 @@ def test_the_retry_gets_a_higher_timestamp_even_after_all_nodes_restarted() -> N
     # Restart all nodes at once.
     cluster.nodes = {node: cluster.start(node, starts=2) for node in cluster.nodes}
     cluster.run()
-    assert max(node.header().hlc for node in cluster.nodes.values()) < (START.wall_ms + 400) << 16
+    assert max(node.header().hlc for node in cluster.nodes.values()) < (START.wall_ms + 250) << 16
     assert (
         failure_of(cluster.request(ExpireRequest("default", [key], [5_000]), "n5")).kind
         is ErrorKind.UNAVAILABLE
@@ -231,7 +231,7 @@ def test_an_expire_into_the_past_is_refused_if_only_the_value_is_newer() -> None
     cluster = warm_cluster(5)
     key = cluster.key_on("n1", absent=("n5",))
     cluster.put(key, b"old")
-    ahead = [(START.wall_ms + 400) << 16]
+    ahead = [(START.wall_ms + 250) << 16]
     cluster.put(key, b"new", expiries_ms=[-1], times=ahead, writers=[77])
     message = ExpireRequest("default", [key], expiries_ms=[1])
     assert failure_of(cluster.request(message, "n5")).kind is ErrorKind.UNAVAILABLE

@@ -235,7 +235,7 @@ def test_a_retry_with_an_old_stamp_does_not_undo_a_later_write() -> None:
 
 def test_a_write_after_a_client_stamp_gets_a_higher_timestamp() -> None:
     cluster = warm_cluster()
-    time = (START.wall_ms + 450) << 16
+    time = (START.wall_ms + 250) << 16
     cluster.put(b"k", b"client", times=[time], writers=[77])
     stored = put_response_of(cluster.put(b"k", b"node"))
     assert stored.times[0] > time
@@ -247,9 +247,10 @@ def test_a_write_after_a_client_stamp_gets_a_higher_timestamp() -> None:
 
 def test_a_client_stamp_rejected_by_a_lagging_replica_reaches_the_others() -> None:
     cluster = warm_cluster()
-    cluster.skew_ms["n3"] = -200
-    cluster.run()
-    time = (START.wall_ms + 450) << 16
+    for skew_ms in (-200, -400):  # A single step would count as a clock jump.
+        cluster.skew_ms["n3"] = skew_ms
+        cluster.run()
+    time = (START.wall_ms + 250) << 16
     put_response_of(cluster.put(b"k", b"v", times=[time], writers=[77]))
     assert set(values(cluster, b"k")) == {"n1", "n2"}
     assert cluster.nodes["n3"].context.metrics.rejected_timestamps > 0

@@ -82,7 +82,7 @@ def test_the_timestamp_of_a_get_does_not_replace_the_value_but_the_next_one_does
 
 def test_a_later_put_through_the_same_node_is_newer() -> None:
     cluster = warm_cluster()
-    put_response_of(replicate(cluster, b"ahead", make_timestamp(cluster.now.wall_ms + 400)))
+    put_response_of(replicate(cluster, b"ahead", make_timestamp(cluster.now.wall_ms + 250)))
     cluster.put(b"k", b"put")
     assert read_all(cluster).value == b"put"
 

@@ -7,11 +7,13 @@ from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import (
     ClientRequest,
     DataRequest,
+    ErrorResponse,
     ExpireRequest,
     GetRequest,
     GetResponse,
     PutRequest,
     PutResponse,
+    ReplicateRequest,
 )
 from dynakv.node.request.validation import validate_request
 from tests.support.cluster import START, Cluster
@@ -19,6 +21,7 @@ from tests.support.cluster import START, Cluster
 CLUSTER = Cluster(config={"value_bytes_max": 1000})
 CONTEXT = CLUSTER.nodes["n1"].context
 K, V, NOW = b"k", b"v", START.wall_ms << 16
+LATEST = (START.wall_ms + 500) << 16 | 65535  # The highest timestamp that a node accepts.
 MIB = b"x" * (1 << 20)
 
 
@@ -116,7 +119,10 @@ def test_a_request_exactly_at_a_limit_is_accepted_and_served(
     message: PutRequest | GetRequest,
 ) -> None:
     assert validate_request(CONTEXT, message) is None
-    parts = Cluster(config={"value_bytes_max": 1000}).request(message)
+    cluster = Cluster(config={"value_bytes_max": 1000})
+    call = cluster.submit(message)
+    cluster.pass_ms(260)  # A stamp from the future has to wait.
+    parts = cluster.responses_to(call)
     entries = [
         i for part in parts if isinstance(part, PutResponse | GetResponse) for i in part.entries
     ]
@@ -147,3 +153,37 @@ def test_the_limits_apply_to_the_last_entry_as_well_as_the_first() -> None:
     failure = validate_request(CONTEXT, message)
     assert failure is not None
     assert failure.reason.startswith("ttl_ms is -1")
+
+
+@pytest.mark.parametrize("skew_ms", [-5_000, 3_600_000])
+def test_a_node_with_a_wrong_clock_does_not_report_a_correct_stamp_as_invalid(skew_ms: int) -> None:
+    cluster = Cluster()
+    cluster.skew_ms["n1"] = skew_ms
+    cluster.restart("n1")
+    cluster.run()
+    failure = validate_request(cluster.nodes["n1"].context, put(times=[NOW], writers=[7]))
+    assert failure is not None
+    assert failure.kind is ErrorKind.UNAVAILABLE
+
+
+@pytest.mark.parametrize(
+    "write", [put(times=[LATEST], writers=[7]), ReplicateRequest("default", K, V, LATEST)]
+)
+def test_a_stamp_from_the_future_does_not_make_other_writes_fail(write: DataRequest) -> None:
+    cluster = Cluster()
+    cluster.skew_ms.update(n2=-100, n3=-100)
+    future = cluster.submit(write)
+    others = []
+    for _ in range(60):
+        others.append(cluster.submit(PutRequest("default", [b"other"], [V])))
+        cluster.pass_ms(10)
+    cluster.pass_ms(20)
+    for call in (future, *others):
+        (response,) = cluster.responses_to(call)
+        assert not isinstance(response, ErrorResponse)
+
+
+def test_a_write_is_refused_if_its_stamp_would_make_it_wait_beyond_its_timeout() -> None:
+    (response,) = Cluster().request(put(times=[LATEST], writers=[7], timeout_ms=50))
+    assert isinstance(response, ErrorResponse)
+    assert response.failure.kind is ErrorKind.UNAVAILABLE

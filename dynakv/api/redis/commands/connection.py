@@ -193,6 +193,9 @@ def select(conn: ClientState, request: Request) -> bytes:
             reason = f"user {_user_name(conn)!r} has no permission on database {database}"
             denial = conn.login.deny("SELECT", Failure(ErrorKind.DENIED, reason), name)
             raise replies.failure_error(denial)
+    if name is None and conn.server.node.may_have_old_layout():
+        reason = f"database {database} is unknown at this node, whose layout may be old; try again"
+        raise replies.failure_error(Failure(ErrorKind.UNAVAILABLE, reason))
     if name is None:
         raise CommandError("ERR DB index is out of range")
     conn.select(conn.server.batches_for(conn.caller, name, conn.batches.level), database)

@@ -107,6 +107,13 @@ def test_select_rejects_an_unassigned_database_number(client: Client) -> None:
     assert client.error("SELECT -1") == "ERR DB index is out of range"
 
 
+def test_a_node_with_an_old_layout_does_not_deny_that_a_database_exists(
+    harness: Harness, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(harness.node, "may_have_old_layout", lambda: True)
+    assert client.error("SELECT 2").startswith("UNAVAILABLE")
+
+
 def test_a_keyspace_that_gets_a_number_can_be_selected_at_once(
     harness: Harness, client: Client
 ) -> None:
