@@ -14,6 +14,9 @@ from tests.support.cluster import (
     warm_cluster,
 )
 
+# With this setting, a write whose stamp is 400 ms ahead does not have to wait.
+WIDE_OFFSET = {"clock_offset_ms_max": 1_000}
+
 
 def applied_of(parts: list[object]) -> dict[int, bool]:
     result: dict[int, bool] = {}
@@ -57,10 +60,10 @@ def test_persist_never_revives_an_expired_value() -> None:
 def test_a_timestamp_after_the_expiry_changes_nothing_even_if_the_wall_clock_lags() -> None:
     # The coordinator's wall clock is before the expiry, but its HLC timestamps are after it. Other
     # readers may have seen the value as expired before that timestamp.
-    cluster = warm_cluster()
+    cluster = warm_cluster(config=WIDE_OFFSET)
     deadline_ms = START.wall_ms + 200
     cluster.put(b"k", b"v", expiries_ms=[deadline_ms])
-    ahead = [(START.wall_ms + 250) << 16]
+    ahead = [(START.wall_ms + 400) << 16]
     cluster.put(b"other", b"v", times=ahead, writers=[77])
     assert not persist(cluster, b"k")
     rows = cluster.rows(b"k").values()
@@ -186,10 +189,10 @@ def cluster_with_future_key() -> tuple[Cluster, bytes]:
 
     The cluster also has the ordinary key `other`.
     """
-    cluster = warm_cluster(5)
+    cluster = warm_cluster(5, config=WIDE_OFFSET)
     key = cluster.key_on("n1", absent=("n5",))
     cluster.put(b"other", b"v", at="n5")
-    cluster.put(key, b"v", times=[(START.wall_ms + 250) << 16], writers=[77])
+    cluster.put(key, b"v", times=[(START.wall_ms + 400) << 16], writers=[77])
     return cluster, key
 
 
@@ -219,7 +222,7 @@ def test_the_retry_gets_a_higher_timestamp_even_after_all_nodes_restarted() -> N
     # Restart all nodes at once.
     cluster.nodes = {node: cluster.start(node, starts=2) for node in cluster.nodes}
     cluster.run()
-    assert max(node.header().hlc for node in cluster.nodes.values()) < (START.wall_ms + 250) << 16
+    assert max(node.header().hlc for node in cluster.nodes.values()) < (START.wall_ms + 400) << 16
     assert (
         failure_of(cluster.request(ExpireRequest("default", [key], [5_000]), "n5")).kind
         is ErrorKind.UNAVAILABLE
@@ -228,10 +231,10 @@ def test_the_retry_gets_a_higher_timestamp_even_after_all_nodes_restarted() -> N
 
 
 def test_an_expire_into_the_past_is_refused_if_only_the_value_is_newer() -> None:
-    cluster = warm_cluster(5)
+    cluster = warm_cluster(5, config=WIDE_OFFSET)
     key = cluster.key_on("n1", absent=("n5",))
     cluster.put(key, b"old")
-    ahead = [(START.wall_ms + 250) << 16]
+    ahead = [(START.wall_ms + 400) << 16]
     cluster.put(key, b"new", expiries_ms=[-1], times=ahead, writers=[77])
     message = ExpireRequest("default", [key], expiries_ms=[1])
     assert failure_of(cluster.request(message, "n5")).kind is ErrorKind.UNAVAILABLE
