@@ -76,11 +76,12 @@ def test_once_shows_the_cluster_and_leaves_nothing_behind() -> None:
         assert time.monotonic() - started < WITHIN_S
     lines = out.splitlines()
     assert lines[0].startswith("Started a 3-node cluster. Data and logs are in ")
-    assert lines[5] == f"Dashboard: http://{lines[1].rpartition(' ')[2]}/"
-    assert lines[8].startswith("export DYNAKV_ENDPOINTS=127.0.0.1:")
-    assert lines[11].startswith("put demo:hello world via n1: OK in ")
-    assert sorted(lines[13].split("replicas ")[1].split(", ")) == ["n1", "n2", "n3"]
-    assert lines[14] == "get demo:hello via n2: world (same stamp)"
+    assert lines[7].startswith("  strong   Redis database 1  Raft")
+    assert lines[9] == f"Dashboard: http://{lines[1].rpartition(' ')[2]}/"
+    assert lines[12].startswith("export DYNAKV_ENDPOINTS=127.0.0.1:")
+    assert lines[15].startswith("put demo:hello world via n1: OK in ")
+    assert sorted(lines[17].split("replicas ")[1].split(", ")) == ["n1", "n2", "n3"]
+    assert lines[18] == "get demo:hello via n2: world (same stamp)"
     assert sum(line.startswith("UP     n") for line in lines) == 3
     assert not Path(lines[0].rpartition(" ")[2]).exists()
 
